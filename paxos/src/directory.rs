@@ -33,6 +33,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 
 /// For creating files that only their user may read.
 pub fn private() -> OpenOptions {
+    #[cfg_attr(not(unix), expect(unused_mut, reason = "there is nothing to set"))]
     let mut options = OpenOptions::new();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -41,18 +42,22 @@ pub fn private() -> OpenOptions {
 
 /// Takes from others what they may do with a file, or with a directory and all in it, that an earlier version left open to
 /// them. Links are not followed. What belongs to another user is left as it is, as are directories in which anybody may
-/// create files: `/tmp` is nobody's own.
+/// create files: `/tmp` is nobody's own. What has been removed is open to nobody: an engine may still be tidying up.
 pub fn make_existing_private(path: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    if found.is_dir() {
-        narrow(path, &found)?;
-        for entry in fs::read_dir(path)? {
-            make_existing_private(&entry?.path())?;
+    let narrowed = fs::symlink_metadata(path).and_then(|found| {
+        if found.is_dir() {
+            narrow(path, &found)?;
+            fs::read_dir(path)?.try_for_each(|entry| make_existing_private(&entry?.path()))
+        } else if found.is_file() {
+            narrow(path, &found)
+        } else {
+            Ok(())
         }
-    } else if found.is_file() {
-        narrow(path, &found)?;
+    });
+    match narrowed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        narrowed => narrowed,
     }
-    Ok(())
 }
 
 /// As [`make_existing_private`], of a directory alone.
@@ -216,6 +221,8 @@ mod tests {
         set(&old, 0o2775);
         make_existing_private(&old).unwrap();
         assert_eq!([&old, &old.join("file"), &elsewhere].map(|path| mode(path)), [0o2700, 0o600, 0o664]);
+
+        make_existing_private(&old.join("removed")).unwrap();
 
         set(&old, 0o1777);
         make_existing_directory_private(&old).unwrap();

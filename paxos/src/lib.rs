@@ -109,7 +109,6 @@ pub mod directory;
 #[cfg(all(doc, feature = "runtime"))]
 pub mod docs;
 mod error;
-mod membership;
 #[cfg(paxos_planted)]
 pub mod planted;
 #[cfg(not(paxos_planted))]

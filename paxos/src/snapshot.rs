@@ -84,20 +84,30 @@ pub struct Origins(BTreeMap<NodeId, (Incarnation, u64)>);
 impl Origins {
     /// Counts the command; false if it must be skipped.
     pub(crate) fn admit(&mut self, id: ProposalId) -> bool {
-        let next = id.sequence != 0 && self.next(id.node, id.incarnation) == id.sequence;
-        if next {
-            self.0.insert(id.node, (id.incarnation, id.sequence));
+        let known = self.0.get_mut(&id.node);
+        let counts = id.sequence != 0 && next_of(known.as_deref(), id.incarnation) == id.sequence;
+        if counts {
+            let last = (id.incarnation, id.sequence);
+            match known {
+                Some(known) => *known = last,
+                None => _ = self.0.insert(id.node, last),
+            }
         }
-        next
+        counts
     }
 
     /// The next sequence number of a node's life; zero if a later life has been seen.
     pub(crate) fn next(&self, node: NodeId, incarnation: Incarnation) -> u64 {
-        match self.0.get(&node) {
-            Some((latest, _)) if *latest > incarnation => 0,
-            Some((latest, last)) if *latest == incarnation => last.saturating_add(1),
-            _ => 1,
-        }
+        next_of(self.0.get(&node), incarnation)
+    }
+}
+
+/// The next sequence number of a life, from the last command that counted of any life of that node.
+fn next_of(known: Option<&(Incarnation, u64)>, incarnation: Incarnation) -> u64 {
+    match known {
+        Some((latest, _)) if *latest > incarnation => 0,
+        Some((latest, last)) if *latest == incarnation => last.saturating_add(1),
+        _ => 1,
     }
 }
 

@@ -2,13 +2,15 @@
 //!
 //! Everything here is plain data without IO, shared by the protocol core, the plug-in traits and the drivers.
 
+mod membership;
+
 use alloc::vec::Vec;
 use core::{fmt, num::NonZeroU64, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use crate::membership::{
+pub use self::membership::{
     Change, ChangeRejection, ChosenMembership, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member, Membership, Role,
 };
 

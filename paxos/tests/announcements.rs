@@ -4,7 +4,7 @@
 #[path = "node/cluster.rs"]
 #[allow(dead_code, reason = "shared with other tests")]
 mod cluster;
-#[path = "node/doubles.rs"]
+#[path = "node/doubles/mod.rs"]
 #[allow(dead_code, reason = "shared with other tests")]
 mod doubles;
 #[path = "common/list.rs"]

@@ -27,7 +27,7 @@ fn compare(name: &str, transcript: &str) {
     assert_eq!(transcript.lines().count(), expected.lines().count(), "{name} has another length");
 }
 
-/// A run that begins when a leader has been elected.
+/// A run, shown from some moment on: as a rule from when a leader has been elected.
 struct Scene {
     rig: Rig,
     begins_at: usize,
@@ -44,6 +44,11 @@ impl Scene {
         let mut scene = Self { rig, begins_at: 0 };
         scene.begin();
         scene
+    }
+
+    /// Three replicas that have just started: everything is shown.
+    fn from_the_start() -> Self {
+        Self { rig: Rig::new(3), begins_at: 0 }
     }
 
     /// What has happened so far is not shown.
@@ -78,7 +83,8 @@ fn with_snapshots() -> Config {
 
 #[test]
 fn an_election_two_proposals_a_read_and_a_heartbeat() {
-    let mut rig = Rig::new(3);
+    let mut scene = Scene::from_the_start();
+    let rig = &mut scene.rig;
     rig.elect(1);
     let own = rig.propose(1, b"own");
     rig.settle();
@@ -90,12 +96,17 @@ fn an_election_two_proposals_a_read_and_a_heartbeat() {
     let ends = [own, forwarded, read].map(|token| rig.ending(token).is_some());
     assert_eq!(ends, [true; 3], "{:?}", rig.ending(read));
     assert!(matches!(rig.ending(read), Some(Ending::Read(_))));
-    compare("normal.txt", rig.transcript());
+    scene.show(
+        "normal.txt",
+        "n1 is elected. Its user proposes a command, which is chosen as soon as two of the three have accepted it. A command of
+        n2's user goes to the leader first. A user of n3 reads. Then nothing is left but heartbeats.",
+    );
 }
 
 #[test]
 fn a_leader_crashes_and_its_successor_adopts_what_it_left() {
-    let mut rig = Rig::new(3);
+    let mut scene = Scene::from_the_start();
+    let rig = &mut scene.rig;
     rig.elect(1);
     rig.propose(1, b"left behind");
     rig.settle_where(|letter| letter.to == 2);
@@ -103,7 +114,11 @@ fn a_leader_crashes_and_its_successor_adopts_what_it_left() {
     rig.take(|_| true);
     rig.elect(3);
     assert_eq!(rig.applied(3), ["left behind"]);
-    compare("successor.txt", rig.transcript());
+    scene.show(
+        "successor.txt",
+        "n1 crashes when n2 has accepted its command and nobody knows whether it was chosen. n3 is elected: n2 reports the
+        command with its promise, and n3 proposes it again.",
+    );
 }
 
 mod writing {
@@ -163,19 +178,16 @@ mod electing {
 
     #[test]
     fn rivals_ask_at_the_same_time() {
-        let mut rig = Rig::new(3);
+        let mut scene = Scene::from_the_start();
         for _ in 0..600 {
-            rig.pass_for_where(&[2, 3], 1, |_| false);
+            scene.rig.pass_for_where(&[2, 3], 1, |_| false);
         }
-        rig.pass(500);
-        assert!(rig.leader().is_some());
-        compare(
+        scene.rig.pass(500);
+        assert!(scene.rig.leader().is_some());
+        scene.show(
             "rivals.txt",
-            &format!(
-                "# n2 and n3 miss a leader while no message arrives. When their questions do, everybody says yes to both; the\n\
-                 # higher ballot wins, and whoever stood with the lower one follows.\n{}",
-                rig.transcript()
-            ),
+            "n2 and n3 miss a leader while no message arrives. When their questions do, everybody says yes to both; the
+            higher ballot wins, and whoever stood with the lower one follows.",
         );
     }
 
@@ -289,6 +301,22 @@ mod changing_members {
             "join.txt",
             "n4 is added as a learner, catches up, and becomes a voter. After each change the leader collects the promises of
             a quorum of the new voters before it proposes anything.",
+        );
+    }
+
+    #[test]
+    fn a_leader_takes_itself_out() {
+        let mut scene = Scene::new(Config::default());
+        scene.rig.pass(100);
+        scene.begin();
+        scene.rig.change(1, &[Change::Remove { node: NodeId(1) }], false);
+        scene.rig.pass(50);
+        assert_eq!(scene.rig.status(1).standing, Standing::Removed);
+        assert_ne!(scene.rig.leader(), Some(1));
+        scene.show(
+            "leave.txt",
+            "The leader is asked to take itself out. It leads until the new members know that they are, and has told one of
+            them to take over.",
         );
     }
 

@@ -85,6 +85,8 @@ impl Process {
         loop {
             match self.ask(method, path) {
                 Some((200, body)) => return body,
+                // An earlier try was carried out, though its answer was lost.
+                Some((409, why)) if method == "DELETE" && why.contains("is not a member") => return why,
                 other if began.elapsed() > PATIENCE => panic!("{method} {path} at {}: {other:?}", self.http),
                 _ => sleep(Duration::from_millis(50)),
             }

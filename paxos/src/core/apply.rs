@@ -3,9 +3,9 @@
 use alloc::{string::ToString, vec::Vec};
 
 use super::{
+    Base,
     alarm::Alarm,
     audit::History,
-    base::Base,
     batch,
     io::{ChosenCommand, ChosenEntry, Output, Token},
     report::Checkpoint,
@@ -77,18 +77,8 @@ impl Applying {
 }
 
 impl Base {
-    pub(super) fn apply_chosen(&mut self) {
-        while self.applying.applied < self.log.chosen() && self.applying.may_apply() {
-            let slot = self.applying.applied.next();
-            let Some(accepted) = self.log.get(slot).cloned() else {
-                return;
-            };
-            self.apply(slot, &accepted);
-        }
-    }
-
-    /// Hands out the entry of the next slot, which is chosen.
-    pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) {
+    /// Hands out the entry of the next slot, which is chosen. False if it cannot be.
+    pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) -> bool {
         let mut chosen = ChosenEntry { slot, ballot: Ballot::ZERO, commands: Vec::new() };
         match accepted.entry.kind {
             EntryKind::Noop => {}
@@ -98,7 +88,8 @@ impl Base {
                 Ok((ballot, mut commands)) => {
                     if commands.iter().any(|chosen| self.is_forged(chosen.command.id)) {
                         self.applying.give_up();
-                        return self.alarm(Alarm::LifeReused { slot });
+                        self.alarm(Alarm::LifeReused { slot });
+                        return false;
                     }
                     commands.retain_mut(|chosen| {
                         let counts = self.applying.origins.admit(chosen.command.id);
@@ -122,7 +113,7 @@ impl Base {
         self.unsettled |= makes_room || self.requests.is_draining();
         self.applying.history.add(slot, &accepted.entry, chosen.commands.len());
         self.outputs.push_back(Output::Apply(chosen));
-        self.count_applied(slot, accepted.entry.size());
+        true
     }
 
     /// Whether this is a command of this node's present life that it never proposed.
@@ -140,11 +131,6 @@ impl Base {
             return None;
         }
         if id.incarnation == self.incarnation { self.requests.proposals.applied(id.sequence) } else { None }
-    }
-
-    /// Whether the state machine is away, or old entries are still on their way to it from the store, or will never come.
-    pub(super) const fn is_replaying(&self) -> bool {
-        !self.applying.may_apply() || self.loading.is_for_apply()
     }
 
     /// Which command of each node comes next when everything up to `upto` is applied; `None` while part of that is not in

@@ -22,8 +22,8 @@
 use alloc::collections::VecDeque;
 
 use super::{
+    Base,
     alarm::Alarm,
-    base::Base,
     hash,
     io::Input,
     next::Next,

@@ -56,7 +56,7 @@ pub fn encode(ballot: Ballot, commands: &[Command]) -> Entry {
     payload.put_u64_le(ballot.round);
     payload.put_u64_le(ballot.node.0);
     for run in runs() {
-        let first = run[0].id;
+        let Some(Command { id: first, .. }) = run.first() else { continue };
         payload.put_u64_le(first.node.0);
         payload.put_u64_le(first.incarnation.0);
         payload.put_u64_le(first.sequence);

@@ -51,7 +51,8 @@ pub struct Config {
     /// Whether the driver keeps snapshots. Without, this replica takes none, trims nothing, and cannot follow peers that
     /// have trimmed what it lacks. A node sets it when it is given a place for snapshots.
     pub snapshots: bool,
-    /// After how many applied entries the next snapshot is taken; 0 for never by count.
+    /// After how many applied entries the next snapshot is taken; 0 for never by count. Behind a large snapshot it is taken later
+    /// ([`Input::SnapshotGap`](super::Input::SnapshotGap)), as by bytes.
     pub snapshot_entries: u64,
     /// After how many bytes of applied entries the next snapshot is taken; 0 for never by bytes.
     pub snapshot_bytes: u64,

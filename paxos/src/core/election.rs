@@ -5,23 +5,18 @@
 //! [`Candidate`], with a ballot above all that were seen, and collects promises (phase 1 of Paxos). With a quorum of these, and
 //! everything that any of those voters knows chosen, it leads.
 
-use alloc::{collections::BTreeMap, vec, vec::Vec};
-use core::mem;
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use super::{
+    Base,
     alarm::Alarm,
-    base::Base,
     io::Output,
     message::Message,
     next::Next,
     promises::{Promises, is_quorum},
     report::{AcceptorId, Reported},
 };
-use crate::planted;
-use crate::types::{Accepted, Ballot, NodeId, Slot, StorageId, Time};
-
-/// About what a damaged slot takes in a message.
-const DAMAGED_SLOT_BYTES: usize = 9;
+use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
 
 /// How far above its watermark a replica may plausibly hold entries, beside its window: the watermark on a disk lags
 /// behind after a crash.
@@ -54,7 +49,8 @@ impl PreVote {
             base.nudge_voters();
         }
         let ballot = base.next_ballot()?;
-        base.send_all(base.other_voters(), Message::Canvass { ballot, chosen: base.log.chosen() });
+        let others = base.log.members().voters().filter(|voter| *voter != base.identity.node).collect();
+        base.send_all(others, Message::Canvass { ballot, chosen: base.log.chosen() });
         Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
     }
 
@@ -104,11 +100,10 @@ impl Candidate {
         base.log.promise_own(ballot);
         let reaches_accepted = base.reach_accepted_members();
         let from = base.log.chosen().next();
-        for voter in base.other_voters().iter().copied() {
-            base.send_when_durable(voter, Message::Prepare { ballot, from, released });
-        }
+        let voters = base.log.members().voters().map(|voter| (voter, from)).collect();
+        base.ask_for_promises(ballot, voters, released);
         let promises = Promises::default();
-        let ask_again_at = base.ask_voters_again_at();
+        let ask_again_at = base.ask_again_at();
         Some(Self { ballot, promises, ask_again_at, released, by_hand, reaches_accepted })
     }
 
@@ -133,10 +128,10 @@ impl Candidate {
             return Next::Stay;
         }
         if self.promises.take(from, chosen, base.log.chosen(), reported) {
-            self.ask_again_at = base.ask_voters_again_at();
+            self.ask_again_at = base.ask_again_at();
             base.wait_until(patience);
         }
-        base.note_watermark(from.0, chosen);
+        base.log.note_watermark(from.0, chosen);
         self.conclude(base)
     }
 
@@ -165,7 +160,7 @@ impl Candidate {
             return Next::PreVote;
         }
         if base.now >= self.ask_again_at {
-            self.ask_again_at = base.ask_voters_again_at();
+            self.ask_again_at = base.ask_again_at();
             let missing = self.promises.missing(base.log.members(), base.log.chosen());
             base.ask_for_promises(self.ballot, missing, self.released);
         }
@@ -214,10 +209,6 @@ impl Base {
         member.map_or(0, |member| member.first_round)
     }
 
-    pub(super) fn ask_voters_again_at(&self) -> Time {
-        self.now.plus(self.config.heartbeat_interval * 2)
-    }
-
     /// Asks these voters for promises, each from this slot on.
     pub(super) fn ask_for_promises(
         &mut self,
@@ -243,84 +234,13 @@ impl Base {
     }
 }
 
-/// Answering.
-impl Base {
-    /// Another node asks whether its candidacy has a chance.
-    pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
-        let is_free = !self.hears_leader() && self.bound_until(None).is_none();
-        // Whoever lacks what is trimmed here would lead only after a snapshot: this node can lead at once.
-        let granted = is_free && ballot > self.floor() && self.log.trimmed() <= chosen;
-        let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
-        self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
-    }
-
-    /// Another node asks for a promise.
-    pub(super) fn on_prepare(&mut self, ballot: Ballot, first: Slot, released: Option<Ballot>) -> Next {
-        if ballot < self.floor() {
-            self.refuse(ballot.node, ballot);
-            return Next::Stay;
-        }
-        let is_new = ballot > self.log.promised();
-        if is_new {
-            // A leader asks new voters for promises at the ballot that holds the lease itself.
-            let holder = if self.has_granted(ballot) { Some(ballot) } else { released };
-            if self.bound_until(holder).is_some() {
-                // The candidate asks again.
-                return Next::Stay;
-            }
-            self.log.promise(ballot);
-        }
-        self.postpone_election();
-        self.report(ballot, first);
-        if is_new { Next::Follow(None) } else { Next::Stay }
-    }
-
-    /// Reports to a candidate all that was accepted above the watermark, or may have been, in chunks.
-    fn report(&mut self, ballot: Ballot, first: Slot) {
-        let chosen = self.claimed_watermark(first);
-        let known = first.max(chosen.next());
-        let mut slots: BTreeMap<Slot, Option<&Accepted>> = BTreeMap::new();
-        slots.extend(self.log.from(known).map(|(slot, accepted)| (slot, Some(accepted))));
-        if !planted::is("damaged_slot_reported_empty") {
-            let untold = (known.0..=self.log.chosen().0).map(Slot);
-            let damaged = untold.chain(self.log.damage().lost_from(self.log.chosen().next()));
-            slots.extend(damaged.map(|slot| (slot, None)));
-        }
-        let empty = |first| Reported { first, last: Slot::MAX, entries: vec![], damaged: vec![] };
-        let mut chunk = empty(first);
-        let mut bytes = 0;
-        let mut chunks = vec![];
-        for (slot, accepted) in slots {
-            let size = accepted.map_or(DAMAGED_SLOT_BYTES, |accepted| accepted.entry.size());
-            if bytes > 0 && bytes + size > self.config.max_message_bytes {
-                chunk.last = slot.previous();
-                chunks.push(mem::replace(&mut chunk, empty(slot)));
-                bytes = 0;
-            }
-            bytes += size;
-            match accepted {
-                Some(accepted) => chunk.entries.push((slot, accepted.clone())),
-                None => chunk.damaged.push(slot),
-            }
-        }
-        chunks.push(chunk);
-        for reported in chunks {
-            let message = Message::Promise { ballot, chosen, reported };
-            if planted::is("promise_before_sync") {
-                self.send(ballot.node, message);
-            } else {
-                self.send_when_durable(ballot.node, message);
-            }
-        }
-    }
-}
-
 /// Taking over.
 impl Base {
     /// The leader that this node follows wants to be succeeded by it.
     pub(super) fn on_take_over(&mut self, ballot: Ballot, start: Slot, chosen: Slot, by_hand: bool) -> Next {
         // It may have left already, by a membership that this node knows.
-        let has_left = self.leader().is_none() && self.has_followed(ballot) && self.floor() <= ballot;
+        let has_left =
+            self.leader().is_none() && self.log.followed().ballot == ballot && self.floor() <= ballot;
         let is_followed = self.leader() == Some(ballot);
         // A leader that is not followed (any more) has nothing to give.
         if !(is_followed || has_left) || !self.could_lead() {

@@ -49,7 +49,7 @@ pub(super) struct Pending {
 }
 
 /// Collects the changes of one round into one write, and holds back what depends on writes.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Gate {
     ops: Vec<WriteOp>,
     sync: bool,
@@ -61,25 +61,15 @@ pub(super) struct Gate {
     /// The writes that are not durable yet.
     pub(super) pending: VecDeque<Pending>,
     /// The bytes of entries in them.
-    pending_bytes: usize,
+    pub(super) pending_bytes: usize,
     /// What the disk holds of this life's writes.
-    holds: Holding,
+    pub(super) holds: Holding,
     pub(super) held: VecDeque<(PersistId, After)>,
 }
 
 impl Gate {
-    pub(super) const fn new() -> Self {
-        Self {
-            ops: Vec::new(),
-            sync: false,
-            building: PersistId(1),
-            needed: PersistId(0),
-            durable: PersistId(0),
-            pending: VecDeque::new(),
-            pending_bytes: 0,
-            holds: Holding { slot: Slot::ZERO, promised: Ballot::ZERO },
-            held: VecDeque::new(),
-        }
+    pub(super) fn new() -> Self {
+        Self { building: PersistId(1), ..Self::default() }
     }
 
     /// Adds a change to the write of this round; returns the number of that write.
@@ -149,15 +139,6 @@ impl Gate {
         self.held.clear();
     }
 
-    /// What has been written in this life and is durable.
-    pub(super) const fn holds(&self) -> Holding {
-        self.holds
-    }
-
-    pub(super) const fn durable(&self) -> PersistId {
-        self.durable
-    }
-
     /// The oldest write that is not durable and that something may depend on.
     pub(super) fn first_pending(&self) -> Option<PersistId> {
         self.pending.front().map(|write| write.id)
@@ -166,11 +147,6 @@ impl Gate {
     /// Whether nothing that matters is collected or on its way to the disk.
     pub(super) const fn is_idle(&self) -> bool {
         self.needed.0 <= self.durable.0
-    }
-
-    /// Bytes of entries that are not durable yet.
-    pub(super) const fn pending_bytes(&self) -> usize {
-        self.pending_bytes
     }
 
     pub(super) const fn has_ops(&self) -> bool {

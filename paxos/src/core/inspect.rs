@@ -27,13 +27,13 @@ impl Replica {
             _ => None,
         };
         Status {
-            group: base.group(),
+            group: base.log.group(),
             phase: self.role.phase(),
             resting: self.is_resting(),
             leader: base.leader(),
             promised: base.log.promised(),
             chosen: base.log.chosen(),
-            known: base.catch_up.known(),
+            known: base.log.known(),
             applied: base.applying.applied(),
             checkpoint: base.applying.history.latest(),
             quarantine: base.log.quarantine(),

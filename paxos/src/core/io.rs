@@ -141,6 +141,9 @@ pub enum Input {
         /// As of which slot it would have been.
         upto: Slot,
     },
+    /// From now on at least so many bytes of entries are applied between two snapshots, unless a user wants one: a large state takes long
+    /// to write.
+    SnapshotGap(u64),
     /// The machine cannot apply for the time being, because it is being restored (true), or can again (false). Meanwhile
     /// no [`Output::Apply`] comes out, beyond those on their way already, and this replica does not stand for election.
     HoldApply(bool),

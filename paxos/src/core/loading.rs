@@ -1,8 +1,9 @@
-//! Reading old entries back from the store: for the state machine, which comes first, and for peers that catch up.
+//! Where chosen entries go, from memory or read back from the store: to the state machine, which comes first, and to peers
+//! that catch up.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
-use super::{alarm::Alarm, base::Base, io::Output, message::Message};
+use super::{Base, alarm::Alarm, io::Output, message::Message};
 use crate::types::{Accepted, NodeId, Slot};
 
 /// How many peers' requests for old entries wait for the store at once; one per peer, further ones are dropped and
@@ -90,6 +91,15 @@ impl Base {
         false
     }
 
+    /// A peer asks for entries from `first` on, which are trimmed here.
+    fn offer_snapshot(&mut self, to: NodeId, first: Slot) {
+        if self.lacks_snapshot() {
+            return self.teach_nothing(to, first);
+        }
+        let snapshot = self.snapshots.newest();
+        self.send(to, Message::Trimmed { snapshot });
+    }
+
     fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }
@@ -97,6 +107,40 @@ impl Base {
     /// Tells a peer that asks for entries that it has to ask another one.
     pub(super) fn teach_nothing(&mut self, peer: NodeId, first: Slot) {
         self.teach(peer, first, Vec::new());
+    }
+}
+
+/// For the state machine.
+impl Base {
+    /// Gives the state machine what is chosen, as far as it is in memory.
+    pub(super) fn apply_chosen(&mut self) {
+        while self.applying.applied() < self.log.chosen() && self.applying.may_apply() {
+            let slot = self.applying.applied().next();
+            let Some(accepted) = self.log.get(slot).cloned() else {
+                return;
+            };
+            self.feed(slot, &accepted);
+        }
+    }
+
+    /// Whether the state machine is away, or old entries are still on their way to it from the store, or will never come.
+    pub(super) const fn is_replaying(&self) -> bool {
+        !self.applying.may_apply() || self.loading.is_for_apply()
+    }
+
+    /// Hands out the next chosen entry. Perhaps a snapshot is due after it.
+    fn feed(&mut self, slot: Slot, accepted: &Accepted) {
+        if self.apply(slot, accepted) {
+            self.count_applied(slot, accepted.entry.size());
+        }
+    }
+
+    /// Whether the next entry for the state machine is damaged or gone with a snapshot, so that it waits for the peers'
+    /// help.
+    fn waits_for_repair(&self) -> bool {
+        let next = self.applying.applied().next();
+        let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
+        self.lacks_snapshot() || (is_in_store && self.log.damage().has(next))
     }
 }
 
@@ -145,7 +189,7 @@ impl Base {
                     is_empty = false;
                     let is_next = slot == self.applying.applied().next() && slot <= self.log.chosen();
                     if is_next && self.applying.may_apply() {
-                        self.apply(slot, &accepted);
+                        self.feed(slot, &accepted);
                     }
                 }
                 if is_empty && !self.waits_for_repair() {

@@ -2,7 +2,10 @@
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
-use super::{alarm::Alarm, base::Base, io::Output, message::Message, report::AcceptorId, status::Standing};
+use super::{
+    Base, alarm::Alarm, io::Output, log::NewlyChosen, message::Message, rejection::Rejection,
+    report::AcceptorId, status::Standing,
+};
 use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
 
 /// What peers have told of memberships that this node has not learned yet, and who knows the latest one.
@@ -49,15 +52,28 @@ impl Base {
         self.is_voter() && !self.is_replaying() && !self.lacks_what_others_may_need()
     }
 
+    /// Whether this node has lost chosen entries, or the state that they led to, that others may have to learn from it before
+    /// they can go on: then one of them shall lead. Nobody else has use for the entries of a node that is alone.
+    fn lacks_what_others_may_need(&self) -> bool {
+        (self.log.damage().reaches(self.log.chosen()) || self.lacks_snapshot())
+            && self.other_members().next().is_some()
+    }
+
     /// The members of the latest membership that is chosen, known here or not: as far as this node has been told.
     pub(super) fn members_as_told(&self) -> &Membership {
         let (at, told) = &self.told.members;
         if *at > self.log.membership().at { told } else { self.log.members() }
     }
 
-    /// The entry at the new watermark holds a membership: that is in force from the next slot on. False if it has no
-    /// effect.
-    pub(super) fn enact_membership(&mut self, slot: Slot) -> bool {
+    /// The entry that the log holds at the next slot is chosen. If it is a membership, that is in force from then on.
+    pub(super) fn advance_chosen(&mut self) -> NewlyChosen {
+        let mut newly = self.log.advance();
+        newly.changes_members = newly.changes_members && self.enact_membership(newly.slot);
+        newly
+    }
+
+    /// The entry at the new watermark holds a membership. False if it has no effect.
+    fn enact_membership(&mut self, slot: Slot) -> bool {
         let Some(accepted) = self.log.get(slot) else {
             return false;
         };
@@ -127,7 +143,7 @@ impl Base {
                 None => return false,
             },
         };
-        self.note_watermark(from, watermark);
+        self.log.note_watermark(from, watermark);
         if watermark <= self.log.chosen() {
             self.tell_membership(from);
         }
@@ -145,7 +161,7 @@ impl Base {
 impl Base {
     /// A later membership than this node knows says what this node may do. Whether it may vote.
     pub(super) fn on_later_membership(&mut self, from: NodeId, at: Slot, membership: &Membership) -> bool {
-        self.note_watermark(from, at);
+        self.log.note_watermark(from, at);
         let standing = standing_in(membership, self.own());
         if matches!(standing, Standing::NotAdmitted | Standing::Removed) {
             self.told.barred = Some((at, standing));
@@ -159,7 +175,7 @@ impl Base {
         if at <= latest.at && latest.membership.version > 0 {
             return self.hint_watermark(from);
         }
-        self.note_watermark(from, at);
+        self.log.note_watermark(from, at);
         if at > self.told.members.0 {
             self.told.members = (at, membership.clone());
             self.outputs.push_back(Output::Peers(membership));
@@ -206,5 +222,30 @@ impl Base {
         if chosen >= self.log.membership().at {
             self.told.informed.insert(node);
         }
+    }
+}
+
+/// Users of a node that leaves.
+impl Base {
+    /// A node that leaves, or has left, takes no commands. One that has left and hears a leader may have been added again.
+    pub(super) fn refuse_when_leaving(&mut self) {
+        let may_stay = || self.leader().is_some() || self.standing() != Standing::Removed;
+        if !self.requests.proposals.has_waiting() || (!self.requests.is_draining() && may_stay()) {
+            return;
+        }
+        let reason = Rejection::Leaving;
+        let refused = self.requests.proposals.take_waiting();
+        self.outputs.extend(refused.map(|token| Output::Rejected { token, reason }));
+    }
+
+    /// A node that was removed hears of no leader any more: its users shall not wait for one. What it knows to be chosen
+    /// it still learns and applies.
+    pub(super) fn end_proposals_of_removed(&mut self) {
+        let hears_more = self.leader().is_some() || self.applying.applied() < self.log.known();
+        if hears_more || !self.requests.proposals.has_numbered() || self.standing() != Standing::Removed {
+            return;
+        }
+        let unknown = self.requests.proposals.give_up();
+        self.outputs.extend(unknown.map(|token| Output::Unknown { token }));
     }
 }

@@ -17,7 +17,7 @@ use crate::types::{Accepted, Ballot, Change, ChangeRejection, Entry, Incarnation
 /// A reply names the ballot, or the question, that it answers and counts for that only.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// "Would you promise to me?" Asked before a ballot is raised, so that a node that cannot win disturbs nobody.
+    /// The pre-vote: "Would you promise to me?" Asked before a ballot is raised, so that a node that cannot win disturbs nobody.
     Canvass {
         /// The ballot that the candidate would use. Promises nothing.
         ballot: Ballot,

@@ -40,29 +40,34 @@
 //! | state | owner |
 //! |---|---|
 //! | the promise, the accepted entries, the watermark, who votes | `log` |
+//! | what users of this node wait for | `requests` |
 //! | whom this replica follows, and how long it waits for a leader | `follower` |
-//! | the role | `Replica::turn`, which does what the role itself says (`next`) |
 //! | how far the state machine is | `apply` |
+//! | the snapshots here, and who needs the log behind them | `snapshots` |
+//! | what is read back from the store, and for whom | `loading` |
+//! | what is known of memberships that are not learned yet | `membership` |
 //! | what is missing or damaged here, and who is asked for it | `catch_up` |
-//! | what this node's users wait for | `requests` |
+//! | the role | `Replica::turn`, which does what the role itself says (`next`) |
+//!
+//! Each calls those above it in this table only; all of them may ask who leads.
 //!
 //! # The way of a command
 //!
 //! 1. [`Input::Propose`] puts it into the `requests`. On a follower, it goes on to the leader from there.
 //! 2. The leader gives it a slot (`leader::proposing`), writes it to its own log, and sends it to its peers
 //!    (`leader::replication`).
-//! 3. Each follower accepts it (`follower`) and says so once it is durable.
+//! 3. Each peer accepts it (`acceptor`) and says so once it is durable.
 //! 4. The leader counts who has accepted it (`leader`), and moves the watermark: now it is chosen. The next message tells the
 //!    followers.
 //! 5. Everybody hands it to the state machine (`apply`); its own node answers the user.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod acceptor;
 pub mod address_book;
 mod alarm;
 mod apply;
 mod audit;
-mod base;
 pub mod batch;
 mod by_node;
 mod catch_up;
@@ -91,12 +96,12 @@ mod report;
 mod requests;
 mod rng;
 mod role;
+mod routing;
 mod snapshots;
 mod status;
 mod waking;
 
-use alloc::{sync::Arc, vec::Vec};
-use core::time::Duration;
+use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
@@ -113,21 +118,50 @@ pub use self::{
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
 use self::{
-    base::Base,
+    apply::Applying,
+    catch_up::CatchUp,
+    follower::Following,
     gate::After,
     leader::{ChangeRequest, Leader},
+    loading::Loading,
+    log::Log,
+    membership::Told,
     next::Next,
+    nodes::Nodes,
     report::AcceptorId,
-    requests::Asker,
+    requests::{Asker, Requests},
     role::Role,
+    snapshots::Snapshots,
 };
-use crate::types::{ChangeRejection, NodeId, Time};
+use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
 
 /// One replica of one group. See the [module's contract](self).
 #[derive(Clone, Debug, Hash)]
 pub struct Replica {
     base: Base,
     role: Role,
+}
+
+/// The part of a replica that is the same in every role.
+#[derive(Clone, Debug, Hash)]
+struct Base {
+    config: Arc<Config>,
+    identity: Identity,
+    incarnation: Incarnation,
+    now: Time,
+    log: Log,
+    following: Following,
+    nodes: Nodes,
+    told: Told,
+    applying: Applying,
+    catch_up: CatchUp,
+    loading: Loading,
+    snapshots: Snapshots,
+    requests: Requests,
+    /// Something has happened that the next pass over everything has to look at, or that the last one has looked at too
+    /// early.
+    unsettled: bool,
+    outputs: VecDeque<Output>,
 }
 
 impl Replica {
@@ -206,9 +240,10 @@ impl Replica {
             Input::TakeSnapshot => base.on_take_snapshot(),
             Input::SnapshotTaken { upto } => base.on_snapshot_taken(upto),
             Input::SnapshotFailed { upto } => base.on_snapshot_failed(upto),
+            Input::SnapshotGap(bytes) => base.snapshots.leave_gap(bytes),
             Input::HoldApply(is_held) => base.applying.hold(is_held),
             Input::PauseTrimming(is_paused) => base.snapshots.pause_trimming(is_paused),
-            Input::HurryTo(nodes) => base.hurried = nodes,
+            Input::HurryTo(nodes) => base.nodes.hurried = nodes,
             Input::SnapshotsOff => base.on_snapshots_off(),
             Input::ChunkLoaded { to, upto, total, offset, data } => {
                 base.on_chunk_loaded(to, upto, total, offset, data);
@@ -228,134 +263,12 @@ impl Replica {
         }
     }
 
-    fn on_message(&mut self, sender: AcceptorId, message: Message) {
-        let (from, base) = (sender.0, &mut self.base);
-        if message.ballot_of_speaker().is_some_and(|ballot| ballot.node != from) {
-            return;
-        }
-        match message {
-            Message::Canvass { ballot, chosen } => self.on_canvass(from, ballot, chosen),
-            Message::CanvassReply { ballot, granted, highest, chosen } => {
-                base.log.note_ballot(highest);
-                base.note_watermark(from, chosen);
-                self.on_vote(sender, ballot, granted);
-            }
-            Message::Prepare { ballot, from: first, released } => {
-                let next = base.on_prepare(ballot, first, released);
-                self.turn(next);
-            }
-            Message::Promise { ballot, chosen, reported } => {
-                self.on_promise(sender, ballot, chosen, reported);
-            }
-            Message::Refuse { ballot, promised } => self.on_refuse(ballot, promised),
-            Message::Accept { ballot, start, first, entries, chosen } => {
-                if self.follow(ballot, start) {
-                    self.base.on_accept(ballot, first, entries, chosen);
-                }
-            }
-            Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint } => {
-                if self.follow(ballot, start) {
-                    self.base.on_heartbeat(ballot, chosen);
-                }
-                self.base.answer_heartbeat(ballot, round, lease, checkpoint);
-            }
-            Message::Chosen { ballot, start, chosen } => {
-                if self.follow(ballot, start) {
-                    self.base.on_heartbeat(ballot, chosen);
-                }
-            }
-            Message::Rest { ballot, start, chosen, round, checkpoint } => {
-                if self.follow(ballot, start) {
-                    self.base.on_heartbeat(ballot, chosen);
-                }
-                self.base.answer_heartbeat(ballot, round, Duration::ZERO, checkpoint);
-                self.base.rest_with_leader(ballot, chosen, round);
-            }
-            Message::Learn { from: first, upto } => base.on_learn(from, first, upto),
-            Message::Learned { from: first, entries, chosen } => {
-                self.on_learned(from, first, entries, chosen);
-            }
-            Message::Trimmed { snapshot } => base.on_trimmed(from, snapshot),
-            Message::FetchSnapshot { upto, offset } => base.on_fetch_snapshot(from, upto, offset),
-            Message::SnapshotChunk { upto, total, offset, data } => {
-                base.on_snapshot_chunk(from, upto, total, offset, data);
-            }
-            Message::Forwarded { ballot, incarnation, expected } => {
-                base.on_forwarded(ballot, incarnation, expected);
-            }
-            Message::ReadIndexReply { token, slot } => base.on_read_index_reply(token, slot),
-            Message::TakeOver { ballot, start, chosen, by_hand } => {
-                let next = base.on_take_over(ballot, start, chosen, by_hand);
-                self.turn(next);
-            }
-            Message::TransferRefused { request, reason } => base.on_transfer_refused(from, request, reason),
-            Message::LeadsOn { request } => base.on_leads_on(from, request),
-            Message::MembershipChanged { token, result } => base.on_membership_changed(from, token, result),
-            Message::Drain { ballot, number } => base.on_drain(ballot, number),
-            Message::NotAdmitted { at, membership } => self.on_not_admitted(sender, at, &membership),
-            Message::Members { at, membership } => base.on_members(from, at, membership),
-            Message::RolledBack { ballot, incarnation, lost } => {
-                let next = base.on_rolled_back(ballot, incarnation, lost);
-                self.turn(next);
-            }
-            Message::Diverged { ballot, right } => {
-                let next = base.on_diverged(ballot, right);
-                self.turn(next);
-            }
-            message => self.on_message_to_leader(sender, message),
-        }
-    }
-
-    /// What only a leader takes in. Others say that they are none, if anybody waits for an answer.
-    fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
-        let (from, base) = (sender.0, &mut self.base);
-        let Role::Leader(leader) = &mut self.role else {
-            return match message {
-                Message::ReadIndex { token } => {
-                    base.send(from, Message::ReadIndexReply { token, slot: None });
-                }
-                Message::TransferLeadership { request, .. } => {
-                    let reason = TransferRejection::NoLeader;
-                    base.send(from, Message::TransferRefused { request, reason });
-                }
-                Message::ChangeMembership { token, .. } => {
-                    let result = Err(ChangeRejection::NoLeader);
-                    base.send(from, Message::MembershipChanged { token, result });
-                }
-                _ => {}
-            };
-        };
-        match message {
-            Message::Accepted { ballot, upto, chosen } => {
-                leader.on_accepted(base, sender, ballot, upto, chosen);
-            }
-            Message::HeartbeatReply { ballot, pulse } => {
-                let next = leader.on_heartbeat_reply(base, sender, ballot, pulse);
-                self.turn(next);
-            }
-            Message::Rests { ballot, round } => leader.on_rests(base, from, ballot, round),
-            Message::Forward { ballot, incarnation, first, commands } => {
-                leader.on_forward(base, from, ballot, incarnation, first, commands);
-            }
-            Message::ReadIndex { token } => leader.on_read_index(base, from, token),
-            Message::TransferLeadership { request, to } => {
-                leader.on_transfer_request(base, from, request, to);
-            }
-            Message::ChangeMembership { token: number, expected, changes, force } => {
-                let change = ChangeRequest { expected, changes, force };
-                leader.on_change(base, Asker::Peer { node: from, number }, change);
-            }
-            Message::Drained { ballot, number } => leader.on_drained(from, ballot, number),
-            _ => {}
-        }
-    }
-
     /// What the log held back is durable now.
     fn release(&mut self, released: After) {
         match released {
             After::Send(message) => self.base.send(message.0, message.1),
             After::Accepted { ballot, upto, is_told } => {
-                self.base.on_accepted_durable(ballot, upto, is_told);
+                self.base.unsettled |= self.base.log.accepted_durably(ballot, upto, is_told);
             }
             After::OwnPromise { ballot } => self.on_own_promise(ballot),
             After::Quarantined => self.base.tell_quarantine(),
@@ -456,5 +369,98 @@ impl Replica {
             base.catch_up_deadline(),
         ];
         times.into_iter().flatten().min()
+    }
+}
+
+impl Base {
+    fn new(config: Arc<Config>, mut start: Start, now: Time) -> Self {
+        let Start { group, identity, incarnation, seed, trimmed, .. } = start;
+        let snapshot = start.snapshot.take().unwrap_or_default();
+        let upto = snapshot.upto;
+        assert!(
+            trimmed <= upto || config.snapshots,
+            "the log is trimmed up to slot {trimmed}, but the newest snapshot is of slot {upto}, and none can be fetched"
+        );
+        let log = Log::recovered(start, &snapshot, now);
+        Self {
+            following: Following::new(config.lease, seed, now),
+            nodes: Nodes::default(),
+            told: Told::default(),
+            applying: Applying::new(group, snapshot),
+            catch_up: CatchUp::default(),
+            loading: Loading::default(),
+            snapshots: Snapshots::new(upto, log.damage().count() > 0),
+            requests: Requests::new(incarnation),
+            unsettled: true,
+            outputs: VecDeque::new(),
+            config,
+            identity,
+            incarnation,
+            now,
+            log,
+        }
+    }
+
+    /// This node and its disk.
+    const fn own(&self) -> AcceptorId {
+        (self.identity.node, self.identity.storage)
+    }
+
+    fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let own = self.identity.node;
+        let members = self.log.members().members.iter();
+        members.map(|member| member.node).filter(move |node| *node != own)
+    }
+
+    /// Whom this node follows, itself included.
+    const fn leader(&self) -> Option<Ballot> {
+        self.following.leader()
+    }
+
+    /// Whether this node leads.
+    fn leads(&self) -> bool {
+        self.leader().is_some_and(|ballot| ballot.node == self.identity.node)
+    }
+
+    /// Whom this node follows, if it is another one.
+    fn leader_elsewhere(&self) -> Option<Ballot> {
+        self.leader().filter(|ballot| ballot.node != self.identity.node)
+    }
+
+    /// How many slots above its watermark a node accepts entries: memory is bounded by it.
+    fn max_ahead(&self) -> u64 {
+        2 * self.config.max_window_entries as u64
+    }
+
+    /// Whether the disk is so far behind that this node takes no more entries: memory is bounded by that, too. A quorum
+    /// of faster disks goes on without it.
+    fn disk_lags(&self) -> bool {
+        self.log.pending_bytes() >= self.config.max_window_bytes
+    }
+
+    /// When a question that is asked now is asked again, if nobody answers it.
+    fn ask_again_at(&self) -> Time {
+        self.now.plus(self.config.heartbeat_interval * 2)
+    }
+
+    fn alarm(&mut self, alarm: Alarm) {
+        self.outputs.push_back(Output::Alarm(alarm));
+    }
+
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.send_all(to.into(), message);
+    }
+
+    fn send_all(&mut self, to: Receivers, message: Message) {
+        if !to.is_empty() {
+            self.outputs.push_back(Output::Send { to, message });
+        }
+    }
+
+    /// Sends a message that says something about this node's disk, as soon as that is true.
+    fn send_when_durable(&mut self, to: NodeId, message: Message) {
+        if let Some(After::Send(message)) = self.log.after(After::Send((to, message).into())) {
+            self.send(message.0, message.1);
+        }
     }
 }

@@ -1,6 +1,9 @@
 //! What this replica knows of the other nodes, whoever leads.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use crate::types::{Membership, NodeId};
 
@@ -15,6 +18,8 @@ pub(super) struct Nodes {
     /// How many hand-overs to each member have come to nothing since it led: over several leaderships, because a
     /// hand-over that fails may end one.
     failed_handovers: BTreeMap<NodeId, u32>,
+    /// Where somebody waits for whatever is chosen.
+    pub(super) hurried: Vec<NodeId>,
 }
 
 impl Nodes {

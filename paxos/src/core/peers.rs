@@ -94,8 +94,49 @@ struct Peer {
     round_trip: Option<Duration>,
     /// Whether its present life has shown that it takes announcements.
     takes_announcements: bool,
-    /// The last one of its present life, and when it came.
-    announced: Option<(Announcement, Time)>,
+    /// The last one of its present life, with its clock.
+    announced: Option<(Bytes, WallClock)>,
+}
+
+/// What a peer's wall clock shows when this node's clock reads zero, in microseconds: between these two.
+#[derive(Clone, Copy, Debug)]
+struct WallClock {
+    /// When this was known.
+    at: Time,
+    earliest: i128,
+    /// Unknown as long as nothing has gone there and back.
+    latest: Option<i128>,
+}
+
+/// A clock gains or loses at most one second in so many: half a thousandth, which is what a system corrects it by, too.
+const DRIFT: u32 = 2_000;
+
+impl WallClock {
+    /// It showed this when a message left that has come in now. The message was not longer on its way than this.
+    fn new(clock_millis: u64, now: Time, longest: Option<Duration>) -> Self {
+        let earliest = i128::from(clock_millis) * 1_000 - i128::from(micros(now));
+        // Its last millisecond may have been nearly over.
+        let latest = longest.map(|longest| earliest + 1_000 + i128::from(whole_micros(longest)));
+        Self { at: now, earliest, latest }
+    }
+
+    /// What both say, so that the quickest message counts; the newer one alone if the clock was set in between. The two nodes'
+    /// clocks do not run alike, so what was known before says less with time.
+    fn and_then(self, newer: Self) -> Self {
+        let drift = i128::from(whole_micros(newer.at.since(self.at) / DRIFT));
+        let earliest = newer.earliest.max(self.earliest - drift);
+        let latest = newer.latest.into_iter().chain(self.latest.map(|latest| latest + drift)).min();
+        if latest.is_some_and(|latest| latest < earliest) {
+            newer
+        } else {
+            Self { earliest, latest, ..newer }
+        }
+    }
+
+    fn millis(self, now: Time) -> u64 {
+        let middle = self.latest.map_or(self.earliest, |latest| i128::midpoint(self.earliest, latest));
+        u64::try_from((middle + i128::from(micros(now))) / 1_000).unwrap_or_default()
+    }
 }
 
 impl Peer {
@@ -161,12 +202,8 @@ impl Peers {
         }
         peer.last = Some((beat, now));
         peer.quiet_since = now;
-        if let Some(echo) = beat.echo.filter(|echo| echo.incarnation == self.incarnation) {
-            let away = micros(now).checked_sub(echo.sent_micros);
-            if let Some(sample) = away.and_then(|away| away.checked_sub(echo.held_micros)) {
-                let sample = Duration::from_micros(sample);
-                peer.round_trip = Some(peer.round_trip.map_or(sample, |before| (before * 7 + sample) / 8));
-            }
+        if let Some(sample) = round_trip(beat, self.incarnation, now) {
+            peer.round_trip = Some(peer.round_trip.map_or(sample, |before| (before * 7 + sample) / 8));
         }
         if peer.alive != Some(true) {
             peer.alive = Some(true);
@@ -183,7 +220,11 @@ impl Peers {
         // A late beat, which was passed over, tells nothing.
         if peer.last.is_some_and(|(last, _)| last == beat) {
             peer.takes_announcements = true;
-            peer.announced = announcement.map(|announcement| (announcement, now)).or(peer.announced.take());
+            if let Some(Announcement { clock_millis, facts }) = announcement {
+                let clock = WallClock::new(clock_millis, now, round_trip(beat, self.incarnation, now));
+                let before = peer.announced.take().map(|(_, before)| before);
+                peer.announced = Some((facts, before.map_or(clock, |before| before.and_then(clock))));
+            }
         }
     }
 
@@ -202,11 +243,8 @@ impl Peers {
     /// What each peer that is heard has announced last in its present life, its clock moved on until now.
     pub fn announcements(&self, now: Time) -> BTreeMap<NodeId, Announcement> {
         let announced = |(node, peer): (&NodeId, &Peer)| {
-            let (Announcement { clock_millis, facts }, came) = peer.announced.as_ref()?;
-            let on_its_way = peer.round_trip.unwrap_or_default() / 2;
-            let since = u64::try_from((now.since(*came) + on_its_way).as_millis()).unwrap_or(u64::MAX);
-            let clock_millis = clock_millis.saturating_add(since);
-            Some((*node, Announcement { clock_millis, facts: facts.clone() }))
+            let (facts, clock) = peer.announced.as_ref()?;
+            Some((*node, Announcement { clock_millis: clock.millis(now), facts: facts.clone() }))
         };
         self.watched.iter().filter_map(announced).collect()
     }
@@ -230,7 +268,7 @@ impl Peers {
             let echo = peer.last.map(|(beat, came)| Echo {
                 incarnation: beat.incarnation,
                 sent_micros: beat.sent_micros,
-                held_micros: u64::try_from(now.since(came).as_micros()).unwrap_or(u64::MAX),
+                held_micros: whole_micros(now.since(came)),
             });
             let beat = Beat { incarnation: self.incarnation, sent_micros: micros(now), echo };
             beats.push((*node, beat));
@@ -263,8 +301,19 @@ impl Peers {
     }
 }
 
+/// How long a beat of this life and the one that came back were on their way together.
+fn round_trip(back: Beat, incarnation: Incarnation, now: Time) -> Option<Duration> {
+    let echo = back.echo.filter(|echo| echo.incarnation == incarnation)?;
+    let away = micros(now).checked_sub(echo.sent_micros)?;
+    away.checked_sub(echo.held_micros).map(Duration::from_micros)
+}
+
 fn micros(time: Time) -> u64 {
-    u64::try_from(time.since_origin().as_micros()).unwrap_or(u64::MAX)
+    whole_micros(time.since_origin())
+}
+
+fn whole_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -371,6 +420,46 @@ mod tests {
         assert_eq!(facts(&peers).unwrap(), "b");
         changes_until(&mut peers, 500, 1_500);
         assert!(facts(&peers).is_none() && !peers.takes_announcements(PEER), "it fell silent");
+    }
+
+    #[test]
+    fn a_slow_message_does_not_set_a_peers_clock() {
+        let mut peers = watching();
+        // A beat leaves here, takes so long, is answered at once, and the answer takes so long; the peer's clock is ahead.
+        let mut hear = |left: u64, there: u64, back: u64, ahead: u64| {
+            let (answered, now) = (left + there, left + there + back);
+            let echo = Echo { incarnation: Incarnation(7), sent_micros: left * 1_000, held_micros: 0 };
+            let beat = Beat { echo: Some(echo), ..beat(1, answered) };
+            let said = Announcement { clock_millis: ahead + answered, facts: Bytes::new() };
+            peers.heard(PEER, beat, at(now));
+            peers.announced(PEER, beat, Some(said), at(now));
+            peers.announcements(at(10_000))[&PEER].clock_millis - 10_000
+        };
+        let ahead = 1_000_000_000;
+        assert_eq!(hear(100, 300, 300, ahead), ahead);
+        assert_eq!(hear(800, 1, 1, ahead), ahead);
+        assert_eq!(hear(900, 1, 300, ahead), ahead, "by the last message alone it is 150 ms behind");
+        assert_eq!(hear(1_300, 300, 1, ahead), ahead, "or ahead");
+        assert_eq!(hear(1_700, 1, 1, ahead + 5_000), ahead + 5_000, "it was set");
+        assert_eq!(hear(1_800, 1, 1, 7), 7, "and set back");
+    }
+
+    #[test]
+    fn a_clock_that_runs_faster_is_followed_over_a_slow_link() {
+        let mut peers = watching();
+        // 100 ms there and 100 ms back, ten times a second, for three hours; it gains 50 us in a second.
+        let shows = |now: u64| 1_000_000_000 + now + now / 20_000;
+        for answered in (200..10_800_000).step_by(100) {
+            let echo =
+                Echo { incarnation: Incarnation(7), sent_micros: (answered - 100) * 1_000, held_micros: 0 };
+            let beat = Beat { echo: Some(echo), ..beat(1, answered) };
+            let now = at(answered + 100);
+            peers.heard(PEER, beat, now);
+            let said = Announcement { clock_millis: shows(answered), facts: Bytes::new() };
+            peers.announced(PEER, beat, Some(said), now);
+            let taken_for = peers.announcements(now)[&PEER].clock_millis;
+            assert!(taken_for.abs_diff(shows(answered + 100)) <= 2, "{taken_for} at {answered}");
+        }
     }
 
     #[test]

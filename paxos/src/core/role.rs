@@ -4,9 +4,8 @@ use alloc::{boxed::Box, vec::Vec};
 use core::{cmp::Ordering, mem};
 
 use super::{
-    Replica,
+    Base, Replica,
     alarm::Alarm,
-    base::Base,
     election::{Candidate, PreVote},
     gate::After,
     leader::Leader,

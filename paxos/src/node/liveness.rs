@@ -213,13 +213,14 @@ pub(super) async fn keep_watch(environment: Arc<Environment>, routes: Arc<Routes
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        let announcement = liveness.announcement();
         let beats: Vec<_> = {
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(environment.clock.now());
             liveness.tell(changes, &routes);
             beats.into_iter().map(|(peer, beat)| (peer, beat, peers.takes_announcements(peer))).collect()
         };
+        // The clock is read after the beats are dated: who hears them knows how long they have been on their way at the most.
+        let announcement = liveness.announcement();
         for (peer, beat, takes_announcements) in beats {
             let frame = if takes_announcements {
                 Outgoing::encode_announcing_beat(environment.identity, &beat, announcement.clone())

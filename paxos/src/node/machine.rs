@@ -127,12 +127,10 @@ impl Machine {
         if entry.slot <= self.applied {
             return;
         }
-        let is_open = |step: &Step| matches!(step, Step::Apply(run) if run.commands.len() < RUN_COMMANDS);
-        if !self.steps.back().is_some_and(is_open) {
-            self.steps.push_back(Step::Apply(mem::take(&mut self.spare)));
-        }
-        let Some(Step::Apply(run)) = self.steps.back_mut() else {
-            unreachable!("a run was pushed unless the last step is an open one");
+        let is_open = |step: &mut Step| matches!(step, Step::Apply(run) if run.commands.len() < RUN_COMMANDS);
+        let mut run = match self.steps.pop_back_if(is_open) {
+            Some(Step::Apply(run)) => run,
+            _ => mem::take(&mut self.spare),
         };
         run.upto = entry.slot;
         for chosen in entry.commands {
@@ -147,6 +145,7 @@ impl Machine {
                 payload: chosen.command.payload,
             });
         }
+        self.steps.push_back(Step::Apply(run));
     }
 
     /// Once all that was pushed is applied, the state is to be saved.

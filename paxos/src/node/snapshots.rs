@@ -92,8 +92,8 @@ impl Snapshots {
 
 /// What work on a group's snapshots has come to.
 pub(super) enum SnapshotEvent {
-    /// A snapshot of the group is durable, or not.
-    Saved { upto: Slot, began: Instant, result: Result<(), SnapshotError> },
+    /// A snapshot of the group is durable, with so many bytes, or not.
+    Saved { upto: Slot, began: Instant, result: Result<u64, SnapshotError> },
     /// A piece of a snapshot for a peer.
     ChunkLoaded { request: ChunkRequest, chunk: Result<Chunk, SnapshotError> },
     /// What became of a peer's piece.
@@ -197,19 +197,19 @@ fn runtime_ended() -> SnapshotError {
     SnapshotError::Stopped("the node's runtime has ended".into())
 }
 
-/// Writes a frozen state, and reads all of it back from the store: the log is trimmed behind it.
+/// Writes a frozen state, and reads all of it back from the store: the log is trimmed behind it. Returns how many bytes it has.
 pub(super) fn save(
     store: &dyn SnapshotStore,
     header: &SnapshotHeader,
     source: Box<dyn SnapshotSource>,
     cancel: Cancel,
-) -> Result<(), SnapshotError> {
+) -> Result<u64, SnapshotError> {
     let source = Box::new(Cancellable { inner: source, cancel: cancel.clone() });
     call(|| {
         store.save(header, source)?;
         let mut saved = Cancellable { inner: store.open(header.group, header.upto)?, cancel };
         let read = io::copy(&mut saved, &mut io::sink());
-        read.map(drop).map_err(|error| unread(header, error))
+        read.map_err(|error| unread(header, error))
     })
 }
 

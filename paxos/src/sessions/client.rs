@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    marker::PhantomData,
     string::String,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -19,70 +18,11 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use super::wire::{Answer, Call, Command, SessionId};
-use crate::{
-    error::ProposeError,
-    node::Group,
-    typed::{TypedError, TypedStateMachine, decode_reply, encode_command},
-    types::NodeId,
+use super::{
+    proposer::{Outcome, Proposer},
+    wire::{Answer, Call, Command, SessionId},
 };
-
-type Outcome = Result<Bytes, ProposeError>;
-
-/// Where a [`SessionClient`] proposes: a [`Group`] handle, or any `Fn(Vec<Bytes>, Duration) -> Future`, over a network
-/// of yours say.
-pub trait Proposer: Send + Sync + 'static {
-    /// Proposes commands in order, for at most `timeout`; one outcome for each. An error other than
-    /// [`Unknown`](ProposeError::Unknown) must mean that the command certainly did not happen and never will.
-    fn propose_all(
-        &self,
-        commands: Vec<Bytes>,
-        timeout: Duration,
-    ) -> impl Future<Output = Vec<Outcome>> + Send;
-
-    /// As [`propose_all`](Self::propose_all), for a single command.
-    fn propose(&self, command: Bytes, timeout: Duration) -> impl Future<Output = Outcome> + Send {
-        let outcomes = self.propose_all(vec![command], timeout);
-        async { outcomes.await.pop().unwrap_or(Err(ProposeError::Unknown)) }
-    }
-
-    /// The node that it proposes at, if that is known: so that the client can follow hints of who leads.
-    fn node(&self) -> Option<NodeId> {
-        None
-    }
-}
-
-impl Proposer for Group {
-    fn propose_all(
-        &self,
-        commands: Vec<Bytes>,
-        timeout: Duration,
-    ) -> impl Future<Output = Vec<Outcome>> + Send {
-        Self::propose_all(self, commands, Some(timeout))
-    }
-
-    fn propose(&self, command: Bytes, timeout: Duration) -> impl Future<Output = Outcome> + Send {
-        self.propose_within(command, timeout)
-    }
-
-    fn node(&self) -> Option<NodeId> {
-        Some(Self::node(self))
-    }
-}
-
-impl<F, R> Proposer for F
-where
-    F: Fn(Vec<Bytes>, Duration) -> R + Send + Sync + 'static,
-    R: Future<Output = Vec<Outcome>> + Send,
-{
-    fn propose_all(
-        &self,
-        commands: Vec<Bytes>,
-        timeout: Duration,
-    ) -> impl Future<Output = Vec<Outcome>> + Send {
-        self(commands, timeout)
-    }
-}
+use crate::error::ProposeError;
 
 /// How patient a [`SessionClient`] is.
 #[derive(Clone, Copy, Debug)]
@@ -244,8 +184,8 @@ impl<P: Proposer> SessionClient<P> {
     /// Replicates a burst of commands, at the cost of little more than one; each has its own result, in their order.
     ///
     /// What is repeated is repeated in order. So a proposer that takes the commands of a burst in order, and without
-    /// a gap, as [`Group`] does, executes them in order. A burst that is larger than the window goes in parts, one after
-    /// the other.
+    /// a gap, as [`Group`](crate::Group) does, executes them in order. A burst that is larger than the window goes in parts,
+    /// one after the other.
     pub async fn call_all(&self, commands: Vec<Bytes>) -> Vec<Result<Bytes, SessionError>> {
         let deadline = Instant::now() + self.0.options.deadline;
         let window = usize::try_from(self.0.options.window).unwrap_or(usize::MAX);
@@ -409,10 +349,12 @@ impl<P: Proposer> Inner<P> {
                     results[item.index] = Some(Err(SessionError::Unknown));
                 }
             }
-            if pending.is_empty() || expired || Instant::now() >= deadline {
+            let Some(error) = pending.first().map(|item| item.last.clone()) else {
+                return;
+            };
+            if expired || Instant::now() >= deadline {
                 return;
             }
-            let error = pending[0].last.clone();
             self.pause(at, attempt, &error, deadline).await;
         }
     }
@@ -499,41 +441,4 @@ fn no_answer() -> SessionError {
 fn stamp_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
-/// A [`SessionClient`] of a group that runs a [`Sessions`](super::Sessions)`<`[`Typed<M>`](crate::typed::Typed)`>`.
-#[derive(Debug)]
-pub struct TypedSessionClient<M, P> {
-    client: SessionClient<P>,
-    machine: PhantomData<fn(M)>,
-}
-
-impl<M, P> Clone for TypedSessionClient<M, P> {
-    fn clone(&self) -> Self {
-        Self { client: self.client.clone(), machine: PhantomData }
-    }
-}
-
-impl<M: TypedStateMachine, P: Proposer> TypedSessionClient<M, P> {
-    /// As [`SessionClient::new`].
-    pub fn new(proposers: impl IntoIterator<Item = P>, options: ClientOptions) -> Self {
-        Self { client: SessionClient::new(proposers, options), machine: PhantomData }
-    }
-
-    /// The untyped client.
-    pub const fn client(&self) -> &SessionClient<P> {
-        &self.client
-    }
-
-    /// As [`SessionClient::call`]. A command that is refused or not understood is a [`Misfit`](SessionError::Misfit): it
-    /// changed nothing. A reply that cannot be read is [lost](SessionError::ReplyDropped).
-    pub async fn call(&self, command: &M::Command) -> Result<M::Reply, SessionError> {
-        let misfit = |error: TypedError| SessionError::Misfit(std::format!("{error}"));
-        let command = encode_command(command).map_err(misfit)?;
-        let reply = self.client.call(command).await?;
-        decode_reply(&reply).map_err(|error| match error {
-            TypedError::Propose(ProposeError::ReplyLost(_)) => SessionError::ReplyDropped,
-            error => misfit(error),
-        })
-    }
 }

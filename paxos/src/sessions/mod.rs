@@ -46,24 +46,32 @@ mod answers;
 #[cfg(feature = "runtime")]
 mod client;
 mod pages;
+#[cfg(feature = "runtime")]
+mod proposer;
 mod replies;
 mod snapshot;
 mod table;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
+#[cfg(feature = "runtime")]
+mod typed;
 mod wire;
 
 use std::{boxed::Box, format, io, vec::Vec};
 
 use bytes::Bytes;
 
-#[cfg(feature = "runtime")]
-pub use self::client::{ClientOptions, Proposer, SessionClient, SessionError, TypedSessionClient};
 pub use self::wire::{Answer, Call, Command, SessionId};
 use self::{
     answers::Answers,
     replies::Replies,
     table::{Step, Table},
+};
+#[cfg(feature = "runtime")]
+pub use self::{
+    client::{ClientOptions, SessionClient, SessionError},
+    proposer::Proposer,
+    typed::TypedSessionClient,
 };
 use crate::{
     state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},

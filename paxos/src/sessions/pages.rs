@@ -3,7 +3,9 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::array;
 
-use super::table::Place;
+/// Where a session is in the table, and its replies in [`Replies`](super::replies::Replies). Used again for another
+/// session when it has ended.
+pub(super) type Place = u32;
 
 /// How many places share a page.
 const PAGE_PLACES: usize = 64;

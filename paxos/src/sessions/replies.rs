@@ -8,7 +8,10 @@ use std::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Limits, pages::Pages, table::Place};
+use super::{
+    Limits,
+    pages::{Pages, Place},
+};
 
 /// What a kept reply costs beside its bytes, for the bounds.
 pub(super) const OVERHEAD_BYTES: usize = 64;
@@ -96,7 +99,7 @@ impl Replies {
     /// The kept reply to a sequence of a session whose client needs nothing below `acked` any more.
     pub(super) fn get(&mut self, place: Place, sequence: u64, acked: u64) -> Option<Bytes> {
         let session = self.change(place, |session| session.release(acked));
-        Some(session.kept[session.index_of(sequence)?].reply.clone())
+        session.kept.get(session.index_of(sequence)?).map(|kept| kept.reply.clone())
     }
 
     /// A session has ended.

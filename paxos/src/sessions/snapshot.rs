@@ -19,8 +19,9 @@ use std::{
 use super::{
     Limits, Sessions,
     pages::Pages,
+    pages::Place,
     replies::{Kept, OfSession, Replies},
-    table::{MAX_CLOCK_MS, Pace, Place, Session, Table},
+    table::{MAX_CLOCK_MS, Pace, Session, Table},
     wire::{Answer, SessionId},
 };
 use crate::{

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use super::{
     Limits,
-    pages::Pages,
+    pages::{Pages, Place},
     wire::{Answer, Call, SessionId},
 };
 
@@ -47,10 +47,6 @@ impl Pace {
         clock_ms.max(now.min(MAX_CLOCK_MS))
     }
 }
-
-/// Where a session is in the table, and its replies in [`Replies`](super::replies::Replies). Used again for another
-/// session when it has ended.
-pub(super) type Place = u32;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Session {

@@ -15,9 +15,8 @@ use std::{boxed::Box, format, io, string::String, sync::Arc, thread, vec, vec::V
 use bytes::Bytes;
 
 use crate::{
-    snapshot::{Chunk, Received, SnapshotError, SnapshotHeader, SnapshotStore},
-    state_machine::SnapshotSource,
-    types::{ChosenMembership, GroupId, Member, Membership, NodeId, Slot},
+    snapshot::{Chunk, Received, SnapshotError, SnapshotStore},
+    types::{GroupId, Slot},
 };
 
 /// Why a check failed, in words.
@@ -51,6 +50,12 @@ macro_rules! ensure {
         }
     };
 }
+
+mod bed;
+
+use self::bed::{
+    A, B, Bed, Failing, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
+};
 
 type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
 
@@ -96,145 +101,6 @@ where
     let check = check.unwrap_or_else(|| panic!("there is no check named {name}"));
     if let Err(failure) = check.run(new_place) {
         panic!("{name}: {failure}");
-    }
-}
-
-/// Where a check takes place.
-struct Bed<'a> {
-    new_place: &'a mut dyn FnMut() -> Box<Open>,
-    open: Box<Open>,
-    store: Option<Box<dyn SnapshotStore>>,
-    /// Those of other nodes: they last as long as what opens them.
-    places: Vec<Box<Open>>,
-}
-
-impl Bed<'_> {
-    fn store(&self) -> &dyn SnapshotStore {
-        self.store.as_deref().expect("only `reopen` takes it away, for a moment")
-    }
-
-    /// As a restart of the node.
-    fn reopen(&mut self) -> Outcome {
-        self.store = None;
-        self.store = Some((self.open)()?);
-        Ok(())
-    }
-
-    /// Another node's store.
-    fn another(&mut self) -> Outcome<Box<dyn SnapshotStore>> {
-        let mut open = (self.new_place)();
-        let store = open()?;
-        self.places.push(open);
-        Ok(store)
-    }
-
-    /// What a store at a peer gives out of this snapshot.
-    fn transferred(&mut self, group: GroupId, upto: u64, bytes: usize) -> Outcome<Bytes> {
-        let peer = self.another()?;
-        save(&*peer, group, upto, bytes)?;
-        whole(&*peer, group, upto)
-    }
-}
-
-const A: GroupId = GroupId(1);
-const B: GroupId = GroupId(2);
-
-/// Writes in pieces of an odd length.
-struct State(Vec<u8>);
-
-impl SnapshotSource for State {
-    fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
-        self.0.chunks(1_009).try_for_each(|piece| to.write_all(piece))
-    }
-}
-
-struct Failing;
-
-impl SnapshotSource for Failing {
-    fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
-        to.write_all(&vec![7; 100_000])?;
-        Err(io::Error::other("told to fail"))
-    }
-}
-
-fn header(group: GroupId, upto: u64) -> SnapshotHeader {
-    SnapshotHeader {
-        group,
-        upto: Slot(upto),
-        membership: ChosenMembership::first(Membership::new([Member::voter(NodeId(1), "here")])),
-        hash: upto.wrapping_mul(0x9e37_79b9_7f4a_7c15),
-        ..SnapshotHeader::default()
-    }
-}
-
-/// Differs between groups, slots and places.
-fn state(group: GroupId, upto: u64, bytes: usize) -> Vec<u8> {
-    let seed = upto ^ u64::from(group.0) << 32;
-    let word = |index: u64| (seed ^ index).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
-    (0..).flat_map(word).take(bytes).collect()
-}
-
-fn save(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes: usize) -> Outcome {
-    let source = Box::new(State(state(group, upto, bytes)));
-    Ok(store.save(&header(group, upto), source)?)
-}
-
-/// The store's newest snapshot is this one, and its state is what was saved.
-fn holds(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes: usize) -> Outcome {
-    let found = store.newest(group)?;
-    ensure!(found.damaged.is_empty(), "a sound store reports {:?}", found.damaged);
-    let newest = found.newest.map(|header| header.upto);
-    ensure!(newest == Some(Slot(upto)), "the newest is {newest:?} instead of {upto}");
-    gives(store, group, upto, bytes)
-}
-
-fn gives(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes: usize) -> Outcome {
-    let mut read = Vec::new();
-    store.open(group, Slot(upto))?.read_to_end(&mut read)?;
-    ensure!(
-        read == state(group, upto, bytes),
-        "the state as of {upto} has changed ({} bytes instead of {bytes})",
-        read.len()
-    );
-    Ok(())
-}
-
-fn holds_nothing(store: &dyn SnapshotStore, group: GroupId) -> Outcome {
-    let found = store.newest(group)?;
-    ensure!(found.newest.is_none(), "{found:?} instead of nothing");
-    Ok(())
-}
-
-/// All bytes, as a peer would fetch them.
-fn whole(store: &dyn SnapshotStore, group: GroupId, upto: u64) -> Outcome<Bytes> {
-    let Chunk { total, data } = store.read_chunk(group, Slot(upto), 0, usize::MAX)?;
-    ensure!(data.len() as u64 == total, "{} bytes of {total}", data.len());
-    Ok(data)
-}
-
-fn store_piece(
-    store: &dyn SnapshotStore,
-    upto: u64,
-    bytes: &Bytes,
-    piece: core::ops::Range<usize>,
-) -> Result<Received, SnapshotError> {
-    let chunk = Chunk { total: bytes.len() as u64, data: bytes.slice(piece.clone()) };
-    store.store_chunk(A, Slot(upto), piece.start as u64, chunk)
-}
-
-/// Stores the bytes in pieces of this length, from where the store says.
-fn store_all(
-    store: &dyn SnapshotStore,
-    upto: u64,
-    bytes: &Bytes,
-    piece: usize,
-) -> Result<Received, SnapshotError> {
-    let mut from = 0;
-    loop {
-        match store_piece(store, upto, bytes, from..(from + piece).min(bytes.len()))? {
-            Received::UpTo(next) if next > from as u64 => from = next as usize,
-            end => return Ok(end),
-        }
     }
 }
 

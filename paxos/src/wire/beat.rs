@@ -124,7 +124,7 @@ impl Outgoing {
     fn encode_told(sender: Identity, told: Told) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: TAKES_ANNOUNCEMENTS };
-        FrameWriter::frame(&(prefix, told), Lane::Control)
+        Self::of(&(prefix, told), Lane::Control)
     }
 }
 

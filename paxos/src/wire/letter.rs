@@ -53,7 +53,7 @@ impl Outgoing {
     pub fn encode_letter(sender: Identity, letter: Bytes) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: NO_GROUP };
-        FrameWriter::frame(&(prefix, Letter(letter)), Lane::Bulk)
+        Self::of(&(prefix, Letter(letter)), Lane::Bulk)
     }
 }
 

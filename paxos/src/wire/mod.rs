@@ -26,7 +26,7 @@ use core::{ops::Range, slice};
 use bytes::Bytes;
 
 pub use self::frames::{Frame, Frames, frame_length};
-use self::writer::FrameWriter;
+use self::{field::Field, writer::FrameWriter};
 use crate::{
     core::Message,
     types::{ClusterId, GroupId, NodeId, StorageId},
@@ -151,7 +151,14 @@ impl Outgoing {
     /// Encodes a message. Fails only with [`WireError::TooLarge`].
     pub fn encode(envelope: &Envelope) -> Result<Self, WireError> {
         let lane = if envelope.message.is_bulk() { Lane::Bulk } else { Lane::Control };
-        FrameWriter::frame(envelope, lane)
+        Self::of(envelope, lane)
+    }
+
+    /// The frame with these contents, from its cluster on.
+    fn of(contents: &impl Field, lane: Lane) -> Result<Self, WireError> {
+        let mut writer = FrameWriter::new(contents.room());
+        contents.put(&mut writer);
+        writer.finish(lane)
     }
 
     /// Which connection to use.

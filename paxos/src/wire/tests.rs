@@ -1,6 +1,13 @@
 mod any;
+mod released;
 
-use alloc::{collections::BTreeSet, format, string::ToString, vec, vec::Vec};
+use alloc::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
 
 use core::time::Duration;
 
@@ -11,7 +18,7 @@ use self::any::any_message;
 use super::*;
 use crate::{
     core::Checkpoint,
-    types::{Ballot, Entry, EntryKind, Incarnation, Slot},
+    types::{Ballot, Entry, EntryKind, Identity, Incarnation, Slot},
 };
 
 fn envelope(message: Message) -> Envelope {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     CHECKSUM, CHECKSUMMED_FROM, INLINE_BYTES, LENGTH, Lane, MAGIC, MAX_FRAME_BYTES, Outgoing, Parts, VERSION,
-    WireError, field::Field,
+    WireError,
 };
 
 /// A frame that is being built.
@@ -17,16 +17,14 @@ pub(super) struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// The frame with these contents, from its cluster on.
-    pub(super) fn frame(contents: &impl Field, lane: Lane) -> Result<Outgoing, WireError> {
-        let mut writer =
-            Self { buffer: Vec::with_capacity(CHECKSUMMED_FROM + contents.room()), large: Vec::new() };
+    /// A frame whose contents, from its cluster on, take so much room.
+    pub(super) fn new(room: usize) -> Self {
+        let mut buffer = Vec::with_capacity(CHECKSUMMED_FROM + room);
         let [p, x] = MAGIC;
         // Length and checksum are filled in at the end.
         let start: [u8; CHECKSUMMED_FROM] = [p, x, VERSION, 0, 0, 0, 0, 0, 0, 0, 0];
-        writer.buffer.extend_from_slice(&start);
-        contents.put(&mut writer);
-        writer.finish(lane)
+        buffer.extend_from_slice(&start);
+        Self { buffer, large: Vec::new() }
     }
 
     /// Appends a value, without copying it if it is large.
@@ -40,7 +38,7 @@ impl FrameWriter {
     }
 
     #[inline]
-    fn finish(mut self, lane: Lane) -> Result<Outgoing, WireError> {
+    pub(super) fn finish(mut self, lane: Lane) -> Result<Outgoing, WireError> {
         let bytes = self.buffer.len() + self.large.iter().map(|(_, value)| value.len()).sum::<usize>();
         if bytes > MAX_FRAME_BYTES {
             return Err(WireError::TooLarge { bytes, max: MAX_FRAME_BYTES });

@@ -14,6 +14,8 @@ pub(super) const SIGN_OF_LIFE: &[u8] = b"Px..";
 
 /// How large the buffer of a connection is, in bytes, unless a frame is larger.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
+/// Of a frame that is larger, so many times as much fits in as has arrived.
+const GROWTH: usize = 16;
 
 /// Cuts a stream into frames without copying: as many at once as have arrived whole.
 #[derive(Debug)]
@@ -66,8 +68,13 @@ impl Decoder for FrameCodec {
             return Ok(None);
         };
         if buffer.len() < first {
-            // Room grows with what has really arrived, not with what was announced.
-            buffer.reserve((first - buffer.len()).min(buffer.len().max(BUFFER_BYTES)));
+            // Room grows with what has really arrived, not with what was announced; in large steps, as all of it moves each time.
+            let room = first.min((GROWTH * buffer.len()).max(BUFFER_BYTES));
+            if buffer.capacity() < room {
+                let mut larger = BytesMut::with_capacity(room);
+                larger.extend_from_slice(buffer);
+                *buffer = larger;
+            }
             return Ok(None);
         }
         let mut whole = first;

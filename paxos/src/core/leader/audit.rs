@@ -1,7 +1,14 @@
-//! The leader compares what its peers have applied with what it has: see [`audit`](crate::core::audit).
+//! The leader looks whether its peers are sound: whether they have applied the same ([`audit`](crate::core::audit)), and
+//! still have what they said to have ([`rollback`](super::rollback)).
 
 use super::Leader;
-use crate::core::{alarm::Alarm, base::Base, message::Message, next::Next, report::Checkpoint};
+use crate::core::{
+    Base,
+    alarm::Alarm,
+    message::Message,
+    next::Next,
+    report::{Checkpoint, Life},
+};
 use crate::planted;
 use crate::types::{Member, NodeId, Quarantine};
 
@@ -61,5 +68,37 @@ impl Leader {
         let wrong = wrong.map(|(node, _)| *node).collect();
         base.send_all(wrong, Message::Diverged { ballot: self.ballot, right });
         Next::Stay
+    }
+
+    /// A peer has answered the heartbeat of this round. False if its disk has gone back, so that nothing that it says
+    /// counts.
+    pub(super) fn disk_is_sound(
+        &mut self,
+        base: &mut Base,
+        peer: NodeId,
+        round: u64,
+        sent: u64,
+        life: Life,
+    ) -> bool {
+        let Some(progress) = self.peers.get_mut(peer) else {
+            return false;
+        };
+        if !progress.may_vote(peer, base.log.members()) {
+            return true;
+        }
+        let was_known = progress.reported.lost().is_some();
+        let Some(lost) = progress.reported.take(life, round, sent) else {
+            return true;
+        };
+        let incarnation = progress.reported.incarnation();
+        if !planted::is("rolled_back_counts") {
+            // Nobody knows which life has told it.
+            self.reconfiguration.promises.forget(peer);
+        }
+        if !was_known {
+            base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
+        }
+        base.send(peer, Message::RolledBack { ballot: self.ballot, incarnation, lost });
+        planted::is("rolled_back_counts")
     }
 }

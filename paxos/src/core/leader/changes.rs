@@ -2,45 +2,24 @@
 
 use alloc::vec::Vec;
 
-use super::{Leader, progress::Progress, reconfigure::Stage};
-use crate::core::{
-    base::Base,
-    io::{Output, Token},
-    message::Message,
-    requests::Asker,
-};
+use super::{Leader, progress::Progress, stage::ChangeRequest};
+use crate::core::Base;
 use crate::planted;
-use crate::types::{Change, ChangeRejection, Member, Membership, NodeId, Role, StorageId};
+use crate::types::{ChangeRejection, Member, Membership, NodeId, Role, StorageId};
 
 /// How far above all known rounds the rounds of a member begin that has lost its disk: that may have used some that
 /// nobody has seen. Each took it a pre-vote that a quorum granted and an election that failed.
 const ROUND_GAP: u64 = 1 << 20;
 
-/// A change that was asked for.
-#[derive(Clone, Debug, Hash)]
-pub(crate) struct ChangeRequest {
-    /// The version of the membership that it is for.
-    pub(crate) expected: u64,
-    pub(crate) changes: Vec<Change>,
-    pub(crate) force: bool,
-}
-
 /// Changes that users ask for.
 impl Leader {
-    /// Makes a change that was asked for, unless there is something against it; the nodes that it takes out are
-    /// drained before.
-    pub(crate) fn on_change(&mut self, base: &mut Base, asker: Asker, change: ChangeRequest) {
-        let next = match self.check_change(base, &change) {
-            Ok(next) => next,
-            Err(refusal) => return base.answer_change(asker, Err(refusal)),
-        };
-        self.reconfiguration.asker = Some(asker);
-        let leaving = self.leaving(base, &next);
-        if leaving.is_empty() {
-            self.propose_membership(base, &next, None);
-        } else {
-            self.drain(base, &leaving, change);
-        }
+    /// The members that the next membership lacks and that can be told: this node, and those that it hears.
+    pub(super) fn leaving(&self, base: &Base, next: &Membership) -> Vec<NodeId> {
+        let members = base.log.members().members.iter().map(|member| member.node);
+        let leaves = members
+            .filter(|node| next.member(*node).is_none() && !planted::is("removal_without_drain"))
+            .filter(|node| *node == base.identity.node || self.is_alive(base, *node));
+        leaves.collect()
     }
 
     /// The membership that a change leads to.
@@ -110,14 +89,8 @@ impl Leader {
 
 /// Changes that need nobody's word.
 impl Leader {
-    /// Records disks, admits members with new ones, promotes learners.
-    pub(super) fn tend_membership(&mut self, base: &mut Base) {
-        if let Some(next) = self.own_change(base) {
-            self.propose_membership(base, &next, None);
-        }
-    }
-
-    fn own_change(&self, base: &Base) -> Option<Membership> {
+    /// Records disks, admits members with new ones, promotes learners: the membership after that, if it is another one.
+    pub(super) fn own_change(&self, base: &Base) -> Option<Membership> {
         let is_busy = !self.reconfiguration.is_steady() || self.handover.is_open() || !self.has_adopted();
         if is_busy || base.log.chosen() < self.inherited {
             return None;
@@ -174,51 +147,4 @@ impl Leader {
 /// The first round of a member whose earlier ballots nobody remembers.
 fn next_first_round(base: &Base) -> u64 {
     base.log.highest_ballot().round.saturating_add(ROUND_GAP)
-}
-
-/// Answering.
-impl Leader {
-    pub(super) fn answer_change(&mut self, base: &mut Base, result: Result<Membership, ChangeRejection>) {
-        if let Some(asker) = self.reconfiguration.asker.take() {
-            base.answer_change(asker, result);
-        }
-    }
-
-    /// The change under way is complete: whoever waits for it is told.
-    pub(super) fn finish_change(&mut self, base: &mut Base) {
-        self.answer_change(base, Ok(base.log.members().clone()));
-    }
-
-    /// This leadership ends, perhaps with a change under way: it is known to have happened once its membership is chosen,
-    /// and not to have happened as long as it is not proposed.
-    pub(super) fn give_up_change(&mut self, base: &mut Base) {
-        match &self.reconfiguration.stage {
-            Stage::Draining(..) => self.answer_change(base, Err(ChangeRejection::NoLeader)),
-            Stage::Proposed(next, _) if next != base.log.members() => {
-                if let Some(Asker::Own(token)) = self.reconfiguration.asker.take() {
-                    base.outputs.push_back(Output::Unknown { token });
-                }
-                // It may come to nothing, and with it where it says the members are.
-                base.outputs.push_back(Output::Peers(base.members_as_told().clone()));
-            }
-            _ => self.finish_change(base),
-        }
-    }
-
-    /// A user of this node waits for its change no longer. Whether it was this one.
-    pub(crate) fn forget_asker(&mut self, token: Token) -> bool {
-        self.reconfiguration.asker.take_if(|asker| *asker == Asker::Own(token)).is_some()
-    }
-}
-
-impl Base {
-    /// Tells whoever has asked for other members what became of that.
-    pub(crate) fn answer_change(&mut self, asker: Asker, result: Result<Membership, ChangeRejection>) {
-        match asker {
-            Asker::Own(token) => self.outputs.push_back(Output::MembershipChanged { token, result }),
-            Asker::Peer { node, number } => {
-                self.send(node, Message::MembershipChanged { token: number, result });
-            }
-        }
-    }
 }

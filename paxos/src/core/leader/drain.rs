@@ -10,12 +10,10 @@
 //! and is told nothing any more takes commands again, and so does one that follows another leader, or none. A node that
 //! is out hears no more heartbeats, so it is drained until it knows.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::collections::BTreeMap;
 
-use super::{Leader, changes::ChangeRequest, reconfigure::Stage};
-use crate::core::{base::Base, message::Message, receivers::Receivers};
-use crate::planted;
-use crate::types::{Ballot, Membership, NodeId, Time};
+use crate::core::{Base, message::Message, receivers::Receivers};
+use crate::types::{Ballot, NodeId, Time};
 
 /// The nodes that a change takes out.
 #[derive(Clone, Debug, Hash)]
@@ -28,6 +26,20 @@ pub(super) struct Drain {
 }
 
 impl Drain {
+    /// Tells these nodes to drain.
+    pub(super) fn begin(base: &mut Base, ballot: Ballot, number: u64, leaving: &[NodeId]) -> Self {
+        let own = base.identity.node;
+        if leaving.contains(&own) {
+            base.requests.drain_own(ballot, number);
+        }
+        let others = leaving.iter().filter(|node| **node != own);
+        let told = others.map(|node| (*node, false)).collect();
+        let drain = Self { number, told, give_up_at: base.now.plus(base.config.election_timeout) };
+        let (to, message) = drain.message(ballot, leaving);
+        base.send_all(to, message);
+        drain
+    }
+
     /// What those of these nodes are told that leave.
     pub(super) fn message(&self, ballot: Ballot, among: &[NodeId]) -> (Receivers, Message) {
         let leaves = |node: &&NodeId| self.told.contains_key(*node);
@@ -35,64 +47,19 @@ impl Drain {
         (to, Message::Drain { ballot, number: self.number })
     }
 
-    /// Whether nothing is open any more at those who leave, or they have had their time.
-    pub(super) fn is_over(&self, base: &Base) -> bool {
-        let own_open = base.requests.is_draining() && base.requests.proposals.has_numbered();
-        let is_open = own_open || self.told.values().any(|is_drained| !is_drained);
-        !is_open || base.now >= self.give_up_at
-    }
-}
-
-impl Leader {
-    /// The members that the next membership lacks and that can be told: this node, and those that it hears.
-    pub(super) fn leaving(&self, base: &Base, next: &Membership) -> Vec<NodeId> {
-        let members = base.log.members().members.iter().map(|member| member.node);
-        let leaves = members
-            .filter(|node| next.member(*node).is_none() && !planted::is("removal_without_drain"))
-            .filter(|node| *node == base.identity.node || self.is_alive(base, *node));
-        leaves.collect()
-    }
-
-    /// Tells these nodes to drain, and keeps the change until they have.
-    pub(super) fn drain(&mut self, base: &mut Base, leaving: &[NodeId], change: ChangeRequest) {
-        let own = base.identity.node;
-        self.reconfiguration.drains += 1;
-        let number = self.reconfiguration.drains;
-        if leaving.contains(&own) {
-            base.requests.drain_own(self.ballot, number);
-        }
-        let others = leaving.iter().filter(|node| **node != own);
-        let told = others.map(|node| (*node, false)).collect();
-        let drain = Drain { number, told, give_up_at: base.now.plus(base.config.election_timeout) };
-        let (to, message) = drain.message(self.ballot, leaving);
-        base.send_all(to, message);
-        self.reconfiguration.stage = Stage::Draining(drain, change);
-    }
-
-    /// A node that this leader takes out has nothing open.
-    pub(crate) fn on_drained(&mut self, from: NodeId, ballot: Ballot, number: u64) {
-        if self.ballot == ballot
-            && let Stage::Draining(drain, _) = &mut self.reconfiguration.stage
-            && drain.number == number
-            && let Some(is_drained) = drain.told.get_mut(&from)
+    /// This node has nothing open.
+    pub(super) fn note_drained(&mut self, node: NodeId, number: u64) {
+        if self.number == number
+            && let Some(is_drained) = self.told.get_mut(&node)
         {
             *is_drained = true;
         }
     }
 
-    /// The nodes that a change takes out have been drained: makes it, unless there is something against it by now.
-    pub(super) fn end_drain(&mut self, base: &mut Base) {
-        let stage = core::mem::replace(&mut self.reconfiguration.stage, Stage::Steady);
-        let Stage::Draining(drain, change) = stage else {
-            return;
-        };
-        match self.check_change(base, &change) {
-            Ok(next) => self.propose_membership(base, &next, Some(drain)),
-            Err(refusal) => {
-                // The others notice by themselves.
-                base.requests.stop_draining();
-                self.answer_change(base, Err(refusal));
-            }
-        }
+    /// Whether nothing is open any more at those who leave, or they have had their time.
+    pub(super) fn is_over(&self, base: &Base) -> bool {
+        let own_open = base.requests.is_draining() && base.requests.proposals.has_numbered();
+        let is_open = own_open || self.told.values().any(|is_drained| !is_drained);
+        !is_open || base.now >= self.give_up_at
     }
 }

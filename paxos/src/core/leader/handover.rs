@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Leader, progress::Progress};
-use crate::core::{base::Base, io::Token, message::Message, next::Next, rejection::TransferRejection};
+use crate::core::{Base, io::Token, message::Message, next::Next, rejection::TransferRejection};
 use crate::planted;
 use crate::types::{Member, Membership, NodeId, Role, Slot, Time};
 
@@ -278,7 +278,7 @@ impl Leader {
         if !base.config.balance_leaders && drawn.iter().any(|member| member.node == own) {
             return Some(own);
         }
-        let mut ticket = base.group().0 as usize;
+        let mut ticket = base.log.group().0 as usize;
         while !drawn.is_empty() {
             let place = ticket % drawn.len();
             ticket /= drawn.len();

@@ -1,16 +1,10 @@
-//! Heartbeats: how a leader shows that it lives and hears who follows it, with all that an answer tells.
+//! Heartbeats: how a leader shows that it lives, and what it may rely on since: that it is followed, and its lease.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use super::{Leader, progress::Progress};
-use crate::core::{
-    base::Base,
-    message::Message,
-    next::Next,
-    receivers::Receivers,
-    report::{AcceptorId, Pulse},
-};
+use crate::core::{Base, message::Message, receivers::Receivers};
 use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Slot, Time};
 
@@ -57,7 +51,7 @@ impl Heartbeats {
     }
 
     /// When a heartbeat was sent, if that is remembered.
-    fn sent_at(&self, round: u64) -> Option<Time> {
+    pub(super) fn sent_at(&self, round: u64) -> Option<Time> {
         self.sent.iter().find(|(sent, _)| *sent == round).map(|(_, at)| *at)
     }
 }
@@ -72,26 +66,19 @@ impl Leader {
 
     /// As [`heartbeat`](Self::heartbeat), to some only: it takes no regular one's place.
     pub(super) fn heartbeat_to(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) {
+        let (to, round) = self.begin_round(base, to);
+        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
         let lease = base.config.lease.map_or(Duration::ZERO, |lease| lease.duration);
         let checkpoint = self.checkpoint_to_compare(base);
-        self.beat(base, to, |ballot, start, chosen, round| Message::Heartbeat {
-            ballot,
-            start,
-            chosen,
-            round,
-            lease,
-            checkpoint,
-        });
+        base.send_all(to, Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint });
     }
 
     /// A heartbeat that asks the peers to rest.
     pub(super) fn ask_to_rest(&mut self, base: &mut Base) {
+        let (to, round) = self.begin_round(base, |_| true);
+        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
         let checkpoint = self.checkpoint_to_compare(base);
-        self.beat(
-            base,
-            |_| true,
-            |ballot, start, chosen, round| Message::Rest { ballot, start, chosen, round, checkpoint },
-        );
+        base.send_all(to, Message::Rest { ballot, start, chosen, round, checkpoint });
         self.beat_later(base);
     }
 
@@ -100,12 +87,8 @@ impl Leader {
         self.heartbeats.next_at = base.now.next_multiple_of(base.config.heartbeat_interval);
     }
 
-    fn beat(
-        &mut self,
-        base: &mut Base,
-        to: impl Fn(NodeId) -> bool,
-        message: impl FnOnce(Ballot, Slot, Slot, u64) -> Message,
-    ) {
+    /// Sends whatever goes before a heartbeat. Returns to whom that goes, and its number.
+    fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
         self.hurry_copies(base, |node, _| to(node));
         base.snapshots.trim_soon();
         let (now, chosen) = (base.now, base.log.chosen());
@@ -132,11 +115,11 @@ impl Leader {
             let (at, membership) = (latest.at, latest.membership.clone());
             base.send_all(silent, Message::Members { at, membership });
         }
-        base.send_all(receivers, message(self.ballot, self.start, chosen, round));
+        (receivers, round)
     }
 }
 
-/// Hearing.
+/// Whether it is followed.
 impl Leader {
     /// Whether a quorum has followed this leader within an election timeout, as far as is known.
     pub(super) fn was_followed(&self, base: &Base) -> bool {
@@ -151,50 +134,6 @@ impl Leader {
             // A peer that has not been heard has the time until then.
             peer.is_some_and(|peer| base.now.since(peer.contact.at) < base.config.election_timeout)
         })
-    }
-
-    pub(crate) fn on_heartbeat_reply(
-        &mut self,
-        base: &mut Base,
-        (from, storage): AcceptorId,
-        ballot: Ballot,
-        pulse: Pulse,
-    ) -> Next {
-        let Some(peer) = self.peers.get_mut(from).filter(|_| self.ballot == ballot) else {
-            return Next::Stay;
-        };
-        // Only answers to new heartbeats tell which disk a node has now: others may be late.
-        if *peer.storage.get_or_insert(storage) != storage {
-            if pulse.round <= peer.contact.answered {
-                return Next::Stay;
-            }
-            *peer = Progress::of_disk(storage, self.start, base.now);
-        }
-        if !self.disk_is_sound(base, from, pulse.round, pulse.life) {
-            return Next::Stay;
-        }
-        // A heartbeat that is not remembered was sent too long ago to grant anything.
-        let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
-        let now = base.now;
-        let Some(peer) = self.peers.get_mut(from) else {
-            return Next::Stay;
-        };
-        peer.acknowledged(pulse.accepted, pulse.chosen, now);
-        peer.heartbeat_answered(pulse.round, pulse.received, now);
-        let contact = &mut peer.contact;
-        contact.heard(now);
-        contact.granted = contact.granted.max(granted);
-        if pulse.leased && planted::is("lease_from_arrival") {
-            contact.granted = Some(now);
-        }
-        if pulse.round >= contact.answered {
-            contact.answered = pulse.round;
-            contact.is_ready = pulse.ready;
-        }
-        self.count_votes(base);
-        base.note_watermark(from, pulse.chosen);
-        self.confirm_reads(base);
-        self.compare_with_peer(base, from, pulse.checkpoint)
     }
 }
 

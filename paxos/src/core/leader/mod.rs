@@ -7,7 +7,7 @@
 //! | [`replication`] | sends entries and the watermark: to whom, and when |
 //! | [`heartbeats`] | shows that it lives, and hears who follows it |
 //! | [`reads`] | proves that it still leads, for linearizable reads |
-//! | [`reconfigure`], [`changes`], [`drain`] | changes the members |
+//! | [`reconfigure`], by [`stage`]s, with [`changes`] and [`drain`] | changes the members |
 //! | [`handover`] | makes another node leader |
 //! | [`rest`] | falls silent when there is nothing to do |
 //! | [`audit`], [`rollback`] | finds peers that have applied something else, or whose disks were set back |
@@ -25,17 +25,24 @@ mod reconfigure;
 mod replication;
 mod rest;
 mod rollback;
+mod stage;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-pub(super) use self::changes::ChangeRequest;
+pub(super) use self::stage::ChangeRequest;
 use self::{
     handover::Handover, heartbeats::Heartbeats, progress::Progress, proposing::Intake, reads::LeaderReads,
-    reconfigure::Reconfiguration, replication::Delays, rest::Rest,
+    replication::Delays, rest::Rest, stage::Reconfiguration,
 };
 use super::{
-    base::Base, by_node::ByNode, log::NewlyChosen, next::Next, promises::Promises, report::AcceptorId,
-    snapshots::Laggard, status::PeerStatus,
+    Base,
+    by_node::ByNode,
+    log::NewlyChosen,
+    next::Next,
+    promises::Promises,
+    report::{AcceptorId, Pulse},
+    snapshots::Laggard,
+    status::PeerStatus,
 };
 use crate::planted;
 use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
@@ -95,7 +102,7 @@ impl Leader {
         if by_hand {
             leader.keep_leading(base);
         }
-        base.begin_to_follow(ballot, start);
+        base.log.begin_to_follow(ballot, start);
         base.set_leader(Some(ballot));
         base.requests.reads.take_back();
         leader.adopt(base);
@@ -122,7 +129,9 @@ impl Leader {
         if !self.was_followed(base) {
             return base.step_down();
         }
-        self.tend_membership(base);
+        if let Some(next) = self.own_change(base) {
+            self.propose_membership(base, &next, None);
+        }
         self.heartbeat_or_rest(base);
         self.follow_preference(base);
         Next::Stay
@@ -231,7 +240,52 @@ impl Leader {
         peer.acknowledged(upto, chosen, base.now);
         peer.contact.heard(base.now);
         self.count_votes(base);
-        base.note_watermark(from, chosen);
+        base.log.note_watermark(from, chosen);
+    }
+
+    /// A peer has answered a heartbeat.
+    pub(super) fn on_heartbeat_reply(
+        &mut self,
+        base: &mut Base,
+        (from, storage): AcceptorId,
+        ballot: Ballot,
+        pulse: Pulse,
+    ) -> Next {
+        let Some(peer) = self.peers.get_mut(from).filter(|_| self.ballot == ballot) else {
+            return Next::Stay;
+        };
+        // Only answers to new heartbeats tell which disk a node has now: others may be late.
+        if *peer.storage.get_or_insert(storage) != storage {
+            if pulse.round <= peer.contact.answered {
+                return Next::Stay;
+            }
+            *peer = Progress::of_disk(storage, self.start, base.now);
+        }
+        if !self.disk_is_sound(base, from, pulse.round, self.heartbeats.round(), pulse.life) {
+            return Next::Stay;
+        }
+        // A heartbeat that is not remembered was sent too long ago to grant anything.
+        let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
+        let now = base.now;
+        let Some(peer) = self.peers.get_mut(from) else {
+            return Next::Stay;
+        };
+        peer.acknowledged(pulse.accepted, pulse.chosen, now);
+        peer.heartbeat_answered(pulse.round, pulse.received, now);
+        let contact = &mut peer.contact;
+        contact.heard(now);
+        contact.granted = contact.granted.max(granted);
+        if pulse.leased && planted::is("lease_from_arrival") {
+            contact.granted = Some(now);
+        }
+        if pulse.round >= contact.answered {
+            contact.answered = pulse.round;
+            contact.is_ready = pulse.ready;
+        }
+        self.count_votes(base);
+        base.log.note_watermark(from, pulse.chosen);
+        self.confirm_reads(base);
+        self.compare_with_peer(base, from, pulse.checkpoint)
     }
 
     /// This node's own accepts up to `upto` are durable.
@@ -246,7 +300,8 @@ impl Leader {
     fn count_votes(&mut self, base: &mut Base) {
         loop {
             let slot = base.log.chosen().next();
-            if slot >= self.next || !self.is_chosen(slot, base.log.electorate(), base.own()) {
+            let own_voted = slot <= self.own_matched;
+            if slot >= self.next || !self.is_chosen(own_voted, slot, base.log.electorate(), base.own()) {
                 break;
             }
             let newly = base.advance_chosen();
@@ -254,12 +309,8 @@ impl Leader {
         }
     }
 
-    fn is_chosen(&self, slot: Slot, members: &Membership, own: AcceptorId) -> bool {
-        self.is_chosen_if(slot <= self.own_matched, slot, members, own)
-    }
-
     /// Whether the slot is chosen if this node has voted for it, or has not.
-    fn is_chosen_if(&self, own_voted: bool, slot: Slot, members: &Membership, own: AcceptorId) -> bool {
+    fn is_chosen(&self, own_voted: bool, slot: Slot, members: &Membership, own: AcceptorId) -> bool {
         let mut votes = 0;
         members.is_quorum(|voter| {
             let voted = self.voter_satisfies(voter, own, |peer| peer.voted(slot), || own_voted);
@@ -271,7 +322,7 @@ impl Leader {
     /// Whether the next slot is chosen as soon as this node has voted itself.
     pub(super) fn lacks_own_vote(&self, base: &Base) -> bool {
         let slot = base.log.chosen().next();
-        slot < self.next && self.is_chosen_if(true, slot, base.log.electorate(), base.own())
+        slot < self.next && self.is_chosen(true, slot, base.log.electorate(), base.own())
     }
 
     /// The watermark moved over an entry: the peers must hear of it.
@@ -299,6 +350,11 @@ impl Leader {
             self.on_chosen(base, *newly);
         }
         Next::Stay
+    }
+
+    /// Whether everything that earlier leaders may have got chosen has been proposed again.
+    pub(super) fn has_adopted(&self) -> bool {
+        !self.reconfiguration.bars_proposals() && self.next > self.inherited
     }
 
     /// Sends nothing but heartbeats to this peer until it answers one.

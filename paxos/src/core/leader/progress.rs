@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::rollback::ReportedState;
 use crate::core::report::Checkpoint;
 use crate::planted;
-use crate::types::{NodeId, Slot, StorageId, Time};
+use crate::types::{Membership, NodeId, Slot, StorageId, Time};
 
 /// How many heartbeats are remembered for telling what was lost before them.
 const MAX_PROBES: usize = 16;
@@ -30,7 +30,7 @@ pub(super) fn quorum_order(takes: Duration, quickest: Duration, voter: NodeId, l
 }
 
 /// How long something has taken of late, an eighth of it the last time; unknown at first.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 struct Latency(Option<Duration>);
 
 impl Latency {
@@ -46,7 +46,7 @@ impl Latency {
 }
 
 /// One peer as the leader sees it.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Progress {
     /// The disk that all of the following is about, once the peer has been heard.
     pub(super) storage: Option<StorageId>,
@@ -68,7 +68,7 @@ pub(crate) struct Progress {
 }
 
 /// What of the log a peer is sent.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Sending {
     /// The next slot to send.
     pub(super) next: Slot,
@@ -89,7 +89,7 @@ pub(super) struct Sending {
 }
 
 /// When a peer was heard, and what it said of itself.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Contact {
     /// When it was last heard, or when this leadership began.
     pub(super) at: Time,
@@ -193,42 +193,23 @@ impl Sending {
 impl Progress {
     /// A peer of a leader that begins at `start` now: optimistic, it is sent everything at once. It has said nothing of its
     /// disk since the heartbeat of this round.
-    pub(super) const fn new(start: Slot, round: u64, now: Time) -> Self {
+    pub(super) fn new(start: Slot, round: u64, now: Time) -> Self {
         Self {
-            storage: None,
-            matched: Slot::ZERO,
-            known_chosen: Slot::ZERO,
-            sending: Sending {
-                next: start,
-                left_out: false,
-                awaits: false,
-                paused: None,
-                in_flight: VecDeque::new(),
-                in_flight_bytes: 0,
-                accepting: Latency(None),
-                probes: VecDeque::new(),
-            },
-            contact: Contact {
-                at: now,
-                is_heard: false,
-                asked: None,
-                answering: Latency(None),
-                answered: 0,
-                granted: None,
-                is_ready: false,
-                rests_in: 0,
-            },
-            told: Slot::ZERO,
-            is_told_now: false,
-            compared: Checkpoint { slot: Slot::ZERO, hash: 0 },
-            differs: false,
+            sending: Sending { next: start, ..Sending::default() },
+            contact: Contact { at: now, ..Contact::default() },
             reported: ReportedState::since(round),
+            ..Self::default()
         }
     }
 
     /// A peer that turned out to have another disk than was known.
     pub(super) fn of_disk(storage: StorageId, start: Slot, now: Time) -> Self {
         Self { storage: Some(storage), ..Self::new(start, 0, now) }
+    }
+
+    /// Whether it votes, with the disk that it has.
+    pub(super) fn may_vote(&self, node: NodeId, members: &Membership) -> bool {
+        self.storage.is_some_and(|storage| members.may_vote(node, storage))
     }
 
     /// Whether the peer has forgotten nothing that it had said to hold.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Leader;
 use crate::core::{
-    base::Base,
+    Base,
     batch::{self, Command},
     message::Message,
 };
@@ -58,7 +58,6 @@ impl Leader {
             self.assign(base, batch::encode(self.ballot, &commands));
         }
         if self.next > before {
-            base.note_received();
             base.acknowledge();
         }
     }

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::{Leader, progress::quorum_order};
-use crate::core::{base::Base, message::Message, requests::Asker};
+use crate::core::{Base, message::Message, requests::Asker};
 use crate::planted;
 use crate::types::{Member, NodeId, Slot, Time};
 

@@ -1,12 +1,5 @@
 //! Where a leader stops and waits for more promises: at a membership, and at a slot that too few voters can tell of.
 //!
-//! ```text
-//!           a change takes nodes out                          its entry is chosen
-//! Steady ──────────────────────────> Draining ──> Proposed ──────────────────────> Chosen ──> Steady
-//!    │ └──────── any other change, or one that is adopted ──────^          └─> Leaving, if this node is no voter in it
-//!    └──> Undecided ──> Steady
-//! ```
-//!
 //! At a membership the leader waits until the entry and all before it are chosen, because only then is it known who may vote
 //! for what follows; then it collects promises for the slots that follow from a quorum of the new voters, and goes on with what
 //! they report. A voter that has moved is a new one: who answers at its new address may be somebody else than at the old one,
@@ -17,108 +10,103 @@
 //! no quorum is left to tell, it waits for the promises of others, or for a voter that has its record back: see
 //! [`catch_up`](crate::core::catch_up).
 
-use super::{Leader, changes::ChangeRequest, drain::Drain, progress::Progress};
+use super::{
+    Leader,
+    drain::Drain,
+    progress::Progress,
+    rollback::ReportedState,
+    stage::{ChangeRequest, Reconfiguration, Stage},
+};
 use crate::core::{
+    Base,
     alarm::Alarm,
-    base::Base,
-    io::Output,
+    io::{Output, Token},
     message::Message,
     next::Next,
-    promises::Promises,
-    receivers::Receivers,
     report::{AcceptorId, Reported},
     requests::Asker,
 };
 use crate::planted;
-use crate::types::{Ballot, Entry, Member, Membership, Slot, Time};
+use crate::types::{Ballot, ChangeRejection, Entry, Member, Membership, NodeId, Slot};
 
-/// How far the leader is with what stops it.
-#[derive(Clone, Debug, Hash)]
-pub(super) enum Stage {
-    /// Nothing does: it proposes whatever comes.
-    Steady,
-    /// The nodes that a change takes out end what their users have under way. Then it is proposed; until then the leader goes
-    /// on.
-    Draining(Drain, ChangeRequest),
-    /// The last slot that it proposed for holds a membership, which is not chosen yet. Nodes that it takes out are told so
-    /// with each heartbeat.
-    Proposed(Membership, Option<Drain>),
-    /// The membership is chosen; promises of its voters are being collected, and asked for again at this time. The
-    /// membership before it counts too until then.
-    Chosen { before: Membership, ask_at: Time },
-    /// The next slot may hold something that earlier leaders got chosen, and too few voters can tell, because records are
-    /// damaged: promises of others are asked for at this time. It has been so since then.
-    Undecided { since: Time, ask_at: Time },
-    /// By the membership, which is chosen, this node is no voter: it leads until a quorum of the voters know that.
-    Leaving { before: Membership },
-}
-
-/// The members as this leader changes them.
-#[derive(Clone, Debug, Hash)]
-pub(super) struct Reconfiguration {
-    pub(super) stage: Stage,
-    /// What has been promised at this leader's ballot, with what is still to be adopted.
-    pub(super) promises: Promises,
-    /// Who waits for the change.
-    pub(super) asker: Option<Asker>,
-    /// How often this leadership has drained nodes.
-    pub(super) drains: u64,
-}
-
-impl Reconfiguration {
-    pub(super) const fn new(promises: Promises) -> Self {
-        Self { stage: Stage::Steady, promises, asker: None, drains: 0 }
-    }
-
-    /// Whether nothing is under way.
-    pub(super) const fn is_steady(&self) -> bool {
-        matches!(self.stage, Stage::Steady)
-    }
-
-    /// Whether nothing may be proposed.
-    pub(super) const fn bars_proposals(&self) -> bool {
-        !matches!(self.stage, Stage::Steady | Stage::Draining(..))
-    }
-
-    /// Whether nodes that a change takes out are being drained, or were and it is proposed.
-    pub(super) const fn drains_nodes(&self) -> bool {
-        matches!(self.stage, Stage::Draining(..) | Stage::Proposed(_, Some(_)))
-    }
-
-    /// The memberships of which the leader needs a quorum each in order to know that it leads.
-    pub(super) fn electorates<'a>(&'a self, current: &'a Membership) -> impl Iterator<Item = &'a Membership> {
-        let other = match &self.stage {
-            Stage::Steady | Stage::Draining(..) | Stage::Undecided { .. } => None,
-            Stage::Proposed(next, _) => Some(next),
-            Stage::Chosen { before, .. } | Stage::Leaving { before } => Some(before),
+/// Changes that are asked for.
+impl Leader {
+    /// Makes a change that was asked for, unless there is something against it; the nodes that it takes out are
+    /// drained before.
+    pub(crate) fn on_change(&mut self, base: &mut Base, asker: Asker, change: ChangeRequest) {
+        let next = match self.check_change(base, &change) {
+            Ok(next) => next,
+            Err(refusal) => return base.answer_change(asker, Err(refusal)),
         };
-        core::iter::once(current).chain(other)
-    }
-
-    /// What those of these nodes are told that a change takes out.
-    pub(super) fn drain_message(&self, ballot: Ballot, among: &Receivers) -> Option<(Receivers, Message)> {
-        match &self.stage {
-            Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain.message(ballot, among)),
-            _ => None,
+        self.reconfiguration.asker = Some(asker);
+        let leaving = self.leaving(base, &next);
+        if leaving.is_empty() {
+            self.propose_membership(base, &next, None);
+        } else {
+            self.reconfiguration.drains += 1;
+            let drain = Drain::begin(base, self.ballot, self.reconfiguration.drains, &leaving);
+            self.reconfiguration.stage = Stage::Draining(drain, change);
         }
     }
 
-    /// When the leader asks again for the promises that it waits for.
-    pub(super) const fn deadline(&self) -> Option<Time> {
-        match &self.stage {
-            Stage::Chosen { ask_at, .. } | Stage::Undecided { ask_at, .. } => Some(*ask_at),
-            _ => None,
+    /// A node that this leader takes out has nothing open.
+    pub(crate) fn on_drained(&mut self, from: NodeId, ballot: Ballot, number: u64) {
+        if self.ballot == ballot {
+            self.reconfiguration.note_drained(from, number);
         }
+    }
+
+    /// The nodes that a change takes out have been drained: makes it, unless there is something against it by now.
+    fn end_drain(&mut self, base: &mut Base) {
+        let stage = core::mem::replace(&mut self.reconfiguration.stage, Stage::Steady);
+        let Stage::Draining(drain, change) = stage else {
+            return;
+        };
+        match self.check_change(base, &change) {
+            Ok(next) => self.propose_membership(base, &next, Some(drain)),
+            Err(refusal) => {
+                // The others notice by themselves.
+                base.requests.stop_draining();
+                self.answer_change(base, Err(refusal));
+            }
+        }
+    }
+
+    fn answer_change(&mut self, base: &mut Base, result: Result<Membership, ChangeRejection>) {
+        if let Some(asker) = self.reconfiguration.asker.take() {
+            base.answer_change(asker, result);
+        }
+    }
+
+    /// The change under way is complete: whoever waits for it is told.
+    fn finish_change(&mut self, base: &mut Base) {
+        self.answer_change(base, Ok(base.log.members().clone()));
+    }
+
+    /// This leadership ends, perhaps with a change under way: it is known to have happened once its membership is chosen,
+    /// and not to have happened as long as it is not proposed.
+    pub(super) fn give_up_change(&mut self, base: &mut Base) {
+        match &self.reconfiguration.stage {
+            Stage::Draining(..) => self.answer_change(base, Err(ChangeRejection::NoLeader)),
+            Stage::Proposed(next, _) if next != base.log.members() => {
+                if let Some(Asker::Own(token)) = self.reconfiguration.asker.take() {
+                    base.outputs.push_back(Output::Unknown { token });
+                }
+                // It may come to nothing, and with it where it says the members are.
+                base.outputs.push_back(Output::Peers(base.members_as_told().clone()));
+            }
+            _ => self.finish_change(base),
+        }
+    }
+
+    /// A user of this node waits for its change no longer. Whether it was this one.
+    pub(crate) fn forget_asker(&mut self, token: Token) -> bool {
+        self.reconfiguration.asker.take_if(|asker| *asker == Asker::Own(token)).is_some()
     }
 }
 
 /// Proposing.
 impl Leader {
-    /// Whether everything that earlier leaders may have got chosen has been proposed again.
-    pub(super) fn has_adopted(&self) -> bool {
-        !self.reconfiguration.bars_proposals() && self.next > self.inherited
-    }
-
     /// Proposes what earlier leaders may have got chosen, and no-ops in the holes, up to the next membership.
     pub(super) fn adopt(&mut self, base: &mut Base) {
         while self.reconfiguration.is_steady() && self.next <= self.inherited {
@@ -134,14 +122,12 @@ impl Leader {
             }
             self.assign_in_turn(base, found.map_or(Entry::NOOP, |accepted| accepted.entry), None);
         }
-        base.note_received();
         base.acknowledge();
     }
 
     /// Proposes a membership, above everything else.
     pub(super) fn propose_membership(&mut self, base: &mut Base, next: &Membership, drain: Option<Drain>) {
         self.assign_in_turn(base, next.to_entry(), drain);
-        base.note_received();
         base.acknowledge();
     }
 
@@ -180,7 +166,12 @@ impl Leader {
             node == own.0 || !current.has_moved(node, &before) || planted::is("moved_voter_has_promised")
         };
         self.reconfiguration.promises.keep(stays);
-        self.release_reported_states(&before, &current);
+        for (node, peer) in self.peers.iter_mut() {
+            if !peer.may_vote(*node, &before) || !peer.may_vote(*node, &current) {
+                // What it said when it was no voter, or before, obliges it to nothing.
+                peer.reported = ReportedState::since(self.heartbeats.round());
+            }
+        }
         let gone = self.peers.keys().copied().filter(|node| current.member(*node).is_none()).collect();
         self.peers.retain(|node| current.member(*node).is_some());
         let may_lead = current.may_vote(own.0, own.1);
@@ -243,13 +234,12 @@ impl Leader {
         if base.now < *ask_at {
             return;
         }
-        *ask_at = base.ask_voters_again_at();
+        *ask_at = base.ask_again_at();
         let mut asked = promises.missing(base.log.members(), base.log.chosen());
         if let Stage::Undecided { since, .. } = stage {
             let patience = base.config.election_timeout * 4;
             // What somebody knows to be chosen is being learned.
-            let is_undecidable =
-                asked.is_empty() && !base.catch_up.lags(&base.log) && base.now.since(*since) >= patience;
+            let is_undecidable = asked.is_empty() && !base.log.lags() && base.now.since(*since) >= patience;
             asked.extend(promises.damaged_at(self.next).map(|voter| (voter, self.next)));
             if is_undecidable && base.catch_up.give_up_deciding(self.next) {
                 // All voters have said for long what they have, and it is not enough: somebody has to know.
@@ -284,7 +274,7 @@ impl Leader {
             let known = base.log.chosen();
             reported.entries.retain(|(slot, _)| *slot > known);
             self.reconfiguration.promises.take(from, chosen, known, reported);
-            base.note_watermark(from.0, chosen);
+            base.log.note_watermark(from.0, chosen);
         }
     }
 }

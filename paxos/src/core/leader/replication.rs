@@ -17,7 +17,7 @@ use super::{
     Leader,
     progress::{Progress, quorum_order},
 };
-use crate::core::{base::Base, io::Output, message::Message, receivers::Receivers, report::AcceptorId};
+use crate::core::{Base, io::Output, message::Message, receivers::Receivers, report::AcceptorId};
 use crate::types::{Membership, NodeId, Slot, Time};
 
 /// Until when peers wait that were not told or sent something at once.
@@ -125,7 +125,7 @@ impl Leader {
 impl Leader {
     /// Sends the peers what they lack and may be sent now. Those that are in step share one message.
     pub(crate) fn replicate(&mut self, base: &mut Base) {
-        for node in &base.hurried {
+        for node in &base.nodes.hurried {
             if let Some(peer) = self.peers.get_mut(*node) {
                 peer.sending.awaits = true;
             }
@@ -235,7 +235,7 @@ impl Leader {
             self.tell_soon(node);
         }
         if self.delays.tell_at.is_some() {
-            base.hurried.iter().for_each(|node| self.tell_soon(*node));
+            base.nodes.hurried.iter().for_each(|node| self.tell_soon(*node));
         }
         let users_wait = self.peers.values().any(|peer| peer.is_told_now);
         if !users_wait && self.delays.tell_at.is_none() {

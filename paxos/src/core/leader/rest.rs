@@ -12,7 +12,7 @@
 //! date. What else wakes a replica: see [`waking`](crate::core::waking).
 
 use super::Leader;
-use crate::core::base::Base;
+use crate::core::Base;
 use crate::planted;
 use crate::types::{Ballot, Member, NodeId};
 

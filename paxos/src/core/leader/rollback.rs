@@ -19,18 +19,11 @@
 //! come back as a peer of the same leadership (it never does), a machine set back with its memory that holds as much again
 //! when it answers the next heartbeat, and what the node does until the leader hears of it.
 
-use super::{Leader, progress::Progress};
-use crate::core::{
-    alarm::Alarm,
-    base::Base,
-    message::Message,
-    report::{Holding, Life},
-};
-use crate::planted;
-use crate::types::{Ballot, Incarnation, Membership, NodeId, Slot};
+use crate::core::report::{Holding, Life};
+use crate::types::Incarnation;
 
 /// What a peer of the leader has said of its lives.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct ReportedState {
     /// Answers to heartbeats up to this one say nothing: it was no voter then.
     since: u64,
@@ -50,16 +43,20 @@ impl ReportedState {
         self.lost
     }
 
+    /// Its newest life.
+    pub(super) const fn incarnation(&self) -> Incarnation {
+        self.life.incarnation
+    }
+
     /// Of a peer that has said nothing since this heartbeat was sent.
-    pub(super) const fn since(round: u64) -> Self {
-        const NOTHING: Holding = Holding { slot: Slot::ZERO, promised: Ballot::ZERO };
-        const UNKNOWN: Life = Life { incarnation: Incarnation(0), began: NOTHING, holds: NOTHING };
-        Self { since: round, life: UNKNOWN, before: (round, UNKNOWN), next: (round, UNKNOWN), lost: None }
+    pub(super) fn since(round: u64) -> Self {
+        let unknown = (round, Life::default());
+        Self { since: round, before: unknown, next: unknown, ..Self::default() }
     }
 
     /// Takes in what the peer says in answer to the heartbeat of this round, when heartbeats up to `sent` have been sent.
     /// Returns what its disk has lost, if it has.
-    fn take(&mut self, said: Life, round: u64, sent: u64) -> Option<Holding> {
+    pub(super) fn take(&mut self, said: Life, round: u64, sent: u64) -> Option<Holding> {
         if round <= self.since {
             return self.lost;
         }
@@ -93,48 +90,6 @@ impl ReportedState {
             self.next = (sent, *newest);
         }
         self.lost
-    }
-}
-
-impl Progress {
-    fn may_vote(&self, node: NodeId, members: &Membership) -> bool {
-        self.storage.is_some_and(|storage| members.may_vote(node, storage))
-    }
-}
-
-impl Leader {
-    /// Another membership is in force: what a peer said when it was no voter, or before, obliges it to nothing.
-    pub(super) fn release_reported_states(&mut self, before: &Membership, now: &Membership) {
-        for (node, peer) in self.peers.iter_mut() {
-            if !peer.may_vote(*node, before) || !peer.may_vote(*node, now) {
-                peer.reported = ReportedState::since(self.heartbeats.round());
-            }
-        }
-    }
-
-    /// A peer has answered the heartbeat of this round. False if its disk has gone back, so that nothing that it says
-    /// counts.
-    pub(super) fn disk_is_sound(&mut self, base: &mut Base, peer: NodeId, round: u64, life: Life) -> bool {
-        let Some(progress) = self.peers.get_mut(peer) else {
-            return false;
-        };
-        if !progress.may_vote(peer, base.log.members()) {
-            return true;
-        }
-        let was_known = progress.reported.lost().is_some();
-        let Some(lost) = progress.reported.take(life, round, self.heartbeats.round()) else {
-            return true;
-        };
-        let incarnation = progress.reported.life.incarnation;
-        if !planted::is("rolled_back_counts") {
-            // Nobody knows which life has told it.
-            self.reconfiguration.promises.forget(peer);
-        }
-        if !was_known {
-            base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
-        }
-        base.send(peer, Message::RolledBack { ballot: self.ballot, incarnation, lost });
-        planted::is("rolled_back_counts")
     }
 }
 

@@ -3,8 +3,9 @@
 
 use alloc::collections::{BTreeMap, btree_map::Entry};
 
+use super::Log;
 use crate::core::io::PersistId;
-use crate::types::Slot;
+use crate::types::{Accepted, Slot};
 
 /// The damaged slots above the trimmed mark; at most as many as the log has.
 #[derive(Clone, Debug, Default, Hash)]
@@ -17,11 +18,6 @@ pub(crate) struct Damage {
 impl Damage {
     pub(super) fn new(slots: impl Iterator<Item = Slot>) -> Self {
         Self { slots: slots.map(|slot| (slot, None)).collect(), repaired: 0 }
-    }
-
-    /// Whether there is none.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
     }
 
     /// How many slots are damaged.
@@ -108,5 +104,26 @@ impl Damage {
         let kept = self.slots.split_off(&upto.next());
         self.repaired += self.slots.len() as u64;
         self.slots = kept;
+    }
+}
+
+impl Log {
+    /// The store cannot give back this slot. If its entry is in memory, it is written again.
+    pub(crate) fn note_damage(&mut self, slot: Slot) {
+        if slot > self.trimmed
+            && self.damage.add(slot)
+            && let Some(accepted) = self.window.get(slot).cloned()
+        {
+            self.write_entry(slot, accepted);
+        }
+    }
+
+    /// Writes the chosen entry of a slot at or below the watermark again. Whether it was damaged.
+    pub(crate) fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
+        let is_lost = self.damage.is_lost(slot);
+        if is_lost {
+            self.write_entry(slot, accepted);
+        }
+        is_lost
     }
 }

@@ -20,8 +20,10 @@ impl Memberships {
 
     /// The one before the last, or the last if there was none.
     pub(super) fn previous(&self) -> &Membership {
-        let before = self.0.len().saturating_sub(2);
-        &self.0[before].membership
+        match &self.0[..] {
+            [.., before, _] => &before.membership,
+            _ => &self.latest().membership,
+        }
     }
 
     /// The one in force after `slot`, which is the last one chosen at or below it. `None` if that is not known: a restart

@@ -1,16 +1,18 @@
 //! The log of one replica: what it has promised and accepted, what of that is chosen, who votes, and the writes that make
 //! all of it durable.
 //!
-//! Only [`Log`] changes any of this, and it knows nothing of roles, peers and time-outs: those decide *whether* to promise
-//! or accept, the log does it.
+//! Only [`Log`] changes any of this. Roles and time-outs decide *whether* to promise or accept, the log does it; of other
+//! nodes it remembers only whose entries it holds and who has more of them.
 
 mod damage;
+mod followed;
 mod memberships;
 mod window;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
+pub(super) use self::followed::Followed;
 use self::{damage::Damage, memberships::Memberships, window::Window};
 use super::{
     gate::{After, Gate},
@@ -40,6 +42,8 @@ pub(super) struct Log {
     highest: Ballot,
     /// Every slot up to this one is chosen, and known to be.
     chosen: Slot,
+    /// The highest watermark heard of, and from whom.
+    known: (Slot, Option<NodeId>),
     /// The watermark as last handed to the store, and when.
     chosen_written: Slot,
     chosen_written_at: Time,
@@ -47,6 +51,7 @@ pub(super) struct Log {
     trimmed: Slot,
     memberships: Memberships,
     window: Window,
+    followed: Followed,
     damage: Damage,
     gate: Gate,
     quarantine: Option<Quarantine>,
@@ -80,6 +85,21 @@ impl Log {
 
     pub(super) const fn chosen(&self) -> Slot {
         self.chosen
+    }
+
+    /// The highest watermark heard of.
+    pub(super) const fn known(&self) -> Slot {
+        self.known.0
+    }
+
+    /// Who is likely to hold what is missing here.
+    pub(super) const fn source(&self) -> Option<NodeId> {
+        self.known.1
+    }
+
+    /// Whether more is known to be chosen than this log has.
+    pub(super) fn lags(&self) -> bool {
+        self.known.0 > self.chosen
     }
 
     pub(super) const fn trimmed(&self) -> Slot {
@@ -167,12 +187,12 @@ impl Log {
 
     /// What the disk holds now.
     pub(super) fn holds(&self) -> Holding {
-        self.began.join(self.gate.holds())
+        self.began.join(self.gate.holds)
     }
 
     /// Bytes of entries that are not durable yet.
     pub(super) const fn pending_bytes(&self) -> usize {
-        self.gate.pending_bytes()
+        self.gate.pending_bytes
     }
 
     /// Whether everything that is known is durable, and nothing stands above the watermark.
@@ -212,12 +232,14 @@ impl Log {
             promised: hard_state.promised,
             highest: hard_state.promised.max(latest.ballot),
             chosen,
+            known: (chosen, None),
             chosen_written: chosen,
             chosen_written_at: now,
             trimmed,
             began: Holding::found(&hard_state, window.last().max(upto).max(damage.last())),
             memberships,
             window,
+            followed: Followed::nobody(chosen),
             damage,
             gate: Gate::new(),
             quarantine: hard_state.quarantine,
@@ -231,6 +253,18 @@ impl Log {
     /// Remembers the highest ballot seen.
     pub(super) fn note_ballot(&mut self, ballot: Ballot) {
         self.highest = self.highest.max(ballot);
+    }
+
+    /// A peer says that everything up to `chosen` is chosen.
+    pub(super) fn note_watermark(&mut self, from: NodeId, chosen: Slot) {
+        if chosen > self.known.0 {
+            self.known = (chosen, Some(from));
+        }
+    }
+
+    /// This peer has just taught what was missing: it is asked first for more.
+    pub(super) const fn note_source(&mut self, from: NodeId) {
+        self.known.1 = Some(from);
     }
 
     /// Promises `ballot`, durably. The caller has checked that it is not below the present promise.
@@ -256,6 +290,9 @@ impl Log {
     pub(super) fn put(&mut self, slot: Slot, accepted: Accepted) {
         let persist = self.write_entry(slot, accepted.clone());
         self.window.set(slot, accepted, persist);
+        if slot == self.followed.received.next() {
+            self.count_received();
+        }
     }
 
     fn write_entry(&mut self, slot: Slot, Accepted { ballot, entry }: Accepted) -> PersistId {
@@ -271,8 +308,17 @@ impl Log {
         let bytes = accepted.entry.size();
         let changes_members = accepted.entry.kind == EntryKind::Membership;
         self.window.mark_chosen(slot);
-        self.chosen = slot;
+        self.know_chosen(slot);
         NewlyChosen { slot, bytes, changes_members }
+    }
+
+    /// Everything up to this slot is chosen.
+    fn know_chosen(&mut self, upto: Slot) {
+        self.chosen = self.chosen.max(upto);
+        self.known.0 = self.known.0.max(upto);
+        if upto > self.followed.received {
+            self.count_received();
+        }
     }
 
     /// The next membership is chosen: it is in force from the following slot on.
@@ -308,38 +354,16 @@ impl Log {
     }
 }
 
-/// Damaged records.
-impl Log {
-    /// The store cannot give back this slot. If its entry is in memory, it is written again.
-    pub(super) fn note_damage(&mut self, slot: Slot) {
-        if slot > self.trimmed
-            && self.damage.add(slot)
-            && let Some(accepted) = self.window.get(slot).cloned()
-        {
-            self.write_entry(slot, accepted);
-        }
-    }
-
-    /// Writes the chosen entry of a slot at or below the watermark again. Whether it was damaged.
-    pub(super) fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
-        let is_lost = self.damage.is_lost(slot);
-        if is_lost {
-            self.write_entry(slot, accepted);
-        }
-        is_lost
-    }
-}
-
 /// Snapshots and trimming.
 impl Log {
     /// Goes on from a snapshot. Whether its membership was not known.
     pub(super) fn install(&mut self, upto: Slot, membership: ChosenMembership) -> bool {
         // Where damage held the state machine up, more may be known chosen than the snapshot has.
         let is_ahead = upto > self.chosen;
-        self.chosen = self.chosen.max(upto);
         if is_ahead && !planted::is("install_keeps_window") {
             self.window.skip_to(upto);
         }
+        self.know_chosen(upto);
         let is_news = self.begin_with(membership);
         self.begin_after(upto);
         is_news
@@ -366,7 +390,7 @@ impl Log {
 
     /// Drops chosen entries from memory while they have more than `max_bytes` there. The store keeps them.
     pub(super) fn evict(&mut self, max_bytes: usize) {
-        self.window.evict(self.gate.durable(), max_bytes);
+        self.window.evict(self.gate.durable, max_bytes);
     }
 }
 

@@ -49,11 +49,14 @@ impl Window {
     /// Sets what `slot` holds. The caller bounds how far `slot` may be above the rest.
     pub(super) fn set(&mut self, slot: Slot, accepted: Accepted, persist: PersistId) {
         let Some(index) = self.index(slot) else { return };
-        while self.entries.len() <= index {
-            self.entries.push_back(None);
-        }
         debug_assert!(slot > self.chosen, "a chosen entry never changes");
-        self.entries[index] = Some(Held { accepted, persist });
+        let held = Some(Held { accepted, persist });
+        if let Some(place) = self.entries.get_mut(index) {
+            *place = held;
+        } else {
+            self.entries.resize_with(index, || None);
+            self.entries.push_back(held);
+        }
     }
 
     /// The entry at `slot`, the next one, is chosen.

@@ -2,8 +2,9 @@
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
+use super::Asker;
 use crate::core::{
-    base::Base,
+    Base,
     io::{Output, Token},
     message::Message,
 };
@@ -44,8 +45,9 @@ impl Changes {
 impl Base {
     /// A user of this node, which does not lead, wants another membership.
     pub(crate) fn ask_for_change(&mut self, token: Token, expected: u64, changes: Vec<Change>, force: bool) {
+        let leader = self.leader();
         let open = &mut self.requests.changes;
-        let refusal = match self.following.leader() {
+        let refusal = match leader {
             None => ChangeRejection::NoLeader,
             Some(_) if open.asked.len() >= MAX_ASKED => ChangeRejection::UnderWay,
             Some(ballot) => {
@@ -71,6 +73,16 @@ impl Base {
             && let Some((token, _)) = asked.remove(&number)
         {
             self.outputs.push_back(Output::MembershipChanged { token, result });
+        }
+    }
+
+    /// Tells whoever has asked for other members what became of that.
+    pub(crate) fn answer_change(&mut self, asker: Asker, result: Result<Membership, ChangeRejection>) {
+        match asker {
+            Asker::Own(token) => self.outputs.push_back(Output::MembershipChanged { token, result }),
+            Asker::Peer { node, number } => {
+                self.send(node, Message::MembershipChanged { token: number, result });
+            }
         }
     }
 }

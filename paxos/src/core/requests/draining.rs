@@ -1,7 +1,7 @@
 //! The part of a node that a change takes out of the group: it ends what its users have under way. What it is for, and the
 //! leader's part, stand in [`leader::drain`](crate::core::leader).
 
-use crate::core::{base::Base, io::Output, message::Message, rejection::Rejection, status::Standing};
+use crate::core::{Base, message::Message};
 use crate::types::Ballot;
 
 use super::Requests;
@@ -63,17 +63,6 @@ impl Base {
             let told = Draining { ballot, number, untold_heartbeats: 0, is_answer_due: true };
             self.requests.draining = Some(told);
         }
-    }
-
-    /// A node that leaves, or has left, takes no commands. One that has left and hears a leader may have been added again.
-    pub(crate) fn refuse_when_leaving(&mut self) {
-        let may_stay = || self.leader().is_some() || self.standing() != Standing::Removed;
-        if !self.requests.proposals.has_waiting() || (!self.requests.is_draining() && may_stay()) {
-            return;
-        }
-        let reason = Rejection::Leaving;
-        let refused = self.requests.proposals.take_waiting();
-        self.outputs.extend(refused.map(|token| Output::Rejected { token, reason }));
     }
 
     /// Tells the leader when nothing is open here.

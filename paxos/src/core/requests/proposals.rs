@@ -6,12 +6,11 @@ use bytes::Bytes;
 
 use super::Requests;
 use crate::core::{
-    base::Base,
+    Base,
     batch::Command,
     io::{Output, Token},
     message::Message,
     rejection::Rejection,
-    status::Standing,
 };
 use crate::types::{Ballot, Entry, Incarnation, NodeId, ProposalId, Time};
 
@@ -34,7 +33,7 @@ impl Pending {
 }
 
 /// All pending commands, oldest first: those that have a number may be on their way, those that wait have none.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Proposals {
     numbered: VecDeque<Pending>,
     waiting: VecDeque<Pending>,
@@ -55,17 +54,7 @@ pub(crate) struct Proposals {
 
 impl Proposals {
     pub(super) fn new() -> Self {
-        Self {
-            numbered: VecDeque::new(),
-            waiting: VecDeque::new(),
-            first: 1,
-            propose_next: 1,
-            forward_next: 1,
-            forward_acked: 1,
-            forwarding_bytes: 0,
-            forward_again_at: Time::default(),
-            bytes: 0,
-        }
+        Self { first: 1, propose_next: 1, forward_next: 1, forward_acked: 1, ..Self::default() }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -210,7 +199,7 @@ impl Proposals {
     }
 
     /// Nobody will tell what becomes of the commands that may be on their way.
-    fn give_up(&mut self) -> impl Iterator<Item = Token> {
+    pub(crate) fn give_up(&mut self) -> impl Iterator<Item = Token> {
         let numbered = self.numbered.iter_mut().filter(|pending| !pending.cancelled);
         numbered.map(|pending| {
             pending.cancelled = true;
@@ -267,17 +256,6 @@ impl Base {
             self.cancel_read(token);
         }
     }
-
-    /// A node that was removed hears of no leader any more: its users shall not wait for one. What it knows to be chosen
-    /// it still learns and applies.
-    pub(crate) fn end_proposals_of_removed(&mut self) {
-        let hears_more = self.leader().is_some() || self.applying.applied() < self.catch_up.known();
-        if hears_more || !self.requests.proposals.has_numbered() || self.standing() != Standing::Removed {
-            return;
-        }
-        let unknown = self.requests.proposals.give_up();
-        self.outputs.extend(unknown.map(|token| Output::Unknown { token }));
-    }
 }
 
 /// Forwarding.
@@ -287,7 +265,7 @@ impl Base {
         let Some(ballot) = self.leader_elsewhere().filter(|_| self.requests.proposals.count() > 0) else {
             return;
         };
-        let again_at = self.now.plus(self.config.heartbeat_interval * 2);
+        let again_at = self.ask_again_at();
         let max_message_bytes = self.config.max_message_bytes;
         let proposals = &mut self.requests.proposals;
         if proposals.forward_next > proposals.forward_acked && self.now >= proposals.forward_again_at {
@@ -311,10 +289,11 @@ impl Base {
     /// The leader has all commands below `expected`.
     pub(crate) fn on_forwarded(&mut self, ballot: Ballot, incarnation: Incarnation, expected: u64) {
         let is_meant = incarnation == self.incarnation && self.leader() == Some(ballot);
+        let again_at = self.ask_again_at();
         let proposals = &mut self.requests.proposals;
         if is_meant && expected > proposals.forward_acked {
             proposals.forwarded_upto(expected);
-            proposals.forward_again_at = self.now.plus(self.config.heartbeat_interval * 2);
+            proposals.forward_again_at = again_at;
         }
     }
 

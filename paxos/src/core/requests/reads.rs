@@ -5,9 +5,10 @@ use alloc::{
     collections::{BTreeSet, VecDeque},
     vec::Vec,
 };
+use core::mem;
 
 use crate::core::{
-    base::Base,
+    Base,
     io::{Output, Token},
     message::Message,
     rejection::Rejection,
@@ -88,8 +89,8 @@ impl Reads {
 
 impl Base {
     pub(crate) fn on_read(&mut self, token: Token) {
+        let leader = self.leader().map(|ballot| ballot.node);
         let reads = &mut self.requests.reads;
-        let leader = self.following.leader().map(|ballot| ballot.node);
         let reason = if !self.config.forward && leader != Some(self.identity.node) {
             Rejection::NotLeader { leader }
         } else if reads.open.len() >= self.config.max_pending_reads {
@@ -121,7 +122,7 @@ impl Base {
             return;
         };
         let now = self.now;
-        let again_at = now.plus(self.config.heartbeat_interval * 2);
+        let again_at = self.ask_again_at();
         let reads = &mut self.requests.reads;
         let mut numbers = Vec::new();
         for question in reads.questions.iter_mut().filter(|question| question.again_at <= now) {
@@ -131,7 +132,7 @@ impl Base {
         if !reads.waiting.is_empty() && reads.questions.len() < MAX_OPEN_QUESTIONS {
             reads.last_question += 1;
             let number = reads.last_question;
-            let waiting = core::mem::take(&mut reads.waiting);
+            let waiting = mem::take(&mut reads.waiting);
             reads.questions.push_back(Question { number, reads: waiting, again_at });
             numbers.push(number);
         }
@@ -143,17 +144,18 @@ impl Base {
     /// The leader names the slot that the reads of a question have to wait for; or it is none.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
         let questions = &mut self.requests.reads.questions;
-        let Some(at) = questions.iter().position(|question| question.number == number) else {
+        let mut asked = questions.iter_mut().enumerate();
+        let Some((at, question)) = asked.find(|(_, question)| question.number == number) else {
             return;
         };
         let Some(slot) = slot else {
-            questions[at].again_at = self.now.plus(self.config.heartbeat_interval);
+            question.again_at = self.now.plus(self.config.heartbeat_interval);
             return;
         };
-        if let Some(question) = questions.remove(at) {
-            for token in question.reads {
-                self.read_ready(token, slot);
-            }
+        let reads = mem::take(&mut question.reads);
+        questions.remove(at);
+        for token in reads {
+            self.read_ready(token, slot);
         }
     }
 

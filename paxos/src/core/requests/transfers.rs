@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::core::{
-    base::Base,
+    Base,
     io::{Output, Token},
     message::Message,
     rejection::TransferRejection,
@@ -78,7 +78,7 @@ impl Base {
     /// The user waits until `to` leads.
     pub(crate) fn await_transfer(&mut self, token: Token, to: NodeId) {
         let of = self.leader().unwrap_or_default();
-        let ask_again_at = self.now.plus(self.config.heartbeat_interval * 2);
+        let ask_again_at = self.ask_again_at();
         let ask_again_at = (to == of.node).then_some(ask_again_at);
         // The leader gives up after one election timeout; it has to hear of this first.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
@@ -118,8 +118,7 @@ impl Base {
         if self.requests.transfers.0.is_empty() {
             return;
         }
-        let now = self.now;
-        let again_at = now.plus(self.config.heartbeat_interval * 2);
+        let (now, again_at) = (self.now, self.ask_again_at());
         let mut asked = Vec::new();
         for open in &mut self.requests.transfers.0 {
             if open.ask_again_at.take_if(|at| *at <= now).is_some() {

@@ -5,27 +5,25 @@
 //! one chunk after the other, so it is never sent more than it can store, and a lost chunk is asked for again. What has
 //! arrived is never installed before the driver has verified the whole and made it durable.
 
-mod fetching;
 mod taking;
 
 use alloc::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use self::{fetching::Fetching, taking::Taking};
-use super::{base::Base, io::Output, message::Message};
+use self::taking::Taking;
+use super::{Base, io::Output, message::Message};
 use crate::types::{NodeId, Slot, Time};
 
 /// How many peers may catch up from this node at once; further ones ask elsewhere, or later.
 const MAX_READERS: usize = 64;
 
-/// Own snapshots, those of peers, and who still needs the log behind them.
+/// This node's own snapshots, and who still needs the log behind them.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Snapshots {
     /// As of which slot the newest durable one of this node is.
     newest: Slot,
     taking: Taking,
-    fetching: Fetching,
     is_trim_paused: bool,
     /// Something has happened after which there may be more to trim.
     is_trim_due: bool,
@@ -54,9 +52,15 @@ pub(super) struct Laggard {
 
 impl Snapshots {
     pub(super) fn new(newest: Slot, is_trim_due: bool) -> Self {
-        let mut taking = Taking::default();
-        taking.begin_after(newest);
-        Self { newest, taking, is_trim_due, ..Self::default() }
+        let mut snapshots = Self { is_trim_due, ..Self::default() };
+        snapshots.begin_after(newest);
+        snapshots
+    }
+
+    /// This node goes on from a snapshot.
+    pub(super) fn begin_after(&mut self, newest: Slot) {
+        self.newest = newest;
+        self.taking.begin_after(newest);
     }
 
     pub(super) const fn newest(&self) -> Slot {
@@ -69,21 +73,13 @@ impl Snapshots {
         self.is_trim_due = true;
     }
 
-    pub(super) const fn is_fetching(&self) -> bool {
-        self.fetching.is_open()
-    }
-
-    pub(super) fn has_offer_of(&self, peer: NodeId) -> bool {
-        self.fetching.has_offer_of(peer)
-    }
-
-    pub(super) fn forget_offers(&mut self) {
-        self.fetching.forget_offers();
-    }
-
     /// There may be more to trim.
     pub(super) const fn trim_soon(&mut self) {
         self.is_trim_due = true;
+    }
+
+    pub(super) const fn leave_gap(&mut self, bytes: u64) {
+        self.taking.gap = bytes;
     }
 
     pub(super) const fn pause_trimming(&mut self, is_paused: bool) {
@@ -99,6 +95,11 @@ impl Snapshots {
 
 /// Trimming.
 impl Base {
+    /// Whether the log is trimmed and no snapshot of this node reaches it: the state below it is lost here.
+    pub(super) fn lacks_snapshot(&self) -> bool {
+        self.snapshots.newest() < self.log.trimmed()
+    }
+
     /// Drops what no longer needs to be held of the log. `peers` are those of a leader.
     pub(super) fn trim(&mut self, peers: &[Laggard]) {
         // What is lost of the log and covered by a snapshot is of no use.
@@ -159,15 +160,6 @@ impl Base {
         reader.has = has;
         reader.heard_at = now;
         reader.fetches = fetches;
-    }
-
-    /// A peer asks for entries from `first` on, which are trimmed here.
-    pub(super) fn offer_snapshot(&mut self, to: NodeId, first: Slot) {
-        if self.lacks_snapshot() {
-            return self.teach_nothing(to, first);
-        }
-        let snapshot = self.snapshots.newest;
-        self.send(to, Message::Trimmed { snapshot });
     }
 
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {

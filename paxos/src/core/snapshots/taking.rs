@@ -2,7 +2,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::core::{base::Base, io::Output};
+use crate::core::{Base, io::Output};
 use crate::planted;
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, Slot};
@@ -18,6 +18,8 @@ pub(super) struct Taking {
     /// As of which slot the last one was begun, well or not, and how many bytes had been applied then.
     begun: Slot,
     begun_bytes: u64,
+    /// So many bytes are applied before the next one, at least.
+    pub(super) gap: u64,
     /// A user asked for one.
     is_wanted: bool,
     pub(super) applied: AppliedBytes,
@@ -33,11 +35,6 @@ impl Taking {
 
     pub(super) const fn is_saving(&self) -> bool {
         self.saving.is_some()
-    }
-
-    /// The one that was being saved is done, or will never be.
-    fn end(&mut self, upto: Slot) {
-        self.saving.take_if(|saving| *saving == upto);
     }
 }
 
@@ -97,8 +94,8 @@ impl Base {
         let entries = applied.since(taking.begun);
         let bytes = taking.applied.total - taking.begun_bytes;
         let reached = |count: u64, limit: u64| limit > 0 && count >= limit;
-        let due =
-            reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes);
+        let due = bytes >= taking.gap
+            && (reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes));
         if !taking.is_wanted && (!due || self.is_newest_fetched()) {
             return;
         }
@@ -109,7 +106,7 @@ impl Base {
         };
         let forgets = planted::is("origins_not_in_snapshot");
         let header = SnapshotHeader {
-            group: self.group(),
+            group: self.log.group(),
             upto: applied,
             membership,
             origins: if forgets { Origins::default() } else { self.applying.origins().clone() },
@@ -141,18 +138,15 @@ impl Base {
     }
 
     pub(crate) fn on_snapshot_taken(&mut self, upto: Slot) {
-        self.snapshots.taking.end(upto);
         if upto <= self.applying.applied() {
             self.snapshots.note_newest(upto);
         }
-        self.take_snapshot_if_due();
+        self.end_saving(upto);
     }
 
-    pub(crate) fn on_snapshot_failed(&mut self, upto: Slot) {
-        self.snapshots.taking.end(upto);
-        if self.snapshots.fetching.fetches(upto) {
-            self.fail_fetch();
-        }
+    /// The snapshot that was being saved is done, or will never be: the next one may be.
+    pub(crate) fn end_saving(&mut self, upto: Slot) {
+        self.snapshots.taking.saving.take_if(|saving| *saving == upto);
         self.take_snapshot_if_due();
     }
 }

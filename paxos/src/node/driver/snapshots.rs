@@ -29,6 +29,15 @@ use crate::{
     types::{NodeId, Slot, Time},
 };
 
+/// A snapshot with fewer bytes is written in a moment.
+const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
+
+/// How many bytes of the log come between a snapshot of this size and the next one: half as many, so that snapshots of a large state
+/// write no more than twice what its users write.
+const fn gap_behind(bytes: u64) -> u64 {
+    if bytes > SMALL_SNAPSHOT_BYTES { bytes / 2 } else { 0 }
+}
+
 type SaveReply = Responder<Result<Slot, SnapshotError>>;
 
 /// What a group is doing about snapshots.
@@ -186,17 +195,18 @@ impl Driver {
         });
     }
 
-    fn snapshot_saved(&mut self, now: Time, upto: Slot, began: Instant, result: Result<(), SnapshotError>) {
+    fn snapshot_saved(&mut self, now: Time, upto: Slot, began: Instant, result: Result<u64, SnapshotError>) {
         match result {
-            Ok(()) => {
+            Ok(bytes) => {
                 let took = began.elapsed();
                 self.shared.metrics.snapshot_save_duration.record(took);
                 tracing::info!(
                     group = %self.shared.id, node = %self.shared.node, %upto,
-                    millis = took.as_millis() as u64, "snapshot saved"
+                    bytes, millis = took.as_millis() as u64, "snapshot saved"
                 );
                 self.snapshots.newest = self.snapshots.newest.max(upto);
                 self.snapshots.unreadable = None;
+                self.step(now, Input::SnapshotGap(gap_behind(bytes)));
                 self.step(now, Input::SnapshotTaken { upto });
                 self.answer_wanted(now);
             }

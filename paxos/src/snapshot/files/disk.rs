@@ -3,11 +3,15 @@
 use std::{
     fmt,
     fs::{self, File},
-    io::{self, Write},
+    io::{self, Seek, Write},
     path::Path,
 };
 
 use crate::directory;
+
+/// A file is synced whenever it has grown by so much. The log shares the disk, and waits for whatever is being flushed: with
+/// one sync at the end that would be the whole state.
+pub(super) const SYNC_BYTES: u64 = 2 << 20;
 
 /// Everything that changes the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +71,9 @@ impl Disk {
             file.write_all(bytes.get(..bytes.len() / 2).unwrap_or_default())?;
             return Err(error);
         }
-        file.write_all(bytes)
+        let unsynced = file.stream_position()? % SYNC_BYTES + bytes.len() as u64;
+        file.write_all(bytes)?;
+        if unsynced >= SYNC_BYTES { self.sync(file) } else { Ok(()) }
     }
 
     pub(super) fn sync(&self, file: &File) -> io::Result<()> {

@@ -19,7 +19,7 @@ use tempfile::{TempDir, tempdir};
 use super::{
     super::{Received, SnapshotError, SnapshotHeader, SnapshotStore},
     Chunk, FileSnapshots,
-    disk::{Disk, Step},
+    disk::{Disk, SYNC_BYTES, Step},
 };
 use crate::{
     state_machine::SnapshotSource,
@@ -436,4 +436,30 @@ fn strangers_in_the_directory_are_left_alone() {
         save(&store, upto).unwrap();
     }
     assert!(names(directory.path()).contains("readme.txt"));
+}
+
+#[test]
+fn a_large_snapshot_reaches_the_disk_bit_by_bit() {
+    struct Large;
+    impl SnapshotSource for Large {
+        fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
+            (0..3 * SYNC_BYTES / 1_024).try_for_each(|_| to.write_all(&[7; 1_024]))
+        }
+    }
+    let syncs = Arc::new(AtomicU64::new(0));
+    let open = |directory: &TempDir| {
+        let syncs = syncs.clone();
+        let count = move |step| {
+            syncs.fetch_add(u64::from(step == Step::Sync), SeqCst);
+            Ok(())
+        };
+        FileSnapshots::open_on(Disk { faults: Some(Box::new(count)) }, directory.path().into()).unwrap()
+    };
+    let directories = [tempdir().unwrap(), tempdir().unwrap()];
+    let [own, peer] = directories.each_ref().map(open);
+    own.save(&SnapshotHeader { group: GROUP, upto: Slot(1), ..SnapshotHeader::default() }, Box::new(Large))
+        .unwrap();
+    assert_eq!(syncs.swap(0, SeqCst), 4, "three on the way, and one at the end");
+    receive(&peer, 1, &own.read_chunk(GROUP, Slot(1), 0, usize::MAX).unwrap()).unwrap();
+    assert_eq!(syncs.load(SeqCst), 4);
 }

@@ -77,33 +77,22 @@
 //! and that every proposal ends exactly once, happens once at the most, never after it was rejected, and in the order
 //! of its node.
 
-mod alteration;
-mod apply;
-mod clients;
 mod cluster;
 mod command_line;
 mod coverage;
-mod damage;
 mod disk;
-mod drive;
+mod event;
 mod faults;
 mod files;
 mod history;
-mod leadership;
 mod machine;
-mod nemesis;
 mod network;
-mod node;
-mod observe;
 mod oracle;
 pub(in crate::testing) mod random;
-mod reconfigure;
 mod rig;
 mod sessions;
 mod shrink;
-mod snapshots;
 mod store;
-mod story;
 pub mod trace;
 mod typed;
 
@@ -116,6 +105,7 @@ use std::{
     string::String,
 };
 
+use self::cluster::{Cluster, Explain};
 pub use self::{
     command_line::{HELP, command_line, command_line_with},
     coverage::{Coverage, Event},
@@ -222,38 +212,16 @@ pub struct Report {
 
 /// Runs one seed. A panic in the code under test is a failure like any other.
 pub fn run<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, cluster::Cluster::explain)
+    run_and(seed, options, workload, Explain::Story)
 }
 
 /// Without a search for what led to the failure.
 fn run_briefly<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, |_, violation| violation)
+    run_and(seed, options, workload, Explain::Nothing)
 }
 
-fn run_and<'a, W: Workload>(
-    seed: u64,
-    options: &Options,
-    workload: &'a W,
-    explain: impl Fn(&cluster::Cluster<'a, W>, Violation) -> Violation,
-) -> Report {
-    let attempt = catch_unwind(AssertUnwindSafe(|| {
-        let mut cluster = cluster::Cluster::new(seed, options, workload);
-        let failure = cluster.live().err().map(|violation| {
-            let violation = explain(&cluster, violation);
-            Failure { seed, violation, at: Some(cluster.now) }
-        });
-        Report {
-            hash: cluster.hash(),
-            failure,
-            nodes: cluster.plan.nodes,
-            groups: cluster.groups.len(),
-            coverage: cluster.coverage.clone(),
-            messages: cluster.messages,
-            chosen: cluster.sum(|group| group.oracle.chosen().0),
-            answered: cluster.sum(|group| group.history.answered()),
-            virtual_micros: cluster.now,
-        }
-    }));
+fn run_and<W: Workload>(seed: u64, options: &Options, workload: &W, explain: Explain) -> Report {
+    let attempt = catch_unwind(AssertUnwindSafe(|| Cluster::run(seed, options, workload, explain)));
     attempt.unwrap_or_else(|panic| {
         let failure = Failure { seed, violation: Violation::new("panic", panic_text(&*panic)), at: None };
         Report { failure: Some(failure), ..Report::default() }

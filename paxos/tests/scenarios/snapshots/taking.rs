@@ -27,6 +27,18 @@ fn snapshots_are_taken_by_count_and_by_bytes() {
 }
 
 #[test]
+fn the_next_snapshot_waits_for_its_gap_unless_a_user_wants_it() {
+    let mut rig = led_by(1, 1, Config { snapshot_entries: 5, ..by_hand() });
+    rig.step(1, Input::SnapshotGap(900));
+    write(&mut rig, 1, 7);
+    assert_eq!(rig.snapshot(1), Slot::ZERO);
+    write(&mut rig, 1, 2);
+    assert_eq!(rig.snapshot(1), Slot(8), "900 bytes");
+    write(&mut rig, 1, 3);
+    assert_eq!(take_snapshot(&mut rig, 1), Slot(12));
+}
+
+#[test]
 fn a_snapshot_that_fails_is_taken_again_later() {
     let config = Config { snapshot_entries: 5, ..by_hand() };
     let mut rig = led_by(1, 1, config);

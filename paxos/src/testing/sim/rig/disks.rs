@@ -41,7 +41,7 @@ impl Rig {
         seat.disks_lost += 1;
         seat.altered = false;
         seat.disk.replace();
-        seat.files = Files::default();
+        seat.snapshots.files = Files::default();
     }
 
     /// A node that is down: the last byte of what its disk holds in this slot changes, with a checksum to match. From now
@@ -59,7 +59,7 @@ impl Rig {
         let seat = self.seat(node);
         DiskCopy {
             contents: seat.disk.durable.clone(),
-            files: seat.files.clone(),
+            files: seat.snapshots.files.clone(),
             incarnation: seat.disk.incarnation,
         }
     }
@@ -83,7 +83,7 @@ impl Rig {
         assert!(seat.replica.is_none(), "a living node does not read it again");
         seat.altered = true;
         seat.disk.set_back(&to.contents);
-        seat.files = to.files.clone();
+        seat.snapshots.files = to.files.clone();
     }
 
     /// As [`Self::set_disk_back`] with a clock that stands behind the number of its lives, so that this goes back, too.
@@ -111,7 +111,7 @@ impl Rig {
         seat.altered = true;
         seat.joins = true;
         seat.disk.replace();
-        seat.files = Files::default();
+        seat.snapshots.files = Files::default();
     }
 
     /// The record of a slot on a node's disk goes bad.

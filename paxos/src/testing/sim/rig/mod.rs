@@ -2,11 +2,12 @@
 
 mod disks;
 mod network;
+mod seat;
 mod snapshots;
 
 use core::{fmt::Write, time::Duration};
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     format,
     string::String,
     vec::Vec,
@@ -14,27 +15,23 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    disk::{Disk, DiskState},
-    files::Files,
-    oracle::Oracle,
-    oracle::Violation,
-    trace,
-};
+use super::{oracle::Oracle, oracle::Violation, trace};
 use crate::{
     core::{
         Alarm, Config, Input, Message, Output, Phase, Rejection, Replica, Start, Status, Token,
         TransferRejection, address_book::AddressBook,
     },
-    snapshot::SnapshotHeader,
     types::{
-        Change, ChangeRejection, ClusterId, GroupId, Identity, Incarnation, Member, Membership, NodeId, Slot,
+        Change, ChangeRejection, ClusterId, Identity, Incarnation, Member, Membership, NodeId, Slot,
         StorageId, Time,
     },
 };
 
 pub use self::disks::{DiskCopy, NodeCopy};
-use self::snapshots::thaw;
+use self::{
+    seat::{GROUP, Seat},
+    snapshots::thaw,
+};
 
 /// A message on its way.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,44 +61,6 @@ pub enum Ending {
     Rejected(Rejection),
     /// It may have happened.
     Unknown,
-}
-
-#[derive(Debug, Default)]
-struct Seat {
-    disk: Disk,
-    /// How many disks it had before.
-    disks_lost: u64,
-    /// Whether it begins without knowing any member.
-    joins: bool,
-    disk_held: bool,
-    writes: u64,
-    replica: Option<Replica>,
-    /// Where it can be reached, if that matters.
-    address: Option<String>,
-    /// Whom it can reach.
-    book: AddressBook,
-    applied_upto: Slot,
-    applied: Vec<Bytes>,
-    reads: Vec<(Slot, Token)>,
-    files: Files,
-    /// The frozen state that is not written yet, while snapshots are held.
-    saving: Option<(SnapshotHeader, Vec<u8>)>,
-    snapshots_held: bool,
-    /// A peer's snapshot that is whole, but not verified yet, while snapshots are held.
-    received: Option<SnapshotHeader>,
-    snapshots_unreadable: bool,
-    /// What the disk has to say when the outputs of this round are carried out.
-    answers: VecDeque<Input>,
-    /// Its disk was altered behind its back: the oracles do not look at it.
-    altered: bool,
-}
-
-const GROUP: GroupId = GroupId(1);
-
-impl Seat {
-    fn durable(&self) -> &DiskState {
-        self.disk.durable.group(GROUP)
-    }
 }
 
 /// Replicas 1 to n, with a network that delivers when it is told to, disks that sync at once unless held, and a clock
@@ -206,7 +165,7 @@ impl Rig {
     pub fn restart(&mut self, node: u64) {
         let disk = self.seat(node).durable().clone();
         let acceptor = self.acceptor(node);
-        let snapshot = self.seat(node).files.open_newest();
+        let snapshot = self.seat(node).snapshots.files.open_newest();
         let (snapshot, state) = snapshot.unzip();
         let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
         let check = self.oracle.restarted(acceptor, &disk, upto);
@@ -291,9 +250,9 @@ impl Rig {
         let seat = self.seat(node);
         seat.replica = None;
         seat.disk.crash(0);
-        seat.files.crash();
-        seat.saving = None;
-        seat.received = None;
+        seat.snapshots.files.crash();
+        seat.snapshots.saving = None;
+        seat.snapshots.received = None;
         seat.answers.clear();
     }
 
@@ -331,7 +290,7 @@ impl Rig {
         let status = self.status(node);
         let check = self.oracle.status(NodeId(node), &status, None);
         self.demand_of(node, check);
-        let newest = self.seat(node).files.newest();
+        let newest = self.seat(node).snapshots.files.newest();
         let acceptor = self.acceptor(node);
         let check = self.oracle.snapshots(acceptor, &status, newest);
         self.demand_of(node, check);

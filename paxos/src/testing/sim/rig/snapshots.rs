@@ -34,30 +34,33 @@ impl Rig {
         match output {
             Output::TakeSnapshot(header) => {
                 assert_eq!(header.upto, seat.applied_upto, "it is the state of now");
-                seat.saving = Some((header, freeze(&seat.applied)));
+                seat.snapshots.saving = Some((header, freeze(&seat.applied)));
                 self.save(node);
             }
             Output::InstallSnapshot { upto } => {
                 assert!(upto > seat.applied_upto, "never backwards");
-                let state =
-                    seat.files.open(upto).expect("a snapshot is kept from its receipt until it is installed");
+                let state = seat
+                    .snapshots
+                    .files
+                    .open(upto)
+                    .expect("a snapshot is kept from its receipt until it is installed");
                 seat.applied = thaw(state);
                 seat.applied_upto = upto;
                 self.answer_reads(node);
             }
             Output::LoadChunk { to, upto, offset, max_bytes } => {
-                let (total, data) = if seat.snapshots_unreadable {
+                let (total, data) = if seat.snapshots.are_unreadable {
                     (0, Bytes::new())
                 } else {
-                    seat.files.read(upto, offset, max_bytes)
+                    seat.snapshots.files.read(upto, offset, max_bytes)
                 };
                 let input = Input::ChunkLoaded { to, upto, total, offset, data };
                 seat.answers.push_back(input);
             }
             Output::StoreChunk { upto, total, offset, data } => {
-                let input = match seat.files.store(upto, total, offset, &data, KEPT_SNAPSHOTS) {
-                    Stored::Whole(header) if seat.snapshots_held => {
-                        seat.received = Some(header);
+                let input = match seat.snapshots.files.store(upto, total, offset, &data, KEPT_SNAPSHOTS) {
+                    Stored::Whole(header) if seat.snapshots.are_held => {
+                        seat.snapshots.received = Some(header);
                         return;
                     }
                     Stored::Upto(next_offset) => Input::ChunkStored { upto, next_offset },
@@ -73,10 +76,10 @@ impl Rig {
     /// Writes the frozen state, unless snapshots are held.
     fn save(&mut self, node: u64) {
         let seat = self.seat(node);
-        if !seat.snapshots_held
-            && let Some((header, state)) = seat.saving.take()
+        if !seat.snapshots.are_held
+            && let Some((header, state)) = seat.snapshots.saving.take()
         {
-            seat.files.save(&header, &state, KEPT_SNAPSHOTS);
+            seat.snapshots.files.save(&header, &state, KEPT_SNAPSHOTS);
             let upto = header.upto;
             seat.answers.push_back(Input::SnapshotTaken { upto });
         }
@@ -85,23 +88,23 @@ impl Rig {
     /// From now on no snapshot that this node takes becomes durable, and none that it receives is reported whole, until
     /// [`Self::release_snapshots`].
     pub fn hold_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots_held = true;
+        self.seat(node).snapshots.are_held = true;
     }
 
     /// The snapshot that this node has taken becomes durable, the one that it has received is whole, and all later ones
     /// are at once.
     pub fn release_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots_held = false;
+        self.seat(node).snapshots.are_held = false;
         self.save(node);
         let seat = self.seat(node);
-        let received = seat.received.take().map(Input::SnapshotReceived);
+        let received = seat.snapshots.received.take().map(Input::SnapshotReceived);
         seat.answers.extend(received);
         self.take_answers(node);
     }
 
     /// From now on this node cannot read its snapshots when a peer asks for them.
     pub fn spoil_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots_unreadable = true;
+        self.seat(node).snapshots.are_unreadable = true;
     }
 
     /// A node that is down loses its snapshots but for those as of `kept` and before.
@@ -110,13 +113,13 @@ impl Rig {
         let acceptor = self.acceptor(node);
         let seat = self.seat(node);
         assert!(seat.replica.is_none(), "a living node has read it");
-        seat.files.lose_above(kept);
-        let newest = seat.files.newest();
+        seat.snapshots.files.lose_above(kept);
+        let newest = seat.snapshots.files.newest();
         self.oracle.lost_snapshots(acceptor, newest);
     }
 
     /// As of which slot the newest snapshot on this node's disk is.
     pub fn snapshot(&self, node: u64) -> Slot {
-        self.seats[&node].files.newest()
+        self.seats[&node].snapshots.files.newest()
     }
 }

@@ -3,18 +3,21 @@
 use std::{collections::BTreeMap, format, vec::Vec};
 
 use super::{
-    cluster::{Cluster, Event, Group},
-    coverage::Event as Sometimes,
-    disk::Write,
-    faults::{Fault, MS},
-    machine::Workload,
-    network::{Arrival, Fate},
+    Cluster, Group,
     node::{Node, group_id},
-    oracle::{Violation, alarm, ensure},
-    trace,
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, Standing, Token},
+    testing::sim::{
+        coverage::Event as Sometimes,
+        disk::Write,
+        event::Event,
+        faults::{Fault, MS},
+        machine::Workload,
+        network::{Arrival, Fate},
+        oracle::{Violation, alarm, ensure},
+        trace,
+    },
     types::{EntryKind, GroupId, HardState, Incarnation, NodeId, Slot, WriteOp},
 };
 
@@ -54,7 +57,7 @@ impl<W: Workload> Cluster<'_, W> {
                     .is_some_and(|seat| seat.status.standing == Standing::Removed);
                 self.coverage.meet_if(removed, Sometimes::UnknownAtRemoved);
                 let seat = self.nodes[node].seat(group);
-                let installed = seat.is_some_and(|seat| seat.installed_in == self.events);
+                let installed = seat.is_some_and(|seat| seat.installs.installed_in == self.queue.happened());
                 self.coverage.meet_if(installed, Sometimes::UnknownByInstall);
                 let id = self.nodes[node].id;
                 ensure!(
@@ -126,7 +129,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     fn transmit(&mut self, from: usize, to: usize, group: usize, message: &Message) {
-        self.messages += 1;
+        self.record.messages += 1;
         let down = self.nodes[to].life.is_none();
         let refuses = down && self.plan.faults.has(Fault::Refusal) && self.random.chance(500);
         let unknown = !self.knows(from, to);
@@ -249,7 +252,7 @@ impl<W: Workload> Cluster<'_, W> {
             }
         }
         self.coverage.meet_if(overwritten, Sometimes::AcceptedOverwritten);
-        let round = self.events;
+        let round = self.queue.happened();
         self.nodes[node].disk.submit(group_id(group), id, ops, sync, round);
         if let Some(seat) = self.nodes[node].seat_mut(group) {
             while let Some((to, message)) = seat.replica.message_after(id) {

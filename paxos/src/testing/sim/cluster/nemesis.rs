@@ -2,33 +2,17 @@
 
 use std::{format, string::String, vec, vec::Vec};
 
-use super::{
-    cluster::{Cluster, Event},
+use super::Cluster;
+use crate::testing::sim::{
     coverage::Event as Sometimes,
+    event::{Event, Undo},
     faults::{Fault, MS, SECOND},
-    history::{Outcome, Request},
+    history::Request,
     machine::Workload,
-    node::Node,
-    oracle::{Violation, ensure},
+    oracle::Violation,
 };
-use crate::core::Token;
 
-/// The end of a fault, or its next step.
-#[derive(Debug)]
-pub(super) enum Undo {
-    Mend(Vec<(usize, usize)>),
-    /// These links are cut in their turn, for so long.
-    Cut(Vec<(usize, usize)>, u64),
-    Resume(usize),
-    Restart(usize),
-    FastDisk(usize),
-    FreeDisk(usize),
-    /// The leader is heard again, and goes on.
-    BridgeGap(usize),
-    Crash(usize),
-}
-
-type Check = Result<(), Violation>;
+pub(super) type Check = Result<(), Violation>;
 
 /// The faults that strike now and then (the others are there all the time), each as often as it stands here.
 const STRIKES: &[Fault] = &[
@@ -70,9 +54,6 @@ const STRIKES: &[Fault] = &[
     Fault::LostDisk,
 ];
 
-/// How long a probe waits at the most, in tenths of a second: bursts may have left much to do.
-const PROBE_STEPS: u64 = 200;
-
 impl<W: Workload> Cluster<'_, W> {
     /// The whole run.
     pub(super) fn live(&mut self) -> Check {
@@ -91,171 +72,14 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn storm(&mut self) -> Check {
         self.say(|| String::from("-- storm"));
-        self.epoch += 1;
+        self.storm.epoch += 1;
         self.network.calm = false;
         let loses_disks = self.plan.faults.has(Fault::LostDisk) && self.random.chance(400);
-        self.reconfigures = self.plan.faults.has(Fault::Reconfiguration) && !loses_disks;
+        self.storm.reconfigures = self.plan.faults.has(Fault::Reconfiguration) && !loses_disks;
         self.clients_begin();
         self.schedule_fault();
         let duration = SECOND / 2 + self.random.exponential(self.plan.storm_mean).min(10 * SECOND);
         self.run_for(duration)
-    }
-
-    /// Everything is repaired; after a while every node must answer.
-    fn calm(&mut self, oracle: &'static str) -> Check {
-        self.say(|| String::from("-- calm"));
-        self.epoch += 1;
-        self.network.calm = true;
-        self.network.mend_all();
-        for node in 0..self.nodes.len() {
-            self.nodes[node].slow_disk = false;
-            self.nodes[node].full_disk = false;
-            self.resume(node);
-            self.start(node)?;
-        }
-        self.scrub();
-        let election = self.plan.config.election_timeout.as_micros() as u64;
-        if self.random.chance(500) {
-            self.run_for(election * 2)?;
-        }
-        self.clients_active = false;
-        self.run_for(self.plan.patience + election * 4)?;
-        self.cancel_outside();
-        self.align()?;
-        self.disturb_rest()?;
-        self.probe(oracle)?;
-        if self.plan.faults.has(Fault::Transfer) {
-            self.probe_transfer(oracle)?;
-            self.probe(oracle)?;
-        }
-        self.run_for(election * 2)
-    }
-
-    /// Without anybody asking for anything all replicas come to hold the same, and know it.
-    pub(super) fn align(&mut self) -> Check {
-        for _ in 0..PROBE_STEPS {
-            if self.is_aligned().is_err() {
-                self.run_for(100 * MS)?;
-            }
-        }
-        self.is_aligned()
-    }
-
-    fn is_aligned(&self) -> Check {
-        for (index, group) in self.groups.iter().enumerate() {
-            let chosen = group.oracle.chosen();
-            let is_member = |node: &&Node<W::Machine>| group.oracle.membership().member(node.id).is_some();
-            for node in self.nodes.iter().filter(is_member) {
-                let applied = node.seat(index).map(|seat| seat.applied);
-                ensure!(
-                    applied == Some(chosen),
-                    "L2",
-                    "{} has applied {applied:?} of group {} after a while without faults and requests, chosen is {chosen}",
-                    node.id,
-                    index + 1
-                );
-            }
-        }
-        Ok(())
-    }
-
-    /// A leader that rests is given something to do while it cannot reach one peer, for less than an election timeout and
-    /// with or without hearing it: that peer must not be forgotten when the group rests again.
-    fn disturb_rest(&mut self) -> Check {
-        let group = self.random.index(self.groups.len());
-        let rests = |node: &usize| self.nodes[*node].seat(group).is_some_and(|seat| seat.status.resting);
-        let leader = (0..self.nodes.len()).find(|node| self.nodes[*node].leads(group) && rests(node));
-        let Some(leader) = leader.filter(|_| self.plan.faults.has(Fault::Lull)) else {
-            return Ok(());
-        };
-        let members: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_member(*node, group)).collect();
-        let peer = self.random.pick(&members);
-        let election = self.plan.config.election_timeout.as_micros() as u64;
-        self.say(|| format!("-- n{} cannot reach n{}, and has something to do", leader + 1, peer + 1));
-        if self.random.chance(500) {
-            self.network.cut(peer, leader);
-            self.run_for(2 * election)?;
-        }
-        self.network.cut(leader, peer);
-        let command = self.command();
-        self.request(leader, group, Request::Write(command));
-        self.run_for(election * 6 / 10)?;
-        self.network.mend_all();
-        self.run_for(2 * election)?;
-        self.align()
-    }
-
-    /// A write and a read of each group at each node.
-    pub(super) fn probe(&mut self, oracle: &'static str) -> Check {
-        for group in 0..self.groups.len() {
-            self.probe_group(group, oracle)?;
-        }
-        Ok(())
-    }
-
-    fn probe_group(&mut self, group: usize, oracle: &'static str) -> Check {
-        let mut tokens: Vec<(Token, bool)> = Vec::new();
-        for node in 0..self.nodes.len() {
-            if !self.is_member(node, group) {
-                continue;
-            }
-            let unique = self.last_token + 1;
-            let command = self.workload.command(&mut self.random, unique);
-            let write = self.request(node, group, Request::Write(command));
-            tokens.extend(write.map(|token| (token, true)));
-            let read = self.request(node, group, Request::Read);
-            tokens.extend(read.map(|token| (token, false)));
-        }
-        for _ in 0..PROBE_STEPS {
-            if tokens.iter().any(|(token, _)| self.is_open(*token)) {
-                self.run_for(100 * MS)?;
-            }
-        }
-        let mut answered = [0, 0];
-        for (token, is_write) in tokens {
-            let outcome = self.outcome(token);
-            let cancelled = self.plan.faults.has(Fault::Oddities) && outcome.is_some();
-            // Without a tail of the log a follower that is the least behind gets a snapshot.
-            let covered = self.plan.config.snapshots && self.plan.config.keep_entries == 0;
-            let unknown = covered && outcome == Some(Outcome::Unknown);
-            let referred = !self.plan.config.forward && outcome == Some(Outcome::Rejected);
-            answered[usize::from(is_write)] += usize::from(outcome == Some(Outcome::Answered));
-            if outcome != Some(Outcome::Answered) && !cancelled && !referred && !unknown {
-                let what = if is_write { "write" } else { "read" };
-                let operation = self.operation(token);
-                let detail = format!("no fault for a while, but the {what} {operation:?} is not answered");
-                return Err(Violation { oracle, detail });
-            }
-        }
-        let progress = answered.iter().all(|count| *count > 0) || self.plan.faults.has(Fault::Oddities);
-        if progress {
-            return Ok(());
-        }
-        let detail = format!("no fault for a while, but no node answers ({answered:?} reads and writes)");
-        Err(Violation { oracle, detail })
-    }
-
-    /// At the end everybody holds and has applied the same, and nothing is open.
-    fn converge(&mut self) -> Check {
-        self.is_aligned()?;
-        for (index, group) in self.groups.iter().enumerate() {
-            self.all_admitted(index)?;
-            let open = group.history.any_open();
-            ensure!(
-                open.is_none(),
-                "exactly once",
-                "{open:?} has not ended: {:?}",
-                open.and_then(|token| group.history.operation(token))
-            );
-        }
-        self.all_repaired()?;
-        self.all_transfers_ended()?;
-        for node in &mut self.nodes {
-            if let Some(store) = &mut node.store {
-                store.close(&node.disk.durable)?;
-            }
-        }
-        Ok(())
     }
 
     fn schedule_fault(&mut self) {
@@ -319,8 +143,8 @@ impl<W: Workload> Cluster<'_, W> {
             Fault::LateAnswers => self.answer_late(victim),
             Fault::Gap => self.leave_gap(victim),
             Fault::Transfer => self.ask_for_transfer(victim),
-            Fault::Reconfiguration if self.reconfigures => self.change_membership(),
-            Fault::LostDisk if !self.reconfigures => return self.lose_disk(victim),
+            Fault::Reconfiguration if self.storm.reconfigures => self.change_membership(),
+            Fault::LostDisk if !self.storm.reconfigures => return self.lose_disk(victim),
             Fault::Reconfiguration | Fault::LostDisk => {}
             Fault::Succession => {
                 let group = self.random.index(self.groups.len());
@@ -459,7 +283,7 @@ impl<W: Workload> Cluster<'_, W> {
                 delay = 50 * MS + self.random.exponential(50 * MS);
             }
         }
-        let epoch = self.epoch;
+        let epoch = self.storm.epoch;
         self.after(delay, Event::Succeed { epoch, group, past });
     }
 
@@ -479,7 +303,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     fn undo_after(&mut self, delay: u64, undo: Undo) {
-        let epoch = self.epoch;
+        let epoch = self.storm.epoch;
         self.after(delay, Event::Undo { epoch, undo });
     }
 

@@ -5,50 +5,24 @@ use std::{format, vec::Vec};
 use bytes::Bytes;
 
 use super::{
+    Cluster,
     apply::failed,
-    cluster::{Cluster, Event},
-    coverage::Event as Sometimes,
-    faults::{Fault, MS, SECOND},
-    files::Stored,
-    machine::Workload,
-    node::Node,
-    oracle::{Violation, ensure},
+    node::{Node, Source},
 };
 use crate::{
     core::{Input, Message, Output},
     snapshot::SnapshotHeader,
     state_machine::StateMachine,
+    testing::sim::{
+        coverage::Event as Sometimes,
+        event::{Event, Work},
+        faults::{Fault, MS, SECOND},
+        files::Stored,
+        machine::Workload,
+        oracle::{Violation, ensure},
+    },
     types::{NodeId, Slot},
 };
-
-/// What takes its time.
-#[derive(Debug)]
-pub(super) enum Work {
-    /// The frozen machine is written.
-    Save,
-    Load {
-        to: NodeId,
-        upto: Slot,
-        offset: u64,
-        max_bytes: usize,
-    },
-    Store {
-        upto: Slot,
-        total: u64,
-        offset: u64,
-        data: Bytes,
-    },
-    Restore,
-}
-
-/// Which snapshot last came from where, to notice when it goes on after a crash.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Source {
-    peer: NodeId,
-    upto: Slot,
-    life: u64,
-    leader: Option<crate::Ballot>,
-}
 
 type Check = Result<(), Violation>;
 
@@ -69,14 +43,14 @@ impl<W: Workload> Cluster<'_, W> {
             _ => None,
         };
         let ordered = install.is_some() || matches!(output, Output::Apply(_) | Output::TakeSnapshot(_));
-        if ordered && life.restoring.is_some() {
+        if ordered && life.installs.restoring.is_some() {
             self.coverage.meet(if install.is_some() {
                 Sometimes::InstallOvertaken
             } else {
                 Sometimes::AppliesWaited
             });
-            life.next_installs.extend(install);
-            life.backlog.push_back(output);
+            life.installs.next.extend(install);
+            life.installs.backlog.push_back(output);
             return Ok(None);
         }
         match output {
@@ -180,11 +154,11 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn begin_restore(&mut self, node: usize, group: usize, upto: Slot, file: Option<Bytes>) -> Check {
         let id = self.nodes[node].id;
-        let round = self.events;
+        let round = self.queue.happened();
         let Some(life) = self.nodes[node].seat_mut(group) else {
             return Ok(());
         };
-        let file = life.next_installs.pop_front().or(file);
+        let file = life.installs.next.pop_front().or(file);
         ensure!(
             file.is_some() && upto > life.applied,
             "I7",
@@ -192,8 +166,8 @@ impl<W: Workload> Cluster<'_, W> {
             life.applied,
             if file.is_some() { "there" } else { "not there" }
         );
-        life.restoring = file.map(|file| (upto, file));
-        life.installed_in = round;
+        life.installs.restoring = file.map(|file| (upto, file));
+        life.installs.installed_in = round;
         let leader = life.status.leader;
         let moved = life.source.take().is_some_and(|source| source.leader != leader);
         self.coverage.meet(Sometimes::SnapshotInstalled);
@@ -214,7 +188,7 @@ impl<W: Workload> Cluster<'_, W> {
         let Some(life) = self.nodes[node].seat_mut(group) else {
             return Ok(());
         };
-        let Some((upto, file)) = life.restoring.take() else {
+        let Some((upto, file)) = life.installs.restoring.take() else {
             return Ok(());
         };
         life.machine.restore(upto, &mut &file[..]).map_err(|error| failed(id, &error))?;
@@ -223,8 +197,8 @@ impl<W: Workload> Cluster<'_, W> {
         let digest = life.machine.digest();
         self.same_as_applied(id, group, upto, digest)?;
         while let Some(life) = self.nodes[node].seat_mut(group)
-            && life.restoring.is_none()
-            && let Some(output) = life.backlog.pop_front()
+            && life.installs.restoring.is_none()
+            && let Some(output) = life.installs.backlog.pop_front()
         {
             self.carry_out(node, group, output)?;
         }

@@ -3,16 +3,19 @@
 use std::{string::String, vec, vec::Vec};
 
 use super::{
-    cluster::{Cluster, Event},
-    coverage::Event as Sometimes,
-    faults::Fault,
-    files::Files,
-    machine::Workload,
+    Cluster,
     node::{Node, group_id},
-    oracle::{Violation, ensure},
 };
 use crate::{
     core::{Input, Phase, Standing, Status, Token},
+    testing::sim::{
+        coverage::Event as Sometimes,
+        event::Event,
+        faults::Fault,
+        files::Files,
+        machine::Workload,
+        oracle::{Violation, ensure},
+    },
     types::{Change, ChangeRejection, Membership, NodeId, Role, Slot, StorageId},
 };
 
@@ -34,8 +37,8 @@ impl<W: Workload> Cluster<'_, W> {
         let present = self.groups[group].oracle.membership().clone();
         let (changes, force) = self.draw_changes(&present);
         let wrong = u64::from(self.random.chance(50));
-        self.last_token += 1;
-        let token = Token(self.last_token);
+        self.calls.last_token += 1;
+        let token = Token(self.calls.last_token);
         if self.nodes[node].life.is_none() || changes.is_empty() {
             return;
         }
@@ -71,7 +74,7 @@ impl<W: Workload> Cluster<'_, W> {
             // Groups that disagree about where a node is would be a mistake of the operator. Of two voters that lose each
             // other, only those find each other again who can ask elsewhere.
             6 if self.groups.len() == 1 && present.voters().count() > 2 => {
-                Change::SetAddress { node, address: std::format!("{node}, place {}", self.last_token) }
+                Change::SetAddress { node, address: std::format!("{node}, place {}", self.calls.last_token) }
             }
             6 => Change::SetAddress { node, address: self.address_of(node) },
             7 => Change::SetPriority { node, priority: self.random.below(3) as u8 },

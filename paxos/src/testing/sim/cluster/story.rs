@@ -10,15 +10,15 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    cluster::Cluster,
-    machine::{What, Workload},
-    oracle::Violation,
-    random::Random,
-};
+use super::Cluster;
 use crate::{
     core::ChosenEntry,
     state_machine::{ApplyCommand, Chosen, StateMachine},
+    testing::sim::{
+        machine::{What, Workload},
+        oracle::Violation,
+        random::Random,
+    },
     types::Slot,
 };
 
@@ -75,13 +75,13 @@ impl<W: Workload> Cluster<'_, W> {
 
     /// Two machines that should be equal are not, after they have applied everything up to this slot.
     pub(super) fn dispute(&mut self, group: usize, slot: Slot, detail: impl Into<String>) -> Violation {
-        self.disputed = Some((group, slot));
+        self.record.disputed = Some((group, slot));
         Violation::new("I8", detail)
     }
 
     /// Adds to a failure what led to it, if a machine is to blame: the log is enough to find that out.
     pub(super) fn explain(&self, mut violation: Violation) -> Violation {
-        if let Some((group, slot)) = self.disputed {
+        if let Some((group, slot)) = self.record.disputed {
             let log = self.groups[group].history.log(slot);
             let search = || Search { workload: self.workload, way: Way::Beside, applied: 0 }.tell(log);
             if let Ok(story) = catch_unwind(AssertUnwindSafe(search)) {

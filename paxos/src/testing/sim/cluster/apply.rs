@@ -10,18 +10,17 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    cluster::{Cluster, Group},
-    coverage::Event as Sometimes,
-    faults::Fault,
-    machine::{What, Workload},
-    oracle::{Violation, ensure},
-    panic_text,
-    story::differing_answer,
-};
+use super::{Cluster, Group, story::differing_answer};
 use crate::{
     core::{ChosenEntry, Rejection, Token},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    testing::sim::{
+        coverage::Event as Sometimes,
+        faults::Fault,
+        machine::{What, Workload},
+        oracle::{Violation, ensure},
+        panic_text,
+    },
     types::{Ballot, NodeId, Slot},
 };
 
@@ -111,7 +110,7 @@ impl<W: Workload> Cluster<'_, W> {
             Some(Violation::new(auditor.name(), detail))
         });
         complaint.map_or(Ok(()), |violation| {
-            self.disputed = Some((group, chosen.slot));
+            self.record.disputed = Some((group, chosen.slot));
             Err(violation)
         })
     }

@@ -1,5 +1,7 @@
 //! A disk, a network and a service that do what a test tells them to.
 
+mod network;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -13,12 +15,12 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     Accepted, ClusterId, GroupId, HardState, Identity, Incarnation, NodeId, Slot, SnapshotSource, Storage,
-    StorageError, StorageId, Transport, TransportError, WriteBatch, WriteOp,
+    StorageError, StorageId, WriteBatch, WriteOp,
     snapshot::{Chunk, Found, MemorySnapshots, Received, SnapshotError, SnapshotHeader, SnapshotStore},
     storage::{IndexEntry, Recovered, RecoveredGroup},
-    transport::{Frames, Inbox, Incoming, Outgoing, Peer, SendError},
-    wire::Frame,
 };
+
+pub(crate) use self::network::Network;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -226,173 +228,6 @@ impl Storage for Disk {
     async fn close(&mut self) -> Result<(), StorageError> {
         lock(&self.0).closed = true;
         Ok(())
-    }
-}
-
-/// A network; clones are the same network.
-#[derive(Clone, Default)]
-pub(crate) struct Network(Arc<Mutex<NetworkState>>);
-
-#[derive(Default)]
-struct NetworkState {
-    inboxes: BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Incoming>>,
-    cut: BTreeSet<NodeId>,
-    /// Whose transport panics when it is to send something.
-    broken: BTreeSet<NodeId>,
-    /// Who reaches whom only where that one really is.
-    particular: BTreeMap<(NodeId, NodeId), String>,
-    messages: u64,
-    acknowledgements: Acknowledgements,
-}
-
-/// How nodes have said that they accepted something.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Acknowledgements {
-    pub(crate) alone: u64,
-    pub(crate) in_bursts: u64,
-    pub(crate) bursts: u64,
-}
-
-impl Network {
-    pub(crate) fn transport(&self) -> Port {
-        Port { network: self.clone(), node: Arc::default(), peers: Arc::default() }
-    }
-
-    /// Cuts a node off, as pulling its cable would: nobody is told.
-    pub(crate) fn cut_off(&self, node: u64) {
-        lock(&self.0).cut.insert(NodeId(node));
-    }
-
-    pub(crate) fn reconnect(&self, node: u64) {
-        lock(&self.0).cut.remove(&NodeId(node));
-    }
-
-    /// From now on this node's transport panics when it is to send something.
-    pub(crate) fn break_transport(&self, node: u64) {
-        lock(&self.0).broken.insert(NodeId(node));
-    }
-
-    /// From now on this node reaches that other one only there; nobody else cares for addresses.
-    pub(crate) fn is_at(&self, node: u64, other: u64, address: &str) {
-        let pair = (NodeId(node), NodeId(other));
-        lock(&self.0).particular.insert(pair, address.into());
-    }
-
-    /// How many messages of replicas have been sent.
-    pub(crate) fn messages(&self) -> u64 {
-        lock(&self.0).messages
-    }
-
-    pub(crate) fn acknowledgements(&self) -> Acknowledgements {
-        lock(&self.0).acknowledgements
-    }
-
-    /// Delivers frames to a node as if a peer had sent them.
-    pub(crate) fn inject(&self, node: u64, frames: Frames) {
-        if let Some(inbox) = lock(&self.0).inboxes.get(&NodeId(node)) {
-            let _ = inbox.send(Incoming::Frames(frames));
-        }
-    }
-}
-
-/// One node's end of the network.
-pub(crate) struct Port {
-    network: Network,
-    node: Arc<Mutex<Option<NodeId>>>,
-    peers: Arc<Mutex<Vec<Peer>>>,
-}
-
-impl Port {
-    /// Whether the node would reach that one where it takes it to be.
-    fn finds(&self, network: &NetworkState, from: NodeId, to: NodeId) -> bool {
-        let Some(address) = network.particular.get(&(from, to)) else {
-            return true;
-        };
-        let is_there = |peer: &Peer| peer.node == to && peer.address == *address;
-        lock(&self.peers).iter().any(is_there)
-    }
-
-    fn send_one(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
-        let mut network = lock(&self.network.0);
-        network.messages += u64::from(message.to_frames().iter().all(|frame| !frame.is_beat()));
-        let from = lock(&self.node).ok_or(SendError::Closed)?;
-        assert!(!network.broken.contains(&from), "as the test wants it");
-        if network.cut.contains(&from) || network.cut.contains(&to) {
-            return Ok(());
-        }
-        if !self.finds(&network, from, to) {
-            return Err(SendError::NotConnected);
-        }
-        let inbox = network.inboxes.get(&to).ok_or(SendError::NotConnected)?;
-        inbox.send(Incoming::Frames(message.to_frames())).map_err(|_| SendError::NotConnected)
-    }
-}
-
-fn is_acknowledgement(frame: &Outgoing) -> bool {
-    let is_one = |frame: Frame<'_>| frame.message().is_ok_and(|message| message.name() == "accepted");
-    frame.to_frames().iter().any(is_one)
-}
-
-#[async_trait]
-impl Transport for Port {
-    async fn start(&self, inbox: Inbox) -> Result<(), TransportError> {
-        let node = inbox.identity.node;
-        *lock(&self.node) = Some(node);
-        let (sender, mut incoming) = tokio::sync::mpsc::unbounded_channel();
-        lock(&self.network.0).inboxes.insert(node, sender);
-        tokio::spawn(async move {
-            while let Some(incoming) = incoming.recv().await {
-                if inbox.deliver(incoming).await.is_err() {
-                    return;
-                }
-            }
-        });
-        Ok(())
-    }
-
-    fn send(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
-        lock(&self.network.0).acknowledgements.alone += u64::from(is_acknowledgement(message));
-        self.send_one(to, message)
-    }
-
-    fn send_all(&self, frames: &[(NodeId, Outgoing)]) -> Vec<(usize, SendError)> {
-        let acknowledgements = frames.iter().filter(|(_, frame)| is_acknowledgement(frame)).count();
-        {
-            let counted = &mut lock(&self.network.0).acknowledgements;
-            counted.in_bursts += acknowledgements as u64;
-            counted.bursts += u64::from(acknowledgements > 0);
-        }
-        let refused =
-            |(at, (to, frame)): (usize, &(NodeId, Outgoing))| Some((at, self.send_one(*to, frame).err()?));
-        frames.iter().enumerate().filter_map(refused).collect()
-    }
-
-    fn set_peers(&self, peers: &[Peer]) {
-        *lock(&self.peers) = peers.to_vec();
-        let (network, Some(own)) = (lock(&self.network.0), *lock(&self.node)) else {
-            return;
-        };
-        let Some(inbox) = network.inboxes.get(&own) else {
-            return;
-        };
-        for Peer { node, .. } in peers {
-            if network.inboxes.contains_key(node) && *node != own {
-                let _ = inbox.send(if self.finds(&network, own, *node) {
-                    Incoming::Connected(*node)
-                } else {
-                    Incoming::Disconnected(*node)
-                });
-            }
-        }
-    }
-
-    async fn close(&self) {
-        let Some(node) = *lock(&self.node) else { return };
-        let mut network = lock(&self.network.0);
-        network.inboxes.remove(&node);
-        for inbox in network.inboxes.values() {
-            let _ = inbox.send(Incoming::Disconnected(node));
-        }
     }
 }
 

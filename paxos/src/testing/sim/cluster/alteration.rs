@@ -4,18 +4,18 @@
 
 use std::{format, vec::Vec};
 
-use super::{
-    cluster::Cluster,
-    coverage::Event as Sometimes,
-    faults::{Fault, MS},
-    files::Files,
-    history::{Outcome, Request},
-    machine::Workload,
-    node::group_id,
-    oracle::{Violation, ensure},
-};
+use super::{Cluster, node::group_id};
 use crate::{
     core::Alarm,
+    testing::sim::{
+        coverage::Event as Sometimes,
+        disk::DiskState,
+        faults::{Fault, MS},
+        files::Files,
+        history::{Outcome, Request},
+        machine::Workload,
+        oracle::{Violation, ensure},
+    },
     types::{EntryKind, Quarantine, Slot},
 };
 
@@ -122,7 +122,7 @@ impl<W: Workload> Cluster<'_, W> {
         let election = self.plan.config.election_timeout.as_micros() as u64;
         self.run_for(4 * election)?;
         let disk = &self.nodes[victim].disk;
-        let last = |state: &super::disk::DiskState| state.entries.keys().next_back().copied();
+        let last = |state: &DiskState| state.entries.keys().next_back().copied();
         let forgets = last(disk.durable.group(group_id(group))) > last(copy.group(group_id(group)));
         let spares_others = (0..self.groups.len()).filter(|other| *other != group).all(|other| {
             let (now, then) = (disk.durable.group(group_id(other)), copy.group(group_id(other)));

@@ -4,7 +4,7 @@ use alloc::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use crate::core::{alarm::Alarm, base::Base, io::Output, message::Message, status::FetchStatus};
+use crate::core::{Base, alarm::Alarm, io::Output, message::Message, status::FetchStatus};
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
 use crate::types::{NodeId, Slot, Time};
@@ -68,7 +68,7 @@ struct Partial {
 }
 
 /// A snapshot on its way here.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Fetch {
     peer: NodeId,
     /// [`Slot::ZERO`]: whichever is the peer's newest.
@@ -87,19 +87,8 @@ struct Fetch {
 }
 
 impl Fetch {
-    const fn new(peer: NodeId, upto: Slot, from: u64) -> Self {
-        Self {
-            peer,
-            upto,
-            total: 0,
-            next: from,
-            asked: false,
-            unstored: 0,
-            done: from,
-            unanswered: 0,
-            again_at: Time::at(core::time::Duration::ZERO),
-            gone: Slot::ZERO,
-        }
+    fn new(peer: NodeId, upto: Slot, from: u64) -> Self {
+        Self { peer, upto, next: from, done: from, ..Self::default() }
     }
 
     const fn may_ask(&self) -> bool {
@@ -118,11 +107,11 @@ impl Base {
             return;
         }
         if self.config.snapshots {
-            self.snapshots.fetching.offers.insert(from, snapshot);
-            self.catch_up.pass_over(from);
+            self.catch_up.fetching.offers.insert(from, snapshot);
+            self.catch_up.missing.pass_over(from);
         } else {
             let is_known = self.stranded().is_some();
-            self.snapshots.fetching.stranded = snapshot;
+            self.catch_up.fetching.stranded = snapshot;
             if !is_known {
                 self.alarm(Alarm::Stranded { peer: from, snapshot });
             }
@@ -131,26 +120,26 @@ impl Base {
 
     /// As of which slot a snapshot would have to be taken from a peer, by a replica without a place for it.
     pub(crate) fn stranded(&self) -> Option<Slot> {
-        Some(self.snapshots.fetching.stranded).filter(|snapshot| *snapshot > self.log.chosen())
+        Some(self.catch_up.fetching.stranded).filter(|snapshot| *snapshot > self.log.chosen())
     }
 
     pub(crate) fn on_snapshots_off(&mut self) {
         Arc::make_mut(&mut self.config).snapshots = false;
-        self.snapshots.fetching.open = None;
-        self.snapshots.fetching.offers.clear();
-        self.catch_up.begin_anew();
+        self.catch_up.fetching.open = None;
+        self.catch_up.fetching.offers.clear();
+        self.catch_up.missing.begin_anew();
     }
 
     /// All peers that were asked for entries have trimmed them or are silent: fetches one's snapshot. False if none was
     /// offered that is of use, or it is too early.
     pub(crate) fn begin_fetch(&mut self) -> bool {
-        if self.now < self.snapshots.fetching.not_before {
+        if self.now < self.catch_up.fetching.not_before {
             return false;
         }
-        let mut offers = core::mem::take(&mut self.snapshots.fetching.offers);
+        let mut offers = core::mem::take(&mut self.catch_up.fetching.offers);
         offers.retain(|_, upto| self.is_wanted(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
-        let Fetching { failed, partial, .. } = &self.snapshots.fetching;
+        let Fetching { failed, partial, .. } = &self.catch_up.fetching;
         // To go on with what was begun is best, the newest is next best; the leader has enough to do.
         let best = offers.into_iter().max_by_key(|(peer, upto)| {
             (*failed != Some(*peer), *upto == partial.upto, *upto, Some(*peer) != leader)
@@ -160,24 +149,24 @@ impl Base {
         };
         // Not from the start: what the peer was asked for before may still come, and fits.
         let bytes = if partial.upto == upto { partial.bytes } else { 0 };
-        self.snapshots.fetching.partial = Partial { peer, upto, bytes };
-        self.snapshots.fetching.open = Some(Fetch::new(peer, upto, bytes));
+        self.catch_up.fetching.partial = Partial { peer, upto, bytes };
+        self.catch_up.fetching.open = Some(Fetch::new(peer, upto, bytes));
         self.ask_for_chunk();
         true
     }
 
     /// As [`begin_fetch`](Self::begin_fetch), of these offers, too.
     pub(crate) fn fetch_one_of(&mut self, offers: BTreeMap<NodeId, Slot>) -> bool {
-        if self.now < self.snapshots.fetching.not_before {
+        if self.now < self.catch_up.fetching.not_before {
             return false;
         }
-        self.snapshots.fetching.offers.extend(offers);
+        self.catch_up.fetching.offers.extend(offers);
         self.begin_fetch()
     }
 
     /// Asks the peers, one after the other, for a snapshot that reaches the log, if none of the own ones does any more.
     pub(crate) fn seek_lost_snapshot(&mut self) {
-        let fetching = &self.snapshots.fetching;
+        let fetching = &self.catch_up.fetching;
         if !self.lacks_snapshot() || fetching.is_open() || self.now < fetching.not_before {
             return;
         }
@@ -188,7 +177,7 @@ impl Base {
         };
         // A peer with a newer one answers that it does not have this one, and is then asked for its newest.
         let fetch = Fetch::new(peer, self.log.trimmed(), 0);
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         fetching.sought = Some(peer);
         fetching.offers.clear();
         fetching.open = Some(fetch);
@@ -203,7 +192,7 @@ impl Base {
 
     fn ask_for_chunk(&mut self) {
         let again_at = self.now.plus(self.config.election_timeout);
-        let Some(fetch) = self.snapshots.fetching.open.as_mut().filter(|fetch| fetch.may_ask()) else {
+        let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.may_ask()) else {
             return;
         };
         fetch.asked = true;
@@ -215,12 +204,12 @@ impl Base {
     /// Asks again for a chunk that does not come; seeks another snapshot when its owner is silent for long, and forgets it
     /// when it is of no use any more.
     pub(crate) fn go_on_fetching(&mut self) {
-        let Some(fetch) = &self.snapshots.fetching.open else {
+        let Some(fetch) = &self.catch_up.fetching.open else {
             return;
         };
         let is_wanted = fetch.upto == Slot::ZERO || self.is_wanted(fetch.upto);
         let is_overdue = fetch.asked && self.now >= fetch.again_at;
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         if !is_wanted {
             fetching.open = None;
         } else if is_overdue && let Some(fetch) = &mut fetching.open {
@@ -228,7 +217,7 @@ impl Base {
             fetch.unanswered += 1;
             if fetch.unanswered > MAX_UNANSWERED {
                 fetching.open = None;
-                self.catch_up.begin_anew();
+                self.catch_up.missing.begin_anew();
             } else {
                 self.ask_for_chunk();
             }
@@ -244,7 +233,7 @@ impl Base {
         data: Bytes,
     ) {
         let is_wanted = self.is_wanted(upto);
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         let Partial { peer, upto: begun, bytes } = fetching.partial;
         if fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted {
             // It was asked for, and given up too early.
@@ -287,20 +276,28 @@ impl Base {
         self.ask_for_chunk();
     }
 
+    /// There will be no such snapshot here, of this node's own or of a peer's.
+    pub(crate) fn on_snapshot_failed(&mut self, upto: Slot) {
+        if self.catch_up.fetching.fetches(upto) {
+            self.fail_fetch();
+        }
+        self.end_saving(upto);
+    }
+
     /// Nothing comes of the fetch: another peer's snapshot is tried next, after a pause.
     pub(super) fn fail_fetch(&mut self) {
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         fetching.failed = fetching.open.take().map(|fetch| fetch.peer);
         fetching.partial = Partial::default();
         // A full disk stays full for long, and each try may move a whole snapshot.
         let pause = self.config.election_timeout * (1 << fetching.failures.min(MAX_DOUBLINGS));
         fetching.not_before = self.now.plus(pause);
         fetching.failures += 1;
-        self.catch_up.begin_anew();
+        self.catch_up.missing.begin_anew();
     }
 
     pub(crate) fn on_chunk_stored(&mut self, upto: Slot, next_offset: u64) {
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         let Some(fetch) = fetching.open.as_mut().filter(|fetch| fetch.upto == upto) else {
             return;
         };
@@ -316,7 +313,7 @@ impl Base {
     }
 
     pub(crate) fn fetch_deadline(&self) -> Option<Time> {
-        let fetching = &self.snapshots.fetching;
+        let fetching = &self.catch_up.fetching;
         if let Some(fetch) = &fetching.open {
             return fetch.asked.then_some(fetch.again_at);
         }
@@ -325,7 +322,7 @@ impl Base {
     }
 
     pub(crate) fn fetch_status(&self) -> Option<FetchStatus> {
-        self.snapshots.fetching.open.as_ref().map(|fetch| FetchStatus {
+        self.catch_up.fetching.open.as_ref().map(|fetch| FetchStatus {
             peer: fetch.peer,
             upto: fetch.upto,
             done_bytes: fetch.done,
@@ -337,14 +334,14 @@ impl Base {
     /// backwards, and never when the log has it all anyway.
     pub(crate) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
-        let fetching = &mut self.snapshots.fetching;
+        let fetching = &mut self.catch_up.fetching;
         if fetching.open.take_if(|fetch| fetch.upto == upto).is_some() {
             fetching.partial = Partial::default();
             fetching.failed = None;
             fetching.failures = 0;
-            self.catch_up.begin_anew();
+            self.catch_up.missing.begin_anew();
         }
-        if header.group != self.group() {
+        if header.group != self.log.group() {
             return;
         }
         if self.is_wanted(upto) || planted::is("install_moves_back") {
@@ -359,14 +356,11 @@ impl Base {
         if self.log.install(upto, membership) {
             self.on_new_membership();
         }
-        self.catch_up.note_chosen(upto);
         self.applying.install(upto, origins, hash);
         self.loading.forget();
-        self.snapshots.newest = upto;
-        self.snapshots.taking.begin_after(upto);
+        self.snapshots.begin_after(upto);
         self.outputs.push_back(Output::InstallSnapshot { upto });
         self.end_covered_proposals(upto);
-        self.note_received();
         self.acknowledge();
     }
 

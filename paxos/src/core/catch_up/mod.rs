@@ -2,7 +2,7 @@
 //!
 //! A peer says how much it knows chosen. Whatever this replica lacks of that it asks for at once, of whoever said so; on
 //! silence, or if that peer has trimmed it, the next one is asked. When nobody is left, a snapshot is fetched of one that has
-//! trimmed it: see [`snapshots`](super::snapshots).
+//! trimmed it: see [`fetching`].
 //!
 //! # Damaged records
 //!
@@ -21,28 +21,20 @@
 //!   fetched from a peer as a snapshot that does. Until then the node votes for what its log holds, tells nobody anything
 //!   of what it has lost, and its state machine waits.
 
+mod fetching;
+
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
 
-use super::{
-    base::Base,
-    log::{Log, NewlyChosen},
-    message::Message,
-    next::Next,
-};
+use self::fetching::Fetching;
+use super::{Base, log::NewlyChosen, message::Message, next::Next};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
-/// How many chosen slots a promise may leave untold; a candidate that is further behind learns of others.
-const MAX_UNTOLD_SLOTS: u64 = 1 << 16;
-
 /// What is asked of the peers.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct CatchUp {
-    /// The highest watermark heard of, and from whom.
-    known: Slot,
-    source: Option<NodeId>,
     /// For entries above the watermark.
     missing: Inquiry,
     /// For those up to the watermark whose records are damaged.
@@ -51,6 +43,7 @@ pub(super) struct CatchUp {
     offers: BTreeMap<NodeId, Slot>,
     /// The last slot of which it was said that nobody can tell what is chosen there.
     undecidable: Option<Slot>,
+    fetching: Fetching,
 }
 
 /// A question for entries that goes from one peer to the next until somebody has them.
@@ -95,42 +88,6 @@ pub(super) struct Learned {
 }
 
 impl CatchUp {
-    pub(super) fn new(chosen: Slot) -> Self {
-        Self {
-            known: chosen,
-            source: None,
-            missing: Inquiry::default(),
-            damaged: Inquiry::default(),
-            offers: BTreeMap::new(),
-            undecidable: None,
-        }
-    }
-
-    /// The highest watermark heard of.
-    pub(super) const fn known(&self) -> Slot {
-        self.known
-    }
-
-    /// Whether more is known to be chosen than the log has.
-    pub(super) fn lags(&self, log: &Log) -> bool {
-        self.known > log.chosen()
-    }
-
-    /// Everything up to this slot is chosen.
-    pub(super) fn note_chosen(&mut self, slot: Slot) {
-        self.known = self.known.max(slot);
-    }
-
-    /// Asks all peers again for what is missing.
-    pub(super) fn begin_anew(&mut self) {
-        self.missing.begin_anew();
-    }
-
-    /// This peer has trimmed what is missing.
-    pub(super) fn pass_over(&mut self, peer: NodeId) {
-        self.missing.pass_over(peer);
-    }
-
     /// Nobody can tell what is chosen at this slot. Whether that is news.
     pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
         self.undecidable.replace(slot) != Some(slot)
@@ -159,14 +116,6 @@ impl Base {
 
 /// Learning.
 impl Base {
-    /// A peer says that everything up to `chosen` is chosen.
-    pub(super) fn note_watermark(&mut self, from: NodeId, chosen: Slot) {
-        if chosen > self.catch_up.known {
-            self.catch_up.known = chosen;
-            self.catch_up.source = Some(from);
-        }
-    }
-
     /// A peer teaches a run of chosen entries.
     pub(super) fn on_learned(
         &mut self,
@@ -191,7 +140,7 @@ impl Base {
             }
             newly.push(self.advance_chosen());
         }
-        self.note_watermark(from, chosen);
+        self.log.note_watermark(from, chosen);
         self.note_informed(from, chosen);
         // In the same write as the entries: what was learned must never look like an accept of this node's own.
         if is_other || is_repaired {
@@ -203,10 +152,8 @@ impl Base {
             self.ask_repairs_of_another_than(from);
         }
         if !newly.is_empty() {
-            self.catch_up.begin_anew();
-            self.snapshots.forget_offers();
-            self.catch_up.source = Some(from);
-            self.note_received();
+            self.seek_anew();
+            self.log.note_source(from);
             self.acknowledge();
         }
         Learned { newly, is_other }
@@ -215,48 +162,48 @@ impl Base {
     /// Asks for chosen entries that are missing here: first whoever announced them, on silence the next member.
     pub(super) fn ask_for_missing(&mut self) {
         self.go_on_fetching();
-        if !self.catch_up.lags(&self.log) {
-            self.catch_up.begin_anew();
-            self.snapshots.forget_offers();
-            return;
+        if !self.log.lags() {
+            return self.seek_anew();
         }
         if self.catch_up.missing.waits(self.now) || self.is_busy() {
             return;
         }
         let mut peer = self.next_to_ask();
         if peer.is_none() {
-            self.catch_up.begin_anew();
+            self.catch_up.missing.begin_anew();
             if self.begin_fetch() {
                 return;
             }
             peer = self.next_to_ask();
         }
         if let Some(peer) = peer {
-            self.catch_up.missing.ask(peer, self.again_at());
-            let message = Message::Learn { from: self.log.chosen().next(), upto: self.catch_up.known };
+            self.catch_up.missing.ask(peer, self.ask_again_at());
+            let message = Message::Learn { from: self.log.chosen().next(), upto: self.log.known() };
             self.send(peer, message);
         }
     }
 
+    /// What is missing has come: for more, all peers are asked again.
+    fn seek_anew(&mut self) {
+        self.catch_up.missing.begin_anew();
+        self.catch_up.fetching.forget_offers();
+    }
+
     /// The next peer that may hold what is missing: whoever announced it, the leader, then all others in turn.
     fn next_to_ask(&self) -> Option<NodeId> {
-        let CatchUp { source, missing, .. } = &self.catch_up;
-        let members = self.teachers(*source);
+        let (source, CatchUp { missing, fetching, .. }) = (self.log.source(), &self.catch_up);
+        let members = self.teachers(source);
         let leader = self.leader().map(|ballot| ballot.node);
-        let first = [*source, leader].into_iter().flatten();
+        let first = [source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
-            members.contains(peer) && !missing.tried.contains(peer) && !self.snapshots.has_offer_of(*peer)
+            members.contains(peer) && !missing.tried.contains(peer) && !fetching.has_offer_of(*peer)
         };
         first.chain(members.iter().copied()).find(untried)
     }
 
     /// Whether nothing more is to be taken in for now.
     fn is_busy(&self) -> bool {
-        self.disk_lags() || self.snapshots.is_fetching()
-    }
-
-    fn again_at(&self) -> Time {
-        self.now.plus(self.config.heartbeat_interval * 2)
+        self.disk_lags() || self.catch_up.fetching.is_open()
     }
 
     pub(super) fn catch_up_deadline(&self) -> Option<Time> {
@@ -285,10 +232,6 @@ impl Base {
 
     /// Asks the peers, one after the other, for chosen entries that are damaged here.
     pub(super) fn ask_for_repairs(&mut self) -> Next {
-        if self.log.damage().is_empty() {
-            self.catch_up.forget_damage();
-            return Next::Stay;
-        }
         let Some((from, upto)) = self.log.damage().first_run(self.log.chosen()) else {
             self.catch_up.forget_damage();
             return Next::Stay;
@@ -303,7 +246,7 @@ impl Base {
             return Next::Stay;
         };
         let mut next = Next::Stay;
-        let again_at = self.again_at();
+        let again_at = self.ask_again_at();
         if untried.is_none() {
             self.catch_up.damaged.tried.clear();
             let offers = core::mem::take(&mut self.catch_up.offers);
@@ -347,7 +290,7 @@ impl Base {
     }
 
     /// A peer has trimmed a damaged entry that it was asked for.
-    pub(super) fn on_damaged_trimmed(&mut self, from: NodeId, snapshot: Slot) {
+    fn on_damaged_trimmed(&mut self, from: NodeId, snapshot: Slot) {
         let Some((lost, _)) = self.log.damage().first_run(self.log.chosen()) else {
             return;
         };
@@ -365,38 +308,5 @@ impl Base {
     pub(super) fn is_repaired_by(&self, snapshot: Slot) -> bool {
         let lost = self.log.damage().lost_from(self.applying.applied().next()).next();
         lost.is_some_and(|lost| lost <= snapshot && lost <= self.log.chosen())
-    }
-
-    /// Whether the next entry for the state machine is damaged or gone with a snapshot, so that it waits for the peers'
-    /// help.
-    pub(super) fn waits_for_repair(&self) -> bool {
-        let next = self.applying.applied().next();
-        let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
-        self.lacks_snapshot() || (is_in_store && self.log.damage().has(next))
-    }
-
-    /// Whether the log is trimmed and no snapshot of this node reaches it: the state below it is lost here.
-    pub(super) fn lacks_snapshot(&self) -> bool {
-        self.snapshots.newest() < self.log.trimmed()
-    }
-
-    /// Whether this node has lost chosen entries, or the state that they led to, that others may have to learn from it before
-    /// they can go on: then one of them shall lead. Nobody else has use for the entries of a node that is alone.
-    pub(super) fn lacks_what_others_may_need(&self) -> bool {
-        (self.log.damage().reaches(self.log.chosen()) || self.lacks_snapshot())
-            && self.other_members().next().is_some()
-    }
-
-    /// The watermark that a promise to a candidate claims, which needs everything from `first` on. What this node knows
-    /// chosen but could not teach, it claims to know nothing of, lest the candidate wait for it in vain: the other voters
-    /// may hold it as accepted, and not know that it is chosen.
-    pub(super) fn claimed_watermark(&self, first: Slot) -> Slot {
-        let chosen = self.log.chosen();
-        let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
-        let lost = if is_gone { Some(first) } else { self.log.damage().first_from(first) };
-        match lost {
-            Some(lost) if lost <= chosen && chosen.since(lost) < MAX_UNTOLD_SLOTS => lost.previous(),
-            _ => chosen,
-        }
     }
 }

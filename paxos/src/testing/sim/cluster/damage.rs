@@ -3,15 +3,17 @@
 use std::{format, vec::Vec};
 
 use super::{
-    cluster::Cluster,
-    coverage::Event as Sometimes,
-    faults::Fault,
-    machine::Workload,
+    Cluster,
     node::{Node, group_id},
-    oracle::{Violation, ensure},
 };
 use crate::{
     core::Input,
+    testing::sim::{
+        coverage::Event as Sometimes,
+        faults::Fault,
+        machine::Workload,
+        oracle::{Violation, ensure},
+    },
     types::{Member, Slot},
 };
 

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 
-use super::{
-    cluster::{Cluster, Event},
-    faults::{Fault, MS},
-    history::Request,
-    machine::Workload,
-};
+use super::Cluster;
 use crate::{
     core::{Input, Token},
+    testing::sim::{
+        event::Event,
+        faults::{Fault, MS},
+        history::Request,
+        machine::Workload,
+    },
     types::{Incarnation, NodeId},
 };
 
@@ -25,7 +26,7 @@ pub(super) struct Client {
 
 impl<W: Workload> Cluster<'_, W> {
     pub(super) fn clients_begin(&mut self) {
-        self.clients_active = true;
+        self.calls.are_made = true;
         for client in 0..self.clients.len() {
             self.clients[client] = Client::default();
             let delay = self.random.exponential(self.plan.think_mean);
@@ -34,7 +35,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     pub(super) fn client_acts(&mut self, client: usize) {
-        if !self.clients_active || self.clients[client].waits_for.is_some() {
+        if !self.calls.are_made || self.clients[client].waits_for.is_some() {
             return;
         }
         if self.is_lulled(client) {
@@ -64,7 +65,7 @@ impl<W: Workload> Cluster<'_, W> {
         } else {
             Request::Write(self.client_command(client, group))
         };
-        let scripted = (!self.scripts.is_empty() && request != Request::Read).then_some(group);
+        let scripted = (!self.calls.scripts.is_empty() && request != Request::Read).then_some(group);
         if let Some(token) = self.request(node, group, request) {
             self.clients[client].waits_for = Some(token);
             self.clients[client].scripted = scripted;
@@ -74,8 +75,8 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn client_command(&mut self, client: usize, group: usize) -> Bytes {
         let place = client * self.groups.len() + group;
-        let unique = self.last_token + 1;
-        match self.scripts.get_mut(place) {
+        let unique = self.calls.last_token + 1;
+        match self.calls.scripts.get_mut(place) {
             Some(script) => script.command(&mut self.random, unique),
             None => self.command(),
         }
@@ -87,7 +88,7 @@ impl<W: Workload> Cluster<'_, W> {
         let waiting = clients.find(|(_, client)| client.waits_for == Some(token));
         let Some((number, client)) = waiting else { return };
         let place = client.scripted.take().map(|group| number * self.groups.len() + group);
-        if let Some(script) = place.and_then(|place| self.scripts.get_mut(place)) {
+        if let Some(script) = place.and_then(|place| self.calls.scripts.get_mut(place)) {
             script.ended(&mut self.random, reply);
         }
     }
@@ -97,14 +98,14 @@ impl<W: Workload> Cluster<'_, W> {
         if !self.plan.faults.has(Fault::Lull) {
             return false;
         }
-        if self.now >= self.lull_until && self.random.chance(6) {
+        if self.now >= self.calls.lull_until && self.random.chance(6) {
             let election = self.plan.config.election_timeout.as_micros() as u64;
-            self.lull_until = self.now + self.random.between(1, 6) * election;
+            self.calls.lull_until = self.now + self.random.between(1, 6) * election;
         }
-        if self.now >= self.lull_until || self.random.chance(100) {
+        if self.now >= self.calls.lull_until || self.random.chance(100) {
             return false;
         }
-        let delay = self.random.below(2 * (self.lull_until - self.now))
+        let delay = self.random.below(2 * (self.calls.lull_until - self.now))
             + self.random.exponential(self.plan.think_mean);
         self.after(delay, Event::Client(client));
         true
@@ -118,15 +119,15 @@ impl<W: Workload> Cluster<'_, W> {
                 _ => {}
             }
         }
-        let unique = self.last_token + 1;
+        let unique = self.calls.last_token + 1;
         self.workload.command(&mut self.random, unique)
     }
 
     /// A new operation at a node, if that lives.
     pub(super) fn request(&mut self, node: usize, group: usize, request: Request) -> Option<Token> {
         let life = self.nodes[node].life.as_ref()?.number;
-        self.last_token += 1;
-        let token = Token(self.last_token);
+        self.calls.last_token += 1;
+        let token = Token(self.calls.last_token);
         let input = match &request {
             Request::Write(command) => Input::Propose { token, command: command.clone() },
             Request::Read if self.plan.config.lease.is_some() && self.random.chance(600) => {

@@ -1,216 +1,153 @@
-//! A whole cluster in one thread: nodes, virtual time, and the queue of everything that is going to happen.
+//! A whole cluster in one thread: nodes, clients, a network, and virtual time.
 
-use core::cmp::Reverse;
+mod alteration;
+mod apply;
+mod calm;
+mod clients;
+mod damage;
+mod drive;
+mod leadership;
+mod nemesis;
+mod node;
+mod observe;
+mod reconfigure;
+mod snapshots;
+mod story;
+
 use std::{
     boxed::Box,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     format,
     string::String,
     vec,
     vec::Vec,
 };
 
+use self::{clients::Client, leadership::Asked, node::Node, observe::waker};
 use super::{
-    Options,
-    clients::Client,
+    Failure, Options, Report,
     coverage::{Coverage, Event as Sometimes},
-    faults::{Fault, Plan, SECOND},
+    event::{Event, Queue},
+    faults::{Plan, SECOND},
     history::{History, Operation, Outcome},
-    leadership::Asked,
     machine::{Auditor, Script, Workload},
-    nemesis::Undo,
     network::Network,
-    node::Node,
-    observe::waker,
     oracle::{Oracle, Violation, ensure, within_bounds},
     random::Random,
-    snapshots::Work,
 };
 use crate::{
-    core::{Input, Message, Token, peers::Beat},
+    core::{Input, Message, Token},
     types::{ClusterId, Incarnation, Member, Membership, NodeId, Slot, StorageId, Time},
 };
 
-/// Something that is going to happen.
-#[derive(Debug)]
-pub(super) enum Event {
-    /// A message arrives. `sent_under` is the highest ballot that was known when it was sent, for late copies.
-    Deliver {
-        to: usize,
-        from: usize,
-        group: usize,
-        message: Message,
-        /// The sender's disk when it was sent.
-        storage: StorageId,
-        sent_under: Option<crate::Ballot>,
-    },
-    /// A node finds time for what waits in its inbox.
-    Round {
-        node: usize,
-        life: u64,
-    },
-    Tick {
-        node: usize,
-        life: u64,
-        group: usize,
-        at: u64,
-    },
-    Synced {
-        node: usize,
-        life: u64,
-    },
-    Loaded {
-        node: usize,
-        life: u64,
-        group: usize,
-        from: Slot,
-        upto: Slot,
-        max_bytes: usize,
-    },
-    Snapshot {
-        node: usize,
-        life: u64,
-        group: usize,
-        work: Work,
-    },
-    Hint {
-        node: usize,
-        group: usize,
-        input: Input,
-    },
-    /// A node's beats to all others are due.
-    Watch {
-        node: usize,
-        life: u64,
-    },
-    /// A node's beat arrives.
-    Heard {
-        to: usize,
-        from: usize,
-        beat: Beat,
-    },
-    Client(usize),
-    Impatient(Token),
-    Fault,
-    /// A user of this node wants another membership.
-    Reconfigure {
-        node: usize,
-        group: usize,
-    },
-    /// The next step of a succession.
-    Succeed {
-        epoch: u64,
-        group: usize,
-        past: Vec<(usize, usize)>,
-    },
-    /// A fault strikes a node out of turn.
-    StrikeNode {
-        node: usize,
-        fault: Fault,
-    },
-    /// The leader of a group goes, out of turn.
-    Strike {
-        group: usize,
-    },
-    /// A query has run under a lease of this ballot, on a machine that had applied so much; its answer is ready.
-    Answer {
-        node: usize,
-        life: u64,
-        group: usize,
-        token: Token,
-        queried: (Slot, crate::Ballot),
-    },
-    Undo {
-        epoch: u64,
-        undo: Undo,
-    },
-}
-
-/// An event in the queue, ordered by time and then by the order of scheduling.
-#[derive(Debug)]
-struct Scheduled {
-    at: u64,
-    sequence: u64,
-    event: Event,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.sequence == other.sequence
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
-        (self.at, self.sequence).cmp(&(other.at, other.sequence))
-    }
-}
-
 /// One group, seen from above all its replicas.
-pub(super) struct Group {
-    pub(super) oracle: Oracle,
-    pub(super) history: History,
+struct Group {
+    oracle: Oracle,
+    history: History,
     /// What the promises to the latest candidate have reported: for each slot the first ballot.
-    pub(super) reported: (crate::Ballot, BTreeMap<Slot, crate::Ballot>),
+    reported: (crate::Ballot, BTreeMap<Slot, crate::Ballot>),
     /// Commands that have been forwarded: node, life, sequence number.
-    pub(super) forwarded: BTreeSet<(NodeId, Incarnation, u64)>,
-    pub(super) auditor: Option<Box<dyn Auditor>>,
+    forwarded: BTreeSet<(NodeId, Incarnation, u64)>,
+    auditor: Option<Box<dyn Auditor>>,
     /// The last slot that the auditor has seen.
-    pub(super) audited: Slot,
+    audited: Slot,
     /// Requests for other memberships that have not ended, each with the node that was asked.
-    pub(super) changes: BTreeMap<Token, NodeId>,
-    pub(super) memberships_seen: usize,
+    changes: BTreeMap<Token, NodeId>,
+    memberships_seen: usize,
 }
 
-pub(super) struct Cluster<'a, W: Workload> {
-    pub(super) workload: &'a W,
-    pub(super) plan: Plan,
-    pub(super) random: Random,
-    pub(super) now: u64,
-    queue: BinaryHeap<Reverse<Scheduled>>,
-    scheduled: u64,
-    pub(super) events: u64,
-    pub(super) membership: Membership,
-    pub(super) nodes: Vec<Node<W::Machine>>,
-    pub(super) network: Network,
-    pub(super) groups: Vec<Group>,
-    pub(super) clients: Vec<Client>,
-    pub(super) transfers: BTreeMap<Token, Asked>,
-    /// Who was last seen to hold a lease in each group, and when.
-    pub(super) last_lease: BTreeMap<usize, (usize, u64)>,
-    pub(super) clients_active: bool,
+/// What clients ask for.
+struct Calls {
+    are_made: bool,
+    /// Clients ask for little until then.
+    lull_until: u64,
     /// Of each client one for each group, if the workload has them.
-    pub(super) scripts: Vec<Box<dyn Script>>,
-    /// Clients ask little before this time.
-    pub(super) lull_until: u64,
+    scripts: Vec<Box<dyn Script>>,
+    last_token: u64,
+}
+
+/// Who leads, or shall.
+#[derive(Default)]
+struct Leaderships {
+    transfers: BTreeMap<Token, Asked>,
+    /// Who was last seen to hold a lease in each group, and when.
+    last_lease: BTreeMap<usize, (usize, u64)>,
+}
+
+/// The faults of a while.
+#[derive(Default)]
+struct Storm {
+    epoch: u64,
     /// Whether this storm changes memberships; else it may take disks away. Both at once could leave no quorum.
-    pub(super) reconfigures: bool,
-    pub(super) last_token: u64,
-    pub(super) epoch: u64,
+    reconfigures: bool,
+}
+
+/// What a report says of a failure beside what is wrong.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Explain {
+    Nothing,
+    /// The fewest commands that led to it, if a machine is to blame; to find them takes a while.
+    Story,
+}
+
+/// What is told of the run.
+struct Record {
+    messages: u64,
     /// The group with a machine that said something wrong, and up to which slot it had applied the log.
-    pub(super) disputed: Option<(usize, Slot)>,
-    pub(super) coverage: Coverage,
-    pub(super) messages: u64,
+    disputed: Option<(usize, Slot)>,
     hash: u64,
     trace: Option<fn(&str)>,
 }
 
-pub(super) const CLUSTER: ClusterId = ClusterId(0x7e57);
+pub(super) struct Cluster<'a, W: Workload> {
+    workload: &'a W,
+    plan: Plan,
+    random: Random,
+    now: u64,
+    queue: Queue,
+    membership: Membership,
+    nodes: Vec<Node<W::Machine>>,
+    network: Network,
+    groups: Vec<Group>,
+    clients: Vec<Client>,
+    calls: Calls,
+    leaderships: Leaderships,
+    storm: Storm,
+    coverage: Coverage,
+    record: Record,
+}
+
+const CLUSTER: ClusterId = ClusterId(0x7e57);
 /// More events than any healthy run has.
 const MAX_EVENTS: u64 = 3_000_000;
 /// How many inputs a paused node's inbox holds before the network drops what comes in.
 const MAX_INBOX: usize = 20_000;
 
 impl<'a, W: Workload> Cluster<'a, W> {
-    pub(super) fn new(seed: u64, options: &Options, workload: &'a W) -> Self {
+    /// The whole life of a cluster.
+    pub(super) fn run(seed: u64, options: &Options, workload: &'a W, explain: Explain) -> Report {
+        let mut cluster = Self::new(seed, options, workload);
+        let failure = cluster.live().err().map(|violation| {
+            let violation = match explain {
+                Explain::Story => cluster.explain(violation),
+                Explain::Nothing => violation,
+            };
+            Failure { seed, violation, at: Some(cluster.now) }
+        });
+        Report {
+            hash: cluster.record.hash,
+            failure,
+            nodes: cluster.plan.nodes,
+            groups: cluster.groups.len(),
+            messages: cluster.record.messages,
+            chosen: cluster.groups.iter().map(|group| group.oracle.chosen().0).sum(),
+            answered: cluster.groups.iter().map(|group| group.history.answered()).sum(),
+            virtual_micros: cluster.now,
+            coverage: cluster.coverage,
+        }
+    }
+
+    fn new(seed: u64, options: &Options, workload: &'a W) -> Self {
         let mut random = Random::new(seed);
         let plan = Plan::draw(&mut random, options);
         let members = (1..=plan.nodes as u64).map(|id| Member::voter(NodeId(id), format!("{}", NodeId(id))));
@@ -235,80 +172,65 @@ impl<'a, W: Workload> Cluster<'a, W> {
             changes: BTreeMap::new(),
             memberships_seen: 1,
         });
+        let calls = Calls {
+            are_made: false,
+            lull_until: 0,
+            scripts: (0..plan.clients * plan.groups).map_while(|_| workload.script()).collect(),
+            last_token: 0,
+        };
         Self {
             workload,
             network: Network::new(plan.nodes + plan.spares),
             groups: groups.collect(),
             clients: vec![Client::default(); plan.clients],
-            transfers: BTreeMap::new(),
-            last_lease: BTreeMap::new(),
-            scripts: (0..plan.clients * plan.groups).map_while(|_| workload.script()).collect(),
+            calls,
+            leaderships: Leaderships::default(),
+            storm: Storm::default(),
             plan,
             random,
             now: 0,
-            queue: BinaryHeap::new(),
-            scheduled: 0,
-            events: 0,
+            queue: Queue::default(),
             membership,
             nodes,
-            clients_active: false,
-            lull_until: 0,
-            reconfigures: false,
-            last_token: 0,
-            epoch: 0,
-            disputed: None,
             coverage: Coverage::default(),
-            messages: 0,
-            hash: 0,
-            trace: options.trace,
+            record: Record { messages: 0, disputed: None, hash: 0, trace: options.trace },
         }
     }
 
-    /// What so many groups have in sum.
-    pub(super) fn sum(&self, of: impl Fn(&Group) -> u64) -> u64 {
-        self.groups.iter().map(of).sum()
-    }
-
-    pub(super) const fn hash(&self) -> u64 {
-        self.hash
-    }
-
     /// Mixes something that happened into the fingerprint of the run.
-    pub(super) fn note(&mut self, what: u64) {
-        self.hash = (self.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn note(&mut self, what: u64) {
+        self.record.hash = (self.record.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    pub(super) const fn is_traced(&self) -> bool {
-        self.trace.is_some()
+    const fn is_traced(&self) -> bool {
+        self.record.trace.is_some()
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
-        if let Some(print) = self.trace {
+    fn say(&self, line: impl FnOnce() -> String) {
+        if let Some(print) = self.record.trace {
             print(&format!("{:>4}.{:06} {}", self.now / SECOND, self.now % SECOND, line()));
         }
     }
 
-    pub(super) fn after(&mut self, delay: u64, event: Event) {
+    fn after(&mut self, delay: u64, event: Event) {
         self.at(self.now + delay, event);
     }
 
-    pub(super) fn at(&mut self, at: u64, event: Event) {
-        self.scheduled += 1;
-        let sequence = self.scheduled;
-        self.queue.push(Reverse(Scheduled { at, sequence, event }));
+    fn at(&mut self, at: u64, event: Event) {
+        self.queue.push(at, event);
     }
 
     /// Lives through a stretch of time.
-    pub(super) fn run_for(&mut self, duration: u64) -> Result<(), Violation> {
+    fn run_for(&mut self, duration: u64) -> Result<(), Violation> {
         let end = self.now + duration;
-        while self.queue.peek().is_some_and(|next| next.0.at <= end) {
-            let Some(Reverse(next)) = self.queue.pop() else {
-                break;
-            };
-            self.now = next.at;
-            self.events += 1;
-            ensure!(self.events < MAX_EVENTS, "events", "more than {MAX_EVENTS} events: something spins");
-            self.happen(next.event)?;
+        while let Some((at, event)) = self.queue.pop_until(end) {
+            self.now = at;
+            ensure!(
+                self.queue.happened() < MAX_EVENTS,
+                "events",
+                "more than {MAX_EVENTS} events: something spins"
+            );
+            self.happen(event)?;
         }
         self.now = end;
         Ok(())
@@ -341,10 +263,10 @@ impl<'a, W: Workload> Cluster<'a, W> {
                 self.resume(node);
                 return self.answer_by_lease(node, group, token, queried);
             }
-            Event::Succeed { epoch, group, past } if epoch == self.epoch && !self.network.calm => {
+            Event::Succeed { epoch, group, past } if epoch == self.storm.epoch && !self.network.calm => {
                 self.succeed(group, past);
             }
-            Event::Undo { epoch, undo } if epoch == self.epoch => return self.undo(undo),
+            Event::Undo { epoch, undo } if epoch == self.storm.epoch => return self.undo(undo),
             // Events of an earlier life or epoch.
             _ => {}
         }
@@ -374,7 +296,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
     }
 
     /// Puts an input into a node's inbox, if it is alive.
-    pub(super) fn input(&mut self, node: usize, group: usize, input: Input) {
+    fn input(&mut self, node: usize, group: usize, input: Input) {
         let paused = self.nodes[node].paused;
         let Some(life) = &mut self.nodes[node].life else {
             return;
@@ -490,25 +412,25 @@ impl<'a, W: Workload> Cluster<'a, W> {
     }
 
     /// Which group a line of the trace is about, if there are several.
-    pub(super) fn tag(&self, group: usize) -> String {
+    fn tag(&self, group: usize) -> String {
         if self.groups.len() > 1 { format!(" g{}", group + 1) } else { String::new() }
     }
 
     /// The group that an operation belongs to.
-    pub(super) fn group_of(&self, token: Token) -> Option<usize> {
+    fn group_of(&self, token: Token) -> Option<usize> {
         self.groups.iter().position(|group| group.history.operation(token).is_some())
     }
 
-    pub(super) fn is_open(&self, token: Token) -> bool {
+    fn is_open(&self, token: Token) -> bool {
         self.groups.iter().any(|group| group.history.is_open(token))
     }
 
-    pub(super) fn operation(&self, token: Token) -> Option<&Operation> {
+    fn operation(&self, token: Token) -> Option<&Operation> {
         self.groups.iter().find_map(|group| group.history.operation(token))
     }
 
     /// How an operation has ended, if it has.
-    pub(super) fn outcome(&self, token: Token) -> Option<Outcome> {
+    fn outcome(&self, token: Token) -> Option<Outcome> {
         let operation = self.operation(token)?;
         (operation.outcome != Outcome::Open).then_some(operation.outcome)
     }

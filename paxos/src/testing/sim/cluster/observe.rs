@@ -2,14 +2,9 @@
 
 use std::{collections::BTreeMap, format};
 
-use super::{
-    cluster::{Cluster, Event},
-    coverage::Event as Sometimes,
-    faults::MS,
-    machine::Workload,
-    trace,
-};
+use super::Cluster;
 use crate::core::{Input, Message, Phase, Standing, Status};
+use crate::testing::sim::{coverage::Event as Sometimes, event::Event, faults::MS, machine::Workload, trace};
 
 impl<W: Workload> Cluster<'_, W> {
     pub(super) fn observe_input(&mut self, node: usize, group: usize, input: &Input) {
@@ -80,7 +75,7 @@ impl<W: Workload> Cluster<'_, W> {
         let leads = now.phase == Phase::Leader;
         let led = before.phase == Phase::Leader;
         let inherits = leads && !led && now.last > now.chosen;
-        if inherits && self.reconfigures && self.random.chance(200) {
+        if inherits && self.storm.reconfigures && self.random.chance(200) {
             // A user who asks the new leader before it knows what it leads.
             let delay = self.random.below(2 * MS);
             self.after(delay, Event::Reconfigure { node, group });

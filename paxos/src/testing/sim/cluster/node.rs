@@ -11,18 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    cluster::{CLUSTER, Cluster, Event},
-    coverage::Event as Sometimes,
-    disk::Disk,
-    faults::{Fault, MS, SECOND},
-    files::Files,
-    machine::Workload,
-    network::{Arrival, Fate},
-    oracle::{Violation, ensure},
-    snapshots::Source,
-    store::Store,
-};
+use super::{CLUSTER, Cluster};
 use crate::{
     core::{
         Config, Input, Message, Output, PersistId, Phase, Replica, Start, Status, Token,
@@ -31,8 +20,41 @@ use crate::{
     },
     snapshot::SnapshotHeader,
     state_machine::SnapshotSource,
+    testing::sim::{
+        coverage::Event as Sometimes,
+        disk::Disk,
+        event::Event,
+        faults::{Fault, MS, SECOND},
+        files::Files,
+        machine::Workload,
+        network::{Arrival, Fate},
+        oracle::{Violation, ensure},
+        random::Random,
+        store::Store,
+    },
     types::{Ballot, GroupId, Identity, Incarnation, Membership, NodeId, Slot, StorageId, Time},
 };
+
+/// Snapshots of peers on their way into a machine.
+#[derive(Default)]
+pub(super) struct Installs {
+    /// The snapshot that the machine is being restored from, and what must wait for that.
+    pub(super) restoring: Option<(Slot, Bytes)>,
+    pub(super) backlog: VecDeque<Output>,
+    /// What is to be installed after that: it is kept, however many newer ones come.
+    pub(super) next: VecDeque<Bytes>,
+    /// In which round of the node a snapshot was last installed.
+    pub(super) installed_in: u64,
+}
+
+/// Which snapshot last came from where, to notice when it goes on after a crash.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) peer: NodeId,
+    pub(super) upto: Slot,
+    pub(super) life: u64,
+    pub(super) leader: Option<Ballot>,
+}
 
 /// A group's replica on a node, as long as that lives.
 pub(super) struct Seat<M> {
@@ -50,13 +72,7 @@ pub(super) struct Seat<M> {
     pub(super) status: Status,
     /// The frozen machine that is being written.
     pub(super) saving: Option<(SnapshotHeader, Box<dyn SnapshotSource>)>,
-    /// The snapshot that the machine is being restored from, and what must wait for that.
-    pub(super) restoring: Option<(Slot, Bytes)>,
-    pub(super) backlog: VecDeque<Output>,
-    /// What is to be installed after that: it is kept, however many newer ones come.
-    pub(super) next_installs: VecDeque<Bytes>,
-    /// In which round of the node a snapshot was last installed.
-    pub(super) installed_in: u64,
+    pub(super) installs: Installs,
     /// It has told the leader that it is drained, and has taken no command since.
     pub(super) is_drained: bool,
     pub(super) source: Option<Source>,
@@ -268,10 +284,7 @@ impl<W: Workload> Cluster<'_, W> {
             reads: Vec::new(),
             status,
             saving: None,
-            restoring: None,
-            backlog: VecDeque::new(),
-            next_installs: VecDeque::new(),
-            installed_in: 0,
+            installs: Installs::default(),
             is_drained: false,
             source: None,
         })
@@ -456,7 +469,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     /// The first moment of a node's clock, anywhere in the first minutes.
-    pub(super) fn clock_base(random: &mut super::random::Random) -> u64 {
+    pub(super) fn clock_base(random: &mut Random) -> u64 {
         random.below(100 * SECOND)
     }
 }

@@ -2,15 +2,16 @@
 
 use std::{format, vec::Vec};
 
-use super::{
-    cluster::{Cluster, Event},
-    coverage::Event as Sometimes,
-    faults::{Fault, MS},
-    machine::Workload,
-    oracle::{Violation, ensure},
-};
+use super::Cluster;
 use crate::{
     core::{Input, Phase, Status, Token, TransferRejection},
+    testing::sim::{
+        coverage::Event as Sometimes,
+        event::Event,
+        faults::{Fault, MS},
+        machine::Workload,
+        oracle::{Violation, ensure},
+    },
     types::{Ballot, NodeId, Slot},
 };
 
@@ -44,17 +45,17 @@ impl<W: Workload> Cluster<'_, W> {
     /// `None` if that node is down.
     fn transfer(&mut self, node: usize, group: usize, to: Option<NodeId>) -> Option<Token> {
         let life = self.nodes[node].life.as_ref()?.number;
-        self.last_token += 1;
-        let token = Token(self.last_token);
+        self.calls.last_token += 1;
+        let token = Token(self.calls.last_token);
         let asked = Asked { node, life, result: None };
-        self.transfers.insert(token, asked);
+        self.leaderships.transfers.insert(token, asked);
         self.input(node, group, Input::TransferLeadership { token, to });
         Some(token)
     }
 
     pub(super) fn transferred(&mut self, node: usize, group: usize, token: Token, result: Ended) -> Check {
         let id = self.nodes[node].id;
-        let asked = self.transfers.get_mut(&token);
+        let asked = self.leaderships.transfers.get_mut(&token);
         let open = asked.filter(|asked| asked.node == node && asked.result.is_none());
         let Some(asked) = open else {
             let detail = format!("{id} ends the transfer {token:?}, which is not open there");
@@ -78,7 +79,7 @@ impl<W: Workload> Cluster<'_, W> {
 
     /// A node died, with the requests that were open there.
     pub(super) fn forget_transfers(&mut self, node: usize) {
-        self.transfers.retain(|_, asked| asked.node != node || asked.result.is_some());
+        self.leaderships.transfers.retain(|_, asked| asked.node != node || asked.result.is_some());
     }
 
     /// In a calm everybody can be made leader.
@@ -98,7 +99,7 @@ impl<W: Workload> Cluster<'_, W> {
                 return Ok(());
             };
             self.run_for(patience)?;
-            result = self.transfers.get(&token).and_then(|asked| asked.result);
+            result = self.leaderships.transfers.get(&token).and_then(|asked| asked.result);
             match result {
                 Some(Ok(leader)) if leader == to => return Ok(()),
                 // The leader has just begun to hand over to the node that it prefers.
@@ -112,7 +113,7 @@ impl<W: Workload> Cluster<'_, W> {
 
     /// At the end every request of a living node has ended.
     pub(super) fn all_transfers_ended(&self) -> Check {
-        let mut open = self.transfers.iter().filter(|(_, asked)| {
+        let mut open = self.leaderships.transfers.iter().filter(|(_, asked)| {
             let life = self.nodes[asked.node].life.as_ref();
             asked.result.is_none() && life.is_some_and(|life| life.number == asked.life)
         });
@@ -214,7 +215,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
         if held.is_some() {
             let duration = lease.duration.as_micros() as u64;
-            let last = self.last_lease.insert(group, (node, self.now));
+            let last = self.leaderships.last_lease.insert(group, (node, self.now));
             let soon = last.is_some_and(|(last, at)| last != node && self.now < at + duration);
             self.coverage.meet_if(soon, Sometimes::LeaseSucceeded);
         }

@@ -1,0 +1,111 @@
+//! How far a leader is with what stops it: a change of the members, or a slot that too few voters can tell of. What it does
+//! at each stage: [`reconfigure`](super::reconfigure).
+//!
+//! ```text
+//!           a change takes nodes out                          its entry is chosen
+//! Steady ──────────────────────────> Draining ──> Proposed ──────────────────────> Chosen ──> Steady
+//!    │ └──────── any other change, or one that is adopted ──────^          └─> Leaving, if this node is no voter in it
+//!    └──> Undecided ──> Steady
+//! ```
+
+use alloc::vec::Vec;
+
+use super::drain::Drain;
+use crate::core::{message::Message, promises::Promises, receivers::Receivers, requests::Asker};
+use crate::types::{Ballot, Change, Membership, NodeId, Time};
+
+/// A change that was asked for.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct ChangeRequest {
+    /// The version of the membership that it is for.
+    pub(crate) expected: u64,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) force: bool,
+}
+
+/// How far the leader is with what stops it.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum Stage {
+    /// Nothing does: it proposes whatever comes.
+    Steady,
+    /// The nodes that a change takes out end what their users have under way. Then it is proposed; until then the leader goes
+    /// on.
+    Draining(Drain, ChangeRequest),
+    /// The last slot that it proposed for holds a membership, which is not chosen yet. Nodes that it takes out are told so
+    /// with each heartbeat.
+    Proposed(Membership, Option<Drain>),
+    /// The membership is chosen; promises of its voters are being collected, and asked for again at this time. The
+    /// membership before it counts too until then.
+    Chosen { before: Membership, ask_at: Time },
+    /// The next slot may hold something that earlier leaders got chosen, and too few voters can tell, because records are
+    /// damaged: promises of others are asked for at this time. It has been so since then.
+    Undecided { since: Time, ask_at: Time },
+    /// By the membership, which is chosen, this node is no voter: it leads until a quorum of the voters know that.
+    Leaving { before: Membership },
+}
+
+/// The members as this leader changes them.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Reconfiguration {
+    pub(super) stage: Stage,
+    /// What has been promised at this leader's ballot, with what is still to be adopted.
+    pub(super) promises: Promises,
+    /// Who waits for the change.
+    pub(super) asker: Option<Asker>,
+    /// How often this leadership has drained nodes.
+    pub(super) drains: u64,
+}
+
+impl Reconfiguration {
+    pub(super) const fn new(promises: Promises) -> Self {
+        Self { stage: Stage::Steady, promises, asker: None, drains: 0 }
+    }
+
+    /// Whether nothing is under way.
+    pub(super) const fn is_steady(&self) -> bool {
+        matches!(self.stage, Stage::Steady)
+    }
+
+    /// Whether nothing may be proposed.
+    pub(super) const fn bars_proposals(&self) -> bool {
+        !matches!(self.stage, Stage::Steady | Stage::Draining(..))
+    }
+
+    /// Whether nodes that a change takes out are being drained, or were and it is proposed.
+    pub(super) const fn drains_nodes(&self) -> bool {
+        matches!(self.stage, Stage::Draining(..) | Stage::Proposed(_, Some(_)))
+    }
+
+    /// The memberships of which the leader needs a quorum each in order to know that it leads.
+    pub(super) fn electorates<'a>(&'a self, current: &'a Membership) -> impl Iterator<Item = &'a Membership> {
+        let other = match &self.stage {
+            Stage::Steady | Stage::Draining(..) | Stage::Undecided { .. } => None,
+            Stage::Proposed(next, _) => Some(next),
+            Stage::Chosen { before, .. } | Stage::Leaving { before } => Some(before),
+        };
+        core::iter::once(current).chain(other)
+    }
+
+    /// What those of these nodes are told that a change takes out.
+    pub(super) fn drain_message(&self, ballot: Ballot, among: &Receivers) -> Option<(Receivers, Message)> {
+        match &self.stage {
+            Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain.message(ballot, among)),
+            _ => None,
+        }
+    }
+
+    /// A node that a change takes out has nothing open.
+    pub(super) fn note_drained(&mut self, node: NodeId, number: u64) {
+        if let Stage::Draining(drain, _) = &mut self.stage {
+            drain.note_drained(node, number);
+        }
+    }
+
+    /// When the leader asks again for the promises that it waits for.
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        match &self.stage {
+            Stage::Chosen { ask_at, .. } | Stage::Undecided { ask_at, .. } => Some(*ask_at),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Which part of a replica takes in which message.
+
+use core::time::Duration;
+
+use super::{
+    Replica, leader::ChangeRequest, message::Message, rejection::TransferRejection, report::AcceptorId,
+    requests::Asker, role::Role,
+};
+use crate::types::{Ballot, ChangeRejection, Slot};
+
+impl Replica {
+    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) {
+        let (from, base) = (sender.0, &mut self.base);
+        if message.ballot_of_speaker().is_some_and(|ballot| ballot.node != from) {
+            return;
+        }
+        match message {
+            Message::Canvass { ballot, chosen } => self.on_canvass(from, ballot, chosen),
+            Message::CanvassReply { ballot, granted, highest, chosen } => {
+                base.log.note_ballot(highest);
+                base.log.note_watermark(from, chosen);
+                self.on_vote(sender, ballot, granted);
+            }
+            Message::Prepare { ballot, from: first, released } => {
+                let next = base.on_prepare(ballot, first, released);
+                self.turn(next);
+            }
+            Message::Promise { ballot, chosen, reported } => {
+                self.on_promise(sender, ballot, chosen, reported);
+            }
+            Message::Refuse { ballot, promised } => self.on_refuse(ballot, promised),
+            Message::Accept { ballot, start, first, entries, chosen } => {
+                if self.follow(ballot, start) {
+                    self.base.on_accept(ballot, first, entries, chosen);
+                }
+            }
+            Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint } => {
+                self.on_watermark(ballot, start, chosen);
+                self.base.answer_heartbeat(ballot, round, lease, checkpoint);
+            }
+            Message::Chosen { ballot, start, chosen } => self.on_watermark(ballot, start, chosen),
+            Message::Rest { ballot, start, chosen, round, checkpoint } => {
+                self.on_watermark(ballot, start, chosen);
+                self.base.answer_heartbeat(ballot, round, Duration::ZERO, checkpoint);
+                self.base.rest_with_leader(ballot, chosen, round);
+            }
+            Message::Learn { from: first, upto } => base.on_learn(from, first, upto),
+            Message::Learned { from: first, entries, chosen } => {
+                self.on_learned(from, first, entries, chosen);
+            }
+            Message::Trimmed { snapshot } => base.on_trimmed(from, snapshot),
+            Message::FetchSnapshot { upto, offset } => base.on_fetch_snapshot(from, upto, offset),
+            Message::SnapshotChunk { upto, total, offset, data } => {
+                base.on_snapshot_chunk(from, upto, total, offset, data);
+            }
+            Message::Forwarded { ballot, incarnation, expected } => {
+                base.on_forwarded(ballot, incarnation, expected);
+            }
+            Message::ReadIndexReply { token, slot } => base.on_read_index_reply(token, slot),
+            Message::TakeOver { ballot, start, chosen, by_hand } => {
+                let next = base.on_take_over(ballot, start, chosen, by_hand);
+                self.turn(next);
+            }
+            Message::TransferRefused { request, reason } => base.on_transfer_refused(from, request, reason),
+            Message::LeadsOn { request } => base.on_leads_on(from, request),
+            Message::MembershipChanged { token, result } => base.on_membership_changed(from, token, result),
+            Message::Drain { ballot, number } => base.on_drain(ballot, number),
+            Message::NotAdmitted { at, membership } => self.on_not_admitted(sender, at, &membership),
+            Message::Members { at, membership } => base.on_members(from, at, membership),
+            Message::RolledBack { ballot, incarnation, lost } => {
+                let next = base.on_rolled_back(ballot, incarnation, lost);
+                self.turn(next);
+            }
+            Message::Diverged { ballot, right } => {
+                let next = base.on_diverged(ballot, right);
+                self.turn(next);
+            }
+            message => self.on_message_to_leader(sender, message),
+        }
+    }
+
+    /// A leader lives, and says how much is chosen.
+    fn on_watermark(&mut self, ballot: Ballot, start: Slot, chosen: Slot) {
+        if self.follow(ballot, start) {
+            self.base.on_heartbeat(ballot, chosen);
+        }
+    }
+
+    /// What only a leader takes in. Others say that they are none, if anybody waits for an answer.
+    fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
+        let (from, base) = (sender.0, &mut self.base);
+        let Role::Leader(leader) = &mut self.role else {
+            return match message {
+                Message::ReadIndex { token } => {
+                    base.send(from, Message::ReadIndexReply { token, slot: None });
+                }
+                Message::TransferLeadership { request, .. } => {
+                    let reason = TransferRejection::NoLeader;
+                    base.send(from, Message::TransferRefused { request, reason });
+                }
+                Message::ChangeMembership { token, .. } => {
+                    let result = Err(ChangeRejection::NoLeader);
+                    base.send(from, Message::MembershipChanged { token, result });
+                }
+                _ => {}
+            };
+        };
+        match message {
+            Message::Accepted { ballot, upto, chosen } => {
+                leader.on_accepted(base, sender, ballot, upto, chosen);
+            }
+            Message::HeartbeatReply { ballot, pulse } => {
+                let next = leader.on_heartbeat_reply(base, sender, ballot, pulse);
+                self.turn(next);
+            }
+            Message::Rests { ballot, round } => leader.on_rests(base, from, ballot, round),
+            Message::Forward { ballot, incarnation, first, commands } => {
+                leader.on_forward(base, from, ballot, incarnation, first, commands);
+            }
+            Message::ReadIndex { token } => leader.on_read_index(base, from, token),
+            Message::TransferLeadership { request, to } => {
+                leader.on_transfer_request(base, from, request, to);
+            }
+            Message::ChangeMembership { token: number, expected, changes, force } => {
+                let change = ChangeRequest { expected, changes, force };
+                leader.on_change(base, Asker::Peer { node: from, number }, change);
+            }
+            Message::Drained { ballot, number } => leader.on_drained(from, ballot, number),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What must hold when nothing goes wrong for a while: everybody answers, and holds the same.
+
+use std::{format, string::String, vec::Vec};
+
+use super::{Cluster, nemesis::Check, node::Node};
+use crate::core::Token;
+use crate::testing::sim::{
+    faults::{Fault, MS},
+    history::{Outcome, Request},
+    machine::Workload,
+    oracle::{Violation, ensure},
+};
+
+/// How long a probe waits at the most, in tenths of a second: bursts may have left much to do.
+const PROBE_STEPS: u64 = 200;
+
+impl<W: Workload> Cluster<'_, W> {
+    /// Everything is repaired; after a while every node must answer.
+    pub(super) fn calm(&mut self, oracle: &'static str) -> Check {
+        self.say(|| String::from("-- calm"));
+        self.storm.epoch += 1;
+        self.network.calm = true;
+        self.network.mend_all();
+        for node in 0..self.nodes.len() {
+            self.nodes[node].slow_disk = false;
+            self.nodes[node].full_disk = false;
+            self.resume(node);
+            self.start(node)?;
+        }
+        self.scrub();
+        let election = self.plan.config.election_timeout.as_micros() as u64;
+        if self.random.chance(500) {
+            self.run_for(election * 2)?;
+        }
+        self.calls.are_made = false;
+        self.run_for(self.plan.patience + election * 4)?;
+        self.cancel_outside();
+        self.align()?;
+        self.disturb_rest()?;
+        self.probe(oracle)?;
+        if self.plan.faults.has(Fault::Transfer) {
+            self.probe_transfer(oracle)?;
+            self.probe(oracle)?;
+        }
+        self.run_for(election * 2)
+    }
+
+    /// Without anybody asking for anything all replicas come to hold the same, and know it.
+    pub(super) fn align(&mut self) -> Check {
+        for _ in 0..PROBE_STEPS {
+            if self.is_aligned().is_err() {
+                self.run_for(100 * MS)?;
+            }
+        }
+        self.is_aligned()
+    }
+
+    fn is_aligned(&self) -> Check {
+        for (index, group) in self.groups.iter().enumerate() {
+            let chosen = group.oracle.chosen();
+            let is_member = |node: &&Node<W::Machine>| group.oracle.membership().member(node.id).is_some();
+            for node in self.nodes.iter().filter(is_member) {
+                let applied = node.seat(index).map(|seat| seat.applied);
+                ensure!(
+                    applied == Some(chosen),
+                    "L2",
+                    "{} has applied {applied:?} of group {} after a while without faults and requests, chosen is {chosen}",
+                    node.id,
+                    index + 1
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// A leader that rests is given something to do while it cannot reach one peer, for less than an election timeout and
+    /// with or without hearing it: that peer must not be forgotten when the group rests again.
+    fn disturb_rest(&mut self) -> Check {
+        let group = self.random.index(self.groups.len());
+        let rests = |node: &usize| self.nodes[*node].seat(group).is_some_and(|seat| seat.status.resting);
+        let leader = (0..self.nodes.len()).find(|node| self.nodes[*node].leads(group) && rests(node));
+        let Some(leader) = leader.filter(|_| self.plan.faults.has(Fault::Lull)) else {
+            return Ok(());
+        };
+        let members: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_member(*node, group)).collect();
+        let peer = self.random.pick(&members);
+        let election = self.plan.config.election_timeout.as_micros() as u64;
+        self.say(|| format!("-- n{} cannot reach n{}, and has something to do", leader + 1, peer + 1));
+        if self.random.chance(500) {
+            self.network.cut(peer, leader);
+            self.run_for(2 * election)?;
+        }
+        self.network.cut(leader, peer);
+        let command = self.command();
+        self.request(leader, group, Request::Write(command));
+        self.run_for(election * 6 / 10)?;
+        self.network.mend_all();
+        self.run_for(2 * election)?;
+        self.align()
+    }
+
+    /// A write and a read of each group at each node.
+    pub(super) fn probe(&mut self, oracle: &'static str) -> Check {
+        for group in 0..self.groups.len() {
+            self.probe_group(group, oracle)?;
+        }
+        Ok(())
+    }
+
+    fn probe_group(&mut self, group: usize, oracle: &'static str) -> Check {
+        let mut tokens: Vec<(Token, bool)> = Vec::new();
+        for node in 0..self.nodes.len() {
+            if !self.is_member(node, group) {
+                continue;
+            }
+            let unique = self.calls.last_token + 1;
+            let command = self.workload.command(&mut self.random, unique);
+            let write = self.request(node, group, Request::Write(command));
+            tokens.extend(write.map(|token| (token, true)));
+            let read = self.request(node, group, Request::Read);
+            tokens.extend(read.map(|token| (token, false)));
+        }
+        for _ in 0..PROBE_STEPS {
+            if tokens.iter().any(|(token, _)| self.is_open(*token)) {
+                self.run_for(100 * MS)?;
+            }
+        }
+        let mut answered = [0, 0];
+        for (token, is_write) in tokens {
+            let outcome = self.outcome(token);
+            let cancelled = self.plan.faults.has(Fault::Oddities) && outcome.is_some();
+            // Without a tail of the log a follower that is the least behind gets a snapshot.
+            let covered = self.plan.config.snapshots && self.plan.config.keep_entries == 0;
+            let unknown = covered && outcome == Some(Outcome::Unknown);
+            let referred = !self.plan.config.forward && outcome == Some(Outcome::Rejected);
+            answered[usize::from(is_write)] += usize::from(outcome == Some(Outcome::Answered));
+            if outcome != Some(Outcome::Answered) && !cancelled && !referred && !unknown {
+                let what = if is_write { "write" } else { "read" };
+                let operation = self.operation(token);
+                let detail = format!("no fault for a while, but the {what} {operation:?} is not answered");
+                return Err(Violation { oracle, detail });
+            }
+        }
+        let progress = answered.iter().all(|count| *count > 0) || self.plan.faults.has(Fault::Oddities);
+        if progress {
+            return Ok(());
+        }
+        let detail = format!("no fault for a while, but no node answers ({answered:?} reads and writes)");
+        Err(Violation { oracle, detail })
+    }
+
+    /// At the end everybody holds and has applied the same, and nothing is open.
+    pub(super) fn converge(&mut self) -> Check {
+        self.is_aligned()?;
+        for (index, group) in self.groups.iter().enumerate() {
+            self.all_admitted(index)?;
+            let open = group.history.any_open();
+            ensure!(
+                open.is_none(),
+                "exactly once",
+                "{open:?} has not ended: {:?}",
+                open.and_then(|token| group.history.operation(token))
+            );
+        }
+        self.all_repaired()?;
+        self.all_transfers_ended()?;
+        for node in &mut self.nodes {
+            if let Some(store) = &mut node.store {
+                store.close(&node.disk.durable)?;
+            }
+        }
+        Ok(())
+    }
+}

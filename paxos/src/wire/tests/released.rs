@@ -1,0 +1,67 @@
+//! The release before speaks to this one while a cluster is upgraded: frames that releases sent are read, and written
+//! again, byte for byte.
+//!
+//! Each line of `released.txt` is a frame, and what it says. Lines are added, never changed.
+
+use super::*;
+
+const RELEASED: &str = include_str!("released.txt");
+
+fn frame(hex: &str) -> Bytes {
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("the frames are written in hex");
+    (0..hex.len()).step_by(2).map(byte).collect()
+}
+
+fn recorded() -> impl Iterator<Item = (Bytes, &'static str)> {
+    RELEASED
+        .lines()
+        .map(|line| line.split_once(' ').expect("a frame, a space, and what it says"))
+        .map(|(hex, says)| (frame(hex), says))
+}
+
+/// What a whole frame says, and the frame that says it today.
+fn read(bytes: Bytes) -> (String, Bytes) {
+    let frames = Frames::verify(bytes).unwrap();
+    let frame = frames.iter().next().expect("what is verified has a frame");
+    let Prefix { cluster, from, storage, group } = frame.prefix();
+    let sender = Identity { cluster, node: from, storage };
+    let (says, again) = if frame.is_letter() {
+        let letter = frame.letter().unwrap();
+        (format!("{letter:?}"), Outgoing::encode_letter(sender, letter))
+    } else if frame.is_beat() {
+        let beat = frame.beat().unwrap();
+        match frame.announcement().unwrap() {
+            Some(announcement) => (
+                format!("{beat:?} {announcement:?}"),
+                Outgoing::encode_announcing_beat(sender, &beat, announcement),
+            ),
+            None => (format!("{beat:?}"), Outgoing::encode_beat(sender, &beat)),
+        }
+    } else {
+        let message = frame.message().unwrap();
+        let says = format!("{message:?}");
+        (says, Outgoing::encode(&Envelope { cluster, from, storage, group, message }))
+    };
+    (says, again.unwrap().to_bytes())
+}
+
+#[test]
+fn frames_of_releases_are_read_and_written_as_they_were() {
+    for (bytes, says) in recorded() {
+        assert_eq!(read(bytes.clone()), (says.to_string(), bytes));
+    }
+}
+
+#[test]
+fn frames_of_every_kind_are_recorded() {
+    let recorded: BTreeSet<u8> = recorded().map(|(bytes, _)| bytes[PREFIX_BYTES]).collect();
+    let unknown = |kind: &u8| {
+        let mut frame = encoded(heartbeat())[..PREFIX_BYTES].to_vec();
+        frame.push(*kind);
+        let frames = Frames::verify(sealed(frame)).unwrap();
+        let frame = frames.iter().next().expect("what is verified has a frame");
+        !frame.is_beat() && !frame.is_letter() && frame.message() == Err(WireError::UnknownKind(*kind))
+    };
+    let known: BTreeSet<u8> = (0..=u8::MAX).filter(|kind| !unknown(kind)).collect();
+    assert_eq!(recorded, known);
+}
