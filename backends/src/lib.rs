@@ -13,7 +13,8 @@
 //! else can read them.
 //!
 //! A full disk does not end a store: a batch for which there is no room is given back
-//! ([`NoRoom`](paxos::StorageError::NoRoom)), reads go on, and a store can be opened there, too.
+//! ([`NoRoom`](paxos::StorageError::NoRoom)), reads go on, and a store can be opened there, too. Only `sqlite` and `leveldb`
+//! end with an error if another program takes the room between their look for it and the write.
 //!
 //! ```
 //! use paxos::{ClusterId, NodeId, storage::Owner};

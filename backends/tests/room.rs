@@ -10,6 +10,8 @@ use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -65,8 +67,15 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg(self.0.path()).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "the small disk is still mounted");
+        // Files may stay open for a moment: SQLite closes them in a thread of its own, and a process that another test starts holds
+        // them until it runs.
+        for _ in 0..100 {
+            if Command::new("umount").arg(self.0.path()).output().is_ok_and(|done| done.status.success()) {
+                return;
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+        panic!("the small disk is still mounted");
     }
 }
 

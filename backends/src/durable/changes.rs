@@ -3,7 +3,7 @@
 use paxos::{GroupId, Slot};
 
 /// Memory for records beyond this many bytes is not kept from one commit to the next.
-const MAX_KEPT_BYTES: usize = 1 << 20;
+const MAX_KEPT_BYTES: usize = 4 << 20;
 
 /// Where a record is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

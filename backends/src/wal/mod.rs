@@ -48,7 +48,7 @@ storage_by_store!(Wal);
 #[non_exhaustive]
 pub struct WalOptions {
     /// How large segments become, in bytes: at least 16 KiB. A log begins with small ones, and a commit that is larger
-    /// gets a segment of its own size. The disk holds the segments that are needed, and up to three more.
+    /// gets a segment of its own size. The disk holds the segments that are needed, and up to seven more.
     pub segment_bytes: u64,
 }
 

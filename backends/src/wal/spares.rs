@@ -25,9 +25,10 @@ use super::{
 use crate::durable::require;
 
 pub(super) const PREFIX: &str = "spare-";
-/// How many files that are done with are kept.
-const MAX_READY: usize = 2;
-/// No file takes more than this part of what is free, unless it is as small as they come.
+/// How many files that are done with are kept: with the default settings a snapshot lets go of four at once, and the log
+/// needs them all again before the next one.
+const MAX_READY: usize = 6;
+/// Neither a new file nor all that are kept take more than this part of what is free, but for one of the smallest.
 const MAX_PART: u64 = 4;
 /// Files are filled in steps of this many bytes, with pauses between them, so that commits beside it are not held up for
 /// long.
@@ -97,7 +98,9 @@ impl Spares {
     pub(super) fn provide(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<(), StorageError> {
         // A segment should not be for the records of groups alone.
         let enough = 2 * frame;
-        self.join_preparing();
+        if self.find(enough).is_none() {
+            self.join_preparing();
+        }
         if self.find(enough).is_some() {
             return Ok(());
         }
@@ -188,7 +191,8 @@ impl Spares {
 
     fn keep(&mut self, disk: &mut Disk, spare: Spare, wanted: u64) -> Result<(), StorageError> {
         // One is kept in any case: the log goes on in it when the disk is full.
-        let is_dear = || !self.ready.is_empty() && spare.bytes > self.largest_part();
+        let kept: u64 = self.ready.iter().map(|ready| ready.bytes).sum();
+        let is_dear = || kept > 0 && kept + spare.bytes > self.largest_part();
         if spare.bytes < wanted || self.ready.len() >= MAX_READY || is_dear() {
             return disk.remove(&spare.path);
         }
@@ -251,4 +255,21 @@ fn fill(path: &Path, bytes: u64, orders: &Orders) -> io::Result<()> {
         }
     }
     file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_does_not_wait_for_a_new_file_while_an_old_one_is_ready() {
+        let mut spares = Spares::new(PathBuf::new());
+        let spare = |name: &str| Spare { path: name.into(), bytes: 1 << 20 };
+        spares.ready.push(spare("old"));
+        spares.preparing = Some(thread::spawn(move || Ok(spare("new"))));
+        let mut disk = Disk::failing_at(0);
+        assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("old"));
+        assert!(spares.preparing.is_some());
+        assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("new"));
+    }
 }

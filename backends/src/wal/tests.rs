@@ -450,6 +450,21 @@ async fn a_disk_that_fails_while_the_log_is_opened_loses_nothing() {
 }
 
 #[tokio::test]
+async fn the_files_of_a_log_that_was_trimmed_are_kept_for_the_log_to_come() {
+    let mut bed = Bed::new(64 << 10);
+    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut slot = 0;
+    while bed.segments().len() < 5 {
+        slot += 1;
+        bed.write(&mut wal, vec![accept(A, slot, 10 << 10)]).await;
+    }
+    bed.write(&mut wal, vec![trim(A, slot)]).await;
+    assert_eq!(bed.segments().len(), 1);
+    let spare = bed.files().into_keys().filter(|name| name.starts_with("spare-")).count();
+    assert!(spare >= 4, "{spare} of 4 files are left");
+}
+
+#[tokio::test]
 async fn what_is_held_back_is_bounded() {
     let mut bed = Bed::new(1 << 20);
     let (mut wal, _) = bed.open().await.expect("a new store");
