@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use paxos::core::Config;
+use paxos::{core::Config, node};
 use paxos_backends::Memory;
 use paxos_benches::{
     cluster::{CLIENTS, Cluster, Wire},
@@ -28,26 +28,32 @@ fn protocols(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(window as u64));
         let mut ours = Lockstep::new(3, &Config::default());
         let leader = ours.leader().expect("a cluster begins with a leader");
+        let mut theirs = omnipaxos::Lockstep::new(window);
+        ours.propose(leader, window, &command);
+        ours.settle();
+        theirs.propose(window, &command);
+        theirs.settle();
+        assert_eq!((ours.answered, theirs.answered), (window as u64, window as u64), "both commit");
         group.bench_function("paxos", |bencher| {
             bencher.iter(|| {
                 ours.propose(leader, window, &command);
                 ours.settle();
             });
         });
-        let mut theirs = omnipaxos::Lockstep::new(window);
         group.bench_function("OmniPaxos", |bencher| {
             bencher.iter(|| {
                 theirs.propose(window, &command);
                 theirs.settle();
             });
         });
-        assert!(ours.answered > 0 && theirs.answered > 0, "both commit what is proposed");
         group.finish();
     }
 }
 
 fn nodes(criterion: &mut Criterion) {
-    let ours = Cluster::start(Wire::InProcess, 1, Memory::volatile);
+    // As stores in memory should be run: a thread of their own is for those that block.
+    let config = node::Config { storage_thread: false, ..node::Config::default() };
+    let ours = Cluster::start_with(&config, Wire::InProcess, 1, Memory::volatile);
     let theirs = openraft::Cluster::start();
     for clients in CLIENTS {
         let mut group = criterion.benchmark_group(format!("engine: nodes, {clients} clients"));

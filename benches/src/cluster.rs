@@ -105,6 +105,7 @@ struct NodeThread {
 
 impl NodeThread {
     fn start(
+        config: Config,
         storage: impl Storage,
         transport: impl Transport,
         members: Membership,
@@ -117,7 +118,7 @@ impl NodeThread {
             let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
             let handle = runtime.handle().clone();
             runtime.block_on(async move {
-                let node = Node::spawn(Config::default(), storage, transport).await.expect("the node starts");
+                let node = Node::spawn(config, storage, transport).await.expect("the node starts");
                 for group in 0..groups {
                     node.add_group(GroupId(group as u32), members.clone(), Counter::default())
                         .await
@@ -145,7 +146,17 @@ impl fmt::Debug for Cluster {
 
 impl Cluster {
     /// Starts the nodes on empty stores, and waits until each group has the leader that it is to have.
-    pub fn start<S: Storage>(wire: Wire, groups: u64, mut open: impl FnMut(Owner) -> S) -> Self {
+    pub fn start<S: Storage>(wire: Wire, groups: u64, open: impl FnMut(Owner) -> S) -> Self {
+        Self::start_with(&Config::default(), wire, groups, open)
+    }
+
+    /// As [`start`](Self::start), with these settings for each node.
+    pub fn start_with<S: Storage>(
+        config: &Config,
+        wire: Wire,
+        groups: u64,
+        mut open: impl FnMut(Owner) -> S,
+    ) -> Self {
         let ids = || (1..=NODES).map(NodeId);
         let members = |address: &dyn Fn(NodeId) -> String| {
             Membership::new(ids().map(|id| Member::voter(id, address(id))))
@@ -155,14 +166,24 @@ impl Cluster {
             Wire::InProcess => {
                 let network = Network::new();
                 let members = members(&|_| "in this process".into());
-                let start = |id| NodeThread::start(open(id), network.transport(id), members.clone(), groups);
+                let start = |id| {
+                    NodeThread::start(
+                        config.clone(),
+                        open(id),
+                        network.transport(id),
+                        members.clone(),
+                        groups,
+                    )
+                };
                 ids().map(start).collect()
             }
             Wire::Tcp => {
                 let bind = |_| Tcp::bind(TcpConfig::new("127.0.0.1:0")).expect("a free port");
                 let transports: Vec<Tcp> = ids().map(bind).collect();
                 let members = members(&|id| transports[id.0 as usize - 1].local_addr().to_string());
-                let start = |(id, transport)| NodeThread::start(open(id), transport, members.clone(), groups);
+                let start = |(id, transport)| {
+                    NodeThread::start(config.clone(), open(id), transport, members.clone(), groups)
+                };
                 ids().zip(transports).map(start).collect()
             }
         };

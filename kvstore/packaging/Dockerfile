@@ -1,13 +1,15 @@
 # A small image with one static program. From the repository's root:
 #   docker build -f kvstore/packaging/Dockerfile -t kvstore .
 FROM rust:1-alpine AS build
+# The optimized program takes minutes; --build-arg PROFILE=dev makes one for trying out.
+ARG PROFILE=dist
 RUN apk add --no-cache build-base
 WORKDIR /build
 COPY . .
-RUN cargo build --locked --profile dist -p kvstore && mkdir /data
+RUN cargo install --locked --profile "$PROFILE" --path kvstore --root /built && mkdir /data
 
 FROM scratch
-COPY --from=build /build/target/dist/kvstore /kvstore
+COPY --from=build /built/bin/kvstore /kvstore
 COPY --from=build --chown=1000:1000 /data /data
 USER 1000:1000
 VOLUME /data

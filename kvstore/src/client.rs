@@ -4,7 +4,7 @@ mod login;
 
 use std::{io, time::Duration};
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use paxos_transports::tcp::Stream;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,6 +14,7 @@ use tokio::{
 
 pub use self::login::{Login, LoginOptions, install};
 pub(crate) use self::login::{VARIABLE, split};
+pub use crate::resp::write::command;
 use crate::{resp::Value, tls};
 
 /// Why a command has no reply.
@@ -37,16 +38,6 @@ pub enum ClientError {
     },
 }
 
-/// Appends a command in the form that servers read.
-pub fn command(out: &mut BytesMut, args: &[&[u8]]) {
-    out.put_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args {
-        out.put_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.put_slice(arg);
-        out.put_slice(b"\r\n");
-    }
-}
-
 /// Connects to `host:port` in the clear, or with TLS if that is written `rediss://host:port`. Logs in as the address says,
 /// `redis://user:secret@host:port`, or else as this process was told to, if it was.
 ///
@@ -65,6 +56,10 @@ async fn connect_as(address: &str, given: Option<&Login>) -> io::Result<Stream> 
         None => (address.strip_prefix("redis://").unwrap_or(&address), false),
     };
     let place = place.trim_end_matches('/');
+    if place.contains("://") {
+        let why = "write host:port or redis://host:port, and with TLS rediss://host:port";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+    }
     let socket = TcpStream::connect(place).await?;
     let _ = socket.set_nodelay(true);
     let mut stream = if is_tls {
@@ -74,7 +69,8 @@ async fn connect_as(address: &str, given: Option<&Login>) -> io::Result<Stream> 
     } else {
         Stream::from(socket)
     };
-    if let Some(Login { user, secret }) = given.or(named.as_ref()).or(login::own()) {
+    let login = given.or(named.as_ref()).or(login::own());
+    if let Some(Login { user, secret }) = login.filter(|login| !login.is_nobody()) {
         let answer = ask(&mut stream, &[b"AUTH", user.as_bytes(), secret.0.as_bytes()]).await?;
         if let Value::Error(why) = answer {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
@@ -104,7 +100,19 @@ async fn ask(stream: &mut Stream, args: &[&[u8]]) -> io::Result<Value> {
 
 /// An address without the password that may stand in it.
 pub fn shown(address: &str) -> String {
-    split(address).map_or_else(|_| "(an address with a login)".into(), |(shown, _)| shown)
+    // A list of addresses is cut at commas, those in passwords too: what is no port may be the beginning of one.
+    let is_cut = |shown: &str| {
+        let port = shown.split_once("://").and_then(|(_, place)| place.rsplit_once(':'));
+        port.is_some_and(|(_, port)| port.trim_end_matches('/').parse::<u16>().is_err())
+    };
+    let shown = split(address).ok().map(|(shown, _)| shown).filter(|shown| !is_cut(shown));
+    shown.unwrap_or_else(|| "(an address with a login)".into())
+}
+
+/// The address of a server that is none of the cluster's: it is told no password but one that stands in the address.
+pub fn stranger(address: &str) -> String {
+    let (scheme, place) = address.split_once("://").unwrap_or(("redis", address));
+    if place.contains('@') { address.to_owned() } else { format!("{scheme}://:@{place}") }
 }
 
 /// The address of another server of a cluster, reached in the same way as this one.

@@ -3,7 +3,7 @@
 mod connections;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     sync::{Arc, Weak},
     time::Duration,
@@ -18,7 +18,8 @@ use axum::{
     routing::get,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use paxos::Node;
+use futures_util::future::join_all;
+use paxos::{Node, NodeId};
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -26,7 +27,6 @@ pub use self::connections::MAX_CONNECTIONS;
 use crate::{
     server::{Report, Shared, Verdict, obstacles},
     tls::Doors,
-    together::all,
 };
 
 /// How long another node may take to say how it is.
@@ -132,14 +132,11 @@ async fn cluster(State(context): State<Context>, headers: HeaderMap) -> Response
     let user = given_user(&headers);
     let own = context.shared.report().await;
     let members = own.groups.iter().flat_map(|group| &group.members);
-    let others: BTreeMap<u64, Option<String>> = members
-        .filter(|member| member.id != own.node_id)
-        .map(|member| (member.id, member.resp.clone()))
-        .collect();
-    let ask = |(id, address): (u64, Option<String>)| {
-        let (user, tls) = (user.as_ref(), context.shared.tls());
+    let ids: BTreeSet<u64> = members.map(|member| member.id).filter(|id| *id != own.node_id).collect();
+    let ask = |id: u64| {
+        let (user, address) = (user.as_ref(), context.shared.endpoint_of(NodeId(id), user.is_some()));
         async move {
-            let address = tls.endpoint(&address.ok_or("it has not said where clients reach it")?);
+            let address = address.ok_or("it has not said where clients reach it")?;
             let report =
                 Report::ask(&address, user.map(|(name, word)| (&name[..], &word[..])), PATIENCE).await?;
             if report.node_id == id {
@@ -149,8 +146,7 @@ async fn cluster(State(context): State<Context>, headers: HeaderMap) -> Response
             }
         }
     };
-    let ids: Vec<u64> = others.keys().copied().collect();
-    let answers = all(others.into_iter().map(ask)).await;
+    let answers = join_all(ids.iter().copied().map(ask)).await;
     let mut nodes: BTreeMap<u64, Result<Report, String>> = ids.into_iter().zip(answers).collect();
     nodes.insert(own.node_id, Ok(own));
     let reports: Vec<&Report> = nodes.values().flatten().collect();
@@ -177,7 +173,7 @@ mod tests {
 
     use bytes::Bytes;
     use paxos::{
-        Chosen, ClusterId, GroupId, MachineError, Member, Membership, NodeId, Read, Slot, SnapshotSource,
+        Chosen, ClusterId, GroupId, MachineError, Member, Membership, Read, Slot, SnapshotSource,
         StateMachine, storage::Owner,
     };
     use paxos_backends::Backend;

@@ -26,6 +26,7 @@ pub mod client;
 pub mod commands;
 pub mod docs;
 pub mod http;
+mod input;
 pub mod lua;
 pub mod machine;
 pub mod output;
@@ -36,7 +37,6 @@ pub mod resp;
 pub mod server;
 pub mod shards;
 pub mod tls;
-mod together;
 
 /// Former paths.
 #[deprecated = "see `commands`, `machine::codec` and `server::commands`"]

@@ -128,7 +128,19 @@ fn assert_serves(cluster: &Cluster, node: usize, expected: &Contents) {
 
 #[test]
 fn a_backup_under_load_has_every_write_that_was_acknowledged_before_and_founds_clusters_of_any_size() {
-    let cluster = Cluster::start(3, &["--groups", "2"]);
+    let engines = [
+        ("wal", cfg!(feature = "wal")),
+        ("leveldb", cfg!(feature = "leveldb")),
+        ("sqlite", cfg!(feature = "sqlite")),
+    ];
+    engines
+        .into_iter()
+        .filter(|(_, is_built)| *is_built)
+        .for_each(|(storage, _)| backed_up_under_load(storage));
+}
+
+fn backed_up_under_load(storage: &str) {
+    let cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
     let expected = fill(&cluster);
     let file = cluster.directory.path().join("backup");
     let (acknowledged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -170,7 +182,7 @@ fn a_backup_under_load_has_every_write_that_was_acknowledged_before_and_founds_c
     let file = file_that_stays(&file);
     drop(cluster);
 
-    let flags = ["--restore", &file.path().join("backup").display().to_string()];
+    let flags = ["--storage", storage, "--restore", &file.path().join("backup").display().to_string()];
     let alone = Cluster::start(1, &[&flags[..], &["--groups", "5"]].concat());
     assert_serves(&alone, 1, &expected);
     let mut three = Cluster::start(3, &flags);

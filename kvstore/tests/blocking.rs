@@ -235,6 +235,23 @@ fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
     assert!(waiting.join().unwrap().is_err());
 }
 
+/// It would wait for what others are given elsewhere.
+#[test]
+fn a_client_of_a_node_that_is_cut_off_is_told() {
+    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    // So all nodes know the commands.
+    ask::<i64>(&mut client, "RPUSH other a").unwrap();
+    for node in [2, 3] {
+        cluster.kill(node);
+    }
+    for command in ["BLPOP queue 0", "BLPOP queue 0.01"] {
+        let told = ask::<Value>(&mut client, command).unwrap_err().to_string();
+        assert!(told.contains("UNAVAILABLE") || told.contains("leader"), "{command}: {told}");
+    }
+}
+
 #[test]
 fn a_wait_goes_on_when_the_leader_is_lost() {
     let mut cluster = Cluster::start(3, &[]);

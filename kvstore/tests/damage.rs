@@ -151,6 +151,8 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
     write_keys_again(&cluster, other);
+    // The frames that are hit must not hold the node's newest vote, too.
+    until_the_replicas_agree(&cluster);
 
     let writer = Writer::start(&cluster, other);
     cluster.kill(victim);

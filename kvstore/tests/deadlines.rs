@@ -96,6 +96,41 @@ fn what_is_gone_is_removed_alike_by_replicas_that_were_restored_meanwhile() {
 }
 
 #[test]
+fn a_hash_whose_fields_are_too_many_for_one_tick_goes_on_with_the_next_before_what_is_due_later() {
+    let mut machine = machine();
+    for (at, count) in [(1_050, 300), (1_200, 300)] {
+        for key in 0..count {
+            at_once(
+                &mut machine,
+                op::SET,
+                &[format!("{at}-{key}"), "x".into(), "PXAT".into(), at.to_string()],
+            );
+        }
+    }
+    let fields: Vec<String> = (0..1_500).map(|field| format!("field{field}")).collect();
+    let values = fields.iter().flat_map(|field| [field.clone(), "x".into()]);
+    at_once(&mut machine, op::HSET, &["h".into()].into_iter().chain(values).collect::<Vec<_>>());
+    at_once(&mut machine, op::HSET, &["h", "stays", "x"].map(str::to_owned));
+    let expiry = ["h", "1100", "FIELDS", "1500"].map(str::to_owned).into_iter().chain(fields);
+    at_once(&mut machine, op::HPEXPIREAT, &expiry.collect::<Vec<_>>());
+    let mut other = restored(&machine);
+    for (removed, keys) in [(1_000, 301), (1_000, 101), (100, 1), (0, 1)] {
+        assert_eq!(at(&mut machine, 2_000, op::TICK, &[]), format!(":{removed}\r\n"));
+        assert_eq!(at(&mut other, 2_000, op::TICK, &[]), format!(":{removed}\r\n"));
+        assert_eq!(machine.state().space.len(), keys);
+        assert_eq!(machine.digest(), other.digest());
+        other = restored(&other);
+    }
+    assert_eq!(at(&mut machine, 0, op::DUE, &[]), "*3\r\n:0\r\n:2000\r\n:0\r\n");
+}
+
+/// At time 1000.
+fn at_once(machine: &mut Machine, operation: Operation, args: &[String]) {
+    let reply = at(machine, 1_000, operation, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(!reply.starts_with('-'), "{reply}");
+}
+
+#[test]
 fn the_first_level_knows_no_deadlines() {
     let mut machine = Machine::default();
     let refused = at(&mut machine, 0, op::SET, &["a", "1", "EX", "10"]);

@@ -1,6 +1,9 @@
 //! How many allocations a command costs on its way from a client's socket through three nodes and back, all of them
 //! on one thread. A command that comes alone pays for the turn of everybody whom it wakes; commands that come together
-//! share that. And how much memory replies take that are much larger than the commands.
+//! share that. And how much memory replies take that are much larger than the commands, and how many system calls a
+//! write costs a real node.
+
+mod common;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -186,4 +189,37 @@ async fn ask(stream: &mut TcpStream, commands: &[u8], reply_bytes: usize) {
     stream.write_all(commands).await.unwrap();
     let copied = tokio::io::copy(&mut stream.take(reply_bytes as u64), &mut tokio::io::sink()).await;
     assert_eq!(copied.unwrap(), reply_bytes as u64);
+}
+
+/// Those that move data: how often threads sleep and wake depends on the machine.
+#[cfg(feature = "wal")]
+#[test]
+fn a_write_costs_few_system_calls() {
+    use std::{
+        io::{BufRead, BufReader},
+        process::{Command, Stdio},
+    };
+
+    const WRITES: usize = 500;
+    let cluster = common::Cluster::start(1, &["--storage", "wal"]);
+    let (mut client, notes) = (cluster.connect(1), cluster.directory.path().join("calls"));
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-p", &cluster.pid(1).to_string(), "-o"]).arg(&notes);
+    let Ok(mut strace) = strace.stderr(Stdio::piped()).spawn() else {
+        return eprintln!("SKIPPED: strace is missing");
+    };
+    let mut said = BufReader::new(strace.stderr.take().unwrap()).lines();
+    if !said.any(|line| line.unwrap().contains("attached")) {
+        return eprintln!("SKIPPED: strace may not trace here: {}", strace.wait().unwrap());
+    }
+    (0..WRITES).for_each(|value| redis::cmd("SET").arg("key").arg(value).exec(&mut client).unwrap());
+    common::signal(strace.id(), "-TERM");
+    strace.wait().unwrap();
+    let notes = std::fs::read_to_string(notes).unwrap();
+    // The log's frame is one write, the note of the last commit the other.
+    for (call, each) in [("recvfrom", 1), ("pwrite64", 2), ("fdatasync", 1), ("sendto", 1)] {
+        let calls = notes.matches(&format!(" {call}(")).count();
+        println!("{calls} calls of {call} for {WRITES} writes");
+        assert_eq!((calls + WRITES / 2) / WRITES, each, "{calls} calls of {call} for {WRITES} writes");
+    }
 }

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Stdio},
 };
 
-use common::{Cluster, eventually, free_ports, kvstore, run, wait_for_end};
+use common::{Cluster, eventually, free_ports, kvstore, run, signal, wait_for_end};
 
 /// Runs a verb at one node; its exit code and what it printed on both outputs.
 fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
@@ -110,7 +110,10 @@ fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
     let other = copied % 3 + 1;
     write(&cluster, other, "before");
     let known = leaders(&cluster, &[1, 2, 3]);
+    // As a snapshot of a disk is, the copy is of one moment.
+    signal(cluster.pid(copied), "-STOP");
     let directory = Copy::of(&cluster, copied);
+    signal(cluster.pid(copied), "-CONT");
     let mut copy = Copy::start(copied, &directory, free_ports(1)[0], &[]);
     let said = copy.ended();
     let original = format!("a copy of the disk of node {copied}, which runs at {}", cluster.peer(copied));
@@ -253,6 +256,10 @@ fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
         });
     }
     records_disks(&cluster, 1, 2);
+    // They use all that they know, though nobody can ask the third one what it knows.
+    eventually("a command of a later level", || {
+        redis::cmd("LPUSH").arg("list").arg(1).exec(&mut cluster.client(1)?)
+    });
     // What the third one holds is not mixed with that, and not lost.
     cluster.start_node(3);
     eventually("the third one knows", || {

@@ -203,3 +203,67 @@ fn what_is_exported_comes_back() {
     assert!(replies.lines().all(|reply| !reply.starts_with('-')), "{replies}");
     assert_eq!(contents(&cluster), expected());
 }
+
+fn import(cluster: &Cluster, bytes: &[u8]) -> String {
+    let file = cluster.directory.path().join("imported");
+    std::fs::write(&file, bytes).expect("a file");
+    told(&kvstore(cluster, &["import", &file.display().to_string()]))
+}
+
+#[test]
+fn a_collection_may_be_larger_than_a_command_and_one_with_a_larger_element_is_named() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let list = |name: u8, elements: u8, bytes: u32| {
+        let element = [&[0x80][..], &bytes.to_be_bytes(), &vec![b'x'; bytes as usize]].concat();
+        [vec![1, 1, name, elements], element.repeat(elements.into())].concat()
+    };
+    let snapshot = [&b"REDIS0009"[..], &list(b'a', 1, 17 << 20), &list(b'b', 17, 1 << 20), &[0xff], &[0; 8]];
+    let told = import(&cluster, &snapshot.concat());
+    assert!(told.contains("1 x collection with a part longer than 16711680 bytes (a)"), "{told}");
+    assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
+}
+
+#[test]
+fn keys_go_to_the_nodes_that_a_cluster_names() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);
+    let lines: Vec<_> = (0..100).map(|key| format!(r#"{{"key":"{key}","value":"v"}}"#)).collect();
+    // As an editor of Windows saves them.
+    let told = import(&cluster, format!("\u{feff}{}", lines.join("\r\n")).as_bytes());
+    assert!(told.contains("imported 100 keys"), "{told}");
+    eventually("the leaders have them all", || {
+        let count = |node| redis::cmd("DBSIZE").query::<u64>(&mut cluster.client(node)?);
+        match (1..=3).map(count).sum::<Result<u64, _>>() {
+            Ok(100) => Ok(()),
+            other => Err(other),
+        }
+    });
+}
+
+/// Each was written by the server of its name.
+#[test]
+fn snapshots_of_later_versions_are_imported() {
+    let cluster = cluster();
+    let stream = |pending: &str| format!("1-1 f v 2-1 f {}\n{pending}", "v".repeat(16_378));
+    let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";
+    let returned =
+        "name g consumers 2 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1  1 c 1";
+    for (snapshot, pending, said) in [
+        (&include_bytes!("import/redis-7.4.rdb")[..], plain, "imported 3 keys"),
+        (include_bytes!("import/valkey-9.1.rdb"), plain, "imported 3 keys"),
+        (include_bytes!("import/redis-8.8.rdb"), returned, "not imported: 2 x sparse array"),
+    ] {
+        flush(&cluster);
+        let told = import(&cluster, snapshot);
+        assert!(told.contains(said), "{told}");
+        let values = contents(&cluster).into_values().map(|(_, value, _)| String::from_utf8(value).unwrap());
+        assert_eq!(
+            values.collect::<Vec<_>>(),
+            [format!("f {}", "v".repeat(100)), "f v".into(), stream(pending)]
+        );
+        for key in ["large", "small"] {
+            let deadline =
+                redis::cmd("HPEXPIRETIME").arg(&[key, "FIELDS", "1", "f"]).query(&mut cluster.connect(1));
+            assert_eq!(deadline, Ok([4_000_000_000_000_u64]));
+        }
+    }
+}

@@ -118,8 +118,17 @@ fn every_metric_that_the_rules_and_the_dashboard_name_exists() {
 /// The page as a browser shows it, with what scripts have put in; `None` without a browser.
 fn browsed(port: u16) -> Option<String> {
     let browser = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|browser| {
-        let flags =
-            ["--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=5000", "--dump-dom"];
+        let flags = [
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            // It looks for nothing but the page.
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+            "--virtual-time-budget=5000",
+            "--dump-dom",
+        ];
         Command::new(browser).args(flags).arg(format!("http://127.0.0.1:{port}/")).output().ok()
     });
     if browser.is_none() {
@@ -142,5 +151,9 @@ fn the_page_shows_the_whole_cluster_from_any_node_and_puts_nothing_in_as_markup(
     }
     cluster.kill(3);
     let page = browsed(cluster.http[0]).unwrap_or_default();
-    assert!(page.contains("no other may fail: start node 3") && page.contains("does not answer: "), "{page}");
+    for text in [">The cluster works, no other may fail.<", ">Start node 3.<", "does not answer: "] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
+    // What stands before each fact on a phone.
+    assert!(page.contains("data-title=\"Clients reach it at\""), "{page}");
 }

@@ -2,6 +2,11 @@
 //!
 //! The archives in `released/` are data directories of their nodes, ended by `kill -9`.
 
+mod common;
+mod everything;
+#[path = "released/types.rs"]
+mod types;
+
 use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
 
 use bytes::BytesMut;

@@ -186,3 +186,25 @@ fn a_supervisor_is_told_when_the_node_is_ready_lives_and_stops() {
     while told() != "STOPPING=1" {}
     assert!(wait_for_end(&mut node).success());
 }
+
+#[test]
+fn log_collectors_get_a_json_object_in_each_line() {
+    let mut cluster = Cluster::start(1, &["--storage", "memory", "--log-format", "json"]);
+    cluster.terminate(1);
+    let log = cluster.log(1);
+    assert!(log.contains("the leader is known"), "{log}");
+    for line in log.lines() {
+        let entry: serde_json::Value = serde_json::from_str(line).expect(line);
+        assert!(entry["timestamp"].is_string() && entry["level"].is_string(), "{line}");
+    }
+}
+
+#[test]
+fn shells_get_completions_and_man_gets_pages() {
+    let script = r#"source <("$0" completions bash); COMP_WORDS=(kvstore bac) COMP_CWORD=1
+        _kvstore kvstore bac kvstore; echo "${COMPREPLY[@]}""#;
+    assert_eq!(Command::new("bash").args(["-c", script, KVSTORE]).output().unwrap().stdout, b"backup\n");
+    let pages = tempfile::tempdir().unwrap();
+    assert!(kvstore(&["man"]).arg(pages.path()).output().unwrap().status.success());
+    assert!(std::fs::read_to_string(pages.path().join("kvstore-serve.1")).unwrap().contains(r"data\-dir"));
+}

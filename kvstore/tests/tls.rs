@@ -11,6 +11,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
+use kvstore::{client::Client, tls::CertificateOptions};
 use paxos_transports::tcp::introduction;
 
 use common::{Cluster, PATIENCE, eventually, free_ports, run, signal};
@@ -179,6 +180,116 @@ fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
     reload();
     eventually("the new one is in use", || if trusts(&new.join("ca.crt")) { Ok(()) } else { Err("not yet") });
     assert!(!trusts(&old_ca));
+}
+
+/// The answer to a command, as a client with or without TLS has it.
+fn answer(endpoint: &str, words: &str) -> Result<String, String> {
+    let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let asked = runtime.block_on(async {
+        let mut client = Client::connect(endpoint, PATIENCE).await?;
+        client.call(&words).await
+    });
+    asked.map(|answer| format!("{answer:?}")).map_err(|error| error.to_string())
+}
+
+#[test]
+fn clients_are_sent_where_they_can_come_in_the_same_way() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    certificates(&set);
+    let trust = CertificateOptions { authorities: Some(set.join("ca.crt")), ..CertificateOptions::default() };
+    kvstore::tls::install(&trust).expect("certificates");
+    let redirects = ["--route", "redirect"];
+    let mut cluster = Cluster::start(3, &redirects);
+    let with_tls = free_ports(3);
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+        cluster.flags = flags(&set, "node-1");
+        cluster.flags.extend(redirects.map(str::to_owned));
+        cluster.flags.extend(["--tls-resp".into(), format!("127.0.0.1:{}", with_tls[node - 1])]);
+        cluster.start_node(node);
+        cluster.wait_until_it_reads(node);
+        if node == 1 {
+            // Whoever leads has no way in with TLS yet, so this node serves its keys.
+            let endpoint = format!("rediss://127.0.0.1:{}", with_tls[0]);
+            for (words, right) in
+                [("SET key value", "OK"), ("DBSIZE", "(1)"), ("KEYS *", "key"), ("ROLE", "master")]
+            {
+                eventually("the only node with TLS serves all keys", || {
+                    let told = answer(&endpoint, words)?;
+                    if told.contains(right) { Ok(()) } else { Err(told) }
+                });
+            }
+        }
+    }
+    let leader = cluster.leader();
+    let follower = leader % 3;
+    for (scheme, right, wrong) in [("redis", &cluster.resp, &with_tls), ("rediss", &with_tls, &cluster.resp)]
+    {
+        let endpoint = format!("{scheme}://127.0.0.1:{}", right[follower]);
+        for words in [
+            "GET key",
+            "CLUSTER SLOTS",
+            "CLUSTER SHARDS",
+            "CLUSTER NODES",
+            "SENTINEL get-master-addr-by-name mymaster",
+            "ROLE",
+            "INFO replication",
+            "KV.STATUS",
+        ] {
+            eventually(&format!("{scheme} {words}"), || {
+                let told = answer(&endpoint, words)?;
+                let names = |ports: &[u16]| ports.iter().any(|port| told.contains(&port.to_string()));
+                let is_right = told.contains(&right[leader - 1].to_string()) && !names(wrong);
+                if is_right { Ok(()) } else { Err(told) }
+            });
+        }
+    }
+}
+
+#[test]
+fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
+    let served = Served::start(&[]);
+    let set = served.set();
+    let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
+    let file = |name: &str| set.join(name).display().to_string();
+    let redis = Command::new("redis-server")
+        .args(["--port", "0", "--tls-port", &port.to_string(), "--tls-cert-file", &file("node-1.crt")])
+        .args(["--tls-key-file", &file("node-1.key"), "--tls-ca-cert-file", &file("ca.crt")])
+        .args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--dir"])
+        .arg(directory.path())
+        .stdout(std::process::Stdio::null())
+        .spawn();
+    let Ok(mut redis) = redis else {
+        writeln!(std::io::stderr(), "\n*** SKIPPED: redis-server is missing ***\n")
+            .expect("standard error is open");
+        return;
+    };
+    let from = format!("rediss://127.0.0.1:{port}");
+    let client = flags(&set, "client");
+    let client: Vec<&str> = client.iter().map(String::as_str).collect();
+    eventually("Redis has a key", || {
+        let put = run(&[&["put", "moved", "here", "--endpoints", &from], &client[..]].concat());
+        if put.status.success() { Ok(()) } else { Err(said(&put)) }
+    });
+    // This password is for the cluster; a Redis that has none would refuse it.
+    let to = format!("redis://127.0.0.1:{}", served.cluster.resp[0]);
+    redis::cmd("ACL")
+        .arg(&["SETUSER", "default", ">secret"])
+        .exec(&mut served.cluster.connect(1))
+        .expect("a password");
+    let with_password = |words: &[&str]| {
+        let mut command = common::kvstore(&[words, &["--endpoints", &to], &client[..]].concat());
+        command.env("KVSTORE_PASSWORD", "secret").output().expect("the program runs")
+    };
+    let imported = with_password(&["import", &from]);
+    let got = with_password(&["get", "moved"]);
+    let beside = with_password(&["bench", "--beside", &from, "--duration", "1s"]);
+    redis.kill().and_then(|()| redis.wait()).expect("Redis ends");
+    assert!(imported.status.success(), "{}", said(&imported));
+    assert_eq!(said(&got).trim(), "here");
+    assert!(beside.status.success(), "{}", said(&beside));
 }
 
 #[test]

@@ -122,3 +122,13 @@ fn a_connection_works_in_the_database_that_it_has_selected() {
     assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
     assert!(told(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
 }
+
+#[test]
+fn a_connection_may_watch_and_unwatch_for_ever() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    let watch = format!("WATCH {}", "k".repeat(1 << 20));
+    for _ in 0..20 {
+        assert_eq!([ask(&mut client, &watch), ask(&mut client, "UNWATCH")], [Value::Okay, Value::Okay]);
+    }
+}

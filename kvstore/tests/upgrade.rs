@@ -1,9 +1,10 @@
-//! Nodes of the release before and of this one in a cluster: it is upgraded and rolled back one node after the other, under
+//! Nodes of an earlier release and of this one in a cluster: it is upgraded and rolled back one node after the other, under
 //! load.
 //!
-//! `KVSTORE_RELEASED` names the program of the release before; `.ci/upgrade` builds it and runs this.
+//! `KVSTORE_RELEASED` names the directory with the releases' programs; `.ci/upgrade` builds them and runs this.
 
 mod common;
+mod everything;
 mod load;
 
 use std::{
@@ -14,20 +15,27 @@ use std::{
 };
 
 use common::{KVSTORE, eventually, free_ports};
+use everything::Words;
 use load::{Load, check};
 use redis::{Cmd, Connection, ErrorKind, RedisResult, ServerErrorKind, cmd};
 use serde_json::Value;
 
-/// The program of the release before; says so if there is none.
-fn released() -> Option<PathBuf> {
-    let program = std::env::var_os("KVSTORE_RELEASED").map(PathBuf::from);
-    match &program {
-        None => eprintln!(
-            "SKIPPED: KVSTORE_RELEASED names no program of the release before; .ci/upgrade builds it"
-        ),
-        Some(program) => assert!(program.is_file(), "KVSTORE_RELEASED: there is no {}", program.display()),
-    }
-    program
+/// Knows strings without deadlines.
+const FIRST: &str = "bf358fe";
+/// Knows all types.
+const SECOND: &str = "f5dd332";
+
+/// The program of a release; says so if there is none.
+fn released(release: &str) -> Option<PathBuf> {
+    let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
+        eprintln!(
+            "SKIPPED: KVSTORE_RELEASED names no directory with earlier releases; .ci/upgrade builds them"
+        );
+        return None;
+    };
+    let program = Path::new(&directory).join(format!("kvstore-{release}"));
+    assert!(program.is_file(), "KVSTORE_RELEASED: there is no {}", program.display());
+    Some(program)
 }
 
 /// Three nodes, each of which may run another program whenever it is started.
@@ -233,7 +241,7 @@ fn getdel(key: &str) -> Cmd {
 }
 
 fn upgraded_under_load(storage: &str) {
-    let Some(released) = released() else {
+    let Some(released) = released(FIRST) else {
         return;
     };
     let new = Path::new(KVSTORE);
@@ -289,7 +297,7 @@ fn upgraded_under_load(storage: &str) {
 }
 
 fn rolled_back_under_load(storage: &str) {
-    let Some(released) = released() else {
+    let Some(released) = released(FIRST) else {
         return;
     };
     let new = Path::new(KVSTORE);
@@ -307,8 +315,42 @@ fn rolled_back_under_load(storage: &str) {
     end(&cluster, load);
 }
 
+/// Nodes of both releases write values of every type, and hold the same.
+fn types_in_both_releases(storage: &str) {
+    let Some(released) = released(SECOND) else {
+        return;
+    };
+    let new = Path::new(KVSTORE);
+    let mut cluster = Mixed::start(&released, storage);
+    let load = begin(&cluster);
+    let send = |cluster: &Mixed, node: usize, commands: &[Words]| {
+        // As soon as the nodes know that all of them know the types.
+        cluster.ask::<i64>(node, cmd("PEXPIRETIME").arg("n"));
+        let mut client = eventually("connecting", || cluster.client(node));
+        commands.iter().for_each(|command| _ = everything::ask(&mut client, command));
+    };
+    // What only this release knows would close the way back.
+    cluster.replace(1, new, &["--hold-level"]);
+    send(&cluster, 1, &everything::before());
+    cluster.replace(2, new, &["--hold-level"]);
+    send(&cluster, 3, &everything::after());
+    cluster.replace(3, new, &["--hold-level"]);
+    for node in 1..=3 {
+        cluster.replace(node, &released, &[]);
+    }
+    cluster.replicas_agree();
+    for node in 1..=3 {
+        cluster.replace(node, new, &[]);
+    }
+    eventually("the level rises", || match cluster.status(1)? {
+        status if status["level"] == kvstore::machine::Level::NEWEST.0 => Ok(()),
+        status => Err(status.to_string()),
+    });
+    end(&cluster, load);
+}
+
 macro_rules! with_storage {
-    ($($feature:literal $upgraded:ident $rolled_back:ident)*) => {$(
+    ($($feature:literal $upgraded:ident $rolled_back:ident $types:ident)*) => {$(
         #[cfg(feature = $feature)]
         #[test]
         fn $upgraded() {
@@ -320,11 +362,17 @@ macro_rules! with_storage {
         fn $rolled_back() {
             rolled_back_under_load($feature);
         }
+
+        #[cfg(feature = $feature)]
+        #[test]
+        fn $types() {
+            types_in_both_releases($feature);
+        }
     )*};
 }
 
 with_storage! {
-    "wal" wal_upgraded_under_load wal_rolled_back_under_load
-    "leveldb" leveldb_upgraded_under_load leveldb_rolled_back_under_load
-    "sqlite" sqlite_upgraded_under_load sqlite_rolled_back_under_load
+    "wal" wal_upgraded_under_load wal_rolled_back_under_load wal_has_all_types_in_both_releases
+    "leveldb" leveldb_upgraded_under_load leveldb_rolled_back_under_load leveldb_has_all_types_in_both_releases
+    "sqlite" sqlite_upgraded_under_load sqlite_rolled_back_under_load sqlite_has_all_types_in_both_releases
 }

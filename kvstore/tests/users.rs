@@ -15,6 +15,14 @@ fn ask(client: &mut Connection, line: &str) -> Result<redis::Value, String> {
     cmd(words[0]).arg(&words[1..]).query(client).map_err(|error| error.to_string())
 }
 
+fn http_code(port: u16, path: &str, user: &[&str]) -> String {
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-s", "-w", "%{http_code}", "-o", "/dev/null"])
+        .args(user)
+        .arg(format!("http://127.0.0.1:{port}{path}"));
+    String::from_utf8(curl.output().expect("curl runs").stdout).unwrap()
+}
+
 #[test]
 fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
     let cluster = Cluster::start(3, &["--storage", "wal", "--groups", "2"]);
@@ -78,15 +86,7 @@ fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
     assert!(list.contains("user app on #") && !list.contains("s3cret"), "{list}");
 
     // HTTP asks too, but for what a supervisor needs.
-    let get = |path: &str, user: &[&str]| {
-        let url = format!("http://127.0.0.1:{}{path}", cluster.http[1]);
-        let output = std::process::Command::new("curl")
-            .args(["-s", "-w", "%{http_code}", "-o", "/dev/null"])
-            .args(user)
-            .arg(url)
-            .output();
-        String::from_utf8(output.expect("curl runs").stdout).unwrap()
-    };
+    let get = |path: &str, user: &[&str]| http_code(cluster.http[1], path, user);
     assert_eq!(get("/livez", &[]), "200");
     assert_eq!((get("/metrics", &[]), get("/status", &["-u", "default:no"])), ("401".into(), "401".into()));
     assert_eq!(
@@ -125,4 +125,66 @@ fn a_new_cluster_may_have_a_password_from_its_first_moment() {
         run(&["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--password-file", file.to_str().unwrap()]);
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && told.contains("has no password in its first line"), "{told}");
+}
+
+#[test]
+fn a_script_has_its_user_s_rights_to_subcommands() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut admin = cluster.connect(1);
+    eventually("streams are in use", || ask(&mut admin, "XGROUP CREATE s g 0 MKSTREAM"));
+    for (rules, may) in
+        [("+@all -@write", false), ("+@all -xgroup|destroy", false), ("+@write +@scripting", true)]
+    {
+        ask(&mut admin, &format!("ACL SETUSER app reset on >word ~* {rules}")).unwrap();
+        let mut app = client(&cluster, 1, "app:word@").unwrap();
+        let told = ask(&mut app, "EVAL return(redis.call('xgroup','destroy',KEYS[1],'g')) 1 s");
+        assert_eq!(told.ok(), may.then_some(redis::Value::Int(1)), "{rules}");
+    }
+}
+
+#[test]
+fn a_removed_user_s_silent_connections_end_on_all_nodes() {
+    let cluster = Cluster::start(3, &["--storage", "memory"]);
+    let (mut admin, mut other) = (cluster.connect(1), cluster.connect(2));
+    eventually("users are in use", || ask(&mut admin, "ACL SETUSER app on >word ~* +@all"));
+    let mut app = eventually("the user is known", || client(&cluster, 2, "app:word@"));
+    ask(&mut app, "MONITOR").unwrap();
+    let mut is_there = || format!("{:?}", ask(&mut other, "CLIENT LIST").unwrap()).contains("user=app");
+    assert!(is_there());
+    ask(&mut admin, "ACL DELUSER app").unwrap();
+    eventually("the connection ends", || if is_there() { Err(()) } else { Ok(()) });
+}
+
+#[test]
+fn a_node_that_starts_without_a_majority_asks_for_the_password_and_tells_what_to_do() {
+    let mut cluster = Cluster::start(3, &["--storage", "wal"]);
+    let mut admin = cluster.connect(1);
+    eventually("users are in use", || ask(&mut admin, "ACL SETUSER default >word"));
+    eventually("the user is on disk", || ask(&mut admin, "KV.SNAPSHOT SAVE"));
+    (2..=3).for_each(|node| cluster.kill(node));
+    eventually("the error says what to do", || match ask(&mut admin, "GET a") {
+        Err(told) if told.contains("restore from a backup") => Ok(()),
+        other => Err(other),
+    });
+    cluster.kill(1);
+    cluster.start_node(1);
+    let get = |user: &[&str]| http_code(cluster.http[0], "/status", user);
+    eventually("it serves HTTP", || if get(&["-u", "default:word"]) == "200" { Ok(()) } else { Err(()) });
+    assert_eq!([get(&[]), get(&["-u", "nobody:word"])], ["401", "401"]);
+    let endpoint = format!("redis://default:word@127.0.0.1:{}", cluster.resp[0]);
+    eventually("status has a verdict", || {
+        let told = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
+        if told.contains("1 of 3 voters") { Ok(()) } else { Err(told) }
+    });
+}
+
+#[test]
+fn the_command_line_shows_no_password() {
+    let mut help = common::kvstore(&["status", "--help"]);
+    let help = help.env("KVSTORE_ENDPOINTS", "redis://app:hunter2@127.0.0.1:1").output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    assert!(help.contains("KVSTORE_ENDPOINTS") && !help.contains("hunter2"), "{help}");
+    for half in "redis://app:hun,ter2@127.0.0.1:1".split(',') {
+        assert_eq!(kvstore::client::shown(half), "(an address with a login)");
+    }
 }

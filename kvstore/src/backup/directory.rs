@@ -17,10 +17,7 @@ use paxos::{
 use paxos_backends::Backend;
 
 use super::{describe, file::Facts, running::new_facts, write};
-use crate::{
-    machine::{Copied, Machine},
-    server::session_limits,
-};
+use crate::machine::{Copied, Machine, session_limits};
 
 /// Whose data it is.
 #[derive(Clone, Debug)]
@@ -118,6 +115,9 @@ fn caveats(group: u32, replayed: &Replayed) -> Vec<String> {
     caveats
 }
 
+/// What the name of a copy begins with.
+const COPY_PREFIX: &str = ".kvstore-copy-";
+
 /// A copy of a data directory, removed with this.
 struct TemporaryCopy(PathBuf);
 
@@ -133,7 +133,7 @@ impl TemporaryCopy {
     fn of(directory: &Path, copy_in: &Path) -> Result<Self, DirectoryError> {
         // Both stores have a lock; it is held while they are copied.
         let _locks = [lock(directory)?, lock(&directory.join("snapshots"))?];
-        let copy = copy_in.join(format!(".kvstore-copy-{:016x}", fastrand::u64(..)));
+        let copy = copy_in.join(format!("{COPY_PREFIX}{:016x}", fastrand::u64(..)));
         paxos::directory::make_private(&copy).map_err(failed("making", &copy))?;
         let copy = Self(copy);
         copy_all(directory, &copy.0)?;
@@ -161,6 +161,10 @@ fn lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
 fn copy_all(from: &Path, to: &Path) -> Result<(), DirectoryError> {
     for entry in fs::read_dir(from).map_err(failed("listing", from))? {
         let entry = entry.map_err(failed("listing", from))?;
+        // The copy may lie within what is copied.
+        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) {
+            continue;
+        }
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
             paxos::directory::make_private(&to).map_err(failed("making", &to))?;
@@ -174,4 +178,18 @@ fn copy_all(from: &Path, to: &Path) -> Result<(), DirectoryError> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_within_the_directory_is_not_copied_itself() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("file"), "data").unwrap();
+        let copy = TemporaryCopy::of(directory.path(), directory.path()).unwrap();
+        let names: Vec<_> = fs::read_dir(&copy.0).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(names, ["file"]);
+    }
 }

@@ -12,8 +12,7 @@ use paxos::{
 
 use super::file::{FileError, Reader, Record};
 use crate::{
-    machine::{Kept, Machine, State},
-    server::session_limits,
+    machine::{Kept, Machine, State, session_limits},
     shards::Shards,
 };
 
@@ -38,7 +37,6 @@ pub fn states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<State
         let kept = Kept { kind, database, revision, deadline, key, value };
         state.put_back(&kept).map_err(FileError::Newer)?;
     }
-    states.iter_mut().for_each(State::finish);
     Ok(states)
 }
 

@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::file::Record;
 use crate::{
-    client::command,
     machine::Kind,
-    resp::{Limits, Parser},
+    resp::{Limits, Parser, write::command},
 };
 
 /// Writes records as commands in Redis' protocol, for `redis-cli --pipe`.
@@ -152,7 +151,7 @@ impl Line {
         if record.kind == Kind::String {
             (line.value, line.value_base64) = encode(record.value);
         } else {
-            let (mut buffer, mut parser) = (record.value.to_vec(), Parser::new(Limits::default()));
+            let (mut buffer, mut parser) = (record.value.to_vec(), Parser::new(Limits::NONE));
             parser.parse(&mut buffer).map_err(io::Error::other)?;
             let words = |index| parser.command(index, &buffer).from(0).map(Text::of).collect();
             line.commands = (0..parser.len()).map(words).collect();

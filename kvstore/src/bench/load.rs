@@ -27,7 +27,7 @@ use crate::client::{connect, shown};
 use super::{
     BenchOptions, replies,
     tally::{Live, Tally},
-    target::Target,
+    target::{KEY_BYTES, Target, key_name},
 };
 use crate::resp::Parser;
 
@@ -41,12 +41,6 @@ const PAUSE: Duration = Duration::from_millis(5);
 const MAX_UNWRITTEN_BYTES: usize = 4 << 20;
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
-/// What all keys begin with.
-const PREFIX: &[u8; 6] = b"bench:";
-/// The digits of a key's number.
-const DIGITS: usize = 12;
-/// The length of a key.
-pub(super) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
 /// What one thread is to do.
 #[derive(Clone, Debug)]
@@ -280,18 +274,6 @@ struct Connection {
     random: RefCell<fastrand::Rng>,
     kick: Notify,
     is_too_late: Cell<bool>,
-}
-
-/// A command with a key whose number is still to be written, and where.
-pub(super) fn key_name(mut key: u64) -> [u8; KEY_BYTES] {
-    let mut name = [0; KEY_BYTES];
-    let (prefix, digits) = name.split_at_mut(PREFIX.len());
-    prefix.copy_from_slice(PREFIX);
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (key % 10) as u8;
-        key /= 10;
-    }
-    name
 }
 
 impl Connection {

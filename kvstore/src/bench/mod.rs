@@ -39,10 +39,10 @@ pub struct BenchOptions {
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=8_388_608))]
     pub value_size: u32,
     /// For how long to measure
-    #[arg(long, value_parser = crate::cli::duration, default_value = "10s")]
+    #[arg(long, value_parser = crate::input::duration, default_value = "10s")]
     pub duration: Duration,
     /// For how long the load runs before it is measured
-    #[arg(long, value_parser = crate::cli::duration, default_value = "1s")]
+    #[arg(long, value_parser = crate::input::duration, default_value = "1s")]
     pub warm_up: Duration,
     /// The share of reads among the commands: 0 only writes, 1 only reads
     #[arg(long, default_value_t = 0.0, value_parser = share)]

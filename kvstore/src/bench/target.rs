@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::load::key_name;
 use crate::{
     resp::Value,
     shards::{HASH_SLOTS, hash_slot},
@@ -10,6 +9,13 @@ use crate::{
 
 /// How many keys are drawn at the most before one of another node's is taken: with very few keys a node may have none.
 const MAX_DRAWS: usize = 1_000;
+
+/// What all keys begin with.
+const PREFIX: &[u8; 6] = b"bench:";
+/// The digits of a key's number.
+const DIGITS: usize = 12;
+/// The length of a key.
+pub(super) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
 /// A server that clients are connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +91,18 @@ fn read(range: &Value) -> Option<(usize, usize, String)> {
         host => format!("{host}:{port}"),
     };
     Some((slot(first)?, slot(last)?, address))
+}
+
+/// The key with this number.
+pub(super) fn key_name(mut key: u64) -> [u8; KEY_BYTES] {
+    let mut name = [0; KEY_BYTES];
+    let (prefix, digits) = name.split_at_mut(PREFIX.len());
+    prefix.copy_from_slice(PREFIX);
+    for digit in digits.iter_mut().rev() {
+        *digit = b'0' + (key % 10) as u8;
+        key /= 10;
+    }
+    name
 }
 
 #[cfg(test)]

@@ -15,10 +15,11 @@ use super::{
     restore,
     signals::unless_ended,
     terminal::{Table, print, say},
+    with_advice,
 };
 use crate::{
     backup::{directory, file::Facts},
-    client::Client,
+    client::{Client, shown},
     resp::Value,
 };
 
@@ -147,7 +148,7 @@ async fn begin(options: &ClientOptions) -> Result<(Client, Facts), Failure> {
             },
             Err(error) => error.to_string(),
         };
-        failures.push(format!("{endpoint}: {why}"));
+        failures.push(format!("{}: {}", shown(endpoint), with_advice(&why)));
     }
     Err(Failure::new(
         exit,

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     bench::{self, BenchOptions, Comparison, Progress, Results, Summary, Target},
-    client::beside,
+    client::{beside, shown, stranger},
     output,
 };
 
@@ -25,8 +25,8 @@ pub(super) struct BenchCommand {
     verb: Option<BenchVerb>,
     #[command(flatten)]
     bench: BenchOptions,
-    /// Measure another server too, as in redis://127.0.0.1:6379: both by turns of a second, so that whatever else the machine
-    /// does hits both alike, and print how they compare
+    /// Measure another server too, as in redis://127.0.0.1:6379 or redis://user:secret@host:6379: both by turns of a second, so
+    /// that whatever else the machine does hits both alike, and print how they compare
     #[arg(long)]
     beside: Option<String>,
     #[command(flatten)]
@@ -109,8 +109,7 @@ struct Beside {
 }
 
 async fn by_turns(options: &BenchOptions, other: &str, client: &ClientOptions) -> Result<Exit, Failure> {
-    let address = other.strip_prefix("redis://").unwrap_or(other).trim_end_matches('/').to_owned();
-    let there = ClientOptions { endpoints: vec![address], ..client.clone() };
+    let there = ClientOptions { endpoints: vec![stranger(other)], ..client.clone() };
     let turn = BenchOptions { duration: TURN, warm_up: TURN_WARM_UP, ..options.clone() };
     let turns = options.duration.as_secs().max(3) as usize;
     greet(client).await?;
@@ -136,7 +135,7 @@ async fn by_turns(options: &BenchOptions, other: &str, client: &ClientOptions) -
     if client.output == Output::Json {
         say!("{}", json(&result)?);
     } else {
-        let mut table = Table::new(&["measure", "here", other, "ratio"]);
+        let mut table = Table::new(&["measure", "here", &shown(other), "ratio"]);
         let [here, there, ratio] = result.commands_per_second;
         let [low, high] = result.quartiles;
         let ratio = format!("{ratio:.2} ({low:.2} to {high:.2})");

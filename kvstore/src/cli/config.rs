@@ -11,7 +11,11 @@ use std::{
 use clap::{Arg, ArgAction, Command, Subcommand, parser::ValueSource};
 
 use super::{Exit, Failure, terminal::print};
-use crate::client;
+use crate::{
+    client,
+    input::{Secret, decode},
+    tls::Certificates,
+};
 
 /// What can be done with configuration files.
 #[derive(Clone, Debug, Subcommand)]
@@ -41,21 +45,22 @@ const VARIABLE: &str = "KVSTORE_CONFIG";
 
 /// The arguments of this process, with what its configuration file says in front of what was given.
 pub(super) fn arguments(command: &Command, given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    if given.get(1).is_none_or(|verb| verb != "serve") {
+    let [program, verb, rest @ ..] = &given[..] else { return Ok(given) };
+    if verb != "serve" {
         return Ok(given);
     }
     let serve = serve(command);
     name_strange_variables(command);
     let file = flag(&given, FLAG).or_else(|| std::env::var_os(VARIABLE)).filter(|file| !file.is_empty());
     let Some(file) = file else { return Ok(given) };
-    let mut arguments = given[..2].to_vec();
+    let mut arguments = vec![program.clone(), verb.clone()];
     arguments.extend(read(Path::new(&file), serve)?.into_iter().filter_map(|(name, argument)| {
         let argument_of = argument_named(serve, &name)?;
         let is_said = given.iter().any(|given| is_flag(given, &name))
             || argument_of.get_env().is_some_and(|variable| std::env::var_os(variable).is_some());
         argument.filter(|_| !is_said)
     }));
-    arguments.extend_from_slice(&given[2..]);
+    arguments.extend_from_slice(rest);
     Ok(arguments)
 }
 
@@ -83,10 +88,10 @@ fn is_flag(given: &OsStr, name: &str) -> bool {
 
 /// The value of a flag.
 fn flag(given: &[OsString], name: &str) -> Option<OsString> {
-    let at = given.iter().position(|given| is_flag(given, name))?;
-    match given[at].to_string_lossy().split_once('=') {
+    let mut rest = given.iter().skip_while(|given| !is_flag(given, name));
+    match rest.next()?.to_string_lossy().split_once('=') {
         Some((_, value)) => Some(value.into()),
-        None => given.get(at + 1).cloned(),
+        None => rest.next().cloned(),
     }
 }
 
@@ -137,22 +142,6 @@ fn in_one_line(error: &toml::de::Error, text: &str) -> String {
     format!("line {line}: {}", error.message().replace('\n', " "))
 }
 
-/// A text as editors of any system save it.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| read(*pair)).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok()?,
-        _ => String::from_utf8(bytes.to_vec()).ok()?,
-    };
-    Some(text.replace("\r\n", "\n"))
-}
-
 /// What was meant, as far as that shows.
 fn advice<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     let near = known.map(|known| (strsim::jaro(name, known), known)).filter(|(likeness, _)| *likeness > 0.8);
@@ -195,8 +184,11 @@ pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure>
             ));
         }
         ConfigVerb::Check { file } => {
-            effective(Some(file), command)?;
+            let settings = effective(Some(file), command)?;
             print(format_args!("{} is right\n", file.display()));
+            for why in unusable_files(&settings) {
+                super::complain(format_args!("note: {why}; a node that is started here would not start"));
+            }
         }
         ConfigVerb::Show { file } => {
             let mut text = String::new();
@@ -207,6 +199,23 @@ pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure>
         }
     }
     Ok(Exit::Ok)
+}
+
+/// What is wrong with the files that the settings name. They may belong on another machine.
+fn unusable_files(settings: &[(String, String, String)]) -> Vec<String> {
+    let file = |name: &str| {
+        settings.iter().find(|(given, ..)| given == name).map(|(_, file, _)| PathBuf::from(file))
+    };
+    let pair = file("tls-cert").zip(file("tls-key"));
+    let authorities = file("tls-ca");
+    let certificates = if pair.is_some() || authorities.is_some() {
+        Certificates::load(pair, authorities).map(drop)
+    } else {
+        Ok(())
+    };
+    let password = file("password-file").map_or(Ok(()), |file| Secret::read(&file).map(drop));
+    let password = password.map_err(|why| format!("password-file {why}"));
+    [certificates, password].into_iter().filter_map(Result::err).collect()
 }
 
 /// Name, value and origin of each setting that has a value.
@@ -299,6 +308,15 @@ mod tests {
         let command = super::super::CommandLine::command();
         let read = read(file.path(), serve(&command)).map_err(|failure| failure.to_string())?;
         Ok(read.into_values().flatten().map(|argument| argument.into_string().unwrap()).collect())
+    }
+
+    #[test]
+    fn files_that_no_node_could_use_here_are_named() {
+        let setting = |name: &str, value: &str| (name.to_owned(), value.to_owned(), String::new());
+        assert_eq!(unusable_files(&[setting("data-dir", "/nowhere")]), Vec::<String>::new());
+        let told =
+            unusable_files(&[setting("password-file", "/no/password"), setting("tls-ca", "/no/ca.crt")]);
+        assert!(told.len() == 2 && told[1].contains("/no/password"), "{told:?}");
     }
 
     #[test]

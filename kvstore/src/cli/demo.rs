@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     ClientOptions, Exit, Failure, Output,
     admin::{end, outcomes},
-    serve,
+    plan,
     signals::Signals,
     status,
     terminal::{print, run_on, say},
@@ -103,7 +103,7 @@ pub(super) async fn run(options: DemoOptions) -> Result<Exit, Failure> {
     run_on();
     let mut signals = Signals::new()?;
     // Each node would refuse it, into its log.
-    serve::backend(options.storage.as_deref())?;
+    plan::backend(options.storage.as_deref())?;
     check_ports(&options)?;
     let failed = |directory: &Path, error: std::io::Error| {
         Failure::error(format!("cannot create {}: {error}; choose another --data-dir", directory.display()))
@@ -168,6 +168,11 @@ fn check_ports(options: &DemoOptions) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Where a node of a demonstration in this directory writes its log.
+fn log_path(directory: &Path, node: u16) -> PathBuf {
+    directory.join(format!("node-{node}.log"))
 }
 
 impl Demo {
@@ -239,7 +244,7 @@ impl Demo {
     }
 
     fn log_path(&self, node: u16) -> PathBuf {
-        self.directory.join(format!("node-{node}.log"))
+        log_path(&self.directory, node)
     }
 
     /// Carries out one line from the keyboard; true if it says to quit.
@@ -313,11 +318,13 @@ impl Demo {
     }
 
     fn notice_exits(&mut self) {
-        let log_paths: BTreeMap<u16, PathBuf> =
-            self.children.keys().map(|node| (*node, self.log_path(*node))).collect();
+        let directory = &self.directory;
         self.children.retain(|node, child| match child.try_wait() {
             Ok(Some(status)) => {
-                say!("node {node} has ended by itself ({status}): {}", last_line(&log_paths[node]));
+                say!(
+                    "node {node} has ended by itself ({status}): {}",
+                    last_line(&log_path(directory, *node))
+                );
                 false
             }
             _ => true,

@@ -3,16 +3,16 @@
 
 use std::{
     collections::BTreeSet,
-    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
 use paxos_transports::tcp::Security;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, directory::Facts, restore};
+use super::Failure;
 use crate::{
     client::Client,
     is_loopback,
@@ -20,7 +20,6 @@ use crate::{
     server::{Outcome, Reason, Shared},
     shards::Shards,
     tls::SCHEME,
-    together::all,
 };
 
 /// How long a node that wants to join looks for one that answers.
@@ -103,14 +102,14 @@ pub(super) async fn find(security: &Security, seeds: &[String], own: Owner) -> V
         let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot be resolved"));
         resolved.map(|found| found.map(|place| place.to_string()).collect::<Vec<_>>())
     };
-    let resolved = all(seeds.iter().map(resolve)).await;
+    let resolved = join_all(seeds.iter().map(resolve)).await;
     let places: BTreeSet<String> = resolved.into_iter().flatten().flatten().collect();
     let ask = |address: String| async move {
         let told = security.introduction(&address, ANSWER_WITHIN).await.ok()?;
         let is_peer = told.cluster == own.cluster && told.node != own.node;
         is_peer.then_some(Peer { node: told.node, address })
     };
-    let asked = all(places.into_iter().take(MAX_PLACES).map(ask)).await;
+    let asked = join_all(places.into_iter().take(MAX_PLACES).map(ask)).await;
     asked.into_iter().flatten().collect()
 }
 
@@ -146,7 +145,7 @@ pub(super) async fn learn(
 
 /// Has this node added to every group that it knows nothing of, as a learner. Ends when it knows them all, or has been
 /// told that it was removed: a node that was removed does not come back by itself.
-async fn enrol(shared: Arc<Shared>, seeds: Vec<String>, peer: String) {
+pub(super) async fn enrol(shared: Arc<Shared>, seeds: Vec<String>, peer: String) {
     let own = Owner { cluster: shared.settings.cluster_id, node: shared.settings.node };
     let mut removed_from = BTreeSet::new();
     let mut told = String::new();
@@ -175,23 +174,6 @@ async fn enrol(shared: Arc<Shared>, seeds: Vec<String>, peer: String) {
     }
 }
 
-/// What a node does beside serving, so that the members know it and know where it is: one that joins has itself added, and
-/// one that was told by `--cluster` that all have moved says where it is now.
-pub(super) async fn take_part(shared: Arc<Shared>, facts: Facts, data_dir: PathBuf) {
-    if !facts.join.is_empty() {
-        enrol(Arc::clone(&shared), facts.join.clone(), facts.peer.clone()).await;
-    }
-    let Facts { join, peer, is_placed, .. } = &facts;
-    let places = async {
-        if *is_placed {
-            relocate(&shared, join, peer).await;
-        } else {
-            advise(&shared, peer).await;
-        }
-    };
-    tokio::join!(places, restore::take_part(&shared, &facts, &data_dir));
-}
-
 /// Where the members look for this node, in a group that has another address for it than this.
 fn looked_for_at(shared: &Shared, peer: &str) -> Option<String> {
     let address = |group: &paxos::node::Group| {
@@ -204,7 +186,7 @@ fn looked_for_at(shared: &Shared, peer: &str) -> Option<String> {
 
 /// Says what to do if this node has moved. If another process answers where the members look for it, it has not: then it runs
 /// on a copy, and says so before it ends.
-async fn advise(shared: &Shared, peer: &str) {
+pub(super) async fn advise(shared: &Shared, peer: &str) {
     let (cluster, node) = (shared.settings.cluster_id, shared.settings.node);
     if let Some(address) = looked_for_at(shared, peer)
         && !is_at(&shared.tls().security, &address, cluster, node).await
@@ -217,7 +199,7 @@ async fn advise(shared: &Shared, peer: &str) {
 }
 
 /// Tells the members where this node is, until they know it in every group.
-async fn relocate(shared: &Shared, seeds: &[String], peer: &str) {
+pub(super) async fn relocate(shared: &Shared, seeds: &[String], peer: &str) {
     if looked_for_at(shared, peer).is_some() {
         let words = format!("KV.MEMBER UPDATE {} {peer}", shared.settings.node);
         have_done(shared, seeds, &words).await;

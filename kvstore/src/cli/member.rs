@@ -105,7 +105,7 @@ fn member(text: &str) -> Result<Member, String> {
 #[derive(Clone, Debug, Args)]
 pub(super) struct Patience {
     /// How long a node may take to catch up (30s, 10m, 2h)
-    #[arg(long, value_parser = super::duration, default_value = "10m")]
+    #[arg(long, value_parser = crate::input::duration, default_value = "10m")]
     within: Duration,
 }
 

@@ -9,6 +9,7 @@ mod config;
 mod demo;
 mod directory;
 mod export;
+mod facts;
 mod files;
 mod import;
 mod join;
@@ -16,6 +17,7 @@ mod listeners;
 mod member;
 mod new_file;
 mod node;
+mod plan;
 mod progress;
 mod restore;
 mod serve;
@@ -200,6 +202,7 @@ pub struct ClientOptions {
     #[arg(
         long,
         env = "KVSTORE_ENDPOINTS",
+        hide_env_values = true,
         value_delimiter = ',',
         default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
     )]
@@ -208,7 +211,7 @@ pub struct ClientOptions {
     #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
     pub output: Output,
     /// How long to wait for a connection or a reply (500ms, 5s, 1m)
-    #[arg(long, env = "KVSTORE_TIMEOUT", value_parser = duration, default_value = "5s")]
+    #[arg(long, env = "KVSTORE_TIMEOUT", value_parser = crate::input::duration, default_value = "5s")]
     pub timeout: Duration,
 }
 
@@ -222,20 +225,16 @@ pub enum Output {
     Json,
 }
 
-/// `250ms`, `5s`, `1.5s`, `2m`, `1h`; a number alone is seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let scale = match unit {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" | "" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("unknown unit '{unit}': write 250ms, 5s, 2m or 1h")),
+/// What a server has told, with what to do if it does not know who asks.
+fn with_advice(error: &str) -> String {
+    let advice = if error.contains("NOAUTH ") {
+        "give --password-file FILE or KVSTORE_PASSWORD, and --user for another user than 'default'"
+    } else if error.contains("WRONGPASS ") {
+        "look at --password-file or KVSTORE_PASSWORD, and at --user"
+    } else {
+        return error.to_owned();
     };
-    let seconds = number.parse::<f64>().map_err(|_| "write 250ms, 5s, 2m or 1h".to_owned())? * scale;
-    Duration::try_from_secs_f64(seconds).map_err(|_| "the time is out of range".to_owned())
+    format!("{}: {advice}", error.trim_end_matches('.'))
 }
 
 /// How long the last lines may take to be read.
@@ -327,9 +326,18 @@ fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-/// A runtime of one thread: on few cores hand-offs between threads cost more than they gain.
 fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    block_on_threads(1, work)
+}
+
+/// On few cores hand-offs between threads cost more than they gain: there one is best.
+fn block_on_threads(
+    threads: usize,
+    work: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    use tokio::runtime::Builder;
+    let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime = runtime.worker_threads(threads).thread_name("kvstore").enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the runtime: {error}")))?;
     let outcome = runtime.block_on(work);
     runtime.shutdown_background();
@@ -412,14 +420,10 @@ mod tests {
     }
 
     #[test]
-    fn times_have_units() {
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("2"), Ok(Duration::from_secs(2)));
-        assert_eq!(duration("2m"), Ok(Duration::from_mins(2)));
-        assert!(duration("2 weeks").unwrap_err().contains("unknown unit"));
-        assert!(duration("x").is_err());
-        assert!(duration("").is_err());
-        assert!(duration("1e999s").is_err());
+    fn who_gives_no_password_or_a_wrong_one_is_told_where_it_belongs() {
+        let told = with_advice("NOAUTH Authentication required.");
+        assert!(told.starts_with("NOAUTH Authentication required: give --password-file FILE"), "{told}");
+        assert!(with_advice("cannot connect to a:1: WRONGPASS invalid.").contains("look at --password-file"));
+        assert_eq!(with_advice("ERR no such key."), "ERR no such key.");
     }
 }

@@ -22,13 +22,13 @@ use tokio::{
 };
 
 use super::{
-    Exit, Failure,
-    directory::{self, Facts},
+    Exit, Failure, directory,
+    facts::Facts,
     files,
     join::{self, Introduction},
     listeners::Listeners,
+    plan::Plan,
     restore,
-    serve::Plan,
 };
 use crate::{
     http, is_everywhere,
@@ -85,14 +85,15 @@ async fn start(plan: Plan) -> Result<Started, Failure> {
     let (mut facts, is_new) = directory::settle(&plan).await?;
     let failed = |error: std::io::Error| Failure::error(format!("cannot serve: {error}"));
     let address = |listener: &Listeners, said: &Option<String>| {
-        let bound = listener.local_addr().map_err(failed)?;
-        Ok::<_, Failure>(said.clone().unwrap_or_else(|| reachable(bound, &facts.peer)))
+        let bound = listener.local_addr()?;
+        Ok(said.clone().unwrap_or_else(|| reachable(bound, &facts.peer)))
     };
     let addresses = NodeAddresses {
-        resp: address(&plan.resp, &plan.advertise_resp)?,
-        http: address(&plan.http, &plan.advertise_http)?,
+        resp: address(&plan.resp, &plan.advertise_resp).map_err(failed)?,
+        http: address(&plan.http, &plan.advertise_http).map_err(failed)?,
     };
-    let tls = NodeTls::new(plan.security.clone(), plan.resp.plain.is_none());
+    let mut tls = NodeTls::new(plan.security.clone(), plan.resp.plain.is_none());
+    tls.clients = reachable_with_tls(&plan, &addresses.resp, &facts.peer).map_err(failed)?;
     let introduction = Introduction {
         groups: facts.groups,
         name: facts.name.clone(),
@@ -170,7 +171,7 @@ async fn serve(started: Started, stopping: &mut Stopping) -> Option<String> {
     helpers.spawn(server::watch_room(Arc::clone(&shared), data_dir.clone()));
     helpers.spawn(log_leaders(Arc::clone(&shared), Arc::downgrade(&node)));
     helpers.spawn(crate::tls::watch(Arc::clone(&shared)));
-    helpers.spawn(join::take_part(Arc::clone(&shared), facts, data_dir));
+    helpers.spawn(take_part(Arc::clone(&shared), facts, data_dir));
     helpers.spawn(supervised(Arc::clone(&shared)));
 
     let failed = tokio::select! {
@@ -242,6 +243,36 @@ fn reachable(bound: SocketAddr, peer_address: &str) -> String {
         Some((host, _)) if bound.ip().is_unspecified() => format!("{host}:{}", bound.port()),
         _ => bound.to_string(),
     }
+}
+
+/// Where clients with TLS reach a node, if they do: at its address `resp` if there is no other way in.
+fn reachable_with_tls(plan: &Plan, resp: &str, peer_address: &str) -> std::io::Result<Option<String>> {
+    let Some(listener) = &plan.resp.tls else { return Ok(None) };
+    let bound = listener.local_addr()?;
+    let host = plan.advertise_resp.as_ref().and_then(|said| said.rsplit_once(':')).map(|(host, _)| host);
+    Ok(Some(match (&plan.advertise_tls_resp, host) {
+        _ if plan.resp.plain.is_none() => resp.to_owned(),
+        (Some(said), _) => said.clone(),
+        (None, Some(host)) => format!("{host}:{}", bound.port()),
+        (None, None) => reachable(bound, peer_address),
+    }))
+}
+
+/// What a node does beside serving, so that the members know it and know where it is: one that joins has itself added, and
+/// one that was told by `--cluster` that all have moved says where it is now.
+async fn take_part(shared: Arc<Shared>, facts: Facts, data_dir: PathBuf) {
+    if !facts.join.is_empty() {
+        join::enrol(Arc::clone(&shared), facts.join.clone(), facts.peer.clone()).await;
+    }
+    let Facts { join: seeds, peer, is_placed, .. } = &facts;
+    let places = async {
+        if *is_placed {
+            join::relocate(&shared, seeds, peer).await;
+        } else {
+            join::advise(&shared, peer).await;
+        }
+    };
+    tokio::join!(places, restore::take_part(&shared, &facts, &data_dir));
 }
 
 /// Why a task that runs until it is told to stop has ended by itself.

@@ -11,9 +11,9 @@ use paxos_transports::tcp::Security;
 
 use super::{
     Failure,
-    directory::{self, Facts, FromBackup},
+    facts::{self, Facts, FromBackup},
     join::{self, ANSWER_WITHIN, Introduction},
-    serve::Plan,
+    plan::Plan,
 };
 use crate::{
     backup::{
@@ -160,7 +160,7 @@ pub(super) async fn take_part(shared: &Shared, facts: &Facts, data_dir: &Path) {
             tracing::info!("this node has everything, and votes");
             let mut facts = facts.clone();
             facts.backup = Some(FromBackup { done: true, ..backup.clone() });
-            if let Err(error) = directory::rewrite(data_dir, &facts) {
+            if let Err(error) = facts::rewrite(data_dir, &facts) {
                 tracing::warn!(%error, "the data directory does not say that this node votes");
             }
         }

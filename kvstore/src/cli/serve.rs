@@ -3,12 +3,14 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use clap::Args;
-use paxos::ClusterId;
-use paxos_backends::Backend;
-use paxos_transports::tcp::Security;
 use tracing_subscriber::EnvFilter;
 
-use super::{Exit, Failure, directory, listeners::Listeners, node};
+use super::{
+    Exit, Failure, directory,
+    listeners::Listeners,
+    node,
+    plan::{Plan, ScrubOptions, SnapshotOptions, backend},
+};
 use crate::{
     is_address, is_everywhere, output,
     server::{self, Route, Shutdown},
@@ -53,6 +55,10 @@ pub(super) struct ServeOptions {
     /// clients of a cluster are told [default: --resp, with the host of this node's peer address if that is 0.0.0.0]
     #[arg(long, env = "KVSTORE_ADVERTISE_RESP")]
     advertise_resp: Option<String>,
+    /// The same of clients with TLS, who are told of --tls-resp [default: the host of --advertise-resp, with the port of
+    /// --tls-resp]
+    #[arg(long, env = "KVSTORE_ADVERTISE_TLS_RESP")]
+    advertise_tls_resp: Option<String>,
     /// Where to serve HTTP (off: only at --tls-http): /livez /readyz /metrics /status
     #[arg(long, env = "KVSTORE_HTTP", default_value = "127.0.0.1:7201")]
     http: String,
@@ -78,14 +84,18 @@ pub(super) struct ServeOptions {
     /// How many clients may be connected
     #[arg(long, env = "KVSTORE_MAX_CLIENTS", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_clients: u32,
+    /// How many threads serve clients and groups, a group on one of them at a time. More than one is for several groups on a
+    /// machine with cores to spare; who waits in BLPOP and the like is then served in any order
+    #[arg(long, env = "KVSTORE_THREADS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: u16,
     /// Whose SHUTDOWN stops this node: that of clients on this machine, anybody's, or nobody's
     #[arg(long, env = "KVSTORE_SHUTDOWN_COMMAND", value_enum, default_value_t)]
     shutdown_command: Shutdown,
     /// Without a sign of life from the leader for this long, another node is elected
-    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = super::duration, default_value = "500ms")]
+    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = crate::input::duration, default_value = "500ms")]
     election_timeout: Duration,
     /// How often a leader gives signs of life
-    #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = super::duration, default_value = "100ms")]
+    #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = crate::input::duration, default_value = "100ms")]
     heartbeat_interval: Duration,
     /// Answer reads from the leader without asking the others, while it holds a lease of --election-timeout: right as long
     /// as no node's monotonic clock runs fast or slow by more than 1 %, or stands still. The same on every node; to turn
@@ -123,90 +133,6 @@ enum LogFormat {
     Json,
 }
 
-/// When snapshots are taken, and how much of the log is kept behind them.
-#[derive(Clone, Debug, Args)]
-pub(super) struct SnapshotOptions {
-    /// After how many log entries a group's next snapshot is taken and its log trimmed; 0: not by their number [default:
-    /// 100000 divided by the number of groups, at least 10000]
-    #[arg(long = "snapshot-entries", env = "KVSTORE_SNAPSHOT_ENTRIES")]
-    entries: Option<u64>,
-    /// After how many bytes of log entries a group's next snapshot is taken; 0: not by their bytes [default: 256 MiB
-    /// divided by the number of groups, at least 16 MiB]
-    #[arg(long = "snapshot-bytes", env = "KVSTORE_SNAPSHOT_BYTES")]
-    bytes: Option<u64>,
-    /// How many of a group's log entries are kept behind its snapshot, for nodes that were away for a short time [default:
-    /// 10000 divided by the number of groups, at least 1000]
-    #[arg(long = "snapshot-tail", env = "KVSTORE_SNAPSHOT_TAIL")]
-    tail: Option<u64>,
-    /// How many snapshots of each group are kept
-    #[arg(long = "snapshot-keep", env = "KVSTORE_SNAPSHOT_KEEP", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub(super) keep: u16,
-}
-
-impl SnapshotOptions {
-    /// Sets what each of so many groups keeps of its log, in memory and between snapshots: its share of what one group would
-    /// keep, but not so little that it is always taking snapshots.
-    pub(super) fn configure(&self, config: &mut paxos::core::Config, groups: u16) {
-        let share = |total: u64, least: u64| (total / u64::from(groups.max(1))).max(least);
-        config.snapshot_entries = self.entries.unwrap_or_else(|| share(100_000, 10_000));
-        config.snapshot_bytes = self.bytes.unwrap_or_else(|| share(256 << 20, 16 << 20));
-        config.keep_entries = self.tail.unwrap_or_else(|| share(10_000, 1_000));
-        config.keep_bytes = share(64 << 20, 4 << 20);
-        config.max_cache_bytes = share(16 << 20, 256 << 10) as usize;
-    }
-}
-
-/// How the logs are read in the background, in search of damage.
-#[derive(Clone, Debug, Args)]
-pub(super) struct ScrubOptions {
-    /// How fast this node reads its logs in the background in search of damaged entries, which it then gets from the others,
-    /// in bytes a second; 0: not at all
-    #[arg(long = "scrub-bytes-per-second", env = "KVSTORE_SCRUB_BYTES_PER_SECOND", default_value_t = 1 << 20)]
-    pub(super) bytes_per_second: u64,
-    /// How often it reads all of them so
-    #[arg(long = "scrub-interval", env = "KVSTORE_SCRUB_INTERVAL", value_parser = super::duration, default_value = "1h")]
-    pub(super) interval: Duration,
-}
-
-/// A checked configuration with everything opened that can be taken by others.
-#[derive(Debug)]
-pub(super) struct Plan {
-    pub(super) id: u64,
-    /// The nodes of the cluster that is to be founded, and their addresses.
-    pub(super) members: Option<BTreeMap<u64, String>>,
-    /// Where nodes of the running cluster talk to each other.
-    pub(super) join: Vec<String>,
-    /// The backup with which the cluster is founded.
-    pub(super) restore: Option<PathBuf>,
-    /// Where the others reach this node, if that was said apart.
-    pub(super) peer: Option<String>,
-    /// Where this node listens to the others, if that is another address.
-    pub(super) listen: Option<String>,
-    /// Where clients reach this node, if that was said apart.
-    pub(super) advertise_resp: Option<String>,
-    pub(super) advertise_http: Option<String>,
-    /// The cluster's name, if it was given one.
-    pub(super) cluster_name: Option<String>,
-    pub(super) backend: Backend,
-    pub(super) data_dir: PathBuf,
-    pub(super) groups: Option<u16>,
-    pub(super) lease_reads: bool,
-    pub(super) balance_leaders: bool,
-    pub(super) serving: server::Options,
-    pub(super) snapshots: SnapshotOptions,
-    pub(super) scrub: ScrubOptions,
-    pub(super) route: Route,
-    pub(super) max_clients: usize,
-    pub(super) shutdown: Shutdown,
-    pub(super) election_timeout: Duration,
-    pub(super) heartbeat_interval: Duration,
-    pub(super) resp: Listeners,
-    pub(super) http: Listeners,
-    pub(super) security: Security,
-    pub(super) client_auth: bool,
-    pub(super) exit_with_stdin: bool,
-}
-
 pub(super) fn run(options: &ServeOptions) -> Result<Exit, Failure> {
     let filter = EnvFilter::try_new(&options.log)
         .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", options.log)))?;
@@ -216,7 +142,7 @@ pub(super) fn run(options: &ServeOptions) -> Result<Exit, Failure> {
         LogFormat::Json => log.json().flatten_event(true).init(),
     }
     let plan = plan(options)?;
-    super::block_on(node::run(plan))
+    super::block_on_threads(options.threads.into(), node::run(plan))
 }
 
 fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
@@ -253,6 +179,7 @@ fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
         peer: peer.cloned(),
         listen: options.peer.clone().filter(|listen| Some(listen) != peer),
         advertise_resp: options.advertise_resp.clone(),
+        advertise_tls_resp: options.advertise_tls_resp.clone(),
         advertise_http: options.advertise_http.clone(),
         backend,
         data_dir: options.data_dir.clone(),
@@ -280,6 +207,7 @@ fn check_addresses(options: &ServeOptions) -> Result<(), Failure> {
     let advertised = [
         ("--advertise-peer", &options.advertise_peer),
         ("--advertise-resp", &options.advertise_resp),
+        ("--advertise-tls-resp", &options.advertise_tls_resp),
         ("--advertise-http", &options.advertise_http),
     ];
     let advertised = advertised.into_iter().filter_map(|(flag, address)| Some((flag, address.as_ref()?)));
@@ -296,6 +224,12 @@ fn check_addresses(options: &ServeOptions) -> Result<(), Failure> {
                 "{flag} {address} stands for all of a machine, nobody is reached there; name one host"
             )));
         }
+    }
+    let is_beside = options.tls.resp.is_some() && !matches!(&options.resp[..], "" | "off");
+    if options.advertise_tls_resp.is_some() && !is_beside {
+        return Err(Failure::usage(
+            "--advertise-tls-resp needs --tls-resp beside --resp; of a node with one of them --advertise-resp says where it is",
+        ));
     }
     if let Some(peer) = &options.peer
         && is_everywhere(peer)
@@ -330,19 +264,6 @@ fn check_times(heartbeat_interval: Duration, election_timeout: Duration) -> Resu
     Err(Failure::usage(format!("{flag} {given:?} is out of range; it must be {expected}")))
 }
 
-/// The id of a cluster: of its name, the ids of its nodes and the number of its groups, so that nodes which were told
-/// different ones do not talk to each other. Without a name the nodes' addresses take its place.
-pub(super) fn cluster_id(name: Option<&str>, members: &BTreeMap<u64, String>, groups: u16) -> ClusterId {
-    let members: Vec<String> = members
-        .iter()
-        .map(|(id, address)| match name {
-            Some(_) => id.to_string(),
-            None => format!("{id}={address}"),
-        })
-        .collect();
-    ClusterId::from_name(&format!("{name:?} {} {groups}", members.join(",")))
-}
-
 /// `1=host:port,2=host:port`.
 fn members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
     let mut members = BTreeMap::new();
@@ -369,29 +290,9 @@ fn members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
     Ok(members)
 }
 
-/// The engine asked for, or the fastest durable one.
-pub(super) fn backend(name: Option<&str>) -> Result<Backend, Failure> {
-    let Some(name) = name else {
-        let durable = [Backend::Wal, Backend::LevelDb, Backend::Sqlite]
-            .into_iter()
-            .find(|backend| backend.is_built_in());
-        return Ok(durable.unwrap_or_else(|| {
-            tracing::warn!("no durable storage is built in: everything is lost when this process ends");
-            Backend::Memory
-        }));
-    };
-    let backend: Backend = name.parse().map_err(|error| Failure::usage(format!("--storage: {error}")))?;
-    if !backend.is_built_in() {
-        return Err(Failure::usage(format!(
-            "--storage {name} is not built into this program; build it with: cargo build -p kvstore --features {name}"
-        )));
-    }
-    Ok(backend)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::plan::cluster_id, *};
 
     #[test]
     fn nodes_that_were_told_different_clusters_are_strangers() {
@@ -410,21 +311,6 @@ mod tests {
         ];
         let different: std::collections::BTreeSet<u64> = told.iter().map(|id| id.0).collect();
         assert_eq!(different.len(), told.len());
-    }
-
-    #[test]
-    fn the_groups_of_a_node_share_its_log_unless_told_otherwise() {
-        let configured = |entries, groups| {
-            let options = SnapshotOptions { entries, bytes: None, tail: None, keep: 2 };
-            let mut config = paxos::core::Config::default();
-            options.configure(&mut config, groups);
-            (config.snapshot_entries, config.snapshot_bytes, config.keep_entries)
-        };
-        assert_eq!(configured(None, 1), (100_000, 256 << 20, 10_000));
-        assert_eq!(configured(None, 4), (25_000, 64 << 20, 2_500));
-        assert_eq!(configured(None, 100), (10_000, 16 << 20, 1_000));
-        assert_eq!(configured(Some(0), 100).0, 0, "never, by their number");
-        assert_eq!(configured(Some(50), 100).0, 50);
     }
 
     #[test]

@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeSet, fmt::Write as _, io::IsTerminal, time::Duration};
 
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::{
     ClientOptions, Exit, Failure, Output,
     terminal::{Table, print, reader_is_gone, run_on},
+    with_advice,
 };
 use crate::{
     client::{beside, shown},
     server::{GroupReport, Report, Verdict},
-    together::all,
 };
 
 /// What one endpoint answered.
@@ -22,11 +23,11 @@ pub(super) async fn ask_all(endpoints: &[String], timeout: Duration) -> Vec<Answ
     let ask = |endpoint: &String| {
         let endpoint = endpoint.clone();
         async move {
-            let answer = Report::ask(&endpoint, None, timeout).await;
+            let answer = Report::ask(&endpoint, None, timeout).await.map_err(|why| with_advice(&why));
             (shown(&endpoint), answer)
         }
     };
-    all(endpoints.iter().map(ask)).await
+    join_all(endpoints.iter().map(ask)).await
 }
 
 /// Asks these nodes, and then the other members of which they tell. Endpoints of which none was meant are left out.
@@ -46,8 +47,13 @@ async fn ask_cluster(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
 }
 
 /// How the cluster is, and what to do.
-fn verdict(answers: &[Answer]) -> Verdict {
-    Verdict::of(&answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect::<Vec<_>>())
+fn verdict(answers: &[Answer]) -> String {
+    let reports: Vec<&Report> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+    match answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
+        // Somebody may be there who does not tell this one.
+        Some(why) if reports.is_empty() => format!("no node tells how it is: {why}"),
+        _ => Verdict::of(&reports).text,
+    }
 }
 
 /// One row for each group of each node.
@@ -147,7 +153,7 @@ pub(super) async fn run(options: &ClientOptions, watch: bool) -> Result<Exit, Fa
     loop {
         let answers = ask_cluster(&options.endpoints, options.timeout).await;
         let text = match options.output {
-            Output::Table => format!("{}\n\n{}", verdict(&answers).text, table(&answers)),
+            Output::Table => format!("{}\n\n{}", verdict(&answers), table(&answers)),
             Output::Json => json_of(&answers).to_string() + "\n",
         };
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };

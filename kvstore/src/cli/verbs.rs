@@ -13,6 +13,7 @@ use serde_json::json;
 use super::{
     ClientOptions, Exit, Failure, Output,
     terminal::{print_bytes, say},
+    with_advice,
 };
 use crate::{
     client::{Client, ClientError, beside},
@@ -43,7 +44,7 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
         let reply_within = if writes { remaining } else { share };
         match attempt(endpoint, args, share.min(MAX_CONNECT), reply_within).await {
             Ok(Value::Error(error)) if is_unavailable(&error) => no_quorum = Some(error),
-            Ok(Value::Error(error)) => return Err(Failure::error(error)),
+            Ok(Value::Error(error)) => return Err(Failure::error(with_advice(&error))),
             Ok(value) => return Ok(value),
             Err(error @ ClientError::NoReply { .. }) if writes => {
                 return Err(Failure::error(format!("{error}; the command may have happened")));
@@ -52,7 +53,7 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
                 is_slow = true;
                 failures.push(format!("{address} did not answer within {reply_within:.1?}"));
             }
-            Err(error) => failures.push(error.to_string()),
+            Err(error) => failures.push(with_advice(&error.to_string())),
         }
         if writes && deadline.saturating_duration_since(Instant::now()) < started.elapsed() {
             // The next endpoint would be left too soon for a definite answer.
@@ -72,7 +73,8 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
 
 fn may_write(args: &[&[u8]]) -> bool {
     let command = args.first().and_then(|name| commands::find(name));
-    command.is_none_or(|index| commands::COMMANDS[index].flags.has(Flags::WRITE))
+    let row = command.and_then(|index| commands::COMMANDS.get(index));
+    row.is_none_or(|row| row.flags.has(Flags::WRITE))
 }
 
 /// The node certainly did nothing, and another one may do better.

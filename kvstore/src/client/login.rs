@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::OnceLock};
 
 use clap::Args;
 
-use crate::server::Secret;
+use crate::input::Secret;
 
 /// The variable that may hold the password itself. There is no flag for that: others would see it in the list of processes.
 pub(crate) const VARIABLE: &str = "KVSTORE_PASSWORD";
@@ -34,6 +34,13 @@ pub struct Login {
     pub user: String,
     /// The password.
     pub secret: Secret,
+}
+
+impl Login {
+    /// Whether it is what every connection has from its start.
+    pub(super) fn is_nobody(&self) -> bool {
+        self.user == "default" && self.secret.0.is_empty()
+    }
 }
 
 static OWN: OnceLock<Login> = OnceLock::new();

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::{
     budget::{Budget, Fault},
     chunk::{Capture, Chunk, Constant, Op, Prototype},
-    library::Native,
     strings::Strings,
     table::Table,
     thread::Thread,
@@ -21,16 +20,18 @@ const FIELD_BYTES: usize = 96;
 const FUNCTION_BYTES: usize = 96;
 
 /// What a function does.
+///
+/// `N` is how the machine calls functions that are no script's: to the heap it means nothing.
 #[derive(Clone, Copy)]
-pub(super) enum Code {
+pub(super) enum Code<N> {
     Script(Prototype),
-    Native(Native),
+    Native(N),
 }
 
 /// A function with the variables that it captured, which are behind one another in [`Heap::captures`].
 #[derive(Clone, Copy)]
-pub(super) struct Function {
-    pub(super) code: Code,
+pub(super) struct Function<N> {
+    pub(super) code: Code<N>,
     pub(super) captures: u32,
 }
 
@@ -51,11 +52,11 @@ struct Library {
 }
 
 /// All that values refer to.
-pub(super) struct Heap {
+pub(super) struct Heap<N> {
     pub(super) budget: Budget,
     pub(super) strings: Strings,
     tables: Vec<Table>,
-    functions: Vec<Function>,
+    functions: Vec<Function<N>>,
     captures: Vec<CellId>,
     cells: Vec<Value>,
     pub(super) threads: Vec<Thread>,
@@ -130,7 +131,7 @@ impl Known {
     ];
 }
 
-impl Heap {
+impl<N: Copy> Heap<N> {
     pub(super) fn new() -> Self {
         let mut strings = Strings::new();
         Self {
@@ -306,7 +307,7 @@ impl Heap {
         Ok(result)
     }
 
-    pub(super) fn new_function(&mut self, code: Code, captures: &[CellId]) -> Result<FunctionId, Fault> {
+    pub(super) fn new_function(&mut self, code: Code<N>, captures: &[CellId]) -> Result<FunctionId, Fault> {
         self.budget.bytes(FUNCTION_BYTES + captures.len() * 8)?;
         self.functions.push(Function { code, captures: self.captures.len() as u32 });
         self.captures.extend_from_slice(captures);
@@ -314,7 +315,7 @@ impl Heap {
     }
 
     /// A function of the library with values of its own.
-    pub(super) fn new_native(&mut self, native: Native, values: &[Value]) -> Result<Value, Fault> {
+    pub(super) fn new_native(&mut self, native: N, values: &[Value]) -> Result<Value, Fault> {
         let mut cells = Vec::with_capacity(values.len());
         for value in values {
             cells.push(self.new_cell(*value)?);
@@ -322,7 +323,7 @@ impl Heap {
         Ok(Value::Function(self.new_function(Code::Native(native), &cells)?))
     }
 
-    pub(super) fn function(&self, function: FunctionId) -> Function {
+    pub(super) fn function(&self, function: FunctionId) -> Function<N> {
         self.functions[function.0 as usize]
     }
 

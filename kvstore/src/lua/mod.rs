@@ -36,7 +36,7 @@
 //! | `lexer`, `compiler`, `chunk` | from the text to instructions |
 //! | `machine`, `thread` | the instructions' execution: calls, operators, errors, coroutines |
 //! | `heap`, `strings`, `table`, `value` | what scripts work on; all of it ends with the run |
-//! | `library` | the functions that scripts can call |
+//! | `library`, `options` | the functions that scripts can call, and what they remember |
 //! | `replies` | between values and the protocol |
 //! | `budget` | steps and bytes |
 
@@ -51,6 +51,7 @@ mod lexer;
 mod library;
 mod machine;
 mod number;
+mod options;
 mod replies;
 pub mod sha1;
 mod strings;
@@ -66,16 +67,18 @@ pub(crate) use self::number::parse_prefix as parse_number;
 use self::{
     budget::{Budget, Fault},
     chunk::Chunk,
-    heap::{Heap, Known},
-    library::{Globals, Options},
-    machine::Machine,
+    heap::Known,
+    library::Globals,
+    machine::{Heap, Machine},
+    options::Options,
     thread::Thread,
     value::Value,
 };
 pub use self::{
     budget::{Exhausted, Limits},
     header::Flags,
-    library::{REDIS_VERSION, Version},
+    library::REDIS_VERSION,
+    options::Version,
 };
 
 /// What executes the commands of a script.

@@ -148,10 +148,11 @@ pub(super) fn write(out: &mut Vec<u8>, number: f64) {
 
 /// Appends a number with up to that many significant digits, as C writes `%.14g`.
 pub(super) fn write_with(out: &mut Vec<u8>, number: f64, digits: usize) {
-    // Most numbers are small integers. Minus zero is none.
-    let integer = number as i32;
-    if digits >= 10 && f64::from(integer).to_bits() == number.to_bits() {
-        return crate::resp::number::digits(i64::from(integer), |digits| out.extend_from_slice(digits));
+    // Most numbers are integers with no more digits than that. Minus zero is none.
+    let integer = number as i64;
+    let is_integer = (integer as f64).to_bits() == number.to_bits();
+    if is_integer && integer.unsigned_abs() < 10_u64.saturating_pow(digits as u32) {
+        return crate::resp::number::digits(integer, |digits| out.extend_from_slice(digits));
     }
     out.extend_from_slice(general(number, digits, false).as_bytes());
 }
@@ -204,4 +205,22 @@ pub(super) fn scientific(number: f64, decimals: usize) -> String {
 
 fn without_zeros(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_have_the_digits_that_c_writes() {
+        let powers = (0..20).map(|power| 10_f64.powi(power));
+        let near = powers.flat_map(|power| [power - 1.0, power, power + 1.0, power * 1.7]);
+        for number in near.flat_map(|number| [number, -number]).chain([f64::MAX, 9_007_199_254_740_993.0]) {
+            for digits in 0..20 {
+                let mut written = Vec::new();
+                write_with(&mut written, number, digits);
+                assert_eq!(String::from_utf8(written), Ok(general(number, digits, false)), "{digits} digits");
+            }
+        }
+    }
 }

@@ -6,9 +6,9 @@ use bytes::{BufMut, BytesMut};
 use super::{
     budget::Fault,
     heap::Known,
-    library::Version,
     machine::Machine,
     number,
+    options::Version,
     value::{TableId, Text, Value},
 };
 use crate::resp::{number::integer, write};

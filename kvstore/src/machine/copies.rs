@@ -15,7 +15,7 @@ use paxos::{
 };
 use tokio::sync::oneshot;
 
-use super::{DATABASES, Kind, Level, Machine, Record, Refused, State, due::Due, events::Feed};
+use super::{DATABASES, Kind, Level, Machine, Record, Refused, State, events::Feed};
 use crate::shards::Shards;
 
 /// What a query for a copy begins with, in front of its number; no query of an operation begins so.
@@ -143,10 +143,13 @@ impl State {
     }
 
     /// Stores a key of a backup with the revision and the deadline that it had; what it has that is not known here.
-    /// [`finish`](Self::finish) ends this.
     pub(crate) fn put_back(&mut self, kept: &Kept<'_>) -> Result<(), String> {
         if kept.database >= DATABASES {
             return Err(format!("a database {}", kept.database));
+        }
+        // The clock of the group that it comes from may have been behind.
+        if kept.deadline.is_some_and(|deadline| deadline <= self.space.clock) {
+            return Ok(());
         }
         self.in_database(kept.database, |state| {
             if kept.kind == Kind::String {
@@ -164,12 +167,5 @@ impl State {
             (state.space.revision, state.space.clock, state.is_timed) = now;
             made.map_err(|Refused(why)| format!("a {} that is refused: {why}", kept.kind.name()))
         })
-    }
-
-    /// All keys have been put back.
-    pub(crate) fn finish(&mut self) {
-        for (_, space, due) in self.databases() {
-            *due = Due::of(space);
-        }
     }
 }

@@ -1,21 +1,27 @@
 //! The keys and values, by hash slot.
 
 mod record;
+mod search;
 mod slot;
+mod tree;
 mod undo;
 
-use std::{hint::black_box, sync::Arc};
+use std::hint::black_box;
+
+use triomphe::Arc;
 
 pub(super) use self::record::PLACE_BITS;
 pub use self::record::Record;
 pub(super) use self::undo::Mark;
 use self::{
     record::{Name, Sums},
+    search::Search,
     slot::HashSlot,
     undo::Replaced,
 };
 use super::{
     Refused,
+    due::{Due, next_deadline},
     values::{Kind, Tables},
 };
 use crate::shards::{HASH_SLOTS, hash_slot};
@@ -24,7 +30,7 @@ use crate::shards::{HASH_SLOTS, hash_slot};
 const PAGE_SLOTS: usize = 128;
 
 /// Neighbouring hash slots.
-type Page = [Arc<HashSlot>; PAGE_SLOTS];
+type Page = [HashSlot; PAGE_SLOTS];
 
 /// All records. Ordered by hash slot, then by the keys' hashes, so that walking it gives the same order on every
 /// replica.
@@ -39,6 +45,7 @@ pub struct Keyspace {
     with_deadline: u64,
     /// The sum of all deadlines.
     deadlines: u128,
+    pub(super) due: Due,
     /// The group's clock, in milliseconds since 1970. It goes on with the commands that say what time it is; a key whose
     /// deadline it has reached is not there any more, whoever asks.
     pub clock: u64,
@@ -66,8 +73,8 @@ pub(super) enum Found {
 
 /// With fewer keys than this they lie in the processor's cache, as a rule: to fetch them would cost more than it gains.
 const MIN_FETCHED_KEYS: u64 = 4_096;
-/// So many keys are fetched together.
-const KEYS_FETCHED_AT_ONCE: usize = 64;
+/// So many keys are fetched together, just before they are used: more would push each other out of the cache.
+pub(super) const KEYS_FETCHED_AT_ONCE: usize = 64;
 
 /// To give back the memory of more keys than this takes a while: another thread does it.
 const MAX_KEYS_DROPPED_AT_ONCE: u64 = 10_000;
@@ -76,8 +83,8 @@ const MAX_IDLE_SCRATCH_BYTES: usize = 64 << 10;
 
 impl Default for Keyspace {
     fn default() -> Self {
-        let empty = Arc::new(HashSlot::default());
-        let empty: Arc<Page> = Arc::new(std::array::from_fn(|_| Arc::clone(&empty)));
+        let empty = HashSlot::default();
+        let empty: Arc<Page> = Arc::new(std::array::from_fn(|_| empty.clone()));
         Self {
             pages: vec![empty; usize::from(HASH_SLOTS).div_ceil(PAGE_SLOTS)],
             keys: 0,
@@ -85,6 +92,7 @@ impl Default for Keyspace {
             digest: 0,
             with_deadline: 0,
             deadlines: 0,
+            due: Due::default(),
             clock: 0,
             revision: 0,
             found: Found::default(),
@@ -152,28 +160,22 @@ impl Keyspace {
         self.slot(slot).walk(place << (64 - PLACE_BITS))
     }
 
-    /// Brings what these keys are stored in near the processor: for all of them at once, in the time that it takes for few.
+    /// Brings what the first [`KEYS_FETCHED_AT_ONCE`] keys are stored in near the processor, in the time that it takes for few.
     /// One after the other, each search would wait for memory several times. Changes nothing that can be seen.
     pub(super) fn fetch<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
         if self.keys < MIN_FETCHED_KEYS {
             return;
         }
-        let mut keys = keys.into_iter();
-        loop {
-            let mut names = [(0, Name::default()); KEYS_FETCHED_AT_ONCE];
-            let mut count = 0;
-            for (name, key) in names.iter_mut().zip(&mut keys) {
-                *name = (hash_slot(key), Name::of(key));
-                count += 1;
-            }
-            let Some(names) = names.get(..count).filter(|names| !names.is_empty()) else {
-                return;
-            };
-            // No step of a loop depends on the one before, so the processor waits for many of them together.
-            let few = names.iter().map(|(slot, _)| self.slot(*slot).first_hashes());
-            black_box(few.fold(0, u64::wrapping_add));
-            let found = names.iter().filter_map(|(slot, name)| self.slot(*slot).get(name));
-            black_box(found.map(Record::first_bytes).fold(0, u8::wrapping_add));
+        let mut searches = [(Search::Over, 0); KEYS_FETCHED_AT_ONCE];
+        let begun = searches.iter_mut().zip(keys);
+        let count = begun
+            .map(|(search, key)| *search = (Search::of(self.slot(hash_slot(key))), Name::of(key).hash))
+            .count();
+        let (searches, _) = searches.split_at_mut(count);
+        // All go down one level, then the next. No look depends on the one before, so the processor waits for many together.
+        while searches.iter().any(|(search, _)| !matches!(search, Search::Over)) {
+            black_box(searches.iter().fold(0, |sum, (search, _)| sum ^ search.touch()));
+            searches.iter_mut().for_each(|(search, hash)| *search = search.next(*hash));
         }
     }
 
@@ -237,6 +239,7 @@ impl Keyspace {
         let (sums, before) = slot.put(&mut self.scratch, &Name::of(key), value, revision, deadline);
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
         self.count(sums, before);
+        self.due.change(key, before.and_then(|before| before.due), sums.due);
     }
 
     /// What a record adds to the sums, and what the one that was there did.
@@ -255,11 +258,18 @@ impl Keyspace {
     }
 
     /// Stores a record as it was, or as it is under another key.
-    fn put_record(&mut self, record: Record) {
-        self.note(record.key());
+    fn put_record(&mut self, key: &[u8], record: Record) {
+        let (before, now) = self.push(key, record);
+        self.due.change(key, before, now);
+    }
+
+    /// Stores a record, but not its next deadline; returns that, behind the one that was there.
+    fn push(&mut self, key: &[u8], record: Record) -> (Option<u64>, Option<u64>) {
+        self.note(key);
         let sums = record.sums();
-        let before = slot_mut(&mut self.pages, record.key()).replace(record);
-        self.count(sums, before.map(|before| before.sums()));
+        let before = slot_mut(&mut self.pages, key).replace(record).map(|before| before.sums());
+        self.count(sums, before);
+        (before.and_then(|before| before.due), sums.due)
     }
 
     /// Stores a collection.
@@ -271,9 +281,21 @@ impl Keyspace {
         revision: u64,
         deadline: Option<u64>,
     ) {
+        let record = self.record_of(key, kind, tables, revision, deadline);
+        self.put_record(key, record);
+    }
+
+    fn record_of(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        tables: Tables,
+        revision: u64,
+        deadline: Option<u64>,
+    ) -> Record {
         let record = Record::of_tables(&mut self.scratch, &Name::of(key), kind, tables, revision, deadline);
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
-        self.put_record(record);
+        record
     }
 
     /// Stores the value of a record under a key at the current revision.
@@ -292,18 +314,23 @@ impl Keyspace {
         kind: Kind,
         work: impl FnOnce(&mut Tables) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        let present = self.get(key).map(|record| (record.revision(), record.deadline()));
+        let present =
+            self.get(key).map(|record| (record.revision(), record.deadline(), next_deadline(record)));
         let mut tables = match present {
             // No copy of a large one may be left here, or each write would copy a part of it.
-            Some(_) => self.take(key).map_or_else(|| Tables::new(kind), Record::into_tables),
+            Some(_) => self.pull(key).map_or_else(|| Tables::new(kind), Record::into_tables),
             None => Tables::new(kind),
         };
         let done = work(&mut tables);
-        let (revision, deadline) = present.unwrap_or((self.revision, None));
+        let (revision, deadline, mut before) = present.unwrap_or((self.revision, None, None));
         let revision = if tables.is_changed() { self.revision } else { revision };
+        let mut now = None;
         if (present.is_some() || tables.is_changed()) && !tables.is_gone(kind) {
-            self.put_tables(key, kind, tables, revision, deadline);
+            let record = self.record_of(key, kind, tables, revision, deadline);
+            let (expired, next) = self.push(key, record);
+            (before, now) = (before.or(expired), next);
         }
+        self.due.change(key, before, now);
         done
     }
 
@@ -316,11 +343,18 @@ impl Keyspace {
 
     /// Removes a key, though its time may be over.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
+        let record = self.pull(key)?;
+        self.due.change(key, next_deadline(&record), None);
+        Some(record)
+    }
+
+    /// Removes a key, but not its next deadline.
+    pub(super) fn pull(&mut self, key: &[u8]) -> Option<Record> {
         self.note(key);
         self.found = Found::Something;
         let name = Name::of(key);
         let record = slot_mut(&mut self.pages, key).take(&name)?;
-        let Sums { digest, bytes, with_deadline, deadline } = record.sums();
+        let Sums { digest, bytes, with_deadline, deadline, .. } = record.sums();
         self.deadlines -= u128::from(deadline);
         self.with_deadline -= with_deadline;
         self.keys -= 1;
@@ -356,15 +390,14 @@ impl Keyspace {
     /// All records, by hash slot, then by the keys' hashes.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
         let slots = self.pages.iter().flat_map(|page| page.iter());
-        slots.flat_map(|slot| slot.iter())
+        slots.flat_map(HashSlot::iter)
     }
 }
 
 /// The hash slot of a key, to be written to: no copy that was frozen shares it any more.
 fn slot_mut<'a>(pages: &'a mut [Arc<Page>], key: &[u8]) -> &'a mut HashSlot {
     let slot = usize::from(hash_slot(key));
-    let page = Arc::make_mut(&mut pages[slot / PAGE_SLOTS]);
-    Arc::make_mut(&mut page[slot % PAGE_SLOTS])
+    &mut Arc::make_mut(&mut pages[slot / PAGE_SLOTS])[slot % PAGE_SLOTS]
 }
 
 #[cfg(test)]
@@ -407,6 +440,21 @@ mod tests {
         });
         assert!(absent.bytes_total < 1 << 10, "{absent:?}");
         assert_eq!((space.len(), frozen.len()), (99_999, 100_000));
+    }
+
+    /// Beside what it holds, and the 8 bytes of a count.
+    #[test]
+    fn a_record_among_many_takes_little_more_than_its_place() {
+        const KEYS: u64 = 10_000;
+        let mut space = Keyspace::default();
+        let taken = allocation_counter::measure(|| {
+            for key in 0..KEYS {
+                space.set(format!("{{{}}}{key}", key % 10).as_bytes(), b"value");
+            }
+        });
+        let records = space.iter().map(|record| record.memory_bytes() as i64).sum::<i64>();
+        let more = (taken.bytes_current - records) / KEYS as i64;
+        assert!((0..8).contains(&more), "{more} bytes for each");
     }
 
     proptest! {

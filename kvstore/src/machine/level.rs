@@ -13,8 +13,11 @@ pub struct Level(pub u16);
 impl Level {
     /// That of the first release, and of every group at its beginning.
     pub const FIRST: Self = Self(1);
+    /// Commands also pay for the bytes of the members that they copy, hash or unpack. At level 2, which brought deadlines,
+    /// scripts and collections, some pay for the number of members only.
+    pub(super) const METERED: Self = Self(3);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self::METERED;
 
     /// Why this program cannot follow a group at this level.
     pub(super) fn beyond(self) -> String {

@@ -8,6 +8,7 @@ mod copies;
 mod digest;
 mod due;
 pub(crate) mod events;
+mod expiry;
 mod glob;
 mod keyspace;
 mod level;
@@ -21,10 +22,10 @@ mod values;
 use std::cell::{Cell, RefCell};
 
 use bytes::{Bytes, BytesMut};
-use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine};
+use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine, sessions::Limits};
 
-use self::{codec::Malformed, events::Feed, operations::Action};
-pub(crate) use self::{copies::Kept, glob::matches_within};
+use self::{codec::Malformed, events::Feed, keyspace::KEYS_FETCHED_AT_ONCE, operations::Action};
+pub(crate) use self::{copies::Kept, expiry::MAX_REMOVED_AT_ONCE, glob::matches_within};
 pub use self::{
     copies::{Copied, Copies},
     glob::matches,
@@ -70,6 +71,13 @@ impl From<Malformed> for Refused {
     fn from(_: Malformed) -> Self {
         Self::new("ERR malformed command")
     }
+}
+
+/// The bounds of the groups' session tables: the same on all nodes, for ever. One session serves all clients of a
+/// process, so it has room for the short replies to everything that may be under way in it.
+pub fn session_limits() -> Limits {
+    let max_window = 1 << 18;
+    Limits { max_window, max_session_reply_bytes: max_window as usize * 128, ..Limits::default() }
 }
 
 /// Replies of one run share allocations of this many bytes.
@@ -149,6 +157,15 @@ fn settle(outcome: Result<(), Refused>, reply: &mut BytesMut) {
     }
 }
 
+/// A reply that is written down, or whose length a script pays for, is the same in every release that knows the group's level,
+/// and the first that knew level 2 had one null for all that is missing in an array.
+fn settle_gaps(reply: &mut BytesMut) {
+    if reply.first() == Some(&write::GAPS) {
+        let gaps = reply.split();
+        write::version_3(reply, &gaps);
+    }
+}
+
 impl StateMachine for Machine {
     fn applied(&self) -> Slot {
         self.applied
@@ -158,20 +175,22 @@ impl StateMachine for Machine {
         self.listen();
         let buffer = self.scratch.get_mut();
         make_room(buffer);
-        if chosen.commands.len() > 1 {
-            // The first operand is a key, as a rule.
-            let first = |command: &'a ApplyCommand| codec::decode(&command.payload).ok()?.1.next();
-            self.state.space.fetch(chosen.commands.iter().filter_map(first));
-        }
-        for command in chosen.commands {
-            Self::execute(&mut self.state, &command.payload, buffer)?;
-            replies.push(if buffer[..] == *write::OK {
-                // What most commands reply needs no memory.
-                buffer.clear();
-                Bytes::from_static(write::OK)
-            } else {
-                buffer.split().freeze()
-            });
+        // The first operand is a key, as a rule.
+        let first = |command: &'a ApplyCommand| codec::decode(&command.payload).ok()?.1.next();
+        for commands in chosen.commands.chunks(KEYS_FETCHED_AT_ONCE) {
+            if commands.len() > 1 {
+                self.state.space.fetch(commands.iter().filter_map(first));
+            }
+            for command in commands {
+                Self::execute(&mut self.state, &command.payload, buffer)?;
+                replies.push(if buffer[..] == *write::OK {
+                    // What most commands reply needs no memory.
+                    buffer.clear();
+                    Bytes::from_static(write::OK)
+                } else {
+                    buffer.split().freeze()
+                });
+            }
         }
         self.applied = chosen.upto;
         self.tell();

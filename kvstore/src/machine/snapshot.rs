@@ -14,17 +14,14 @@ use std::io::{self, BufWriter, Read, Write};
 
 use paxos::SnapshotSource;
 
-use super::{
-    Kind, Level, NodeAddresses, Record, State, due::Due, operations::MAX_VALUE_BYTES, users::Users,
-    values::Tables,
-};
+use super::{Kind, Level, NodeAddresses, Record, State, users::Users, values::Tables};
 use crate::shards::Shards;
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
 const FORMAT: &[u8; 8] = b"KVSTORE\x02";
 
-/// What a row of a collection may have in front of a client's bytes: a hash, a score, a deadline.
-const MAX_HEAD_BYTES: usize = 64;
+/// No key, value or row is as long; a row can be longer than any value, as an entry of a stream with several fields is.
+const MAX_STRING_BYTES: usize = 1 << 30;
 
 /// A frozen state that will be written.
 pub(super) struct Frozen(pub(super) State);
@@ -38,7 +35,7 @@ const USERS: u64 = 4;
 
 impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let mut out = Summed::new(BufWriter::with_capacity(256 << 10, to));
+        let mut out = Writer(BufWriter::with_capacity(64 << 10, Summed::new(to)));
         let state = &self.0;
         if state.level == Level::FIRST {
             out.bytes(FIRST_FORMAT)?;
@@ -87,13 +84,13 @@ impl SnapshotSource for Frozen {
             }
             out.section(END, 0)?;
         }
-        let sum = out.sum;
-        out.inner.write_all(&sum.to_le_bytes())?;
-        out.inner.flush()
+        let Summed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
+        inner.write_all(&sum.to_le_bytes())?;
+        inner.flush()
     }
 }
 
-fn write_tables(out: &mut Summed<impl Write>, record: &Record) -> io::Result<()> {
+fn write_tables(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
     let tables = record.kind().tables();
     out.number(tables as u64)?;
     for table in 0..tables {
@@ -107,7 +104,7 @@ fn write_tables(out: &mut Summed<impl Write>, record: &Record) -> io::Result<()>
     Ok(())
 }
 
-fn write_nodes(out: &mut Summed<impl Write>, state: &State) -> io::Result<()> {
+fn write_nodes(out: &mut Writer<impl Write>, state: &State) -> io::Result<()> {
     for (node, addresses) in &state.nodes {
         out.number(*node)?;
         out.string(addresses.resp.as_bytes())?;
@@ -209,7 +206,6 @@ fn read_database(from: &mut Summed<impl Read>, keys: u64, state: &mut State) -> 
             None => return Err(bad("it has a kind of value that a newer version knows: upgrade this node")),
         }
     }
-    state.due = Due::of(&state.space);
     Ok(())
 }
 
@@ -253,10 +249,23 @@ impl<T> Summed<T> {
     }
 }
 
-impl<W: Write> Summed<W> {
-    fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+impl<W: Write> Write for Summed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.sum = crc32c::crc32c_append(self.sum, bytes);
-        self.inner.write_all(bytes)
+        self.inner.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// Sums behind its buffer: a checksum of few bytes costs far more for each.
+struct Writer<W: Write>(BufWriter<Summed<W>>);
+
+impl<W: Write> Writer<W> {
+    fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
     }
 
     /// The head of a section with so many entries.
@@ -294,8 +303,7 @@ impl<R: Read> Summed<R> {
     }
 
     fn take_string(&mut self) -> io::Result<Vec<u8>> {
-        let most = MAX_VALUE_BYTES + MAX_HEAD_BYTES;
-        let bytes = usize::try_from(self.take_number()?).ok().filter(|bytes| *bytes <= most);
+        let bytes = usize::try_from(self.take_number()?).ok().filter(|bytes| *bytes <= MAX_STRING_BYTES);
         self.take(bytes.ok_or_else(|| bad("a string of the snapshot is too long"))?)
     }
 }

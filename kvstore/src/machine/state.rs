@@ -2,17 +2,8 @@
 
 use std::{borrow::Cow, cell::Cell, collections::BTreeMap, mem};
 
-use bytes::BytesMut;
-
 use super::{
-    Keyspace, Level, NodeAddresses, Record, Refused,
-    codec::Operands,
-    digest,
-    due::Due,
-    events::Noted,
-    keyspace::Mark,
-    operations::{Action, Known},
-    scripts::Scripts,
+    Keyspace, Level, NodeAddresses, Record, Refused, digest, events::Noted, keyspace::Mark, scripts::Scripts,
     users::Users,
 };
 use crate::shards::Shards;
@@ -31,11 +22,10 @@ pub struct State {
     pub(super) users: Users,
     /// What the group may use.
     pub level: Level,
-    pub(super) due: Due,
     /// What has happened since this node was last told.
     pub(super) noted: Noted,
     /// The databases that have been used and are not selected.
-    others: BTreeMap<u8, Database>,
+    others: BTreeMap<u8, Keyspace>,
     selected: u8,
     /// The scripts that clients have sent.
     pub(super) scripts: Scripts,
@@ -51,18 +41,11 @@ pub struct State {
     chance: Cell<u64>,
 }
 
-/// A database that is not selected.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Database {
-    pub(super) space: Keyspace,
-    pub(super) due: Due,
-}
-
 /// So many steps one command may take, a script or a transaction with all of its commands: else others, and every replica
 /// again after each restart, would wait too long.
 const MAX_STEPS: u64 = 4_000_000;
-/// The least that a command takes.
-pub(super) const COMMAND_STEPS: u64 = 5;
+/// So many bytes are copied and hashed in a step.
+const BYTES_IN_A_STEP: usize = 64;
 
 impl State {
     /// A command or query begins; who asks says what time it is, for a query.
@@ -89,6 +72,29 @@ impl State {
         self.steps.set(self.steps.get().saturating_sub(steps));
     }
 
+    /// Whether the group has reached [`Level::METERED`].
+    pub(super) fn is_metered(&self) -> bool {
+        self.level >= Level::METERED
+    }
+
+    /// Counts the steps for copying or hashing so many bytes of members.
+    pub(super) fn charge_bytes(&self, bytes: usize) {
+        if self.is_metered() {
+            self.work((bytes / BYTES_IN_A_STEP) as u64);
+        }
+    }
+
+    /// As [`charge_bytes`](Self::charge_bytes), before the work is done: refuses what takes more steps than are left.
+    pub(super) fn afford_bytes(&self, bytes: usize) -> Result<(), Refused> {
+        self.charge_bytes(bytes);
+        if self.is_metered() && self.steps() == 0 {
+            return Err(Refused::new(
+                "ERR so many bytes take too long for one command; ask for less at once",
+            ));
+        }
+        Ok(())
+    }
+
     /// What was done on another view of this state counts here too.
     pub(super) fn count_work_of(&self, view: &Self) {
         self.steps.set(view.steps.get());
@@ -98,31 +104,6 @@ impl State {
     /// How many steps are left.
     pub(super) fn steps(&self) -> u64 {
         self.steps.get()
-    }
-
-    /// Whether an operation is in use. Servers propose none before; it would be refused by every replica alike.
-    pub(super) fn allow(&self, operation: &Known) -> Result<(), Refused> {
-        if operation.since <= self.level {
-            return Ok(());
-        }
-        let (since, level) = (operation.since, self.level);
-        Err(Refused(format!(
-            "ERR this operation is in use from level {since} on; the group is at level {level}"
-        )))
-    }
-
-    pub(super) fn run(
-        &mut self,
-        operation: &Known,
-        operands: Operands<'_>,
-        reply: &mut BytesMut,
-    ) -> Result<(), Refused> {
-        self.allow(operation)?;
-        self.work(COMMAND_STEPS);
-        match operation.action {
-            Action::Write(run) => run(self, operands, reply),
-            Action::Read(run) => run(self, operands, reply),
-        }
     }
 
     /// The database that the present command is for.
@@ -144,18 +125,17 @@ impl State {
             return;
         }
         let mut next = self.others.remove(&number).unwrap_or_default();
-        next.space.go_on_from(&self.space);
-        if self.space.is_noted() && !next.space.is_noted() {
-            next.space.begin();
+        next.go_on_from(&self.space);
+        if self.space.is_noted() && !next.is_noted() {
+            next.begin();
         }
-        let space = mem::replace(&mut self.space, next.space);
-        let due = mem::replace(&mut self.due, next.due);
-        self.others.insert(mem::replace(&mut self.selected, number), Database { space, due });
+        let space = mem::replace(&mut self.space, next);
+        self.others.insert(mem::replace(&mut self.selected, number), space);
     }
 
     /// The record of a key in a database.
     pub(super) fn record(&self, database: u8, key: &[u8]) -> Option<&Record> {
-        let space = if database == self.selected { &self.space } else { &self.others.get(&database)?.space };
+        let space = if database == self.selected { &self.space } else { self.others.get(&database)? };
         space.stored(key).filter(|record| !record.is_gone(self.space.clock))
     }
 
@@ -169,7 +149,7 @@ impl State {
 
     /// A copy that has what commands for a database need. All of it is shared until one side writes to it.
     pub(super) fn copy_of(&self, number: u8) -> Self {
-        let other = || self.others.get(&number).map(|other| other.space.clone()).unwrap_or_default();
+        let other = || self.others.get(&number).cloned().unwrap_or_default();
         let mut space = if number == self.selected { self.space.clone() } else { other() };
         space.go_on_from(&self.space);
         Self {
@@ -188,7 +168,6 @@ impl State {
     /// Removes all keys of the selected database.
     pub(super) fn flush(&mut self) {
         self.space.clear();
-        self.due = Due::default();
         self.any_happened();
     }
 
@@ -214,41 +193,39 @@ impl State {
 
     /// The keyspaces of all databases, the selected one first.
     pub(super) fn spaces(&self) -> impl Iterator<Item = (u8, &Keyspace)> {
-        let others = self.others.iter().map(|(number, other)| (*number, &other.space));
+        let others = self.others.iter().map(|(number, other)| (*number, other));
         [(self.selected, &self.space)].into_iter().chain(others)
     }
 
     /// All databases, the selected one first.
-    pub(super) fn databases(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace, &mut Due)> {
-        let others = self.others.iter_mut();
-        let others = others.map(|(number, other)| (*number, &mut other.space, &mut other.due));
-        [(self.selected, &mut self.space, &mut self.due)].into_iter().chain(others)
+    pub(super) fn databases(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace)> {
+        let others = self.others.iter_mut().map(|(number, other)| (*number, other));
+        [(self.selected, &mut self.space)].into_iter().chain(others)
     }
 
-    /// The earliest deadline of all databases, or an earlier one that does not hold any more, if there are many of those.
+    /// The earliest deadline of all databases.
     pub(super) fn first_due(&self) -> Option<u64> {
-        let others = self.others.values().filter_map(|other| other.due.first(&other.space));
-        self.due.first(&self.space).into_iter().chain(others).min()
+        self.spaces().filter_map(|(_, space)| space.due.first()).min()
     }
 
     /// From now on writes can be taken back, until [`undo`](Self::undo) or [`keep`](Self::keep). One such span may lie in
     /// another.
     pub(super) fn begin(&mut self) -> Span {
-        let marks = self.databases().map(|(number, space, _)| (number, space.begin())).collect();
+        let marks = self.databases().map(|(number, space)| (number, space.begin())).collect();
         Span { marks, events: self.noted.len() }
     }
 
     /// Takes back what was written since then.
     pub(super) fn undo(&mut self, span: &Span) {
-        for (number, space, due) in self.databases() {
-            space.undo(span.mark(number), due);
+        for (number, space) in self.databases() {
+            space.undo(span.mark(number));
         }
         self.noted.truncate(span.events);
     }
 
     /// What was written since then stays.
     pub(super) fn keep(&mut self, span: &Span) {
-        for (number, space, _) in self.databases() {
+        for (number, space) in self.databases() {
             space.keep(span.mark(number));
         }
     }
@@ -265,9 +242,9 @@ impl State {
         if self.level == Level::FIRST {
             return first;
         }
-        let others = self.others.iter().filter(|(_, other)| !other.space.is_empty());
+        let others = self.others.iter().filter(|(_, other)| !other.is_empty());
         let others = others.fold(0, |sum: u64, (number, other)| {
-            sum.wrapping_add(digest::mix(other.space.digest() ^ digest::mix((*number).into())))
+            sum.wrapping_add(digest::mix(other.digest() ^ digest::mix((*number).into())))
         });
         let rest = space.clock.wrapping_add(others).wrapping_add(self.users.digest());
         let scripts = digest::mix(self.scripts.digest());

@@ -1,5 +1,8 @@
 //! The commands as a client sees them, and the machine as the engine sees it.
 
+mod databases;
+mod scans;
+
 use bytes::Bytes;
 use paxos::{Ballot, ProposalId};
 use proptest::prelude::*;
@@ -270,13 +273,13 @@ fn a_group_uses_what_its_level_has_and_halts_at_a_level_that_is_unknown() {
     restored.restore(machine.applied(), &mut &snapshot[..]).unwrap();
     assert_eq!((restored.run(op::LEVEL, &[]).as_str(), restored.digest()), (":2\r\n", machine.digest()));
 
-    machine.state.level = Level(3);
+    machine.state.level = Level(4);
     let error = Machine::default().restore(Slot(9), &mut &saved(&machine)[..]).unwrap_err();
-    assert!(error.to_string().contains("the group is at level 3; this node"), "{error}");
+    assert!(error.to_string().contains("the group is at level 4; this node"), "{error}");
     let mut payload = BytesMut::new();
-    codec::encode(&mut payload, op::RAISE.code, [&b"3"[..]]);
+    codec::encode(&mut payload, op::RAISE.code, [&b"4"[..]]);
     let error = restored.try_apply_one(payload.freeze()).unwrap_err();
-    assert!(error.to_string().contains("knows levels up to 2: upgrade it"), "{error}");
+    assert!(error.to_string().contains("knows levels up to 3: upgrade it"), "{error}");
 }
 
 #[test]
@@ -305,116 +308,6 @@ fn garbage_is_answered_with_an_error() {
     codec::encode(&mut write, op::SET.code, [&b"a"[..], b"1"]);
     assert!(machine.query(write.freeze()).starts_with(b"-ERR this operation writes"));
     assert_eq!(machine.run(op::GET, &["a"]), "_\r\n");
-}
-
-/// All keys that a walk with pages of `count` finds, while `between` changes the state after each page.
-fn walk(machine: &mut Machine, count: &str, mut between: impl FnMut(&mut Machine)) -> Vec<String> {
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
-    let end = Cursor::at(16384).number().to_string();
-    while cursor != end {
-        let reply = machine.run(op::SCAN, &[&cursor, "16384", "COUNT", count]);
-        let mut lines = reply.split("\r\n").skip(1);
-        cursor = lines.next().unwrap()[1..].to_owned();
-        found.extend(lines.skip(2).step_by(2).map(str::to_owned).filter(|key| !key.is_empty()));
-        between(machine);
-    }
-    found.sort();
-    found
-}
-
-#[test]
-fn a_scan_returns_each_key_that_stays_exactly_once() {
-    let mut machine = Machine::default();
-    let mut staying = Vec::new();
-    for index in 0..500 {
-        machine.run(op::SET, &[&format!("stay{index}"), "x"]);
-        machine.run(op::SET, &[&format!("go{index}"), "x"]);
-        staying.push(format!("stay{index}"));
-    }
-    staying.sort();
-    let mut turn = 0;
-    let mut found = walk(&mut machine, "7", |machine| {
-        machine.run(op::DEL, &[&format!("go{turn}")]);
-        machine.run(op::SET, &[&format!("come{turn}"), "x"]);
-        turn += 1;
-    });
-    assert!(turn > 10);
-    found.retain(|key| key.starts_with("stay"));
-    assert_eq!(found, staying);
-}
-
-#[test]
-fn a_page_of_a_scan_is_short_whatever_the_client_says() {
-    let mut machine = Machine::default();
-    for index in 0..5_000 {
-        machine.run(op::SET, &[&format!("key{index}"), "x"]);
-    }
-    let mut pages = 0;
-    let found = walk(&mut machine, "1000000000", |_| pages += 1);
-    assert_eq!((found.len(), pages), (5_000, 2));
-}
-
-#[test]
-fn a_scan_filters_and_stays_in_its_slots() {
-    let mut machine = Machine::default();
-    machine.run(op::SET, &["a", "x"]); // hash slot 15495
-    machine.run(op::SET, &["foo", "x"]); // hash slot 12182
-    for (args, next, keys) in [
-        (&["0", "16384", "COUNT", "100"][..], 16384, &["foo", "a"][..]),
-        (&["0", "16384", "COUNT", "1"], 15495, &["foo"]),
-        (&["0", "15000"], 15000, &["foo"]),
-        (&["0", "16384", "MATCH", "f*"], 16384, &["foo"]),
-        (&["0", "16384", "TYPE", "list"], 16384, &[]),
-    ] {
-        let mut expected = BytesMut::new();
-        write::array(&mut expected, 2);
-        write::count(&mut expected, Cursor::at(next).number());
-        write::array(&mut expected, keys.len());
-        for key in keys {
-            write::bulk(&mut expected, key.as_bytes());
-        }
-        assert_eq!(machine.run(op::SCAN, args), expected, "{args:?}");
-    }
-    let behind = (Cursor::at(16384).number() + 1).to_string();
-    for (args, expected) in [
-        (&[&behind, "16384"][..], "-ERR invalid cursor\r\n"),
-        (&["-1", "16384"], "-ERR invalid cursor\r\n"),
-        (&["0", "16385"], "-ERR invalid cursor\r\n"),
-        (&["0", "16384", "COUNT", "0"], "-ERR syntax error\r\n"),
-        (&["0", "16384", "COUNT"], "-ERR syntax error\r\n"),
-    ] {
-        assert_eq!(machine.run(op::SCAN, args), expected, "{args:?}");
-    }
-}
-
-/// However many keys one tag keeps together: a page is as short as asked, and clients that know floating-point numbers
-/// only can hold its cursor.
-#[test]
-fn the_keys_of_one_hash_slot_are_walked_over_in_short_pages() {
-    let mut machine = Machine::default();
-    let mut keys: Vec<String> = (0..300).map(|index| format!("{{tag}}{index}")).collect();
-    for key in &keys {
-        machine.run(op::SET, &[key, "x"]);
-    }
-    let mut pages = 0;
-    assert_eq!(walk(&mut machine, "10", |_| pages += 1), {
-        keys.sort();
-        keys
-    });
-    assert_eq!(pages, 30);
-    assert!(Cursor::at(16384).number() <= 1 << 53);
-}
-
-#[test]
-fn a_page_ends_when_its_keys_have_many_bytes() {
-    let mut machine = Machine::default();
-    for index in 0..40 {
-        let key = format!("{{tag}}{index}{}", "x".repeat(100 << 10));
-        machine.run(op::SET, &[&key, "x"]);
-    }
-    let mut pages = 0;
-    assert_eq!(walk(&mut machine, "1000", |_| pages += 1).len(), 40);
-    assert_eq!(pages, 4);
 }
 
 fn saved(machine: &Machine) -> Vec<u8> {
@@ -521,55 +414,6 @@ proptest! {
     }
 }
 
-/// Runs a command for a database.
-fn inside(machine: &mut Machine, database: u8, operation: Operation, args: &[&str]) -> String {
-    let facts = codec::Facts { time: Some(1_000), database, client: None };
-    let args = args.iter().map(|arg| arg.as_bytes());
-    let payload = codec::encoded_with(facts, 0, operation.code, args).freeze();
-    if operation.is_write() {
-        machine.apply_one(payload)
-    } else {
-        String::from_utf8_lossy(&machine.query(payload)).into_owned()
-    }
-}
-
-#[test]
-fn databases_know_nothing_of_each_other() {
-    let mut machine = Machine::default();
-    machine.run(op::RAISE, &["2"]);
-    for (database, operation, args, expected) in [
-        (0, op::SET, &["a", "0"][..], "+OK\r\n"),
-        (3, op::GET, &["a"], "_\r\n"),
-        (3, op::SET, &["a", "3", "PX", "500"], "+OK\r\n"),
-        (3, op::SET, &["b", "3"], "+OK\r\n"),
-        (0, op::GET, &["a"], "$1\r\n0\r\n"),
-        (0, op::DBSIZE, &[], ":1\r\n"),
-        (3, op::DBSIZE, &[], ":2\r\n"),
-        (3, op::MOVE, &["b", "3"], "-ERR source and destination objects are the same\r\n"),
-        (3, op::MOVE, &["b", "16"], "-ERR DB index is out of range\r\n"),
-        (3, op::MOVE, &["a", "0"], ":0\r\n"),
-        (3, op::MOVE, &["b", "0"], ":1\r\n"),
-        (0, op::GET, &["b"], "$1\r\n3\r\n"),
-        (0, op::DATABASES, &[], "*8\r\n:0\r\n:2\r\n:0\r\n:0\r\n:3\r\n:1\r\n:1\r\n:500\r\n"),
-        (0, op::SWAPDB, &["0", "3"], "+OK\r\n"),
-        (0, op::MGET, &["a", "b"], "*2\r\n$1\r\n3\r\n_\r\n"),
-        (0, op::PTTL, &["a"], ":500\r\n"),
-        (3, op::FLUSHDB, &[], "+OK\r\n"),
-        (0, op::SIZES, &[], "*4\r\n:1\r\n:2\r\n:10\r\n:1\r\n"),
-        (3, op::SET, &["c", "3"], "+OK\r\n"),
-    ] {
-        let told = inside(&mut machine, database, operation, args);
-        assert_eq!(told, expected, "{database}: {operation:?} {args:?}");
-        let mut restored = Machine::default();
-        restored.restore(machine.applied(), &mut &saved(&machine)[..]).unwrap();
-        assert_eq!(restored.digest(), machine.digest());
-        assert_eq!(inside(&mut restored, 3, op::GET, &["a"]), inside(&mut machine, 3, op::GET, &["a"]));
-    }
-    let digest = machine.digest();
-    inside(&mut machine, 3, op::FLUSHALL, &["ASYNC"]);
-    assert!(machine.digest() != digest && machine.state().spaces().all(|(_, space)| space.is_empty()));
-}
-
 proptest! {
     /// Whatever was written in whichever database, and however spans lie in each other.
     #[test]
@@ -598,8 +442,8 @@ proptest! {
                 state.space.revision += 1;
                 let (key, value) = (key.as_bytes(), value.as_bytes());
                 match step {
-                    0..=2 => state.set_until(key, value, None),
-                    3 | 4 => state.set_until(key, value, Some(at as u64)),
+                    0..=2 => state.space.set_until(key, value, None),
+                    3 | 4 => state.space.set_until(key, value, Some(at as u64)),
                     5 => _ = state.space.append(key, value),
                     6 | 7 => _ = state.space.remove(key),
                     _ => state.flush(),
@@ -610,8 +454,7 @@ proptest! {
             state.undo(&span);
             prop_assert_eq!(contents(&state), before);
             let deadlines = state.spaces().flat_map(|(_, space)| space.iter()).filter_map(Record::deadline);
-            let due = state.first_due();
-            prop_assert!(deadlines.min().is_none_or(|first| due.is_some_and(|due| due <= first)));
+            prop_assert_eq!(state.first_due(), deadlines.min());
         }
     }
 }

@@ -45,6 +45,9 @@ pub enum RdbError {
         /// What.
         what: String,
     },
+    /// A value would take more memory than it may.
+    #[error("a value is too large")]
+    TooLarge,
     /// The system refused something.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -79,6 +82,23 @@ pub enum Value {
 /// The longest string that Redis stores.
 const MAX_STRING_BYTES: u64 = 512 << 20;
 
+/// How the payloads of `DUMP` and `RESTORE` are written and read: all replicas of a group must do it alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// As Redis does.
+    Redis,
+    /// Lengths in listpacks take as few bytes as possible; Redis spends one more on 16 383, 2 097 151 and 268 435 455.
+    Shortest,
+}
+
+impl Dialect {
+    /// How many bytes it takes to say behind an element of a listpack that it has this length.
+    fn back_length_bytes(self, length: usize) -> usize {
+        let length = length + usize::from(self == Self::Redis && length > 127);
+        1 + [127, 16_383, 2_097_151, 268_435_455].iter().filter(|most| length > **most).count()
+    }
+}
+
 /// Reads a snapshot.
 #[derive(Debug)]
 pub struct Snapshot<R> {
@@ -90,6 +110,10 @@ pub struct Snapshot<R> {
     /// What is not a key, and has been passed over.
     passed_over: Vec<&'static str>,
     is_at_end: bool,
+    dialect: Dialect,
+    max_string_bytes: u64,
+    /// How much more memory what is read may take.
+    room: usize,
 }
 
 /// How long something is, or in which form it follows.
@@ -100,7 +124,7 @@ enum Length {
 
 impl<R: Read> Snapshot<R> {
     /// Reads the middle of a snapshot: a value.
-    pub(crate) fn within(from: R) -> Self {
+    pub(crate) fn within(from: R, dialect: Dialect) -> Self {
         Self {
             from,
             checksum: 0,
@@ -109,12 +133,33 @@ impl<R: Read> Snapshot<R> {
             database: 0,
             passed_over: Vec::new(),
             is_at_end: false,
+            dialect,
+            max_string_bytes: MAX_STRING_BYTES,
+            room: usize::MAX,
         }
+    }
+
+    /// Refuses longer strings, and what takes more memory as a whole: a few packed bytes can stand for very many.
+    pub(crate) fn limit(&mut self, max_string_bytes: usize, room: usize) {
+        (self.max_string_bytes, self.room) = (max_string_bytes as u64, room);
+    }
+
+    /// How much of that memory is left.
+    pub(crate) const fn room(&self) -> usize {
+        self.room
+    }
+
+    /// Accounts for so many strings with so many bytes in all.
+    fn reserve(&mut self, strings: usize, bytes: usize) -> Result<()> {
+        /// What a string takes in memory beside its bytes.
+        const OVERHEAD_BYTES: usize = 32;
+        self.room = self.room.saturating_sub(strings.saturating_mul(OVERHEAD_BYTES).saturating_add(bytes));
+        if self.room == 0 { Err(RdbError::TooLarge) } else { Ok(()) }
     }
 
     /// Begins to read.
     pub fn open(from: R) -> Result<Self> {
-        let mut snapshot = Self::within(from);
+        let mut snapshot = Self::within(from, Dialect::Redis);
         let head: [u8; 9] = snapshot.take().map_err(|error| match error {
             RdbError::Cut { .. } => RdbError::Foreign,
             error => error,
@@ -244,6 +289,7 @@ impl<R: Read> Snapshot<R> {
     }
 
     fn string(&mut self) -> Result<Vec<u8>> {
+        self.reserve(1, 0)?;
         let integer = match self.length_or_form()? {
             Length::Is(length) => return self.bytes(length),
             Length::Form(0) => i64::from(i8::from_le_bytes(self.take()?)),
@@ -254,6 +300,10 @@ impl<R: Read> Snapshot<R> {
                 if length > MAX_STRING_BYTES {
                     return Err(self.damaged("a string is too long"));
                 }
+                if length > self.max_string_bytes {
+                    return Err(RdbError::TooLarge);
+                }
+                self.reserve(0, length as usize)?;
                 let packed = self.bytes(packed)?;
                 return unpack(&packed, length as usize)
                     .ok_or_else(|| self.damaged("a packed string is none"));

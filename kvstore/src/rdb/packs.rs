@@ -2,6 +2,8 @@
 
 use std::iter;
 
+use super::Dialect;
+
 /// An element of a pack.
 type Element = Vec<u8>;
 
@@ -24,12 +26,12 @@ fn digits(integer: i64) -> Element {
 }
 
 /// The elements of a listpack; `None` if it is none.
-pub(super) fn listpack(pack: &[u8]) -> Option<Vec<Element>> {
+pub(super) fn listpack(pack: &[u8], dialect: Dialect) -> Option<Vec<Element>> {
     let mut rest = pack.get(6..)?;
-    iter::from_fn(|| (rest != [0xff]).then(|| listpack_element(&mut rest))).collect()
+    iter::from_fn(|| (rest != [0xff]).then(|| listpack_element(&mut rest, dialect))).collect()
 }
 
-fn listpack_element(from: &mut &[u8]) -> Option<Element> {
+fn listpack_element(from: &mut &[u8], dialect: Dialect) -> Option<Element> {
     let before = from.len();
     let first = *from.first()?;
     let string = |from: &mut &[u8], length: usize| take(from, length).map(<[u8]>::to_vec);
@@ -65,7 +67,9 @@ fn listpack_element(from: &mut &[u8]) -> Option<Element> {
     };
     // Behind it stands how long it was, for who reads backwards.
     let length = before - from.len();
-    take(from, [127, 16_383, 2_097_151, 268_435_455].iter().filter(|most| length > **most).count() + 1)?;
+    // Redis' longer form begins with a zero; Valkey 9.1 writes the shorter one.
+    let dialect = if from.first() == Some(&0) { dialect } else { Dialect::Shortest };
+    take(from, dialect.back_length_bytes(length))?;
     Some(element)
 }
 
@@ -136,7 +140,8 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_a_pack_or_none(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
-            for read in [listpack, ziplist, intset, zipmap] {
+            let _ = listpack(&bytes, Dialect::Redis);
+            for read in [ziplist, intset, zipmap] {
                 let _ = read(&bytes);
             }
         }

@@ -1,8 +1,10 @@
 //! What collections are made of, apart from how anybody stores them: each part is what one command puts there.
 
+use std::iter;
+
 use bytes::BytesMut;
 
-use crate::client::command;
+use crate::resp::write::command;
 
 /// A part of a collection. Together, in their order, all parts make it.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,7 +89,83 @@ fn words<const N: usize>(words: [&[u8]; N]) -> Words {
     words.map(<[u8]>::to_vec).into()
 }
 
+/// A part has at most so many bytes, unless it is a single element.
+const PART_BYTES: usize = 64 << 10;
+/// What stands round an element in a command.
+const FRAME_BYTES: usize = 16;
+
+/// Parts, one after the other.
+pub(crate) type Parts<'a> = Box<dyn Iterator<Item = Part> + 'a>;
+
+/// Elements, so many at once that they make a part.
+fn divided<'a, T: 'a>(
+    elements: impl Iterator<Item = T> + 'a,
+    bytes: fn(&T) -> usize,
+    part: fn(Vec<T>) -> Part,
+) -> Parts<'a> {
+    let mut elements = elements.peekable();
+    Box::new(iter::from_fn(move || {
+        let (mut together, mut size) = (Vec::new(), 0);
+        while let Some(element) = elements.next_if(|next| size == 0 || size + bytes(next) <= PART_BYTES) {
+            size += bytes(&element) + FRAME_BYTES;
+            together.push(element);
+        }
+        (!together.is_empty()).then(|| part(together))
+    }))
+}
+
 impl Part {
+    /// The parts of a list.
+    pub(crate) fn of_elements<'a>(elements: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
+        divided(elements, Vec::len, Self::Elements)
+    }
+
+    /// The parts of a set.
+    pub(crate) fn of_members<'a>(members: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
+        divided(members, Vec::len, Self::Members)
+    }
+
+    /// The parts of a sorted set.
+    pub(crate) fn of_scores<'a>(scores: impl Iterator<Item = (Vec<u8>, f64)> + 'a) -> Parts<'a> {
+        divided(scores, |(member, _)| member.len(), Self::Scores)
+    }
+
+    /// The parts of a hash.
+    pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = Field> + 'a) -> Parts<'a> {
+        divided(fields, |field| field.name.len() + field.value.len(), Self::Fields)
+    }
+
+    /// The same in parts that are small enough for one command each, as far as it can be divided.
+    pub(crate) fn split(self) -> Parts<'static> {
+        match self {
+            Self::Elements(elements) => Self::of_elements(elements.into_iter()),
+            Self::Members(members) => Self::of_members(members.into_iter()),
+            Self::Scores(scores) => Self::of_scores(scores.into_iter()),
+            Self::Fields(fields) => Self::of_fields(fields.into_iter()),
+            whole => Box::new(iter::once(whole)),
+        }
+    }
+
+    /// About how many bytes its [commands](Self::commands) have.
+    pub(crate) fn bytes(&self, key: &[u8]) -> usize {
+        let word = |word: &Vec<u8>| word.len() + FRAME_BYTES;
+        let field =
+            |field: &Field| word(&field.name) + word(&field.value) + field.deadline.map_or(0, |_| key.len());
+        let own = match self {
+            Self::Elements(words) | Self::Members(words) | Self::Entry(_, words) => {
+                words.iter().map(word).sum()
+            }
+            Self::Scores(scores) => scores.iter().map(|(member, _)| word(member)).sum(),
+            Self::Fields(fields) => fields.iter().map(field).sum(),
+            Self::EmptyStream | Self::Stream { .. } => 0,
+            Self::Group { name, .. } => word(name),
+            Self::Consumer { group, name } | Self::Pending { group, consumer: name, .. } => {
+                word(group) + word(name)
+            }
+        };
+        key.len() + own
+    }
+
     /// The commands that put this part under a key.
     pub fn commands(&self, key: &[u8]) -> Vec<Words> {
         let all = |name: &[u8], rest: &mut dyn Iterator<Item = Vec<u8>>| {

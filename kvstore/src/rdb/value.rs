@@ -34,19 +34,23 @@ impl<R: Read> Snapshot<R> {
             )?,
             9 => self.packed(zipmap).and_then(|all| self.fields(all))?,
             13 => self.packed(ziplist).and_then(|all| self.fields(all))?,
-            16 => self.packed(listpack).and_then(|all| self.fields(all))?,
+            16 => self.listpack().and_then(|all| self.fields(all))?,
             10 => vec![Part::Elements(self.packed(ziplist)?)],
             11 => vec![Part::Members(self.packed(intset)?)],
-            20 => vec![Part::Members(self.packed(listpack)?)],
+            20 => vec![Part::Members(self.listpack()?)],
             12 => self.packed(ziplist).and_then(|all| self.scores(all))?,
-            17 => self.packed(listpack).and_then(|all| self.scores(all))?,
+            17 => self.listpack().and_then(|all| self.scores(all))?,
             14 => self.each(|snapshot| snapshot.packed(ziplist).map(Part::Elements))?,
             18 => self.each(|snapshot| match snapshot.length()? {
                 // A large element stands for itself.
                 1 => Ok(Part::Elements(vec![snapshot.string()?])),
-                _ => snapshot.packed(listpack).map(Part::Elements),
+                _ => snapshot.listpack().map(Part::Elements),
             })?,
-            15 | 19 | 21 | 26 => self.stream(kind)?,
+            15 | 19 | 21 | 26 | 27 => self.stream(kind)?,
+            28 => {
+                self.skip_array()?;
+                return Ok(Value::Other("sparse array"));
+            }
             22 if self.is_valkey => self.parts(
                 |snapshot| {
                     let (name, value) = (snapshot.string()?, snapshot.string()?);
@@ -69,7 +73,7 @@ impl<R: Read> Snapshot<R> {
             }
             25 if !self.is_valkey => {
                 self.take::<8>()?;
-                let all = self.packed(listpack)?;
+                let all = self.listpack()?;
                 let fields = all.chunks_exact(3).map(|field| {
                     let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
                     let deadline = Some(deadline).filter(|deadline| *deadline > 0);
@@ -108,9 +112,16 @@ impl<R: Read> Snapshot<R> {
     }
 
     /// The elements of a string that is a pack.
-    fn packed(&mut self, read: fn(&[u8]) -> Option<Vec<Vec<u8>>>) -> Result<Vec<Vec<u8>>> {
+    fn packed(&mut self, read: impl Fn(&[u8]) -> Option<Vec<Vec<u8>>>) -> Result<Vec<Vec<u8>>> {
         let pack = self.string()?;
-        read(&pack).ok_or_else(|| self.damaged("a packed value is none"))
+        let elements = read(&pack).ok_or_else(|| self.damaged("a packed value is none"))?;
+        self.reserve(elements.len(), 0)?;
+        Ok(elements)
+    }
+
+    fn listpack(&mut self) -> Result<Vec<Vec<u8>>> {
+        let dialect = self.dialect;
+        self.packed(|pack| listpack(pack, dialect))
     }
 
     fn fields(&self, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
@@ -151,8 +162,10 @@ impl<R: Read> Snapshot<R> {
         let mut parts = Vec::new();
         for _ in 0..self.length()? {
             let first = self.string()?.try_into().map_err(|_| self.damaged("a stream's id is none"))?;
-            let block = self.packed(listpack)?;
-            let entries = entries(id(first), &block);
+            let block = self.listpack()?;
+            let entries = entries(id(first), &block, |name| self.reserve(1, name.len()).ok());
+            // If it has ended for want of room, that is the error.
+            self.reserve(0, 0)?;
             parts.extend(entries.ok_or_else(|| self.damaged("a stream's block is none"))?);
         }
         let there = self.length()?;
@@ -169,7 +182,7 @@ impl<R: Read> Snapshot<R> {
         }
         parts.push(Part::Stream { last, added, deleted });
         parts.extend(groups.into_iter().flatten());
-        if kind == 26 {
+        if kind >= 26 {
             self.skip_producers()?;
         }
         Ok(parts)
@@ -186,14 +199,25 @@ impl<R: Read> Snapshot<R> {
             Ok((id, u64::from_le_bytes(snapshot.take()?), snapshot.length()?))
         })?;
         let mut parts = vec![Part::Group { name: group.clone(), last, read }];
-        for _ in 0..self.length()? {
-            let name = self.string()?;
+        let ids = |snapshot: &mut Self| snapshot.each(|snapshot| snapshot.take().map(id));
+        let mut consumers = self.each(|snapshot| {
+            let name = snapshot.string()?;
             // When he was last seen, and later also when he last got something.
-            self.bytes(if kind < 21 { 8 } else { 16 })?;
+            snapshot.bytes(if kind < 21 { 8 } else { 16 })?;
+            Ok((name, ids(snapshot)?))
+        })?;
+        // What was handed back with `XNACK` waits to be claimed; Redis too shows it under an empty name.
+        let returned = if kind >= 27 { ids(self)? } else { Vec::new() };
+        if !returned.is_empty() {
+            consumers.push((Vec::new(), returned));
+        }
+        for (name, ids) in consumers {
+            self.reserve(1, group.len())?;
             parts.push(Part::Consumer { group: group.clone(), name: name.clone() });
-            for id in self.each(|snapshot| snapshot.take().map(id))? {
+            for id in ids {
                 let given = given.binary_search_by_key(&id, |(id, ..)| *id).ok().and_then(|at| given.get(at));
                 let (_, given_at, count) = *given.ok_or_else(|| self.damaged("nobody was given an entry"))?;
+                self.reserve(2, group.len() + name.len())?;
                 parts.push(Part::Pending {
                     group: group.clone(),
                     consumer: name.clone(),
@@ -217,6 +241,19 @@ impl<R: Read> Snapshot<R> {
             })
         })?;
         self.skip_lengths(2)
+    }
+
+    /// The number of elements, perhaps where the next one goes, and each element behind its index and its form.
+    fn skip_array(&mut self) -> Result<()> {
+        let count = self.length()?;
+        if self.length()? > 0 {
+            self.length()?;
+        }
+        (0..count).try_for_each(|_| match (self.length()?, self.length()?) {
+            (_, 0 | 3) => self.skip_string(),
+            (_, 1 | 2) => self.take::<8>().map(drop),
+            (_, form) => Err(self.newer(format!("an array's element of form {form}"))),
+        })
     }
 
     pub(super) fn skip_lengths(&mut self, count: usize) -> Result<()> {
@@ -264,8 +301,13 @@ fn id(bytes: [u8; 16]) -> StreamId {
     StreamId(millis as u64, number as u64)
 }
 
-/// The entries of a block. Its first id and field names stand in front; an entry may have the same fields.
-fn entries(first: StreamId, block: &[Vec<u8>]) -> Option<Vec<Part>> {
+/// The entries of a block. Its first id and field names stand in front; an entry may have the same fields, and `reserve` is asked
+/// before each name is copied for it.
+fn entries(
+    first: StreamId,
+    block: &[Vec<u8>],
+    mut reserve: impl FnMut(&[u8]) -> Option<()>,
+) -> Option<Vec<Part>> {
     const IS_DELETED: i64 = 1;
     const HAS_SAME_FIELDS: i64 = 2;
     let mut rest = block.iter();
@@ -285,6 +327,7 @@ fn entries(first: StreamId, block: &[Vec<u8>]) -> Option<Vec<Part>> {
         let mut fields = Vec::new();
         if flags & HAS_SAME_FIELDS != 0 {
             for name in &names {
+                reserve(name)?;
                 fields.extend([name.clone(), rest.next()?.clone()]);
             }
         } else {

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::BufMut;
 
-use super::part::{Field, Part, StreamId};
+use super::{
+    Dialect,
+    part::{Field, Part, StreamId},
+};
 
 /// Redis takes nothing of a later version of its snapshots than its own: 9 is that of 5 and 6, 10 that of 7.0, 12 that of 7.4.
 const PLAIN: u16 = 9;
@@ -19,7 +22,7 @@ pub(crate) fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
 }
 
 /// A collection, with its type in front; and the version in which it is written.
-pub(crate) fn value(parts: Vec<Part>) -> (Vec<u8>, u16) {
+pub(crate) fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
     let (mut kind, mut version, mut count, mut out) = (0, PLAIN, 0, Vec::new());
     let mut fields = Vec::new();
     let mut stream = Stream::default();
@@ -60,7 +63,7 @@ pub(crate) fn value(parts: Vec<Part>) -> (Vec<u8>, u16) {
     }
     let mut whole = vec![kind];
     if kind == 19 {
-        stream.write(&mut whole);
+        stream.write(&mut whole, dialect);
         return (whole, version);
     }
     if kind == 24 {
@@ -159,16 +162,16 @@ impl Stream {
     }
 
     fn group(&mut self, name: &[u8]) -> Option<&mut Group> {
-        self.groups.iter_mut().find(|group| group.name == name)
+        self.groups.iter_mut().rfind(|group| group.name == name)
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
         let blocks = self.entries.chunks(ENTRIES_OF_A_BLOCK);
         length(out, blocks.len() as u64);
         for block in blocks {
             let first = block.first().map_or(StreamId::default(), |(id, _)| *id);
             string(out, &raw(first));
-            string(out, &listpack(first, block));
+            string(out, &listpack(first, block, dialect));
         }
         length(out, self.entries.len() as u64);
         let first = self.entries.first().map_or(StreamId::default(), |(id, _)| *id);
@@ -206,8 +209,8 @@ fn raw(id: StreamId) -> [u8; 16] {
 }
 
 /// The entries of a block, each with its fields' names.
-fn listpack(first: StreamId, entries: &[(StreamId, Vec<Vec<u8>>)]) -> Vec<u8> {
-    let mut pack = Pack::default();
+fn listpack(first: StreamId, entries: &[(StreamId, Vec<Vec<u8>>)], dialect: Dialect) -> Vec<u8> {
+    let mut pack = Pack { dialect, elements: Vec::new(), count: 0 };
     // How many there are, how many are deleted, and no names that they share.
     [entries.len() as u64, 0, 0, 0].into_iter().for_each(|number| pack.integer(number));
     for (id, fields) in entries {
@@ -219,8 +222,8 @@ fn listpack(first: StreamId, entries: &[(StreamId, Vec<Vec<u8>>)]) -> Vec<u8> {
     pack.end()
 }
 
-#[derive(Default)]
 struct Pack {
+    dialect: Dialect,
     elements: Vec<u8>,
     count: usize,
 }
@@ -242,8 +245,7 @@ impl Pack {
     /// Behind an element stands its length, seven bits a byte, to be read backwards.
     fn push(&mut self, element: &[u8]) {
         self.elements.extend_from_slice(element);
-        let bytes =
-            [127, 16_383, 2_097_151, 268_435_455].iter().filter(|most| element.len() > **most).count();
+        let bytes = self.dialect.back_length_bytes(element.len()) - 1;
         for at in (0..=bytes).rev() {
             let bits = (element.len() >> (7 * at)) as u8 & 0x7f;
             self.elements.push(bits | if at == bytes { 0 } else { 0x80 });
@@ -292,9 +294,12 @@ mod tests {
                 Part::Pending { group, consumer, id: StreamId(5, 3), given_at: 8, count: 2 },
             ],
         ] {
-            let (written, _) = value(parts.clone());
+            let (written, _) = value(parts.clone(), Dialect::Redis);
             let (kind, mut rest) = written.split_first().unwrap();
-            assert_eq!(Snapshot::within(&mut rest).value(*kind).unwrap(), Value::Parts(parts));
+            assert_eq!(
+                Snapshot::within(&mut rest, Dialect::Redis).value(*kind).unwrap(),
+                Value::Parts(parts)
+            );
             assert_eq!(rest, b"");
         }
     }

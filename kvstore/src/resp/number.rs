@@ -20,6 +20,13 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     if negative { 0_i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
+/// Two digits for each byte, in lower case.
+pub fn hexadecimal(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
+}
+
 /// Hands the decimal digits of `value` to `use_text`, without allocating.
 pub fn digits<R>(value: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
     let mut text = [0_u8; 20];

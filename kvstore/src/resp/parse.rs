@@ -20,6 +20,12 @@ pub struct Limits {
     pub max_inline_bytes: usize,
 }
 
+impl Limits {
+    /// For commands that are in memory as a whole already, as those of a backup are.
+    pub(crate) const NONE: Self =
+        Self { max_args: 1 << 30, max_command_bytes: 1 << 30, max_inline_bytes: 1 << 30 };
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -2,11 +2,14 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{
-    number::integer,
-    parse::ProtocolError,
-    write::{LISTS, PAIRS},
-};
+use super::{number::integer, parse::ProtocolError};
+
+/// What a map from strings to arrays begins with, until the client's version is known.
+pub const LISTS: u8 = b'<';
+/// What an array of pairs begins with, until the client's version is known.
+pub const PAIRS: u8 = b'&';
+/// What arrays begin with in which others may be missing, until the client's version is known.
+pub const GAPS: u8 = b'^';
 
 /// A reply of a server, of either protocol version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,7 +99,7 @@ fn read(buffer: &[u8], position: &mut usize, depth: usize) -> Result<Option<Valu
                 Value::Bulk(value)
             }
         },
-        b'*' | b'%' | b'~' | b'>' | PAIRS | LISTS => match usize::try_from(number()?) {
+        b'*' | b'%' | b'~' | b'>' | PAIRS | LISTS | GAPS => match usize::try_from(number()?) {
             Err(_) => Value::Null,
             Ok(len) => {
                 let len = if matches!(kind, b'%' | PAIRS | LISTS) { len.saturating_mul(2) } else { len };

@@ -1,10 +1,11 @@
 //! Replies. Everything in this crate writes version 3 of the protocol; a connection that speaks version 2 gets it
 //! translated by [`downgrade`].
 //!
-//! Three forms are in neither version, and translated for both: [`pairs`], [`lists`] and [`null_array`].
+//! Four forms are in neither version, and translated for both: [`pairs`], [`lists`], [`gaps`] and [`null_array`].
 
 use bytes::{BufMut, BytesMut};
 
+pub use super::value::{GAPS, LISTS, PAIRS};
 use super::{number, value::first_bytes};
 
 /// `+OK`.
@@ -44,6 +45,12 @@ pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(b"\r\n");
 }
 
+/// A command, in the form that servers read.
+pub fn command(out: &mut BytesMut, args: &[&[u8]]) {
+    array(out, args.len());
+    args.iter().for_each(|arg| bulk(out, arg));
+}
+
 /// Appends [`NULL`].
 pub fn null(out: &mut BytesMut) {
     out.put_slice(NULL);
@@ -57,13 +64,15 @@ pub fn null_array(out: &mut BytesMut) {
     out.put_slice(NULL_ARRAY);
 }
 
-/// What [`lists`] begin with, until the client's version is known.
-pub const LISTS: u8 = b'<';
-
 /// The header of a map from strings to arrays; `len` pairs of them follow. Version 2 has an array for each pair, and every null
 /// in it is that of an array.
 pub fn lists(out: &mut BytesMut, len: usize) {
     header(out, LISTS, len as i64);
+}
+
+/// The header of an array in which some values may be a [`null_array`]; `len` of them follow.
+pub fn gaps(out: &mut BytesMut, len: usize) {
+    header(out, GAPS, len as i64);
 }
 
 /// The header of an array; `len` values follow.
@@ -86,9 +95,6 @@ pub fn set(out: &mut BytesMut, len: usize) {
     header(out, b'~', len as i64);
 }
 
-/// What an array of pairs begins with, until the client's version is known.
-pub const PAIRS: u8 = b'&';
-
 /// The header of an array of pairs; `len` times two values follow, each a string or a number. Version 3 has an array for each
 /// pair, version 2 one for all values.
 pub fn pairs(out: &mut BytesMut, len: usize) {
@@ -107,7 +113,7 @@ pub fn double_as(out: &mut BytesMut, digits: &str) {
     out.put_slice(b"\r\n");
 }
 
-/// Appends a reply in version 3, which it is in but for [`pairs`], [`lists`] and [`null_array`].
+/// Appends a reply in version 3, which it is in but for [`pairs`], [`lists`], [`gaps`] and [`null_array`].
 pub fn version_3(out: &mut BytesMut, from: &[u8]) {
     match from {
         NULL_ARRAY => return null(out),
@@ -117,19 +123,22 @@ pub fn version_3(out: &mut BytesMut, from: &[u8]) {
         }
         _ => {}
     }
-    let Some(end) = from.windows(2).position(|pair| pair == b"\r\n").filter(|_| from[0] == PAIRS) else {
+    let is_translated = matches!(from.first(), Some(&(PAIRS | GAPS)));
+    let Some(end) = from.windows(2).position(|pair| pair == b"\r\n").filter(|_| is_translated) else {
         return out.put_slice(from);
     };
     let (line, mut values) = from.split_at(end + 2);
     out.put_u8(b'*');
     out.put_slice(&line[1..]);
+    let mut is_first_of_pair = from.first() == Some(&PAIRS);
     while !values.is_empty() {
-        array(out, 2);
-        for _ in 0..2 {
-            let (value, rest) = values.split_at(first_bytes(values).unwrap_or(values.len()));
-            out.put_slice(value);
-            values = rest;
+        let (value, rest) = values.split_at(first_bytes(values).unwrap_or(values.len()));
+        if is_first_of_pair {
+            array(out, 2);
         }
+        out.put_slice(if value == NULL_ARRAY { NULL } else { value });
+        is_first_of_pair = from.first() == Some(&PAIRS) && !is_first_of_pair;
+        values = rest;
     }
 }
 
@@ -177,7 +186,7 @@ fn translate(out: &mut BytesMut, from: &[u8], null: &[u8]) {
                     }
                 }
             }
-            b'~' | b'>' => {
+            b'~' | b'>' | GAPS => {
                 out.put_u8(b'*');
                 out.put_slice(&line[1..]);
             }
@@ -247,6 +256,18 @@ mod tests {
         assert_eq!(written(|out| downgrade(out, reply.as_bytes())), two);
         assert_eq!(written(|out| version_3(out, NULL_ARRAY)), "_\r\n");
         assert_eq!(written(|out| downgrade(out, NULL_ARRAY)), "*-1\r\n");
+    }
+
+    #[test]
+    fn a_missing_array_among_others_has_a_form_in_each_version() {
+        let reply = written(|out| {
+            gaps(out, 3);
+            null_array(out);
+            null(out);
+            bulk(out, b"*-1\r\n");
+        });
+        assert_eq!(written(|out| version_3(out, reply.as_bytes())), "*3\r\n_\r\n_\r\n$5\r\n*-1\r\n\r\n");
+        assert_eq!(written(|out| downgrade(out, reply.as_bytes())), "*3\r\n*-1\r\n$-1\r\n$5\r\n*-1\r\n\r\n");
     }
 
     #[test]

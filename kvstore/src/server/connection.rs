@@ -14,8 +14,8 @@ use tokio::{
 
 use super::{
     Session, Shared,
-    clients::End,
     pipeline::Pipeline,
+    session::End,
     socket::{Event, MAX_STANDSTILL, Socket},
 };
 use crate::{
@@ -34,11 +34,12 @@ const LAST_CALL: Duration = Duration::from_millis(200);
 
 /// Serves one client until it leaves or breaks the protocol, or this is dropped.
 pub(super) async fn serve(guest: Guest, peer: SocketAddr, shared: Arc<Shared>) {
+    let door = guest.door();
     let stream = match guest.enter().await {
         Ok(stream) => stream,
         Err(error) => return shared.tls().turn_away(peer, &error),
     };
-    let session = shared.clients.connect(peer, stream.socket().local_addr().ok());
+    let session = shared.clients.connect(peer, stream.socket().local_addr().ok(), door);
     let client = session.id;
     tracing::debug!(client, %peer, "connected");
     let mut connection = Connection {

@@ -1,6 +1,7 @@
 //! What the server asks of its groups on its own behalf, or of all of them for a client.
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
 use paxos::node::Read;
 
 use super::{
@@ -14,7 +15,6 @@ use crate::{
         operations::Operation,
     },
     resp::Value,
-    together::all,
 };
 
 impl Shared {
@@ -94,7 +94,7 @@ impl Shared {
         let patience = self.settings.request_timeout;
         let draft = || self.draft(operation, database, operands.iter().copied());
         let asked = self.writers.iter().map(|writer| writer.write_one(draft(), patience));
-        settled(all(asked).await, |error| self.write_error(error))
+        settled(join_all(asked).await, |error| self.write_error(error))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod admission;
 mod announce;
+mod answers;
 mod clients;
 pub mod commands;
 mod connection;
@@ -17,6 +18,7 @@ mod pubsub;
 mod repeats;
 mod room;
 mod routing;
+mod session;
 mod slowlog;
 mod socket;
 mod status;
@@ -34,7 +36,6 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
     sync::{Arc, OnceLock, PoisonError, RwLock},
     time::{Duration, Instant},
 };
@@ -52,18 +53,17 @@ use tokio::{
 pub use self::{
     admission::{Gate, UpgradeOptions},
     announce::announce,
-    clients::Session,
     commands::{Outcome, Reason},
     events::KeyspaceEvents,
     metrics::{Metrics, Sizes},
-    options::{AccessOptions, ClusterMode, Options, Secret, WaitingLimits},
+    options::{AccessOptions, ClusterMode, Options, WaitingLimits},
     room::{Room, RoomLimits, watch_room},
     routing::Route,
+    session::Session,
     status::{GroupReport, LeaderChange, MemberReport, Report, obstacles},
     traffic::Second,
     tuning::{Tuned, Tuning},
     verdict::{Health, Verdict},
-    writer::limits as session_limits,
 };
 use crate::{
     backup::running::Backups,
@@ -72,6 +72,7 @@ use crate::{
     shards::Shards,
     tls::{Doors, NodeTls},
 };
+pub use crate::{input::Secret, machine::session_limits};
 
 /// What a server must be told.
 #[derive(Clone, Debug)]
@@ -205,7 +206,7 @@ impl Shared {
             traffic: traffic::Traffic::default(),
             slow_log: slowlog::SlowLog::default(),
             tls: OnceLock::new(),
-            users: commands::users::Users::new(&options.access.password),
+            users: commands::users::Users::new(&options.access.password, options.access.protected_mode),
             backups: OnceLock::new(),
             tuning: Tuning::new(&settings, &options),
             gate: Gate::new(options.upgrade),
@@ -222,11 +223,6 @@ impl Shared {
     /// How this node uses TLS.
     pub fn tls(&self) -> &NodeTls {
         self.tls.get_or_init(NodeTls::default)
-    }
-
-    /// Whether a client from there is turned away.
-    fn refuses(&self, peer: SocketAddr, own: Option<SocketAddr>) -> bool {
-        self.options.access.protected_mode && !clients::is_local(peer, own) && self.users.are_open()
     }
 
     /// Lets clients take backups: the groups' machines were made with these.
@@ -256,6 +252,12 @@ impl Shared {
     }
 }
 
+impl AsRef<NodeTls> for Shared {
+    fn as_ref(&self) -> &NodeTls {
+        self.tls()
+    }
+}
+
 /// Serves clients that come through `doors` until `stop` becomes true or its sender is gone. Then what they have sent is
 /// answered before their connections end; to end the rest at once, drop this.
 pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
@@ -276,13 +278,9 @@ pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, mut stop: watch
         () = admission::watch(&shared) => {}
         () = events::watch(&shared) => {}
         () = commands::users::watch(&shared) => {}
-        () = traffic::watch(&shared) => {}
+        () = traffic::watch(&shared, commands::COMMANDS.iter().map(|row| row.flags).collect()) => {}
     }
 }
-
-const PROTECTED: &str = "-DENIED this node runs in protected mode: as long as everybody may do everything it serves clients on \
-    its own machine only. Create a user there, as in ACL SETUSER default '>secret', or start the nodes without \
-    --protected-mode\r\n";
 
 /// Accepts clients, for ever.
 async fn accept(doors: Doors, shared: &Arc<Shared>, connections: &mut JoinSet<()>) {
@@ -307,9 +305,9 @@ async fn accept(doors: Doors, shared: &Arc<Shared>, connections: &mut JoinSet<()
             guest.turn_away(b"-ERR max number of clients reached\r\n");
             continue;
         }
-        if shared.refuses(peer, guest.socket().local_addr().ok()) {
+        if shared.users.are_protected() && !session::is_local(peer, guest.socket().local_addr().ok()) {
             shared.metrics.refused_clients.increment();
-            guest.turn_away(PROTECTED.as_bytes());
+            guest.turn_away(format!("-{}\r\n", commands::users::PROTECTED).as_bytes());
             continue;
         }
         let shared = Arc::clone(shared);

@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use super::{
     Session, Shared,
-    clients::{End, Line},
     commands::Row,
+    session::{End, Line},
     slowlog::has_secret,
 };
 use crate::{commands::Flags, resp::Args};

@@ -1,13 +1,11 @@
 //! What an operator may choose about how clients are served.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, value_parser};
 
 use super::{KeyspaceEvents, RoomLimits, UpgradeOptions};
+use crate::input::Secret;
 
 /// How clients are served: the flags of `serve` that concern nothing else.
 #[derive(Clone, Debug, Default, Args)]
@@ -56,32 +54,6 @@ impl AccessOptions {
             self.password = Secret::read(file)?;
         }
         Ok(())
-    }
-}
-
-/// A text that is not shown.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Secret(pub String);
-
-impl Secret {
-    /// The first line of a file, as editors of any system write it.
-    ///
-    /// # Errors
-    ///
-    /// There is no such file, or nothing in that line.
-    pub fn read(file: &Path) -> Result<Self, String> {
-        let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
-        if line.is_empty() {
-            return Err(format!("{} has no password in its first line", file.display()));
-        }
-        Ok(Self(line.to_owned()))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "none" } else { "(a secret)" })
     }
 }
 

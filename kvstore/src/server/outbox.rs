@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use paxos_transports::tcp::Stream;
 use tokio::sync::Notify;
 
-use super::socket::Answers;
+use super::answers::Answers;
 
 /// A client for which more bytes wait is disconnected, as Redis does with subscribers.
 pub(super) const MAX_BYTES: usize = 32 << 20;
@@ -161,13 +161,14 @@ mod tests {
     #[test]
     fn what_waits_is_taken_in_order_and_in_the_client_s_version() {
         let outbox = Outbox::default();
-        for push in [">1\r\n:1\r\n", "+text\r\n"] {
+        let text = "x".repeat(2 << 20);
+        for push in [format!(">1\r\n+{text}\r\n"), "+text\r\n".into()] {
             assert!(outbox.put(&Bytes::from(push)));
         }
         let mut answers = Answers::default();
-        // Without room one goes: as with replies, however large it is.
+        // One always goes, as with replies, however large it is; then there is no room.
         assert!(outbox.take(false, &mut answers));
-        assert_eq!(&answers.bytes[..], b"*1\r\n:1\r\n");
+        assert!(answers.bytes[..] == *format!("*1\r\n+{text}\r\n").as_bytes());
         let mut rest = Vec::new();
         outbox.take_all(&mut rest);
         assert_eq!((&rest[..], outbox.bytes()), (&b"+text\r\n"[..], 0));

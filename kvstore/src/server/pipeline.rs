@@ -3,29 +3,27 @@
 //! Consecutive writes become one burst of proposals for each group, consecutive reads one burst of queries. A read
 //! waits for the writes before it and a write for the reads before it, so a client sees its commands done in order.
 
+mod burst;
 mod turn;
 
 use std::{sync::Arc, time::Instant};
 
-use bytes::{Bytes, BytesMut};
-use paxos::{ProposeError, node::Answers as Answered};
+use bytes::BytesMut;
 
+use self::burst::{Burst, Failure, Reply};
 pub(super) use self::turn::Turn;
 use super::{
-    Shared,
     commands::{COMMANDS, Context, Row, Run, find, pubsub, scripts, transaction::Transaction},
     metrics::Alike,
     repeats::Progress,
     texts::wrong_arity,
-    tracking::read_keys,
+    tracking::{choice::Choice, read_keys},
     unknown::{is_http, unknown_command},
-    writer::{Draft, WriteError},
 };
 use crate::{
     commands::Flags,
     machine::operations::{self as op, Operation},
     resp::{Args, write},
-    together::all,
 };
 
 /// So many bytes are kept for putting together the replies that no group gives.
@@ -34,8 +32,6 @@ const MAX_IDLE_REPLY_BYTES: usize = 64 << 10;
 const MAX_BURST_COMMANDS: usize = 1024;
 /// How many keys reads may name at once, unless a single command names more.
 const MAX_READ_KEYS: usize = 256;
-/// Reads are asked of a group until the replies have so many bytes, and the others when these are on their way.
-const MAX_READ_REPLY_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -67,18 +63,13 @@ struct Asked {
 #[derive(Debug)]
 pub(super) struct Pipeline {
     kind: Kind,
-    /// For each group, what is to be read from it.
-    queries: Vec<Vec<Bytes>>,
-    /// For each group, what is to be written to it.
-    drafts: Vec<Vec<Draft>>,
+    burst: Burst,
     /// In the order of the commands.
     asked: Vec<Answer>,
     /// How many of them are answered.
     answered: usize,
     /// How many keys the reads name.
     keys: usize,
-    /// For each group, the replies to what was asked of it.
-    replies: Vec<std::vec::IntoIter<Reply>>,
     /// A reply in version 3 before it is translated.
     reply: BytesMut,
     /// What the client is to have before it.
@@ -92,12 +83,10 @@ impl Pipeline {
     pub(super) fn new(groups: usize) -> Self {
         Self {
             kind: Kind::Reads,
-            queries: vec![Vec::new(); groups],
-            drafts: (0..groups).map(|_| Vec::new()).collect(),
+            burst: Burst::new(groups),
             asked: Vec::new(),
             answered: 0,
             keys: 0,
-            replies: (0..groups).map(|_| Vec::new().into_iter()).collect(),
             reply: BytesMut::new(),
             ahead: BytesMut::new(),
             started: Instant::now(),
@@ -239,7 +228,7 @@ impl Pipeline {
             self.transaction.note_reads(turn.session, row, args);
         } else if row.name == "exec" {
             turn.shared.note_reads(turn.session, self.transaction.reads());
-        } else if turn.session.keeps_reads() {
+        } else if turn.session.tracking.is_some_and(Choice::keeps_reads) {
             turn.shared.note_reads(turn.session, read_keys(row, args));
         }
         if let Some(choice) = turn.session.tracking.as_mut().filter(|_| !is_queued) {
@@ -286,12 +275,13 @@ impl Pipeline {
 
     fn ask(&mut self, operation: &Operation, index: usize, at: usize, turn: &Turn<'_>) {
         let (shared, args, database) = (turn.shared, turn.command(at), turn.session.database);
-        let stays = self.kind == Kind::Reads && turn.session.read_only;
         let admitted = match self.progress.refusal() {
             Some(refusal) => Err(refusal.to_owned()),
             None => shared.admit(operation, args.len() - 1),
         };
-        let group = match admitted.and_then(|()| shared.group_for(operation.command.keys, args, stays)) {
+        let group = match admitted.and_then(|()| {
+            shared.group_for(operation.command.keys, args, turn.session, self.kind == Kind::Reads)
+        }) {
             Ok(group) => group,
             Err(error) => {
                 shared.metrics.commands[index].failed.increment();
@@ -300,15 +290,21 @@ impl Pipeline {
             }
         };
         match (self.kind, scripts::rights(turn.session, operation)) {
-            (Kind::Reads, None) => self.queries[group].push(shared.query(operation, database, args.from(1))),
+            (Kind::Reads, None) => {
+                self.burst.queries[group].push(shared.query(operation, database, args.from(1)));
+            }
             (Kind::Writes, None) => {
-                self.drafts[group].push(shared.draft_of(turn.session, operation, args.from(1)));
+                self.burst.drafts[group].push(shared.draft_of(turn.session, operation, args.from(1)));
             }
             (Kind::Reads, Some(rights)) => {
-                self.queries[group].push(shared.query(&op::ASK_AS, database, rights.and(args.from(1))));
+                self.burst.queries[group].push(shared.query(&op::ASK_AS, database, rights.and(args.from(1))));
             }
             (Kind::Writes, Some(rights)) => {
-                self.drafts[group].push(shared.draft_of(turn.session, &op::RUN_AS, rights.and(args.from(1))));
+                self.burst.drafts[group].push(shared.draft_of(
+                    turn.session,
+                    &op::RUN_AS,
+                    rights.and(args.from(1)),
+                ));
             }
         }
         self.asked.push(Answer::Group(Asked { group, index, at }));
@@ -338,8 +334,10 @@ impl Pipeline {
                 // Of a burst of one nothing needs to be put in order.
                 (&[Answer::Group(asked)], kind) => {
                     let reply = match kind {
-                        Kind::Writes => self.write_one(turn.shared, asked.group).await,
-                        Kind::Reads => self.query_one(turn.shared, asked.group).await,
+                        Kind::Writes => {
+                            self.burst.write_one(turn.shared, &mut self.progress, asked.group).await
+                        }
+                        Kind::Reads => self.burst.query_one(turn.shared, asked.group).await,
                     };
                     let failed = self.tell(reply, asked, turn);
                     let elapsed = self.started.elapsed();
@@ -349,12 +347,12 @@ impl Pipeline {
                     self.keys = 0;
                     return true;
                 }
-                (_, Kind::Writes) => self.write(turn.shared).await,
+                (_, Kind::Writes) => self.burst.write(turn.shared, &mut self.progress).await,
                 (_, Kind::Reads) => {
-                    for (group, queries) in turn.shared.groups.iter().zip(&self.queries) {
+                    for (group, queries) in turn.shared.groups.iter().zip(&self.burst.queries) {
                         turn.shared.count_forwarded(group, queries.len());
                     }
-                    self.query(turn.shared).await;
+                    self.burst.query(turn.shared).await;
                 }
             }
         }
@@ -380,12 +378,12 @@ impl Pipeline {
                     continue;
                 }
             };
-            if self.replies[asked.group].len() == 0 && !self.queries[asked.group].is_empty() {
+            if self.burst.has_more_to_read(asked.group) {
                 alike.count(shared, elapsed);
-                self.query(shared).await;
+                self.burst.query(shared).await;
                 elapsed = self.started.elapsed();
             }
-            let reply = self.replies[asked.group].next().unwrap_or_else(no_reply);
+            let reply = self.burst.next_reply(asked.group);
             let failed = self.tell(reply, asked, turn);
             shared.note_if_slow(elapsed, turn.command(asked.at), turn.session);
             if (alike.index, alike.failed) != (asked.index, failed) {
@@ -415,7 +413,7 @@ impl Pipeline {
             Err(Failure::Told(error)) => error,
             Err(Failure::Leaving) => {
                 let mut keys = COMMANDS[asked.index].keys.of(turn.command(asked.at));
-                turn.shared.leaving(asked.group, keys.next().unwrap_or_default())
+                turn.shared.leaving(asked.group, keys.next().unwrap_or_default(), turn.session.door)
             }
         };
         self.refuse(error, turn);
@@ -427,96 +425,4 @@ impl Pipeline {
         write::error(&mut turn.answers.bytes, &self.progress.tell(error));
         turn.session.mute(&mut turn.answers.bytes, len);
     }
-
-    async fn write_one(&mut self, shared: &Shared, group: usize) -> Reply {
-        let Some(draft) = self.drafts[group].pop() else {
-            return no_reply();
-        };
-        shared.count_forwarded(&shared.groups[group], 1);
-        let patience = shared.settings.request_timeout;
-        let written = shared.writers[group].write_one(draft, patience).await;
-        self.settled(shared, written)
-    }
-
-    async fn query_one(&mut self, shared: &Shared, group: usize) -> Reply {
-        let Some(query) = self.queries[group].pop() else {
-            return no_reply();
-        };
-        shared.count_forwarded(&shared.groups[group], 1);
-        let answer = shared.groups[group].query(shared.settings.read, query).await;
-        answer.map_err(|error| Failure::Told(shared.read_error(&error)))
-    }
-
-    async fn write(&mut self, shared: &Shared) {
-        let patience = shared.settings.request_timeout;
-        let (mut asked, mut groups) = (Vec::new(), Vec::new());
-        for (group, drafts) in self.drafts.iter_mut().enumerate() {
-            if !drafts.is_empty() {
-                let drafts = std::mem::take(drafts);
-                shared.count_forwarded(&shared.groups[group], drafts.len());
-                asked.push(shared.writers[group].write(drafts, patience));
-                groups.push(group);
-            }
-        }
-        for (group, written) in groups.into_iter().zip(all(asked).await) {
-            let settled = written.into_iter().map(|written| self.settled(shared, written));
-            self.replies[group] = settled.collect::<Vec<_>>().into_iter();
-        }
-    }
-
-    /// What has become of a write. That of all of a burst is noted before the client is told of any.
-    fn settled(&mut self, shared: &Shared, written: Result<Bytes, WriteError>) -> Reply {
-        if written.as_ref().err().is_none_or(|error| !error.is_definite()) {
-            self.progress.change();
-        }
-        written.map_err(|error| match error {
-            WriteError::Proposal(ProposeError::Leaving) => Failure::Leaving,
-            error => Failure::Told(shared.write_error(&error)),
-        })
-    }
-
-    /// Asks every group of which something is to be read and no reply is left. What it does not answer at once, because
-    /// the replies are large, remains to be read.
-    async fn query(&mut self, shared: &Shared) {
-        let mut asked = Vec::new();
-        for (group, queries) in self.queries.iter_mut().enumerate() {
-            if !queries.is_empty() && self.replies[group].len() == 0 {
-                let queries = std::mem::take(queries);
-                let count = queries.len();
-                // A read takes its place at the call, so all groups work at once.
-                let answers =
-                    shared.groups[group].query_all(shared.settings.read, queries, MAX_READ_REPLY_BYTES);
-                asked.push((group, count, answers));
-            }
-        }
-        for (group, count, answers) in asked {
-            let replies: Vec<Reply> = match answers.await {
-                Ok(Answered { answers, unanswered }) => {
-                    self.queries[group] = unanswered;
-                    answers.into_iter().map(Ok).collect()
-                }
-                Err(error) => {
-                    let told = || Err(Failure::Told(shared.read_error(&error)));
-                    std::iter::repeat_with(told).take(count).collect()
-                }
-            };
-            self.replies[group] = replies.into_iter();
-        }
-    }
-}
-
-/// What comes of a command that was asked of a group.
-type Reply = Result<Bytes, Failure>;
-
-/// Why there is no reply.
-#[derive(Debug)]
-enum Failure {
-    /// The client is told so.
-    Told(String),
-    /// This node leaves the group, and has done nothing.
-    Leaving,
-}
-
-fn no_reply() -> Reply {
-    Err(Failure::Told("ERR no reply".into()))
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use paxos::{ProposeError, ReadError};
 
-use super::{Shared, writer::WriteError};
-use crate::{commands::Keys, machine::NodeAddresses, resp::Args, shards::hash_slot};
+use super::{Session, Shared, writer::WriteError};
+use crate::{commands::Keys, machine::NodeAddresses, resp::Args, shards::hash_slot, tls::Door};
 
 /// What is done with commands for a group that another node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -17,13 +17,24 @@ pub enum Route {
     Redirect,
 }
 
+/// What an error adds when it will not pass by itself.
+const NO_MAJORITY: &str =
+    "; this node hears no majority: start the others, or restore from a backup (see 'kvstore status')";
+
 /// What the client is told of keys that belong to different groups.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same group";
 
 impl Shared {
     /// The index of the group that all keys of a command belong to, or the error for the client, such as a redirection
-    /// unless the command `stays` here.
-    pub(super) fn group_for(&self, keys: Keys, args: Args<'_>, stays: bool) -> Result<usize, String> {
+    /// unless it only reads, and this client does that here.
+    pub(super) fn group_for(
+        &self,
+        keys: Keys,
+        args: Args<'_>,
+        session: &Session,
+        only_reads: bool,
+    ) -> Result<usize, String> {
+        let stays = only_reads && session.read_only;
         let mut keys = keys.of(args);
         let first = keys.next().unwrap_or_default();
         let group = self.shards.group_of(first);
@@ -34,9 +45,10 @@ impl Shared {
         let is_redirected =
             || self.settings.route == Route::Redirect && !stays && !self.groups[group].is_leader();
         let elsewhere = if self.view.is_left(group) {
-            self.member_to_ask(group)
+            self.member_to_ask(group, session.door)
         } else if is_redirected() {
-            self.leader(group).and_then(|leader| self.addresses_of(leader.node))
+            // A leader that the client does not reach is reached through this node.
+            self.leader(group).and_then(|leader| self.reached(leader.node, session.door))
         } else {
             None
         };
@@ -47,18 +59,26 @@ impl Shared {
     }
 
     /// What the client is told of its command for this key when this node is being taken out of the group, and has not done it.
-    pub(super) fn leaving(&self, group: usize, key: &[u8]) -> String {
-        match self.member_to_ask(group) {
+    pub(super) fn leaving(&self, group: usize, key: &[u8], door: Door) -> String {
+        match self.member_to_ask(group, door) {
             Some(addresses) => moved(key, &addresses),
             None => self.propose_error(&ProposeError::Leaving),
         }
     }
 
     /// What the client is told of its write to a group, for this key, that has no reply.
-    pub(super) fn told(&self, error: &WriteError, group: usize, key: &[u8]) -> String {
+    pub(super) fn told(&self, error: &WriteError, group: usize, key: &[u8], door: Door) -> String {
         match error {
-            WriteError::Proposal(ProposeError::Leaving) => self.leaving(group, key),
+            WriteError::Proposal(ProposeError::Leaving) => self.leaving(group, key, door),
             error => self.write_error(error),
+        }
+    }
+
+    /// As [`told`](Self::told), of a read.
+    pub(super) fn told_of_read(&self, error: &ReadError, group: usize, key: &[u8], door: Door) -> String {
+        match error {
+            ReadError::Left => self.leaving(group, key, door),
+            error => self.read_error(error),
         }
     }
 
@@ -99,14 +119,24 @@ impl Shared {
             ReadError::Overloaded { retry_after } => busy(*retry_after),
             ReadError::Stopped(_) => format!("LOADING {error}"),
             ReadError::Failed(_) => format!("ERR {error}"),
-            ReadError::NotLeader { .. } => format!("{} {error}", self.unavailable()),
+            ReadError::NotLeader { .. } | ReadError::Left => format!("{} {error}", self.unavailable()),
             _ => self.no_leader(""),
         }
     }
 
     fn no_leader(&self, consequence: &str) -> String {
         let waited = self.settings.request_timeout.as_millis();
-        format!("{} no leader answered within {waited} ms{consequence}", self.unavailable())
+        let advice = if self.misses_majority() { NO_MAJORITY } else { "" };
+        format!("{} no leader answered within {waited} ms{consequence}{advice}", self.unavailable())
+    }
+
+    /// Whether this node has found half of the voters dead, or more.
+    fn misses_majority(&self) -> bool {
+        let (Some(node), Some(group)) = (self.node(), self.groups.first()) else { return false };
+        let voters: Vec<_> = group.membership().borrow().voters().collect();
+        let dead =
+            node.peers().into_iter().filter(|peer| peer.alive == Some(false) && voters.contains(&peer.node));
+        !voters.is_empty() && 2 * dead.count() >= voters.len()
     }
 
     /// The code of the error that tells a client to try again soon.

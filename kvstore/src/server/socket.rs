@@ -18,62 +18,21 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Session, Shared, pipeline::Turn};
+use super::{
+    Session, Shared,
+    answers::{Answers, MAX_IDLE_BUFFER_BYTES},
+    pipeline::Turn,
+};
 use crate::resp::Parser;
 
 /// What a connection reads at once at first, and at the most, in bytes.
 const READ_BYTES: std::ops::RangeInclusive<usize> = (8 << 10)..=(64 << 10);
-/// So many bytes of answers may wait while further commands are carried out.
-const MIN_ROOM_BYTES: usize = 1 << 20;
-/// A connection that has nothing to do keeps a buffer of this many bytes at the most.
-const MAX_IDLE_BUFFER_BYTES: usize = 256 << 10;
 /// A client that has to read, because too much waits for it or its connection ends, may do nothing for so long.
 pub(super) const MAX_STANDSTILL: Duration = Duration::from_secs(5);
 /// A client that sends nothing for so long has heard that its connection ends.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(500);
 /// No farewell takes longer, however much the client goes on sending.
 const MAX_FAREWELL: Duration = Duration::from_secs(30);
-
-/// Answers that are not written yet.
-#[derive(Debug, Default)]
-pub(super) struct Answers {
-    pub(super) bytes: BytesMut,
-    room: usize,
-}
-
-impl Answers {
-    /// Whether further commands may be carried out: one more answer has room, however large it is.
-    pub(super) fn have_room(&self) -> bool {
-        self.bytes.len() <= self.room
-    }
-
-    /// Writes as much as goes at once.
-    pub(super) fn write_to(&mut self, client: &Stream) -> io::Result<()> {
-        while !self.bytes.is_empty() {
-            match client.try_write(&self.bytes) {
-                Ok(written) => self.have_left(written)?,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// So many bytes are written.
-    fn have_left(&mut self, written: usize) -> io::Result<()> {
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        if written < self.bytes.len() {
-            self.bytes.advance(written);
-        } else if self.bytes.capacity() > MAX_IDLE_BUFFER_BYTES {
-            self.bytes = BytesMut::new();
-        } else {
-            self.bytes.clear();
-        }
-        Ok(())
-    }
-}
 
 /// What has happened at a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +66,7 @@ impl Socket {
         Self {
             stream,
             requests: BytesMut::new(),
-            answers: Answers { bytes: BytesMut::new(), room: MIN_ROOM_BYTES },
+            answers: Answers::default(),
             read_bytes: *READ_BYTES.start(),
             allocated: 0,
             is_at_end: false,
@@ -142,7 +101,7 @@ impl Socket {
     /// Decides anew how long the answers may grow. What waits takes the less memory the more of it has the smaller form:
     /// of commands that store something the answers do, of commands that read the commands themselves.
     pub(super) fn make_room(&mut self) {
-        self.answers.room = self.requests.len().max(MIN_ROOM_BYTES);
+        self.answers.make_room(self.requests.len());
     }
 
     /// Forgets requests that have been carried out, and gives memory back that is much more than a client needs as a rule.

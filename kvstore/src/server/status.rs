@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use paxos::{
     GroupId, Member, NodeId, Role,
     core::{Checkpoint, Standing, Status},
@@ -11,9 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Secret, Shared, traffic::Second};
 use crate::{
-    client::{Client, ClientError, Login},
+    client::{Client, ClientError, Login, shown, stranger},
     resp::Value,
-    together::all,
 };
 
 /// How many slots a replica may lag behind in applying and still be called ready.
@@ -199,9 +199,17 @@ impl Report {
         user: Option<(&str, &str)>,
         patience: Duration,
     ) -> Result<Self, String> {
-        let told = |error: ClientError| error.to_string();
         let login = user.map(|(name, password)| Login { user: name.into(), secret: Secret(password.into()) });
-        let mut client = Client::connect_as(address, login.as_ref(), patience).await.map_err(told)?;
+        match Self::ask_as(address, login.as_ref(), patience).await {
+            Ok(report) => Ok(report),
+            // A node that was started without a majority can log nobody in, and tells everybody why.
+            Err(why) => Self::ask_as(&stranger(&shown(address)), None, patience / 5).await.or(Err(why)),
+        }
+    }
+
+    async fn ask_as(address: &str, login: Option<&Login>, patience: Duration) -> Result<Self, String> {
+        let told = |error: ClientError| error.to_string();
+        let mut client = Client::connect_as(address, login, patience).await.map_err(told)?;
         match client.call(&[b"KV.STATUS"]).await.map_err(told)? {
             Value::Bulk(text) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
             other => Err(other.to_text()),
@@ -212,7 +220,7 @@ impl Report {
 impl Shared {
     /// The status of every group, all asked at once.
     pub(super) async fn statuses(&self) -> Vec<GroupStatus> {
-        all(self.groups.iter().map(Group::status)).await
+        join_all(self.groups.iter().map(Group::status)).await
     }
 
     /// The groups that have halted on this node, and why; those of a node that was told to stop end in order.

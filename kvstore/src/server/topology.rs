@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use paxos::{NodeId, node::Group};
 
 use super::{ClusterMode, Route, Shared, view::members};
-use crate::{machine::NodeAddresses, resp::write, shards::HASH_SLOTS};
+use crate::{machine::NodeAddresses, resp::write, shards::HASH_SLOTS, tls::Door};
 
 /// What a server says that is no part of a cluster.
 pub(super) const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
@@ -59,15 +59,17 @@ impl Shared {
         self.options.cluster_mode != ClusterMode::No
     }
 
-    /// Whether clients take this node for a master, and write through it: in a cluster if it leads anything, else always.
-    pub(super) fn is_master(&self) -> bool {
+    /// Whether clients that come through such a door take this node for a master, and write through it: in a cluster if it leads
+    /// anything, or stands in for a leader that they do not reach; else always.
+    pub(super) fn is_master(&self, door: Door) -> bool {
         !(self.is_cluster() || self.settings.route == Route::Redirect)
             || self.groups.iter().any(Group::is_leader)
+            || self.topology(true, door).masters().contains(&self.settings.node)
     }
 
     /// What Redis calls that.
-    pub(super) fn role(&self) -> &'static str {
-        if self.is_master() { "master" } else { "slave" }
+    pub(super) fn role(&self, door: Door) -> &'static str {
+        if self.is_master(door) { "master" } else { "slave" }
     }
 
     /// What Redis calls this kind of server.
@@ -75,40 +77,42 @@ impl Shared {
         if self.is_cluster() { "cluster" } else { "standalone" }
     }
 
-    /// The groups whose keys this node tells of when it is asked for all: in a cluster those that it leads, or that the node
-    /// leads which it follows.
-    pub(super) fn told_groups(&self) -> Vec<usize> {
+    /// The groups whose keys this node tells of when it is asked for all: in a cluster those whose master it is, or the node that
+    /// it follows.
+    pub(super) fn told_groups(&self, door: Door) -> Vec<usize> {
         let all = 0..self.groups.len();
         if !self.is_cluster() {
             return all.collect();
         }
-        let (own, topology) = (self.settings.node, self.topology(true));
+        let (own, topology) = (self.settings.node, self.topology(true, door));
         let master = if topology.masters().contains(&own) { Some(own) } else { topology.master_of(own) };
-        all.filter(|group| self.last_leader(*group) == master && master.is_some()).collect()
+        all.filter(|group| master.is_some() && topology.master_at(self.shards.slots(*group).start) == master)
+            .collect()
     }
 
     /// The address of the master that this node is said to follow; `None` if it is one.
-    pub(super) fn followed_master(&self) -> Option<NodeAddresses> {
-        let topology = self.topology(true);
+    pub(super) fn followed_master(&self, door: Door) -> Option<NodeAddresses> {
+        let topology = self.topology(true, door);
         let master = topology.master_of(self.settings.node)?;
         topology.addresses.get(&master).cloned()
     }
 
-    /// Where the slots are: with their leaders, or all of them with the leader of the first group.
-    pub(super) fn topology(&self, by_leader: bool) -> Topology {
+    /// Where the slots are for clients that come through such a door: with their leaders, or all of them with the leader of
+    /// the first group.
+    pub(super) fn topology(&self, by_leader: bool, door: Door) -> Topology {
         let mut topology = Topology { silent: self.silent_nodes(), ..Topology::default() };
-        topology.addresses.insert(self.settings.node, self.settings.addresses.clone());
+        topology.addresses.insert(self.settings.node, self.own_addresses(door));
         for (index, group) in self.groups.iter().enumerate().take(if by_leader { usize::MAX } else { 1 }) {
             let members: Vec<NodeId> = members(group).collect();
             for node in &members {
                 if !topology.addresses.contains_key(node)
-                    && let Some(addresses) = self.addresses_of(*node)
+                    && let Some(addresses) = self.reached(*node, door)
                 {
                     topology.addresses.insert(*node, addresses);
                 }
             }
             let is_known = |node: &NodeId| members.contains(node) && topology.addresses.contains_key(node);
-            // A leader that has not said yet where clients reach it is reached through this node.
+            // A leader that these clients do not reach, or that has not said yet where, is reached through this node.
             let led_through = self.leader(index).map(|_| self.settings.node);
             let Some(master) = self.last_leader(index).filter(is_known).or(led_through) else {
                 continue;
@@ -170,6 +174,10 @@ impl Topology {
 
     pub(super) fn masters(&self) -> BTreeSet<NodeId> {
         self.ranges.iter().map(|range| range.master).collect()
+    }
+
+    fn master_at(&self, slot: u16) -> Option<NodeId> {
+        self.ranges.iter().find(|range| (range.first..=range.last).contains(&slot)).map(|range| range.master)
     }
 
     fn led_by(&self, node: NodeId) -> impl Iterator<Item = &SlotRange> {

@@ -9,7 +9,7 @@ use std::{
 use paxos::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
 
-use super::{Shared, commands::COMMANDS};
+use super::Shared;
 use crate::commands::Flags;
 
 /// So many seconds are kept.
@@ -38,8 +38,8 @@ impl Traffic {
     }
 }
 
-/// Looks every second at what has been counted. Never ends.
-pub(super) async fn watch(shared: &Shared) {
+/// Looks every second at what has been counted of the commands, which have these flags. Never ends.
+pub(super) async fn watch(shared: &Shared, flags: Vec<Flags>) {
     let counts = || -> Vec<u64> {
         shared.metrics.commands.iter().map(|counted| counted.done.get() + counted.failed.get()).collect()
     };
@@ -50,7 +50,7 @@ pub(super) async fn watch(shared: &Shared) {
         let (now, elapsed) = (counts(), at.elapsed().as_secs_f64());
         let calls: Vec<u64> = now.iter().zip(&before).map(|(now, before)| now - before).collect();
         let sum = |flag: Flags| {
-            let wanted = COMMANDS.iter().zip(&calls).filter(|(row, _)| row.flags.has(flag));
+            let wanted = flags.iter().zip(&calls).filter(|(flags, _)| flags.has(flag));
             wanted.map(|(_, calls)| *calls).sum::<u64>() as f64 / elapsed
         };
         let mut second =

@@ -62,8 +62,17 @@ fn judge(replicas: &[(&Report, &GroupReport)]) -> Option<Verdict> {
     let answers = |member: &&MemberReport| {
         replicas.iter().any(|(report, group)| report.node_id == member.id && !group.halted)
     };
+    // Who cannot be asked as clients ask may be heard by the other nodes all the same.
+    let is_heard = |member: &&MemberReport| {
+        let is_it = |seen: &MemberReport| seen.id == member.id && seen.alive == Some(true);
+        replicas.iter().all(|(report, _)| report.node_id != member.id)
+            && replicas.iter().any(|(_, group)| group.members.iter().any(is_it))
+    };
     let voters: Vec<&MemberReport> = newest.members.iter().filter(|member| member.role == "voter").collect();
-    let silent: Vec<u64> = voters.iter().filter(|voter| !answers(voter)).map(|voter| voter.id).collect();
+    let unanswered = voters.iter().copied().filter(|voter| !answers(voter));
+    let (heard, silent): (Vec<&MemberReport>, Vec<&MemberReport>) = unanswered.partition(is_heard);
+    let [heard, silent] =
+        [heard, silent].map(|voters| voters.iter().map(|voter| voter.id).collect::<Vec<u64>>());
     let (all, needed) = (voters.len(), voters.len() / 2 + 1);
     let answering = all - silent.len();
     if all == 0 {
@@ -73,7 +82,7 @@ fn judge(replicas: &[(&Report, &GroupReport)]) -> Option<Verdict> {
     if answering < needed {
         let verb = if answering == 1 { "answers" } else { "answer" };
         let text = format!(
-            "{answering} of {all} voters {verb}, {needed} are needed: start node {}; or, if they are gone for good, \
+            "{answering} of {all} voters {verb}, {needed} are needed: start {}; or, if they are gone for good, \
              found a new cluster with what is left: kvstore backup save FILE --data-dir DIR, then \
              kvstore serve --restore FILE",
             listed(&silent, "or")
@@ -93,7 +102,15 @@ fn judge(replicas: &[(&Report, &GroupReport)]) -> Option<Verdict> {
             0 => "no other may fail".to_owned(),
             spare => format!("{spare} more may fail"),
         };
-        let text = format!("the cluster works, {more}: start node {}", listed(&silent, "and"));
+        let text = format!("the cluster works, {more}: start {}", listed(&silent, "and"));
+        return Some(Verdict::new(Health::Warning, text));
+    }
+    if !heard.is_empty() {
+        let text = format!(
+            "the cluster works; {} {} clients here: look at --advertise-resp there, at firewalls, and at the login",
+            listed(&heard, "and"),
+            if heard.len() == 1 { "runs, but does not answer" } else { "run, but do not answer" },
+        );
         return Some(Verdict::new(Health::Warning, text));
     }
     let late = replicas.iter().find(|(_, group)| !group.in_sync);
@@ -111,11 +128,15 @@ fn judge(replicas: &[(&Report, &GroupReport)]) -> Option<Verdict> {
     Some(Verdict::new(Health::Good, text))
 }
 
+/// As in "node 2", "node 2 or 3", "nodes 1, 2 and 3".
 fn listed(nodes: &[u64], word: &str) -> String {
     let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match &ids[..] {
-        [first @ .., last] if !first.is_empty() => format!("{} {word} {last}", first.join(", ")),
-        _ => ids.concat(),
+        [first @ .., last] if !first.is_empty() => {
+            let noun = if word == "and" { "nodes" } else { "node" };
+            format!("{noun} {} {word} {last}", first.join(", "))
+        }
+        _ => format!("node {}", ids.concat()),
     }
 }
 
@@ -155,6 +176,15 @@ mod tests {
             text.starts_with("1 of 3 voters answers, 2 are needed: start node 2 or 3; or, if they are gone"),
             "{text}"
         );
+        let mut heard = all[0].clone();
+        heard.groups[0].members[1].alive = Some(true);
+        let (health, text) = told(&[heard.clone()]);
+        assert_eq!(health, Health::Warning);
+        assert!(text.starts_with("the cluster works, no other may fail: start node 3"), "{text}");
+        heard.groups[0].members[2].alive = Some(true);
+        let (health, text) = told(&[heard]);
+        assert_eq!(health, Health::Warning);
+        assert!(text.contains("nodes 2 and 3 run, but do not answer clients here"), "{text}");
         assert!(told(&[]).1.contains("no node answers"));
         assert!(told(&[report(1, 1, None)]).1.contains("has no leader"));
         assert_eq!(told(&[report(1, 1, Some(1))]).1, "its only voter answers, none may fail");

@@ -10,11 +10,12 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use futures_util::future::join_all;
 use paxos::{Node, NodeId, core::Standing, node::Group};
 use tokio::time::timeout;
 
 use super::{Shared, status::LeaderChange};
-use crate::{machine::NodeAddresses, together::all};
+use crate::{machine::NodeAddresses, tls::Door};
 
 /// How many changes of leaders are remembered.
 const MAX_CHANGES: usize = 20;
@@ -85,7 +86,7 @@ impl Shared {
 
     /// Keeps the view up to date, for ever.
     pub(super) async fn watch_groups(&self) {
-        all((0..self.groups.len()).map(|group| self.watch_group(group))).await;
+        join_all((0..self.groups.len()).map(|group| self.watch_group(group))).await;
         // The groups have ended, and the server soon will.
         pending::<()>().await;
     }
@@ -120,7 +121,7 @@ impl Shared {
                 // An error says that the group has ended.
                 let _ = leader.wait_for(Option::is_some).await;
             });
-            let _ = timeout(self.settings.request_timeout, all(known)).await;
+            let _ = timeout(self.settings.request_timeout, join_all(known)).await;
         }
     }
 
@@ -138,11 +139,11 @@ impl Shared {
     }
 
     /// Where clients reach a member of a group that serves its keys, when this node does not: the leader, if it is known.
-    pub(super) fn member_to_ask(&self, group: usize) -> Option<NodeAddresses> {
+    pub(super) fn member_to_ask(&self, group: usize, door: Door) -> Option<NodeAddresses> {
         let members: Vec<NodeId> = members(&self.groups[group]).collect();
         let leader = self.last_leader(group).filter(|leader| members.contains(leader));
         let others = members.iter().copied().filter(|node| *node != self.settings.node);
-        leader.into_iter().chain(others).find_map(|node| self.addresses_of(node))
+        leader.into_iter().chain(others).find_map(|node| self.reached(node, door))
     }
 }
 

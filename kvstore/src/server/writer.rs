@@ -9,6 +9,8 @@
 //! One session for each group and process is enough for any number of clients: the numbers say which copies are the same
 //! command, and nothing about the order in which commands of different bursts are executed. A burst is one client's, and
 //! is always proposed, and proposed again, in its order.
+//!
+//! [`paxos::sessions`]' own client is not used because it copies every command to number it; a [`Draft`] has room for that.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +22,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use paxos::{
     ProposeError,
     node::Group,
-    sessions::{Answer, Call, Command, Limits, Proposer, SessionId},
+    sessions::{Answer, Call, Command, Proposer, SessionId},
 };
 
 use crate::machine::codec::{self, Code, Facts};
@@ -31,13 +33,6 @@ const SESSION_TTL: Duration = Duration::from_hours(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// No command waits longer before it is proposed again, give or take half.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
-
-/// The bounds of the groups' session tables: the same on all nodes, for ever. One session serves all clients of a
-/// process, so it has room for the short replies to everything that may be under way in it.
-pub fn limits() -> Limits {
-    let max_window = 1 << 18;
-    Limits { max_window, max_session_reply_bytes: max_window as usize * 128, ..Limits::default() }
-}
 
 /// A command with room in front for its number.
 #[derive(Debug)]

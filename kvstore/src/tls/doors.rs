@@ -15,6 +15,16 @@ const GREETING_WITHIN: Duration = Duration::from_secs(3);
 /// What every connection with TLS begins with.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+/// How somebody has come to a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Door {
+    /// In the clear.
+    #[default]
+    Plain,
+    /// With TLS.
+    Tls,
+}
+
 /// One or two addresses that lead to the same service.
 #[derive(Debug)]
 pub struct Doors {
@@ -91,6 +101,11 @@ impl Guest {
     /// The connection, for its options and addresses.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
+    }
+
+    /// Where the guest stands.
+    pub fn door(&self) -> Door {
+        if self.lock.is_some() { Door::Tls } else { Door::Plain }
     }
 
     /// Tells somebody who is turned away why, if that can be understood.

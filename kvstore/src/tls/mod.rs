@@ -18,7 +18,7 @@ use paxos_transports::tcp::Security;
 
 pub use self::{
     certificates::Certificates,
-    doors::{Doors, Guest},
+    doors::{Door, Doors, Guest},
     watch::{NodeTls, watch},
 };
 
@@ -46,6 +46,11 @@ static OWN: OnceLock<Certificates> = OnceLock::new();
 /// This process's certificates, if it was given some.
 pub fn own() -> Option<&'static Certificates> {
     OWN.get()
+}
+
+/// Whether this process knows which authorities to trust.
+pub(crate) fn can_check_others() -> bool {
+    own().is_some_and(Certificates::can_check_clients)
 }
 
 /// Gives this process its certificates, once; nothing if there are none.
@@ -116,7 +121,7 @@ impl TlsOptions {
                 return Err(needs(flag));
             }
         }
-        if self.client_auth && !own.is_some_and(Certificates::can_check_clients) {
+        if self.client_auth && !can_check_others() {
             return Err(
                 "--tls-client-auth needs --tls-ca, the authorities that clients' certificates are from"
                     .into(),

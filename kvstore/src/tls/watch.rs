@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -17,7 +17,6 @@ use tokio::{
 };
 
 use super::{Certificates, SCHEME, own};
-use crate::server::Shared;
 
 /// How often the files are looked at.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -31,6 +30,8 @@ pub struct NodeTls {
     pub security: Security,
     /// Clients are served with TLS only.
     pub is_only_way: bool,
+    /// Where clients with TLS reach this node, if they do.
+    pub clients: Option<String>,
     /// Why what is in the files now is not taken.
     refused: Mutex<Option<String>>,
     /// Who came without TLS, or without a certificate that was wanted.
@@ -127,7 +128,7 @@ impl NodeTls {
 }
 
 /// Takes new certificates when their files change, or at once on `SIGHUP`; as long as the node runs.
-pub async fn watch(shared: std::sync::Arc<Shared>) {
+pub async fn watch(node: Arc<impl AsRef<NodeTls>>) {
     let (Some(own), Ok(mut hangup)) = (own(), signal(SignalKind::hangup())) else {
         return;
     };
@@ -138,7 +139,7 @@ pub async fn watch(shared: std::sync::Arc<Shared>) {
         }
         // A disk may take its time.
         if let Ok(reloaded) = spawn_blocking(move || own.reload()).await {
-            shared.tls().note(reloaded);
+            (*node).as_ref().note(reloaded);
         }
     }
 }

@@ -86,8 +86,12 @@ fn of(client: &mut Client) -> Described {
 
 /// What the servers tell differently of commands that both have, a line for each.
 pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
-    let (theirs, ours) = (of(theirs), of(ours));
     let mut found = Vec::new();
+    // In version 2 of the protocol there are two nulls.
+    if theirs.ask(command("COMMAND INFO nope")) != ours.ask(command("COMMAND INFO nope")) {
+        found.push("an unknown command has another null".to_owned());
+    }
+    let (theirs, ours) = (of(theirs), of(ours));
     for (name, said) in &theirs {
         let container = name.split('|').next().unwrap_or_default();
         let Some(own) = ours.get(name) else {

@@ -46,7 +46,11 @@ fn values() -> Vec<(Command, &'static str)> {
     let collections = collections.into_iter().flat_map(|(begin, argument, question)| {
         few_and_many(begin, argument).map(|command| (command, question))
     });
-    strings.chain(collections).collect()
+    // Around the lengths from which a listpack spends another byte on saying how long an element was.
+    let lengths = [122, 125, 16_378, 2_097_146].into_iter().flat_map(|length| length - 1..=length + 1);
+    let entries =
+        lengths.map(|length| (call("XADD", &[b"key", b"1", b"f", &vec![b'v'; length]]), "XRANGE key - +"));
+    strings.chain(collections).chain(entries).collect()
 }
 
 /// Copies what one server has to the other.

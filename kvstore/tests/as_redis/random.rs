@@ -226,7 +226,7 @@ impl Random {
             "element" if self.one_in(3) => self.argument("value"),
             "element" => self.pick(&["x", "y", "z"]).into(),
             "value" if self.one_in(40) => vec![b'v'; self.below(5_000)],
-            "value" => self.pick(VALUES).to_vec(),
+            "value" | "short" => self.pick(VALUES).to_vec(),
             "integer" if self.one_in(2) => self.0.i16(..).to_string().into(),
             "integer" => self.pick(INTEGERS).into(),
             "small" => self.0.i32(-12..60).to_string().into(),

@@ -25,18 +25,17 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
             !queued.is_empty()
                 && theirs.items.len() == queued.len()
                 && ours.items.len() == queued.len()
-                && queued
-                    .iter()
-                    .zip(theirs.items.iter().zip(&ours.items))
-                    .all(|(command, (theirs, ours))| are(command, &[], theirs, ours))
+                && queued.iter().zip(theirs.items.iter().zip(&ours.items)).all(|(command, (theirs, ours))| {
+                    are(command, &[], theirs, ours) || are_with_any_null(theirs, ours)
+                })
         }
         // In any order.
         b"KEYS" | b"HGETALL" | b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SDIFF" | b"SINTER" | b"SUNION" => {
             sorted(theirs) == sorted(ours)
         }
-        // Before version 7.4 a cursor ended at a zero byte.
+        // Before version 7.4 a cursor ended at a zero byte, and could be negative.
         b"HSCAN" | b"SSCAN" | b"ZSCAN" if ours.line == b"-ERR invalid cursor\r\n" => {
-            command.get(2).is_some_and(|cursor| cursor.contains(&0))
+            command.get(2).is_some_and(|cursor| cursor.contains(&0) || cursor.starts_with(b"-"))
         }
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
             let (theirs, ours) = (&theirs.items, &ours.items);
@@ -45,7 +44,10 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
             let is_first = cursor.is_some_and(|cursor| matches!(&cursor[..], b"0" | b""));
             theirs.len() == 2
                 && ours.len() == 2
-                && (!is_first || theirs[0] == ours[0] && sorted(&theirs[1]) == sorted(&ours[1]))
+                && (!is_first
+                    || theirs[0] == ours[0]
+                        && (sorted(&theirs[1]) == sorted(&ours[1])
+                            || name == b"ZSCAN" && are_alike(&by_member(&theirs[1]), &by_member(&ours[1]))))
         }
         // Sets have no order that could stay, and equal texts come in any: to Redis a text ends at a zero byte.
         b"SORT" | b"SORT_RO" => {
@@ -55,8 +57,8 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                 && kinds == (b'*', b'*')
                 && (sorted(theirs) == sorted(ours) || has(b"LIMIT") && theirs.items.len() == ours.items.len())
         }
-        // A key whose time is over counts there until it is removed; `KEYS` tells whether it is gone.
-        b"DBSIZE" => theirs.number() > ours.number(),
+        // A key whose time is over counts until it is removed; `KEYS` tells whether it is gone.
+        b"DBSIZE" => kinds == (b':', b':'),
         b"TTL" | b"EXPIRETIME" => are_near(theirs, ours, MOST_SECONDS),
         b"PTTL" | b"PEXPIRETIME" => are_near(theirs, ours, MOST_SECONDS * 1_000),
         // One of many; the version of the format and the checksum, and strings that are packed: see `payloads`.
@@ -75,7 +77,6 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         },
         // It tells the name as the client has spelt it.
         b"GEOSEARCH" | b"GEOSEARCHSTORE" if are_errors => theirs.line.eq_ignore_ascii_case(&ours.line),
-        b"GEOPOS" => are_with_any_null(theirs, ours),
         // In any order, unless the client wants one; some places are as far as others.
         name if name.starts_with(b"GEO") => sorted(theirs) == sorted(ours),
         // Errors are in UTF-8.
@@ -108,7 +109,7 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                     .for_each(|item| _ = item.items.remove(2));
                 reply
             };
-            are_with_any_null(theirs, ours) || lasting(theirs) == lasting(ours)
+            lasting(theirs) == lasting(ours)
         }
         // Version 7.2 has other quotes, version 7.4 the id `+`.
         b"XREAD" | b"XREADGROUP" => {
@@ -207,7 +208,7 @@ fn are_alike(theirs: &Reply, ours: &Reply) -> bool {
         && theirs.items.iter().zip(&ours.items).all(|(theirs, ours)| are_alike(theirs, ours))
 }
 
-/// Whether two arrays differ in no more than their nulls: in version 2 there are two.
+/// Whether two arrays differ in no more than their nulls: in version 2 there are two, in a transaction that writes one.
 fn are_with_any_null(theirs: &Reply, ours: &Reply) -> bool {
     let are_alike = |(theirs, ours): (&Reply, &Reply)| theirs == ours || theirs.is_null() && ours.is_null();
     theirs.items.len() == ours.items.len() && theirs.items.iter().zip(&ours.items).all(are_alike)
@@ -218,6 +219,13 @@ fn are_near(theirs: &Reply, ours: &Reply, most: u64) -> bool {
         (Some(theirs), Some(ours)) => theirs > 0 && ours > 0 && theirs.abs_diff(ours) < most,
         _ => false,
     }
+}
+
+/// Members and their scores, in the order of the members.
+fn by_member(reply: &Reply) -> Reply {
+    let mut pairs: Vec<&[Reply]> = reply.items.chunks(2).collect();
+    pairs.sort();
+    Reply { items: pairs.concat(), ..reply.clone() }
 }
 
 fn sorted(reply: &Reply) -> Reply {

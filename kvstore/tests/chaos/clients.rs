@@ -106,6 +106,8 @@ pub(crate) fn told(reply: Result<Reply, ClientError>) -> Told {
         match text.split(' ').next().unwrap_or_default() {
             "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Told::Refused,
             "UNKNOWN" => return Told::Unknown,
+            // A node was lost before it could say what it knows.
+            "ERR" if text.contains("is refused until all nodes know it") => return Told::Refused,
             _ => {}
         }
     }

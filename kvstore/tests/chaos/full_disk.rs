@@ -10,7 +10,7 @@ use std::{
 };
 
 use kvstore::client::Client;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     alone, block_on, nodes,
@@ -87,7 +87,7 @@ async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
     run.disks[node - 1].fill();
     let other = node % run::NODES + 1;
     store_at(run, other).await?;
-    run.until_it_works().await?;
+    until_it_works_without_room(run, node).await?;
     run.nemesis.note(&format!("node {node} is started on its full disk"));
     run.nodes.kill(node);
     run.nodes.start_node(node);
@@ -105,6 +105,21 @@ async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
         return Err(format!("node {node} has ended"));
     }
     Ok(())
+}
+
+/// Waits until all nodes answer though this one has no room, or until it has ended: two engines look for room before they write, and
+/// end if it is taken between the two.
+async fn until_it_works_without_room(run: &mut Run, node: usize) -> Result<(), String> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let works = timeout(ANSWER_TIME, run.until_it_works()).await;
+        if works == Ok(Ok(())) || run.storage != "wal" && run.nodes.has_ended(node) {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(format!("node {node} does not answer without room"));
+        }
+    }
 }
 
 /// Has a client store something through this node.

@@ -32,7 +32,7 @@ const SHOWN_OPERATIONS: usize = 40;
 /// Dropped in this order, so that nothing is in use when it goes.
 pub(crate) struct Run {
     seed: u64,
-    storage: String,
+    pub(crate) storage: String,
     pub(crate) nodes: Nodes,
     clients: Clients,
     users: Users,

@@ -6,26 +6,8 @@ use super::{
         lexer::{SyntaxError, Token},
     },
     Compiler,
-    scope::Function,
+    scope::{Function, Place},
 };
-
-/// What an expression is before it is known whether it is read, written or called.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
-    /// A value on the stack.
-    Value,
-    /// The results of the call that was emitted last; one of them so far.
-    Call,
-    /// The arguments behind the named ones, emitted last; one of them so far.
-    Rest,
-    Local(u16),
-    Captured(u16),
-    Global(u32),
-    /// A field of the table on the stack.
-    Field(u32),
-    /// What the table on the stack has for the key on the stack.
-    Item,
-}
 
 /// How tightly a unary operator binds.
 const UNARY: u8 = 8;

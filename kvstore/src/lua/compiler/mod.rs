@@ -1,6 +1,6 @@
 //! Turns a source text into instructions, in one pass and without a syntax tree.
 //!
-//! An expression leaves its value on the stack. What can be assigned to is a [`Place`](expression::Place) first, and is
+//! An expression leaves its value on the stack. What can be assigned to is a [`Place`](scope::Place) first, and is
 //! read or written once the text behind it is known. Between two statements the stack holds the function's local
 //! variables and nothing else, so a variable's place is how many there were before it.
 

@@ -6,8 +6,25 @@ use super::{
         lexer::SyntaxError,
     },
     Compiler,
-    expression::Place,
 };
+
+/// What an expression is before it is known whether it is read, written or called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// A value on the stack.
+    Value,
+    /// The results of the call that was emitted last; one of them so far.
+    Call,
+    /// The arguments behind the named ones, emitted last; one of them so far.
+    Rest,
+    Local(u16),
+    Captured(u16),
+    Global(u32),
+    /// A field of the table on the stack.
+    Field(u32),
+    /// What the table on the stack has for the key on the stack.
+    Item,
+}
 
 /// How many local variables a function may have at a place, and how many it may capture.
 const MAX_LOCALS: usize = 200;

@@ -6,7 +6,7 @@ use super::{
         lexer::{SyntaxError, Token},
     },
     Compiler,
-    expression::Place,
+    scope::Place,
 };
 
 impl Compiler<'_> {

@@ -2,17 +2,14 @@
 
 use super::super::{
     budget::Fault,
-    machine::Machine,
+    machine::{Arguments, Machine},
     number,
     value::{TableId, Text, Value},
 };
 
-/// Where the arguments of a call are on the stack, and what the function captured.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::lua) struct Arguments {
-    pub(in crate::lua) first: usize,
-    pub(in crate::lua) count: usize,
-    pub(in crate::lua) captures: u32,
+/// The offset of a place that is counted from 1, or from the end if it is negative.
+pub(super) const fn offset(place: i64, length: usize) -> i64 {
+    if place < 0 { place.saturating_add(length as i64) } else { place.saturating_sub(1) }
 }
 
 /// Arguments are counted from 0 here, and from 1 in errors.

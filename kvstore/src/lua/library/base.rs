@@ -7,7 +7,7 @@ use super::{
         budget::Fault,
         compiler,
         heap::Known,
-        machine::Machine,
+        machine::{Callable, Machine},
         number,
         value::{Text, Value},
     },
@@ -105,7 +105,7 @@ fn set_metatable(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fau
 
 fn ipairs(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
-    let iterator = m.heap.new_native(next_item, &[])?;
+    let iterator = m.heap.new_native(Callable(next_item), &[])?;
     m.thread.stack.extend([iterator, Value::Table(table), Value::Number(0.0)]);
     Ok(3)
 }
@@ -123,7 +123,7 @@ fn next_item(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
 
 fn pairs(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
-    let iterator = m.heap.new_native(next, &[])?;
+    let iterator = m.heap.new_native(Callable(next), &[])?;
     m.thread.stack.extend([iterator, Value::Table(table), Value::Nil]);
     Ok(3)
 }

@@ -3,7 +3,7 @@
 use super::{
     super::{
         budget::Fault,
-        machine::Machine,
+        machine::{Callable, Machine},
         thread::Thread,
         value::{ThreadId, Value},
     },
@@ -59,7 +59,7 @@ fn resume(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 /// A function that resumes a new coroutine, and passes its errors on.
 fn wrap(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let thread = new_thread(m, arguments)?;
-    let function = m.heap.new_native(resume_wrapped, &[thread])?;
+    let function = m.heap.new_native(Callable(resume_wrapped), &[thread])?;
     m.give(function)
 }
 

@@ -19,33 +19,12 @@ mod strings;
 mod structs;
 mod tables;
 
-pub(super) use self::arguments::Arguments;
-pub use self::redis::{REDIS_VERSION, Version};
+pub use self::redis::REDIS_VERSION;
 use super::{
     budget::Fault,
-    heap::Heap,
-    machine::Machine,
+    machine::{Arguments, Callable, Heap, Native},
     value::{TableId, Value},
 };
-
-/// A function of the library. It leaves its results on the stack and returns how many they are.
-pub(super) type Native = fn(&mut Machine<'_>, Arguments) -> Result<usize, Fault>;
-
-/// What functions of the library remember during a run.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Options {
-    pub(super) json: json::Settings,
-    /// The state of `math.random`.
-    pub(super) random: u64,
-    /// The version of the protocol whose kinds of replies the script wants to see.
-    pub(super) version: Version,
-}
-
-impl Options {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { json: json::Settings::default(), random: seed, version: Version::Two }
-    }
-}
 
 /// The tables of the library: name, functions, constants.
 type Table = (&'static str, &'static [(&'static str, Native)], &'static [(&'static str, Value)]);
@@ -113,7 +92,7 @@ fn fill(
 ) -> Result<TableId, Fault> {
     let table = heap.new_table(0, functions.len() + constants.len())?;
     for (name, function) in functions {
-        let function = heap.new_native(*function, &[])?;
+        let function = heap.new_native(Callable(*function), &[])?;
         heap.set_named(table, name.as_bytes(), function)?;
     }
     for (name, value) in constants {

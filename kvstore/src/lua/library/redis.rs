@@ -1,13 +1,12 @@
 //! `redis`: commands, and what belongs to their replies.
 
-use bytes::BytesMut;
-
 use super::{
     super::{
         budget::Fault,
         heap::Known,
         machine::Machine,
         number,
+        options::Version,
         replies::{Reader, wrapped},
         sha1,
         value::Value,
@@ -17,15 +16,6 @@ use super::{
 
 /// The version that scripts see.
 pub const REDIS_VERSION: &str = "7.4.0";
-
-/// A version of the protocol: scripts see replies in the kinds of the one they have chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
-    /// Strings, integers, arrays.
-    Two,
-    /// Also maps, sets, doubles, booleans.
-    Three,
-}
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("breakpoint", |m, _| m.give(Value::Boolean(false))),
@@ -88,20 +78,24 @@ fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault
         texts.push(match m.argument(arguments, place) {
             Value::String(text) => text,
             Value::Number(number) => {
-                let digits = number::general(number, 17, false);
+                let mut digits = Vec::new();
+                number::write_with(&mut digits, number, 17);
                 m.heap.budget.bytes(digits.len())?;
-                m.heap.strings.add(digits.as_bytes())
+                m.heap.strings.add(&digits)
             }
             _ => return Err(refuse(m, "ERR Lua redis lib command arguments must be strings or integers")),
         });
     }
     // What a command stores counts as if the script kept it.
     m.heap.budget.bytes(texts.iter().map(|text| text.len()).sum())?;
-    let mut reply = BytesMut::new();
+    let mut reply = std::mem::take(&mut m.reply);
+    reply.clear();
     let texts: Vec<&[u8]> = texts.into_iter().map(|text| m.heap.strings.get(text)).collect();
     let steps = m.host.call(&texts, m.options.version, &mut reply);
     m.heap.budget.steps(usize::try_from(steps).unwrap_or(usize::MAX).saturating_add(CALL_STEPS))?;
-    Reader { bytes: &reply }.value(m, 0)
+    let value = Reader { bytes: &reply }.value(m, 0);
+    m.reply = reply;
+    value
 }
 
 fn error_reply(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {

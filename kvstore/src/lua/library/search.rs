@@ -3,12 +3,12 @@
 use super::{
     super::{
         budget::{Budget, Fault},
-        machine::Machine,
+        machine::{Callable, Machine},
         value::{Text, Value},
     },
     Arguments,
+    arguments::offset,
     pattern::{Capture, Failure, Matcher},
-    strings::offset,
 };
 
 /// A part of a text that matched, and what its captures did.
@@ -123,7 +123,7 @@ fn captured(m: &mut Machine<'_>, text: Text, capture: Capture) -> Result<Value, 
 pub(super) fn global_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let (text, pattern) = (m.text(arguments, 0)?, m.text(arguments, 1)?);
     let state = [Value::String(text), Value::String(pattern), Value::Number(0.0)];
-    let iterator = m.heap.new_native(next_match, &state)?;
+    let iterator = m.heap.new_native(Callable(next_match), &state)?;
     m.give(iterator)
 }
 

@@ -6,7 +6,9 @@ use super::{
         machine::Machine,
         value::{Text, Value},
     },
-    Arguments, Native, format, search,
+    Arguments, Native,
+    arguments::offset,
+    format, search,
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -28,11 +30,6 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 
 /// How many results a function may have.
 const MAX_RESULTS: usize = 7_900;
-
-/// The offset of a place that is counted from 1, or from the end if it is negative.
-pub(super) const fn offset(place: i64, length: usize) -> i64 {
-    if place < 0 { place.saturating_add(length as i64) } else { place.saturating_sub(1) }
-}
 
 /// The part of a text between two places, both counted as by [`offset`] and included.
 fn part(text: Text, from: i64, to: i64) -> Text {

@@ -6,18 +6,25 @@
 mod coroutine;
 mod errors;
 mod execute;
+mod native;
 mod operators;
 
+use bytes::BytesMut;
+
 use self::coroutine::Coroutine;
+pub(super) use self::native::{Arguments, Callable, Native};
 use super::{
     Host,
     budget::Fault,
     chunk::{Count, Prototype},
-    heap::{Code, Heap, Known},
-    library::{Arguments, Options},
+    heap::{self, Code, Known},
+    options::Options,
     thread::{Frame, Thread},
     value::{FunctionId, TableId, VALUE_BYTES, Value},
 };
+
+/// What the machine works on.
+pub(super) type Heap = heap::Heap<Callable>;
 
 /// How many functions of scripts may be under way in a thread.
 const MAX_CALLS: usize = 20_000;
@@ -50,6 +57,8 @@ pub(super) struct Machine<'r> {
     nested: usize,
     pub(super) globals: TableId,
     pub(super) options: Options,
+    /// Memory for the replies of commands.
+    pub(super) reply: BytesMut,
 }
 
 impl<'r> Machine<'r> {
@@ -70,6 +79,7 @@ impl<'r> Machine<'r> {
             nested: 0,
             globals,
             options,
+            reply: BytesMut::new(),
         }
     }
 
@@ -161,7 +171,7 @@ impl<'r> Machine<'r> {
                 });
                 Ok(true)
             }
-            Code::Native(native) => {
+            Code::Native(Callable(native)) => {
                 let running = self.running;
                 self.running = Running::Native { from_script: running == Running::Script };
                 let arguments = Arguments { first: at + 1, count: arguments, captures: function.captures };

@@ -1,11 +1,12 @@
 //! One key and what is stored under it.
 
-use std::{borrow::Borrow, cmp::Ordering, fmt};
+use std::{cmp::Ordering, fmt};
 
 use triomphe::Arc;
 
 use super::super::{
     digest::{key_hash, mix, record_digest},
+    due::next_deadline,
     values::{self, Kind, Table, Tables, Value},
 };
 
@@ -201,8 +202,8 @@ impl Record {
         }
     }
 
-    /// How many bytes each write to a collection copies.
-    pub(in crate::machine) fn copied_bytes(&self) -> usize {
+    /// How many bytes it has if its value lies in one piece with its key; else 0.
+    pub(in crate::machine) fn inline_bytes(&self) -> usize {
         match &self.stored {
             Stored::Whole(bytes) => bytes.len(),
             Stored::Large(_) => 0,
@@ -245,6 +246,7 @@ impl Record {
             bytes: (self.key().len() + self.value_bytes()) as u64,
             with_deadline: u64::from(deadline.is_some()),
             deadline: deadline.unwrap_or_default(),
+            due: next_deadline(self),
         }
     }
 
@@ -294,6 +296,8 @@ pub(super) struct Sums {
     pub(super) with_deadline: u64,
     /// 0 if it has none.
     pub(super) deadline: u64,
+    /// When it is gone, or the first of its fields.
+    pub(super) due: Option<u64>,
 }
 
 impl fmt::Debug for Record {
@@ -323,7 +327,7 @@ impl Named for Record {
 }
 
 /// A key that is looked for.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Name<'a> {
     pub(super) hash: u64,
     pub(super) key: &'a [u8],
@@ -345,35 +349,9 @@ impl Named for Name<'_> {
     }
 }
 
-pub(super) fn compare(one: &(impl Named + ?Sized), other: &(impl Named + ?Sized)) -> Ordering {
+pub(super) fn compare(one: &impl Named, other: &impl Named) -> Ordering {
     one.hash().cmp(&other.hash()).then_with(|| one.key().cmp(other.key()))
 }
-
-impl<'a> Borrow<dyn Named + 'a> for Record {
-    fn borrow(&self) -> &(dyn Named + 'a) {
-        self
-    }
-}
-
-impl Ord for dyn Named + '_ {
-    fn cmp(&self, other: &Self) -> Ordering {
-        compare(self, other)
-    }
-}
-
-impl PartialOrd for dyn Named + '_ {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for dyn Named + '_ {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for dyn Named + '_ {}
 
 impl Ord for Record {
     fn cmp(&self, other: &Self) -> Ordering {

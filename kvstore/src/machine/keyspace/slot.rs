@@ -1,50 +1,68 @@
 //! The records of one hash slot.
 
-use std::{
-    cmp::Ordering,
-    collections::BTreeSet,
-    ops::Bound::{Included, Unbounded},
-    sync::Arc,
+use std::cmp::Ordering;
+
+use triomphe::Arc;
+
+use super::{
+    record::{Name, Named, Record, Sums, compare},
+    tree::Tree,
 };
 
-use super::record::{Name, Named, Record, Sums, compare};
-
-/// So many records lie in their hash slot itself.
+/// So many records lie side by side.
 const FEW: usize = 12;
 
-/// The records of one hash slot, in order. Few lie in place, with one memory access less for each search; more, in a tree.
-#[derive(Clone, Debug, Default)]
-pub(super) struct HashSlot {
-    /// Without gaps from the front; empty while there are `many`.
-    few: [Option<Record>; FEW],
-    many: Many,
+/// The records of one hash slot, in order. For few a search needs one memory access less than in a tree.
+#[derive(Clone, Debug)]
+pub(super) enum HashSlot {
+    /// Without gaps from the front.
+    Few(Arc<[Option<Record>; FEW]>),
+    Many(Tree),
+}
+
+const _: () = assert!(size_of::<HashSlot>() == 16, "there are many, and most of them may be empty");
+
+impl Default for HashSlot {
+    fn default() -> Self {
+        Self::Few(Arc::default())
+    }
+}
+
+/// Where it is among few, or would be.
+fn find(few: &[Option<Record>; FEW], name: &impl Named) -> Result<usize, usize> {
+    for (at, record) in few.iter().enumerate() {
+        let Some(record) = record else {
+            return Err(at);
+        };
+        match compare(record, name) {
+            Ordering::Less => {}
+            Ordering::Equal => return Ok(at),
+            Ordering::Greater => return Err(at),
+        }
+    }
+    Err(FEW)
 }
 
 impl HashSlot {
     pub(super) fn is_empty(&self) -> bool {
-        self.few[0].is_none() && self.many.is_empty()
-    }
-
-    /// Where it is among the few, or would be.
-    fn find(&self, name: &impl Named) -> Result<usize, usize> {
-        for (at, record) in self.few.iter().enumerate() {
-            let Some(record) = record else {
-                return Err(at);
-            };
-            match compare(record, name) {
-                Ordering::Less => {}
-                Ordering::Equal => return Ok(at),
-                Ordering::Greater => return Err(at),
-            }
-        }
-        Err(FEW)
+        matches!(self, Self::Few(few) if few[0].is_none())
     }
 
     pub(super) fn get(&self, name: &Name<'_>) -> Option<&Record> {
-        if self.many.is_empty() {
-            return self.few.get(self.find(name).ok()?)?.as_ref();
+        match self {
+            Self::Few(few) => few.get(find(few, name).ok()?)?.as_ref(),
+            Self::Many(tree) => tree.get(name),
         }
-        self.many.get(name)
+    }
+
+    fn get_mut(&mut self, name: &Name<'_>) -> Option<&mut Record> {
+        match self {
+            Self::Few(few) => {
+                let at = find(few, name).ok()?;
+                Arc::make_mut(few).get_mut(at)?.as_mut()
+            }
+            Self::Many(tree) => tree.get_mut(name),
+        }
     }
 
     /// Stores a value; tells what the record adds to the sums over all, and what the one before it did.
@@ -56,135 +74,77 @@ impl HashSlot {
         revision: u64,
         deadline: Option<u64>,
     ) -> (Sums, Option<Sums>) {
-        // As a rule a value's length stays. With the record's memory its key stays too.
-        if let [value] = value[..]
-            && self.many.is_empty()
-            && let Ok(at) = self.find(name)
-            && let Some(record) = &mut self.few[at]
-        {
-            let before = record.sums();
-            if record.overwrite(value, revision, deadline) {
-                return (record.sums(), Some(before));
+        let present = self.get_mut(name);
+        let before = present.as_ref().map(|record| record.sums());
+        if let Some(present) = present {
+            // As a rule a value's length stays. With the record's memory its key stays too.
+            let is_overwritten = match value[..] {
+                [value] => present.overwrite(value, revision, deadline),
+                _ => false,
+            };
+            if !is_overwritten {
+                *present = Record::new(scratch, name, value, revision, deadline);
             }
+            return (present.sums(), before);
         }
         let record = Record::new(scratch, name, value, revision, deadline);
         let sums = record.sums();
-        (sums, self.replace(record).map(|before| before.sums()))
+        self.replace(record);
+        (sums, None)
     }
 
     /// Stores a record; returns the one that was there.
     pub(super) fn replace(&mut self, record: Record) -> Option<Record> {
-        if self.many.is_empty() {
-            match self.find(&record) {
-                Ok(at) => return self.few[at].replace(record),
-                Err(at) if self.few[FEW - 1].is_none() => {
-                    self.few[at..].rotate_right(1);
-                    return self.few[at].replace(record);
+        if let Self::Few(few) = self {
+            let place = find(few, &record);
+            let few = Arc::make_mut(few);
+            match place {
+                Ok(at) => return few[at].replace(record),
+                Err(at) if few[FEW - 1].is_none() => {
+                    few[at..].rotate_right(1);
+                    return few[at].replace(record);
                 }
-                Err(_) => self.many = Many::of(self.few.iter_mut().filter_map(Option::take).collect()),
+                Err(_) => *self = Self::Many(Tree::of(few.iter_mut().filter_map(Option::take).collect())),
             }
         }
-        self.many.replace(record)
+        match self {
+            Self::Few(_) => None,
+            Self::Many(tree) => tree.replace(record),
+        }
     }
 
     pub(super) fn take(&mut self, name: &Name<'_>) -> Option<Record> {
-        if !self.many.is_empty() {
-            return self.many.take(name);
+        match self {
+            Self::Few(few) => {
+                let at = find(few, name).ok()?;
+                let few = Arc::make_mut(few);
+                let record = few[at].take();
+                few[at..].rotate_left(1);
+                record
+            }
+            Self::Many(tree) => {
+                let record = tree.take(name);
+                if let Some(left) = tree.leaf().filter(|left| left.len() <= FEW / 2) {
+                    let few = std::array::from_fn(|at| left.get(at).cloned());
+                    *self = Self::Few(Arc::new(few));
+                }
+                record
+            }
         }
-        let at = self.find(name).ok()?;
-        let record = self.few[at].take();
-        self.few[at..].rotate_left(1);
-        record
-    }
-
-    /// Something of each cache line of the first records.
-    pub(super) fn first_hashes(&self) -> u64 {
-        let hash = |at: usize| self.few[at].as_ref().map_or(0, |record| record.hash);
-        hash(0).wrapping_add(hash(3)).wrapping_add(hash(6))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
-        self.few.iter().flatten().chain(self.many.walk(0))
+        self.walk(0)
     }
 
     /// From this hash on.
     pub(super) fn walk(&self, hash: u64) -> impl Iterator<Item = &Record> {
-        let few = self.few.iter().flatten().skip_while(move |record| record.hash < hash);
-        few.chain(self.many.walk(hash))
-    }
-}
-
-/// More records of one hash slot than this are divided.
-const MAX_UNDIVIDED: usize = 4096;
-/// By so many bits of their hashes.
-const PART_BITS: u32 = 8;
-
-/// Many records, in order: in one tree, or, if there are very many, in one for each beginning of a hash. A write copies
-/// one tree that a frozen copy shares, and a hash slot can have any number of keys: all those with one hash tag.
-#[derive(Clone, Debug, Default)]
-struct Many {
-    /// None, one, or one for each beginning of a hash.
-    trees: Vec<Arc<BTreeSet<Record>>>,
-    records: usize,
-}
-
-impl Many {
-    fn of(records: BTreeSet<Record>) -> Self {
-        Self { records: records.len(), trees: vec![Arc::new(records)] }
-    }
-
-    const fn is_empty(&self) -> bool {
-        self.records == 0
-    }
-
-    /// Where records with this hash are.
-    fn part(&self, hash: u64) -> usize {
-        match self.trees.len() {
-            0 | 1 => 0,
-            _ => (hash >> (64 - PART_BITS)) as usize,
-        }
-    }
-
-    fn get(&self, name: &Name<'_>) -> Option<&Record> {
-        self.trees.get(self.part(name.hash))?.get(name as &dyn Named)
-    }
-
-    fn replace(&mut self, record: Record) -> Option<Record> {
-        if self.trees.len() == 1 && self.records >= MAX_UNDIVIDED {
-            self.divide();
-        }
-        let part = self.part(record.hash);
-        let tree = self.trees.get_mut(part);
-        let tree = tree.expect("many records have a tree for each beginning of a hash, or one for all");
-        let before = Arc::make_mut(tree).replace(record);
-        self.records += usize::from(before.is_none());
-        before
-    }
-
-    fn take(&mut self, name: &Name<'_>) -> Option<Record> {
-        let part = self.part(name.hash);
-        let record = Arc::make_mut(self.trees.get_mut(part)?).take(name as &dyn Named)?;
-        self.records -= 1;
-        Some(record)
-    }
-
-    fn divide(&mut self) {
-        let records = std::mem::take(&mut self.trees);
-        let mut parts = vec![BTreeSet::new(); 1 << PART_BITS];
-        for record in records.into_iter().flat_map(Arc::unwrap_or_clone) {
-            parts[(record.hash >> (64 - PART_BITS)) as usize].insert(record);
-        }
-        self.trees = parts.into_iter().map(Arc::new).collect();
-    }
-
-    /// From this hash on.
-    fn walk(&self, hash: u64) -> impl Iterator<Item = &Record> {
-        let first = Name { hash, key: &[] };
-        let mut trees = self.trees.get(self.part(hash)..).unwrap_or_default().iter();
-        let begun =
-            trees.next().map(|tree| tree.range::<dyn Named, _>((Included(&first as &dyn Named), Unbounded)));
-        let rest = trees.flat_map(|tree| tree.iter());
-        begun.into_iter().flatten().chain(rest)
+        let (few, many) = match self {
+            Self::Few(few) => (Some(few), None),
+            Self::Many(tree) => (None, Some(tree.walk(hash))),
+        };
+        let few = few.into_iter().flat_map(|few| few.iter().flatten());
+        few.skip_while(move |record| record.hash < hash).chain(many.into_iter().flatten())
     }
 }
 
@@ -201,7 +161,7 @@ mod tests {
         let hash = |key: u64| key_hash(&key.to_le_bytes());
         let named = |key: u64| record(hash(key), &key.to_string(), key);
         let mut model: BTreeMap<u64, u64> = BTreeMap::new();
-        let keys = 2 * MAX_UNDIVIDED as u64;
+        let keys = 8_192;
         for key in 0..keys {
             assert!(slot.replace(named(key)).is_none());
             model.insert(hash(key), key);
@@ -221,6 +181,38 @@ mod tests {
         assert!(slot.is_empty() && slot.iter().next().is_none());
         assert!(slot.replace(named(1)).is_none());
         assert_eq!(slot.iter().count(), 1);
+    }
+
+    /// Many keys of one hash lie in several leaves, and whole leaves and branches go.
+    #[test]
+    fn keys_of_one_hash_are_found_whatever_goes_beside_them() {
+        for (first, last) in [(0, 3), (7, 29), (20, 40), (1, 39)] {
+            let (mut slot, mut model) = (HashSlot::default(), BTreeMap::new());
+            for index in 0..12_000_u64 {
+                let (hash, key) = (index % 40, format!("{index:05}"));
+                slot.replace(record(hash, &key, index));
+                model.insert((hash, key), index);
+            }
+            let gone: Vec<_> = model
+                .range((first, String::new())..(last, String::new()))
+                .map(|(name, _)| name.clone())
+                .collect();
+            for (hash, key) in gone {
+                assert!(slot.take(&Name { hash, key: key.as_bytes() }).is_some(), "{hash} {key}");
+                model.remove(&(hash, key));
+            }
+            assert!(
+                model
+                    .keys()
+                    .all(|(hash, key)| slot.get(&Name { hash: *hash, key: key.as_bytes() }).is_some())
+            );
+            assert!(slot.iter().map(|record| record.hash).eq(model.keys().map(|(hash, _)| *hash)));
+            for (hash, key) in model.keys() {
+                let name = Name { hash: *hash, key: key.as_bytes() };
+                assert!(slot.take(&name).is_some() && slot.replace(record(*hash, key, 1)).is_none());
+            }
+            assert_eq!(slot.iter().count(), model.len());
+        }
     }
 
     fn record(hash: u64, key: &str, value: u64) -> Record {

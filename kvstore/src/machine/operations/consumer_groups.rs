@@ -1,5 +1,7 @@
 //! Groups of consumers, each of whom gets other entries of a [stream](super::streams) and acknowledges them.
 
+use std::collections::BTreeSet;
+
 use bytes::BytesMut;
 
 use super::{
@@ -248,11 +250,12 @@ fn xpending(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 /// Tells how much a group has not acknowledged, and who of it.
 fn summarize(state: &State, stream: Stream<'_>, group: &Group, reply: &mut BytesMut) -> Outcome {
     let count = stream.pending_count(group.owner);
-    write::array(reply, 4);
+    write::gaps(reply, 4);
     write::count(reply, count as u64);
     let first = stream.pending(group.owner, Id::MIN, Id::MAX).next().map(Id::of);
     let (Some(first), Some(last)) = (first, stream.last_pending(group.owner)) else {
-        (0..3).for_each(|_| write::null(reply));
+        (0..2).for_each(|_| write::null(reply));
+        write::null_array(reply);
         return Ok(());
     };
     write_id(reply, first);
@@ -309,8 +312,15 @@ fn xreadgroup(state: &mut State, operands: Operands<'_>, reply: &mut BytesMut) -
     let (group, consumer) = reading.group.unwrap_or_default();
     let now = state.time()?;
     let (mut wishes, mut left) = (Vec::new(), MAX_DELIVERED);
+    let mut named = BTreeSet::new();
     for (key, id) in &reading.streams {
         let (stream, found) = group_of(state, key, group, IN_XREADGROUP)?;
+        state.afford_bytes(group.len() + consumer.len())?;
+        if state.is_metered() && !named.insert(key) {
+            // What it delivers depends on what the first mention has delivered: at worst all of the stream.
+            expect_reply(state, stream.entries().iter())?;
+            afford(state, stream.entries().len().min(reading.most), 2 * STEPS_OF_A_WRITE)?;
+        }
         let after = match *id {
             b">" => None,
             b"$" | b"+" => return Err(meaningless(id)),

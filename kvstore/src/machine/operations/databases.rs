@@ -42,10 +42,7 @@ fn flushdb(state: &mut State, operands: Operands<'_>, reply: &mut BytesMut) -> O
 fn flushall(state: &mut State, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     check_mode(operands)?;
     state.work(STEPS_OF_ALL_SLOTS * u64::from(COUNT));
-    for (_, space, due) in state.databases() {
-        space.clear();
-        *due = super::super::due::Due::default();
-    }
+    state.databases().for_each(|(_, space)| space.clear());
     state.any_happened();
     ok(reply)
 }
@@ -74,7 +71,7 @@ fn move_key(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut)
         state.in_database(to, |state| {
             let is_free = state.space.get(key).is_none();
             if is_free {
-                state.put_value_of(record, key, record.deadline());
+                state.store_copy(record, key, record.deadline());
                 state.happened(Class::Generic, "move_to", key);
             }
             is_free

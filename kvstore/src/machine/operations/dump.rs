@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     rdb::{
-        Snapshot, Value,
+        Dialect, RdbError, Snapshot, Value,
         packed::crc64,
         write::{string_value, value},
     },
@@ -27,6 +27,16 @@ operations! {
     RESTORE = writes(317, restore).named("restore", -4, Keys::ONE).group("generic").stores().timed();
 }
 
+/// How much more memory than its payload a value may take while it is read.
+const MAX_UNPACKED_BYTES: usize = 128 << 20;
+
+/// Nodes that know no higher level read no later type of value.
+const LAST_TYPE_OF_LEVEL_2: u8 = 26;
+
+fn dialect(state: &State) -> Dialect {
+    if state.is_metered() { Dialect::Redis } else { Dialect::Shortest }
+}
+
 fn dump(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let Some(record) = state.space.get(operands.required()?) else {
         write::null(reply);
@@ -38,9 +48,11 @@ fn dump(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outc
         )));
     }
     expect_bytes(state, record.value_bytes());
-    let (mut payload, version) = match record.kind() {
-        Kind::String => string_value(record.value()),
-        _ => value(record.parts().collect()),
+    let (mut payload, version) = if record.kind() == Kind::String {
+        string_value(record.value())
+    } else {
+        let parts = record.parts().map(|part| state.afford_bytes(part.bytes(&[])).map(|()| part));
+        value(parts.collect::<Result<_, _>>()?, dialect(state))
     };
     payload.put_u16_le(version);
     let checksum = crc64(0, &payload);
@@ -71,7 +83,7 @@ fn restore(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) 
         return Err(Refused::new("BUSYKEY Target key name already exists."));
     }
     let lifetime = number_in(Some(lifetime), i64::MAX, "Invalid TTL value, must be >= 0")?;
-    let value = value_of(payload)?;
+    let value = value_of(state, payload)?;
     let deadline = match lifetime {
         0 => None,
         moment if is_moment => Some(moment),
@@ -86,7 +98,7 @@ fn restore(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) 
     match value {
         Value::String(string) => {
             expect_bytes(state, string.len());
-            state.set_until(key, &string, deadline);
+            state.space.set_until(key, &string, deadline);
         }
         Value::Parts(parts) => {
             state.make(key, &parts)?;
@@ -106,7 +118,7 @@ fn number_in(operand: Option<&[u8]>, most: i64, otherwise: &str) -> Result<u64, 
 }
 
 /// What a payload holds, of any version.
-fn value_of(payload: &[u8]) -> Result<Value, Refused> {
+fn value_of(state: &State, payload: &[u8]) -> Result<Value, Refused> {
     let damaged = || Refused::new("ERR DUMP payload version or checksum are wrong");
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(damaged)?;
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
@@ -115,7 +127,20 @@ fn value_of(payload: &[u8]) -> Result<Value, Refused> {
     let (value, [_, _]) = checked.split_last_chunk().ok_or_else(damaged)?;
     let bad = || Refused::new("ERR Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
-    let value = Snapshot::within(&mut rest).value(*kind).map_err(|_| bad())?;
+    let mut reader = Snapshot::within(&mut rest, dialect(state));
+    if state.is_metered() {
+        reader.limit(MAX_VALUE_BYTES, MAX_UNPACKED_BYTES);
+    } else if *kind > LAST_TYPE_OF_LEVEL_2 {
+        return Err(bad());
+    }
+    let value = reader.value(*kind);
+    state.charge_bytes(MAX_UNPACKED_BYTES.saturating_sub(reader.room()));
+    let value = value.map_err(|error| match error {
+        RdbError::TooLarge => {
+            Refused::new("ERR the value is too large for one command; 'kvstore import' takes larger ones")
+        }
+        _ => bad(),
+    })?;
     match value {
         Value::String(string) if string.len() > MAX_VALUE_BYTES => Err(too_long()),
         Value::Other(what) => {
@@ -130,6 +155,25 @@ fn value_of(payload: &[u8]) -> Result<Value, Refused> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    fn value_of(payload: &[u8]) -> Result<Value, Refused> {
+        let mut state = State::default();
+        state.level = crate::machine::Level::NEWEST;
+        super::value_of(&state, payload)
+    }
+
+    #[test]
+    fn a_payload_that_unpacks_to_too_much_is_refused() {
+        // A list whose element says that it unpacks to 17 MiB.
+        let list = b"\x01\x01\xc3\x02\x80\x01\x10\0\0\0a".to_vec();
+        // An empty stream with a group whose name of 1 MiB is repeated for each of 200 consumers.
+        let (name, consumers) = (vec![b'g'; 1 << 20], b"\x01c\0\0\0\0\0\0\0\0\0".repeat(200));
+        let stream = [&b"\x0f\0\0\0\0\x01\x80\0\x10\0\0"[..], &name, b"\0\0\0\x40\xc8", &consumers].concat();
+        for value in [list, stream] {
+            let refused = value_of(&payload(&value)).map(drop).unwrap_err().0;
+            assert!(refused.contains("too large for one command"), "{refused}");
+        }
+    }
 
     /// With the tail that it needs.
     fn payload(value: &[u8]) -> Vec<u8> {

@@ -127,7 +127,7 @@ fn set_for(
 ) -> Outcome {
     let (key, amount, value) = (operands.required()?, operands.required()?, operands.required()?);
     let deadline = unit.deadline(state, amount, command)?;
-    state.set_until(key, value, Some(deadline));
+    state.space.set_until(key, value, Some(deadline));
     state.happened(Class::String, "set", key);
     state.happened(Class::Generic, "expire", key);
     ok(reply)

@@ -108,7 +108,7 @@ fn expire(
         operands.next();
     }
     let names = names(operands, "ERR Parameter `numFields` should be greater than 0")?;
-    expect(state, names.clone().count(), STEPS_OF_A_CHANGE)?;
+    afford_rewrites(state, key, names.clone())?;
     let clock = state.space.clock;
     let told = state.change_hash(key, |tables| {
         let mut told = Vec::new();
@@ -138,6 +138,13 @@ fn expire(
     }
     write_numbers(reply, &told);
     Ok(())
+}
+
+/// A field that gets another deadline is written anew, with its value.
+fn afford_rewrites<'a>(state: &State, key: &[u8], names: impl Iterator<Item = &'a [u8]> + Clone) -> Outcome {
+    expect(state, names.clone().count(), STEPS_OF_A_CHANGE)?;
+    let fields = state.fields(key)?;
+    state.afford_bytes(names.filter_map(|name| fields.get(name)).map(|field| field.value.len()).sum())
 }
 
 fn write_numbers(reply: &mut BytesMut, numbers: &[i64]) {
@@ -171,7 +178,7 @@ fn hpersist(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut)
     let key = operands.required()?;
     state.find(key, Kind::Hash)?;
     let names = names(operands, NOT_A_COUNT)?;
-    expect(state, names.clone().count(), STEPS_OF_A_CHANGE)?;
+    afford_rewrites(state, key, names.clone())?;
     let clock = state.space.clock;
     let told = state.change_hash(key, |tables| {
         let mut told = Vec::new();

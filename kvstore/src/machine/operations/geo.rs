@@ -94,11 +94,11 @@ fn geopos(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Ou
     let ranking = state.ranking(operands.required()?)?;
     let count = operands.clone().count();
     expect(state, count, STEPS_OF_A_SEARCH)?;
-    write::array(reply, count);
+    write::gaps(reply, count);
     for member in operands {
         match ranking.score(member) {
             Some(score) => write_place(reply, Place::of(score)),
-            None => write::null(reply),
+            None => write::null_array(reply),
         }
     }
     Ok(())

@@ -88,7 +88,7 @@ fn copy(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         state.in_database(target, |state| {
             let may_write = replaces || state.space.get(to).is_none();
             if may_write {
-                state.put_value_of(&record, to, record.deadline());
+                state.store_copy(&record, to, record.deadline());
                 state.happened(Class::Generic, "copy_to", to);
             }
             may_write
@@ -109,7 +109,7 @@ fn moved(state: &mut State, mut operands: Operands<'_>, replaces: bool) -> Resul
         && (is_free || replaces)
         && let Some(record) = state.space.remove(from)
     {
-        state.put_value_of(&record, to, record.deadline());
+        state.store_copy(&record, to, record.deadline());
         state.happened(Class::Generic, "rename_from", from);
         state.happened(Class::Generic, "rename_to", to);
     }

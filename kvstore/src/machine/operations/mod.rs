@@ -164,6 +164,7 @@ macro_rules! operations {
     };
 }
 
+mod assembly;
 pub mod bitfield;
 pub mod bits;
 pub mod blocking;
@@ -317,6 +318,36 @@ pub fn named(name: &[u8]) -> Option<&'static Operation> {
     static NAMES: LazyLock<Names> =
         LazyLock::new(|| Names::of(ALL.iter().map(|operation| &operation.command)));
     ALL.get(NAMES.find(name)?)
+}
+
+/// The least that a command takes.
+const COMMAND_STEPS: u64 = 5;
+
+impl State {
+    /// Whether an operation is in use. Servers propose none before; it would be refused by every replica alike.
+    pub(super) fn allow(&self, operation: &Known) -> Result<(), Refused> {
+        if operation.since <= self.level {
+            return Ok(());
+        }
+        let (since, level) = (operation.since, self.level);
+        Err(Refused(format!(
+            "ERR this operation is in use from level {since} on; the group is at level {level}"
+        )))
+    }
+
+    pub(super) fn run(
+        &mut self,
+        operation: &Known,
+        operands: Operands<'_>,
+        reply: &mut BytesMut,
+    ) -> Result<(), Refused> {
+        self.allow(operation)?;
+        self.work(COMMAND_STEPS);
+        match operation.action {
+            Action::Write(run) => run(self, operands, reply),
+            Action::Read(run) => run(self, operands, reply),
+        }
+    }
 }
 
 /// The largest value, in bytes; a single command carries a little less, with all its arguments. It bounds the cost of every

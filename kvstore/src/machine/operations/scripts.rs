@@ -1,12 +1,17 @@
 //! Scripts, and the texts that a group keeps of them.
 
+mod answers;
+mod caller;
+mod grant;
+mod running;
+
 use bytes::BytesMut;
 
+use self::{caller::Rules, grant::Grant, running::Arguments};
 use super::{
     super::{
         Refused, State,
         codec::{Code, Operands},
-        scripts::{Arguments, Grant, Rules},
     },
     Flags, Keys, Operation, Outcome, ok, reads, writes,
 };

@@ -80,14 +80,16 @@ fn zincrby(state: &mut State, operands: Operands<'_>, reply: &mut BytesMut) -> O
     add(state, operands, vec!["INCR"], reply)
 }
 
-/// Takes those of the known options that come next.
+/// Takes those of the known options that come next; returns each once.
 pub(super) fn take_options(operands: &mut Operands<'_>, known: &[&'static str]) -> Vec<&'static str> {
     let mut found = Vec::new();
     while let Some(next) = operands.clone().next()
         && let Some(option) = known.iter().find(|option| is(next, option))
     {
         operands.next();
-        found.push(*option);
+        if !found.contains(option) {
+            found.push(*option);
+        }
     }
     found
 }

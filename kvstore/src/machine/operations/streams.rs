@@ -39,6 +39,9 @@ operations! {
 pub(super) const STEPS_OF_A_READ: u64 = 4;
 pub(super) const STEPS_OF_A_WRITE: u64 = 80;
 
+/// Scripts can make longer entries than clients can send; a reply, and a block of a backup, must hold one.
+const MAX_ENTRY_BYTES: usize = 32 << 20;
+
 /// An error says that the reply is too long already.
 pub(super) fn check_length(reply: &BytesMut) -> Outcome {
     if reply.len() <= MAX_REPLY_BYTES {
@@ -114,7 +117,8 @@ pub(super) fn expect_reply<'a>(state: &State, entries: impl Iterator<Item = Row<
             )));
         }
     }
-    afford(state, count, STEPS_OF_A_READ)
+    afford(state, count, STEPS_OF_A_READ)?;
+    state.afford_bytes(bytes)
 }
 
 /// The id of a new entry, as the client tells it.
@@ -275,8 +279,12 @@ fn xadd(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     let id = new.after(last, || state.time())?.ok_or_else(|| {
         Refused::new("ERR The ID specified in XADD is equal or smaller than the target stream top item")
     })?;
+    let entry = stream::encode_fields(operands);
+    if state.is_metered() && entry.len() > MAX_ENTRY_BYTES {
+        return Err(Refused(format!("ERR an entry of a stream has at most {MAX_ENTRY_BYTES} bytes")));
+    }
     let removed = state.change(key, Kind::Stream, |tables| {
-        tables.add_entry(id, &stream::encode_fields(operands));
+        tables.add_entry(id, &entry);
         let removed = options.removed(tables.stream());
         tables.trim(removed);
         Ok(removed)

@@ -103,7 +103,7 @@ fn set(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
     }
     let allowed = if_exists.is_none_or(|wanted| state.space.get(key).is_some() == wanted);
     if allowed {
-        state.set_until(key, new, deadline);
+        state.space.set_until(key, new, deadline);
         state.happened(Class::String, "set", key);
         if matches!(lifetime, Lifetime::Is(..)) {
             state.happened(Class::Generic, "expire", key);

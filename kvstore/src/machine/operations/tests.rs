@@ -1,5 +1,7 @@
 //! A replica for the tests of all operations, and what holds for values of all kinds.
 
+mod budgets;
+
 use bytes::Bytes;
 use paxos::{ApplyCommand, Ballot, Chosen, ProposalId, StateMachine};
 use proptest::prelude::*;
@@ -21,9 +23,12 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) fn new() -> Self {
+        Self::at(Level::NEWEST)
+    }
+
+    fn at(level: Level) -> Self {
         let mut replica = Self { machine: Machine::default(), now: 1_000_000 };
-        let newest = Level::NEWEST.0.to_string();
-        replica.apply(codec::encoded(0, RAISE.code, [newest.as_bytes()]).freeze());
+        replica.apply(codec::encoded(0, RAISE.code, [level.to_string().as_bytes()]).freeze());
         replica
     }
 

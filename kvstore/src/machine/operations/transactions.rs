@@ -13,10 +13,9 @@ use super::{
     super::{
         Record, Refused, State,
         codec::{self, Operands},
-        settle,
-        state::COMMAND_STEPS,
+        settle, settle_gaps,
     },
-    Action, Known, MAX_REPLY_BYTES, Operation, Outcome, known, not_an_integer, reads, writes,
+    Action, COMMAND_STEPS, Known, MAX_REPLY_BYTES, Operation, Outcome, known, not_an_integer, reads, writes,
 };
 use crate::resp::{number, write};
 
@@ -43,7 +42,9 @@ fn exec(state: &mut State, operands: Operands<'_>, reply: &mut BytesMut) -> Outc
     for command in &commands {
         let done = state.in_database(command.database, |state| {
             replies.add(touched(state, &command.operands), |reply| {
-                state.run(command.known, command.operands.clone(), reply)
+                state.run(command.known, command.operands.clone(), reply)?;
+                settle_gaps(reply);
+                Ok(())
             })?;
             check_steps(state)
         });
@@ -162,8 +163,23 @@ mod tests {
     use crate::machine::{
         Level,
         codec::Code,
-        operations::{GET, SETRANGE},
+        operations::{GEOPOS, GET, SETRANGE},
     };
+
+    #[test]
+    fn a_place_that_is_missing_is_a_missing_array_and_in_the_log_a_null() {
+        let mut state = State::default();
+        state.level = Level::NEWEST;
+        let geopos = codec::encoded(0, GEOPOS.code, [&b"k"[..], b"a"]);
+        for (run, expected) in [(EXEC_READ, "*1\r\n^1\r\n*-1\r\n"), (EXEC, "*1\r\n*1\r\n_\r\n")] {
+            let transaction = codec::encoded(0, run.code, [&b"0"[..], &geopos]);
+            let (code, operands) = codec::decode(&transaction).unwrap();
+            let mut reply = BytesMut::new();
+            state.start(None);
+            state.run(known(code).unwrap(), operands, &mut reply).unwrap();
+            assert_eq!(reply, expected);
+        }
+    }
 
     #[test]
     fn a_transaction_that_answers_too_much_leaves_nothing_behind() {

@@ -64,6 +64,13 @@ impl<'a> Source<'a> {
         }
     }
 
+    fn bytes(self) -> usize {
+        match self {
+            Self::Ranked(ranking) => ranking.bytes(),
+            Self::Plain(members) => members.bytes(),
+        }
+    }
+
     fn score(self, member: &[u8]) -> Option<f64> {
         match self {
             Self::Ranked(ranking) => ranking.score(member),
@@ -203,6 +210,7 @@ impl<'a> Request<'a> {
 
     fn union(&self, state: &State) -> Result<Vec<Ranked<'a>>, Refused> {
         expect(state, self.sources.iter().map(|(source, _)| source.len()).sum(), STEPS_OF_A_NOTE)?;
+        state.afford_bytes(self.sources.iter().map(|(source, _)| source.bytes()).sum())?;
         let mut found = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.members() {
@@ -221,6 +229,7 @@ impl<'a> Request<'a> {
             return Ok(Vec::new());
         };
         expect(state, first.len().saturating_mul(others.len() + 1), STEPS_OF_A_SEARCH)?;
+        state.afford_bytes(first.bytes().saturating_mul(others.len() + 1))?;
         let chosen = |(member, score): Ranked<'a>| {
             let mut score = number_or_zero(score * weight);
             for (source, weight) in others {

@@ -18,6 +18,13 @@ impl Record {
     pub(in crate::machine) fn with(&self, kind: Kind) -> Result<&Self, Refused> {
         if self.kind() == kind { Ok(self) } else { Err(wrong_type()) }
     }
+
+    /// The bytes of a collection that is small enough to be packed, which each write copies; else 0. It follows from the content
+    /// alone: one that has shrunk may still be a tree here, and packed on a replica that was restored from a snapshot.
+    fn packed_bytes(&self) -> usize {
+        let value = self.tables();
+        (0..self.kind().tables()).map(|table| value.table(table).leaf_bytes()).sum::<Option<_>>().unwrap_or(0)
+    }
 }
 
 impl State {
@@ -44,9 +51,26 @@ impl State {
         kind: Kind,
         work: impl FnOnce(&mut Tables) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        let copied = self.find(key, kind)?.map_or(0, Record::copied_bytes);
+        // Below that level a command must cost what it costs on the nodes of an older release.
+        let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
+        let copied = self.find(key, kind)?.map_or(0, copied);
         self.work((copied / COPIED_BYTES_IN_A_STEP) as u64);
         self.space.change(key, kind, work)
+    }
+
+    /// Changes the hash under a key, an empty one if it is missing.
+    pub(in crate::machine) fn change_hash<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut Tables) -> T,
+    ) -> Result<T, Refused> {
+        self.change(key, Kind::Hash, |tables| Ok(work(tables)))
+    }
+
+    /// Stores the value of a record under a key.
+    pub(in crate::machine) fn store_copy(&mut self, record: &Record, key: &[u8], deadline: Option<u64>) {
+        self.charge_bytes(record.packed_bytes());
+        self.space.put_value_of(record, key, deadline);
     }
 
     /// Stores a collection in the place of whatever is there, for ever; removes the key if it is empty.
@@ -54,13 +78,8 @@ impl State {
         if tables.is_gone(kind) {
             self.space.remove(key);
         } else {
+            self.charge_bytes(tables.sums().0);
             self.space.put_tables(key, kind, tables, self.space.revision, None);
         }
-    }
-
-    /// Stores the value of a record under a key, until a deadline.
-    pub(in crate::machine) fn put_value_of(&mut self, record: &Record, key: &[u8], deadline: Option<u64>) {
-        self.space.put_value_of(record, key, deadline);
-        self.due.note(&self.space, key);
     }
 }

@@ -61,12 +61,15 @@ impl<'a> Members<'a> {
 
     /// The value of a member, if it is there.
     pub(in crate::machine) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
-        let at = self.find(&self.key(name)).ok()?;
-        self.rows.at(at).map(|row| row.value)
+        if self.are_few {
+            self.rows.iter().find(|row| row.key == name).map(|row| row.value)
+        } else {
+            self.rows.get(&self.key(name))
+        }
     }
 
     pub(in crate::machine) fn contains(self, name: &[u8]) -> bool {
-        self.find(&self.key(name)).is_ok()
+        self.get(name).is_some()
     }
 
     const fn hash_bytes(self) -> usize {
@@ -197,6 +200,11 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
+    /// One has an empty name.
+    fn member(number: u16) -> Vec<u8> {
+        if number == 20 { Vec::new() } else { number.to_string().into_bytes() }
+    }
+
     fn content(members: Members<'_>) -> Model {
         members.iter().map(|row| (row.key.to_vec(), row.value.to_vec())).collect()
     }
@@ -228,7 +236,7 @@ mod tests {
             let mut frozen = Vec::new();
             for (step, first, bytes, count) in steps {
                 for name in first..first + count {
-                    let (name, value) = (name.to_string().into_bytes(), vec![b'v'; bytes / 8]);
+                    let (name, value) = (member(name), vec![b'v'; bytes / 8]);
                     match step {
                         0..5 => {
                             let is_new = tables.set_member(&name, &value);
@@ -254,7 +262,7 @@ mod tests {
                 let members = tables.members();
                 prop_assert_eq!(&content(members), &model);
                 for name in 0..260_u16 {
-                    let name = name.to_string().into_bytes();
+                    let name = member(name);
                     prop_assert_eq!(members.get(&name), model.get(&name).map(Vec::as_slice));
                     prop_assert_eq!(members.contains(&name), model.contains_key(&name));
                 }

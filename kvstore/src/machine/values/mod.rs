@@ -14,12 +14,15 @@
 mod access;
 pub(in crate::machine) mod dictionary;
 pub(in crate::machine) mod fields;
+mod key;
 mod parts;
 pub(in crate::machine) mod ranking;
 mod rows;
 mod run;
 pub(in crate::machine) mod stream;
+mod sums;
 mod table;
+mod tree;
 
 use std::ops::{Index, IndexMut};
 

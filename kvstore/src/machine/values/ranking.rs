@@ -75,6 +75,11 @@ impl<'a> Ranking<'a> {
         self.ranks.len()
     }
 
+    /// How many bytes the members take, with their scores.
+    pub(in crate::machine) fn bytes(self) -> usize {
+        self.ranks.bytes()
+    }
+
     /// The score of a member, if it is there.
     pub(in crate::machine) fn score(self, member: &[u8]) -> Option<f64> {
         if self.len() <= FEW {

@@ -1,10 +1,10 @@
 //! Looking at the rows of a [`Table`](super::Table), or of a small one that is packed into its record.
 
-use std::{iter, ops::Range, slice};
+use std::{cmp::Ordering, iter, ops::Range, slice};
 
 use super::{
-    run::{Row, Run},
-    table::{Child, Node},
+    run::{Row, Run, compare},
+    tree::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node},
 };
 
 /// Where rows are.
@@ -55,6 +55,13 @@ impl<'a> Rows<'a> {
             Place::Run(run) => run.len(),
             Place::Branch(children) => children.iter().map(|child| child.sums.bytes).sum(),
         }
+    }
+
+    /// How many bytes they take, if one leaf can hold them.
+    pub(super) fn leaf_bytes(self) -> Option<usize> {
+        (self.rows <= MAX_LEAF_ROWS)
+            .then(|| self.bytes())
+            .filter(|bytes| self.rows == 1 || *bytes <= MAX_LEAF_BYTES)
     }
 
     /// The row at a position.
@@ -132,14 +139,16 @@ impl<'a> Rows<'a> {
             match rows.place {
                 Place::Run(run) => {
                     for (at, row) in Run(run).enumerate() {
-                        if row.key >= key {
-                            return if row.key == key { Ok(before + at) } else { Err(before + at) };
+                        match compare(row.key, key) {
+                            Ordering::Less => {}
+                            Ordering::Equal => return Ok(before + at),
+                            Ordering::Greater => return Err(before + at),
                         }
                     }
                     return Err(before + rows.rows);
                 }
                 Place::Branch(children) => {
-                    let behind = children.partition_point(|child| *child.first <= *key);
+                    let behind = children.partition_point(|child| child.first.is_at_most(key));
                     let (passed, rest) = children.split_at(behind.saturating_sub(1));
                     before += passed.iter().map(|child| child.sums.rows).sum::<usize>();
                     let Some(child) = rest.first() else {
@@ -153,7 +162,19 @@ impl<'a> Rows<'a> {
 
     /// What the row with this key holds, among rows that are in order of their keys.
     pub(in crate::machine) fn get(self, key: &[u8]) -> Option<&'a [u8]> {
-        self.at(self.find(key).ok()?).map(|row| row.value)
+        let mut rows = self;
+        loop {
+            match rows.place {
+                Place::Run(run) => {
+                    let row = Run(run).find(|row| compare(row.key, key).is_ge())?;
+                    return (row.key == key).then_some(row.value);
+                }
+                Place::Branch(children) => {
+                    let behind = children.partition_point(|child| child.first.is_at_most(key));
+                    rows = Self::of(children.get(behind.checked_sub(1)?)?);
+                }
+            }
+        }
     }
 }
 

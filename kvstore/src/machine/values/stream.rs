@@ -299,7 +299,7 @@ impl<'a> Stream<'a> {
     pub(in crate::machine) fn consumers(
         self,
         group: &Group,
-    ) -> impl ExactSizeIterator<Item = (&'a [u8], Consumer)> {
+    ) -> impl ExactSizeIterator<Item = (&'a [u8], Consumer)> + use<'a> {
         let rows = self.0.table(CONSUMERS);
         let places = group.owner.rows(rows);
         let mut consumers = rows.from(places.start);

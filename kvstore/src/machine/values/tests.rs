@@ -14,6 +14,11 @@ fn rebuilt(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {
     table
 }
 
+/// Short and long keys, many of which begin alike.
+fn name(key: u32) -> Vec<u8> {
+    [&vec![key as u8 % 3; key as usize % 40][..], &key.to_be_bytes()].concat()
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Insert(usize, usize, usize),
@@ -31,6 +36,17 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0..2_000_usize, many).prop_map(|(at, many)| Step::Remove(at..at + many)),
         1 => Just(Step::Freeze),
     ]
+}
+
+/// Each node on the way takes two: what it holds, and its count.
+#[test]
+fn the_first_write_to_a_frozen_table_copies_a_few_nodes_and_nothing_for_each_child() {
+    let mut table = Table::default();
+    (0..50_000_u32).for_each(|key| _ = table.set(&key.wrapping_mul(0x9e37_79b9).to_be_bytes(), b"value"));
+    let frozen = table.clone();
+    let copied = allocation_counter::measure(|| _ = table.set(&[7; 4], b"new"));
+    assert!(copied.count_total <= 16, "{copied:?}");
+    assert_eq!((frozen.len(), table.len()), (50_000, 50_001));
 }
 
 proptest! {
@@ -88,7 +104,8 @@ proptest! {
     ) {
         let (mut table, mut model) = (Table::default(), std::collections::BTreeMap::new());
         for (sets, key, bytes) in steps {
-            let (key, value) = (key.to_be_bytes().to_vec(), vec![7; bytes]);
+            // Some rows fill a leaf by themselves.
+            let (key, value) = (name(key), vec![7; if bytes == 29 { 5_000 } else { bytes }]);
             if sets || bytes > 20 {
                 prop_assert_eq!(table.set(&key, &value), model.insert(key, value).is_none());
             } else {
@@ -96,7 +113,7 @@ proptest! {
             }
         }
         for key in 0..700_u32 {
-            prop_assert_eq!(table.rows().get(&key.to_be_bytes()), model.get(&key.to_be_bytes()[..]).map(Vec::as_slice));
+            prop_assert_eq!(table.rows().get(&name(key)), model.get(&name(key)).map(Vec::as_slice));
         }
         let rows: Vec<_> = model.clone().into_iter().collect();
         prop_assert_eq!(table.sums(), rebuilt(&rows).sums());

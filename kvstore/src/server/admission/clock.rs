@@ -68,14 +68,19 @@ impl Clock {
 
     /// Says between which times the nodes agree that it is, and what a group's clock shows already. A time that has been shown
     /// is not taken back: while the clock is ahead it goes on at nine tenths of its speed.
+    ///
+    /// If only two nodes are heard and their clocks disagree, the log is the third witness: the one that is nearer to it is
+    /// right. A clock that went on from the log alone would be late by as long as nobody wrote, until the third node is heard;
+    /// then it would leap, over the deadlines that were set meanwhile.
     pub(super) fn set(&self, agreed: &RangeInclusive<u64>, shown: u64) {
+        let [low, high] = [*agreed.start(), *agreed.end()];
+        let likely = if high.abs_diff(shown) < low.abs_diff(shown) { high } else { low };
         let elapsed = self.elapsed_millis();
         let mut set_at = self.set_at.lock().unwrap_or_else(PoisonError::into_inner);
         let since = elapsed.saturating_sub(*set_at);
-        let slowed =
-            self.now().map(|now| if now > *agreed.end() { now.saturating_sub(since / 10) } else { now });
+        let slowed = self.now().map(|now| if now > high { now.saturating_sub(since / 10) } else { now });
         *set_at = elapsed;
-        let time = (*agreed.start()).max(slowed.unwrap_or_default()).max(shown);
+        let time = likely.max(slowed.unwrap_or_default()).max(shown);
         self.origin.store(time.saturating_sub(elapsed).max(1), Relaxed);
     }
 }
@@ -95,5 +100,20 @@ mod tests {
         assert!(clock.now() >= Some(2_000_000), "it is later for certain");
         clock.set(&(1..=1), 0);
         assert!(clock.now() >= Some(2_000_000), "no time is taken back");
+    }
+
+    #[test]
+    fn of_two_clocks_that_disagree_the_log_knows_the_right_one() {
+        let set = |agreed: RangeInclusive<u64>, shown: u64| {
+            let clock = Clock::default();
+            clock.set(&agreed, shown);
+            clock.now().expect("it was set") / 100_000 * 100_000
+        };
+        let hour = 3_600_000;
+        // Nobody had written for ten seconds.
+        assert_eq!(set(10 * hour..=13 * hour, 10 * hour - 10_000), 10 * hour, "one is ahead");
+        assert_eq!(set(7 * hour..=10 * hour, 10 * hour - 10_000), 10 * hour, "one is behind");
+        assert_eq!(set(10 * hour..=13 * hour, 10 * hour + 5), 10 * hour, "they differ by a little, too");
+        assert_eq!(set(10 * hour..=13 * hour, 0), 10 * hour, "nothing was ever written");
     }
 }

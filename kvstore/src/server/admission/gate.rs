@@ -10,6 +10,7 @@ use std::{
 };
 
 use clap::Args;
+use futures_util::future::join_all;
 use paxos::{NodeId, Slot, metrics::Counter, node::Read};
 use tokio::{
     sync::watch,
@@ -24,14 +25,14 @@ use crate::{
     },
     resp::Value,
     server::{Shared, groups::value},
-    together::all,
 };
 
 /// How often the nodes look at what the others say.
 const PERIOD: Duration = Duration::from_millis(200);
 /// At so many groups each time, if their level can rise at all.
 const GROUPS_AT_ONCE: usize = 64;
-/// A node that was just started hears nobody yet and has not applied its log: what it does not know is no obstacle.
+/// A node that was just started hears nobody yet and has not applied its log: what it does not know is no obstacle, and others may
+/// just be starting for the first time.
 const START: Duration = Duration::from_secs(3);
 
 /// What the cluster may use while it is upgraded.
@@ -109,7 +110,7 @@ impl Gate {
     /// last node upgraded. Returns at once as a rule.
     pub async fn wait_for(&self, operation: &Operation, patience: Duration) {
         let since = operation.since();
-        if since > Level::FIRST {
+        if since > Level::FIRST && since > self.level() {
             let mut in_use = self.in_use.subscribe();
             let settled = in_use.wait_for(|in_use| in_use.level >= since || in_use.obstacle.is_some());
             let _ = tokio::time::timeout(patience, settled).await;
@@ -174,15 +175,22 @@ impl Gate {
         *self.peers.write().unwrap_or_else(PoisonError::into_inner) = heard;
     }
 
-    /// The level to which a group can rise, or what is in its way.
-    fn attainable(&self, group: &paxos::node::Group, present: Level) -> Result<Level, String> {
+    /// The level to which a group can rise, or what is in its way. Members whose disk is not known have never taken part:
+    /// after a while they are no longer waited for.
+    fn attainable(
+        &self,
+        group: &paxos::node::Group,
+        present: Level,
+        waits_for_new: bool,
+    ) -> Result<Level, String> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         let membership = group.membership();
         let membership = membership.borrow();
-        attainable(
-            present,
-            membership.members.iter().map(|member| (member.node, peers.get(&member.node).copied())),
-        )
+        let members = membership.members.iter();
+        let members = members.map(|member| (member, peers.get(&member.node).copied()));
+        let counted =
+            members.filter(|(member, facts)| facts.is_some() || member.storage.is_some() || waits_for_new);
+        attainable(present, counted.map(|(member, facts)| (member.node, facts)))
     }
 }
 
@@ -221,24 +229,25 @@ async fn raise_levels(shared: &Shared) {
         tick.tick().await;
         let mut groups: Vec<usize> = turns.by_ref().take(levels.len().min(GROUPS_AT_ONCE)).collect();
         groups.retain(|group| levels[*group] < Level::NEWEST);
-        let found = all(groups.iter().map(|group| shared.level_of(*group))).await;
+        let found = join_all(groups.iter().map(|group| shared.level_of(*group))).await;
         for (group, found) in groups.iter().zip(found) {
             levels[*group] = found.unwrap_or(levels[*group]);
         }
         groups.retain(|group| levels[*group] < Level::NEWEST);
 
+        let is_new = shared.uptime() <= START;
         let mut obstacle = None;
         let mut ready = Vec::new();
         for group in groups {
-            match shared.gate.attainable(&shared.groups[group], levels[group]) {
+            match shared.gate.attainable(&shared.groups[group], levels[group], is_new) {
                 Ok(level) => ready.push((group, level)),
                 Err(why) => obstacle = Some(why),
             }
         }
         let level = levels.iter().copied().min().unwrap_or(Level::NEWEST);
-        shared.gate.set_in_use(InUse { level, obstacle: obstacle.filter(|_| shared.uptime() > START) });
+        shared.gate.set_in_use(InUse { level, obstacle: obstacle.filter(|_| !is_new) });
         ready.retain(|(group, _)| shared.groups[*group].is_leader());
-        all(ready.into_iter().map(|(group, level)| shared.raise(group, level))).await;
+        join_all(ready.into_iter().map(|(group, level)| shared.raise(group, level))).await;
     }
 }
 

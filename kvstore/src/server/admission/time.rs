@@ -5,13 +5,13 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use futures_util::future::join_all;
 use paxos::{NodeId, Slot, node::Read};
 
 use crate::{
-    machine::{Level, operations as op},
+    machine::{Level, MAX_REMOVED_AT_ONCE, operations as op},
     resp::Value,
     server::{Shared, groups::value},
-    together::all,
 };
 
 /// Keys are gone at the latest so long after their deadline, and the time that a write takes, if there are few groups.
@@ -23,15 +23,23 @@ const GROUPS_AT_ONCE: usize = 16;
 /// whose time is over. Never ends.
 pub(super) async fn keep_time(shared: &Shared) {
     let mut turns = (0..shared.groups.len()).cycle();
+    let mut removed = Vec::new();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        // A timer would make a millisecond of no time.
+        let pause = pause(&std::mem::take(&mut removed));
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
         // The first level knows no time.
         if shared.gate.level() <= Level::FIRST {
             continue;
         }
         let groups = turns.by_ref().take(shared.groups.len().min(GROUPS_AT_ONCE));
-        let led: Vec<usize> = groups.filter(|group| shared.groups[*group].is_leader()).collect();
-        let found = all(led.iter().map(|group| shared.due(*group))).await;
+        let is_led = |group: &usize| shared.groups[*group].is_leader();
+        // While two clocks disagree, the log says which of them is right, on every node: any may lead next.
+        let is_open = shared.agreed_time().is_some_and(|agreed| agreed.start() < agreed.end());
+        let asked: Vec<usize> = groups.filter(|group| is_open || is_led(group)).collect();
+        let found = join_all(asked.iter().map(|group| shared.due(*group))).await;
         let shown = found.iter().flatten().map(|(_, clock)| *clock).max().unwrap_or_default();
         if let Some(agreed) = shared.agreed_time() {
             shared.gate.clock.set(&agreed, shown);
@@ -43,9 +51,17 @@ pub(super) async fn keep_time(shared: &Shared) {
             continue;
         };
         let is_due = |due: &(u64, u64)| (1..=now).contains(&due.0);
-        let due = led.into_iter().zip(found).filter(|(_, found)| found.as_ref().is_some_and(is_due));
-        all(due.map(|(group, _)| shared.tick(group))).await;
+        let due = asked.into_iter().zip(found);
+        let due = due.filter(|(group, found)| is_led(group) && found.as_ref().is_some_and(is_due));
+        removed = join_all(due.map(|(group, _)| shared.tick(group))).await;
     }
+}
+
+/// Until one looks again, after groups have removed so many keys: none if one of them has more that are due. What clients write
+/// comes between two ticks, and waits for one at most.
+fn pause(removed: &[u64]) -> Duration {
+    let is_more_due = removed.iter().any(|removed| *removed >= MAX_REMOVED_AT_ONCE as u64);
+    if is_more_due { Duration::ZERO } else { PERIOD }
 }
 
 impl Shared {
@@ -79,18 +95,21 @@ impl Shared {
         }
     }
 
-    async fn tick(&self, group: usize) {
+    /// Has a group remove keys whose time is over; tells how many.
+    async fn tick(&self, group: usize) -> u64 {
         let draft = self.draft(&op::TICK, 0, []);
-        match self.writers[group].write_one(draft, self.settings.request_timeout).await {
-            Ok(reply) => {
-                if let Ok(Value::Integer(removed)) = value(&reply) {
-                    self.gate.expired.add(removed.unsigned_abs());
-                }
-            }
+        let removed = match self.writers[group].write_one(draft, self.settings.request_timeout).await {
+            Ok(reply) => match value(&reply) {
+                Ok(Value::Integer(removed)) => removed.unsigned_abs(),
+                _ => 0,
+            },
             Err(error) => {
                 tracing::debug!(group, ?error, "keys whose time is over could not be removed yet");
+                0
             }
-        }
+        };
+        self.gate.expired.add(removed);
+        removed
     }
 }
 
@@ -107,6 +126,13 @@ fn median(voters: usize, mut clocks: Vec<Duration>) -> Option<RangeInclusive<u64
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_group_with_more_keys_that_are_due_goes_on_at_once() {
+        assert_eq!(pause(&[]), PERIOD);
+        assert_eq!(pause(&[3, 999]), PERIOD);
+        assert_eq!(pause(&[3, 1_000]), Duration::ZERO);
+    }
 
     #[test]
     fn the_time_is_what_most_clocks_show() {

@@ -7,9 +7,7 @@ use bytes::BytesMut;
 use super::{
     ALWAYS, COMMANDS, Context, Flags, Row, Run, Told, find, listed,
     subcommands::{Subcommand, named},
-    users::{
-        CATEGORIES, DEFAULT, Denied, Selector, User, category, hexadecimal, millis, with_whole_parentheses,
-    },
+    users::{CATEGORIES, DEFAULT, Denied, Selector, User, category, millis, with_whole_parentheses},
 };
 use crate::{
     machine::operations as op,
@@ -234,7 +232,7 @@ fn generated(args: Args<'_>) -> Result<String, String> {
     let mut random = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut random)
         .map_err(|error| format!("ERR this machine gives no random numbers: {error}"))?;
-    let mut text = hexadecimal(&random);
+    let mut text = number::hexadecimal(&random);
     text.truncate(bits.div_ceil(4));
     Ok(text)
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use paxos::{NodeId, SnapshotError, TransferError, core::TransferRejection, node::Group};
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,6 @@ use super::{ALWAYS, Context, Flags, Row, Run, Told};
 use crate::{
     resp::{Args, is, number, write},
     server::{Shared, status::MemberReport, texts::SYNTAX_ERROR},
-    together::all,
 };
 
 pub(super) const ROWS: &[Row] = &[
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Row] = &[
         ALWAYS,
         Run::Later(|cx| {
             Box::pin(async {
-                let report = cx.shared.report().await;
+                let report = cx.shared.report_to(cx.session.door).await;
                 json(&report, cx)
             })
         }),
@@ -180,7 +180,7 @@ async fn leader(shared: &Shared, args: Args<'_>) -> Result<Vec<Outcome>, String>
     let to = node_id(args.get(2))?;
     let groups = Options::parse(args, 3)?.groups(shared)?;
     let patience = shared.settings.request_timeout;
-    Ok(all(groups.into_iter().map(|group| transfer(group, to, patience))).await)
+    Ok(join_all(groups.into_iter().map(|group| transfer(group, to, patience))).await)
 }
 
 fn told_leader(group: &Group) -> Outcome {
@@ -226,7 +226,7 @@ async fn snapshot(shared: &Shared, args: Args<'_>) -> Result<Vec<Outcome>, Strin
         return Err("ERR unknown subcommand. Try KV.SNAPSHOT SAVE.".into());
     }
     let groups = Options::parse(args, 2)?.groups(shared)?;
-    Ok(all(groups.into_iter().map(save)).await)
+    Ok(join_all(groups.into_iter().map(save)).await)
 }
 
 async fn save(group: &Group) -> Outcome {

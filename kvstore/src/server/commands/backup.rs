@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
-
 use super::{Context, Flags, Row, Run, Told, admin::json};
 use crate::{
     backup::running::{NotBegun, Running},
@@ -17,9 +15,6 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     Run::Later(|cx| Box::pin(backup(cx))),
     "Backs up all keys: BEGIN tells what there is, NEXT returns a piece of the file, an empty one at its end",
 )];
-
-/// The backup that is read over a connection, if any.
-pub(in crate::server) type Slot = Arc<Mutex<Option<Running>>>;
 
 async fn backup(cx: &mut Context<'_>) -> Told {
     let (shared, what) = (cx.shared, cx.args.get(1));

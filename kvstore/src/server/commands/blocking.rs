@@ -13,8 +13,9 @@
 //!   effect. What certainly did not happen is tried again while the client waits; if the outcome stays unknown, the client is told.
 //! - Nothing is proposed for a client that has left. If it leaves later, or its node dies with the answer, the element is gone, as in
 //!   Redis; `BLMOVE` and `XREADGROUP` keep it where others find it.
-//! - No write is missed. The keys are watched before the first look, which is linearizable, and a snapshot that replaces the state
-//!   wakes everybody. The leader has no part in a wait, so it goes on when another node leads.
+//! - No write is missed. The keys are watched before the first look, a snapshot that replaces the state wakes everybody, and nobody is
+//!   told that there is nothing before a linearizable look has shown it. The leader has no part in a wait, so it goes on when another
+//!   node leads.
 //! - A node that stops ends the connections of those who wait, and one that no longer serves their keys sends them elsewhere.
 //!
 //! Every operation with [`Flags::BLOCKING`](crate::commands::Flags::BLOCKING) is carried out so.
@@ -22,12 +23,13 @@
 use std::{
     collections::BTreeMap,
     future::{pending, ready},
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::{BufMut, Bytes};
-use paxos::{ProposeError, Slot, node::Read};
+use paxos::{ProposeError, ReadError, Slot, node::Read};
 use tokio::time::{sleep, sleep_until};
 
 use super::{Context, Run, Told};
@@ -44,6 +46,7 @@ use crate::{
         waits::{Unblock, gone},
         writer::{Draft, WriteError},
     },
+    tls::Door,
 };
 
 /// What carries such a command out.
@@ -59,7 +62,8 @@ async fn carry_out(cx: &mut Context<'_>) -> Told {
     let operation = op::named(args.get(0)).ok_or("ERR unknown command")?;
     shared.gate.wait_for_command(operation, args.len(), shared.settings.request_timeout).await;
     shared.admit(operation, args.len() - 1)?;
-    let mut waiter = Waiter { operation, args, ends: BTreeMap::new(), group: 0 };
+    let (database, door) = (cx.session.database, cx.session.door);
+    let mut waiter = Waiter { shared, database, door, operation, args, ends: BTreeMap::new(), group: 0 };
     waiter.group = waiter.find_group(cx)?;
     let keys = awaited(operation.command.keys, args.len(), |at| args.get(at));
     let keys: Vec<_> = keys.map(|at| args.get(at)).take(MAX_KEYS + 1).collect();
@@ -90,11 +94,18 @@ const HERE: Read = Read::Stale { at_least: Slot::ZERO };
 /// A pause between two attempts while nobody leads, or too much is open.
 const AGAIN: Duration = Duration::from_millis(50);
 
+/// A client that finds nothing to take waits, as what was just stored is news here in a moment. After so long, or when its time is over,
+/// the leader is asked: a node that is cut off would have its clients wait in vain.
+const MAX_DOUBT: Duration = Duration::from_millis(100);
+
 /// For so many keys one client may wait: each takes some hundred bytes.
 const MAX_KEYS: usize = 10_000;
 
 /// A client that may have to wait, and its command.
 struct Waiter<'a> {
+    shared: &'a Shared,
+    database: u8,
+    door: Door,
     operation: &'static Operation,
     args: Args<'a>,
     /// What stands for those that mean the end of a stream, which is another one later.
@@ -108,13 +119,15 @@ enum Found {
     /// The places of keys among the arguments, and how many elements each of them has.
     Elements(Vec<(usize, usize)>),
     Error(String),
+    /// This node has left the group. The client is called when it is known where it should wait.
+    Elsewhere,
 }
 
 impl Waiter<'_> {
     /// The group of the keys; an error tells the client to go elsewhere.
     fn find_group(&self, cx: &Context<'_>) -> Result<usize, String> {
-        let stays = cx.session.read_only && !self.operation.is_write();
-        cx.shared.group_for(self.operation.command.keys, self.args, stays)
+        let only_reads = !self.operation.is_write();
+        cx.shared.group_for(self.operation.command.keys, self.args, cx.session, only_reads)
     }
 
     fn is_in_group(&self) -> bool {
@@ -141,16 +154,16 @@ impl Waiter<'_> {
             return cx.write(self.group, self.args.get(1), self.draft(cx)).await.map(unless_null);
         }
         if !self.operation.is_write() {
-            let answer = self.read(cx, fresh).await?;
+            let answer = self.read(fresh).await?;
             if answer.is_none() {
-                self.fix_ends(cx).await?;
+                self.fix_ends().await?;
             }
             return Ok(answer);
         }
-        // Where there is something, this node knows it as a rule.
-        let found = match self.look(cx, HERE).await? {
-            found @ Found::Elements(_) => found,
-            _ => self.look(cx, fresh).await?,
+        // Where there is something, this node knows it as a rule, or hears of it in a moment.
+        let found = match self.look(HERE).await? {
+            Found::Error(_) => self.look(fresh).await?,
+            found => found,
         };
         self.take(cx, watch, found).await
     }
@@ -164,6 +177,14 @@ impl Waiter<'_> {
     ) -> Result<Option<Bytes>, String> {
         let line = Arc::clone(&cx.session.line);
         let waiting = line.wait.begin();
+        // Others have been asked already whether there is something to read, or for a group.
+        let mut is_in_doubt = self.operation.is_write() && !self.is_in_group();
+        // Goes on beside the rest: who waits for the leader must not lose its turn to those behind it.
+        let latest = Instant::now() + MAX_DOUBT;
+        let mut asked = pin!(async {
+            sleep_until(deadline.map_or(latest, |deadline| deadline.min(latest)).into()).await;
+            self.look(self.shared.settings.read).await
+        });
         loop {
             if cx.shared.clients.are_stopping() || line.end().is_some() {
                 break;
@@ -184,7 +205,14 @@ impl Waiter<'_> {
                         return Ok(answer);
                     }
                 }
-                () = until(deadline) => return Ok(None),
+                found = &mut asked, if is_in_doubt => {
+                    is_in_doubt = false;
+                    let answer = self.take(cx, watch, found?).await?;
+                    if answer.is_some() {
+                        return Ok(answer);
+                    }
+                }
+                () = until(deadline), if !is_in_doubt => return Ok(None),
             }
         }
         cx.session.close = true;
@@ -198,9 +226,9 @@ impl Waiter<'_> {
         cx.shared.pause.wait(self.operation.is_write(), is_over).await;
         self.find_group(cx)?;
         if !self.operation.is_write() {
-            return self.read(cx, HERE).await;
+            return self.read(HERE).await;
         }
-        match self.look(cx, HERE).await? {
+        match self.look(HERE).await? {
             // That a key has come to hold something else is no news to who waits for a list.
             Found::Error(_) if !self.is_in_group() => Ok(None),
             found => self.take(cx, watch, found).await,
@@ -216,14 +244,30 @@ impl Waiter<'_> {
         cx.shared.draft_of(cx.session, self.operation, self.operands())
     }
 
-    async fn read(&self, cx: &Context<'_>, read: Read) -> Result<Option<Bytes>, String> {
-        let query = cx.shared.query(self.operation, cx.session.database, self.operands());
-        cx.shared.ask(self.group, read, query).await.map(unless_null)
+    async fn ask<'k>(
+        &self,
+        read: Read,
+        operation: &Operation,
+        operands: impl IntoIterator<Item = &'k [u8], IntoIter: Clone>,
+    ) -> Result<Bytes, ReadError> {
+        let query = self.shared.query(operation, self.database, operands);
+        self.shared.groups[self.group].query(read, query).await
     }
 
-    async fn look(&self, cx: &Context<'_>, read: Read) -> Result<Found, String> {
-        let query = cx.shared.query(&op::ATTEMPT, cx.session.database, self.args.from(0));
-        let answer = cx.shared.ask(self.group, read, query).await?;
+    fn told(&self, error: &ReadError) -> String {
+        self.shared.told_of_read(error, self.group, self.args.get(1), self.door)
+    }
+
+    async fn read(&self, read: Read) -> Result<Option<Bytes>, String> {
+        let answer = self.ask(read, self.operation, self.operands()).await;
+        answer.map(unless_null).map_err(|error| self.told(&error))
+    }
+
+    async fn look(&self, read: Read) -> Result<Found, String> {
+        let answer = match self.ask(read, &op::ATTEMPT, self.args.from(0)).await {
+            Err(ReadError::Left) => return Ok(Found::Elsewhere),
+            answer => answer.map_err(|error| self.told(&error))?,
+        };
         Ok(match value(&answer) {
             Err(error) => Found::Error(error),
             Ok(Value::Array(found)) => {
@@ -246,6 +290,7 @@ impl Waiter<'_> {
     ) -> Result<Option<Bytes>, String> {
         let keys = match found {
             Found::Nothing => return Ok(None),
+            Found::Elsewhere => return self.find_group(cx).map(|_| None),
             Found::Error(error) => return Err(error),
             Found::Elements(keys) => keys,
         };
@@ -263,12 +308,12 @@ impl Waiter<'_> {
                 sleep(AGAIN).await;
                 Ok(None)
             }
-            Err(error) => Err(cx.shared.told(&error, self.group, self.args.get(1))),
+            Err(error) => Err(cx.shared.told(&error, self.group, self.args.get(1), cx.session.door)),
         }
     }
 
     /// To an `XREAD` that waits `$` means the entry that is the last one now, whatever comes later.
-    async fn fix_ends(&mut self, cx: &Context<'_>) -> Told {
+    async fn fix_ends(&mut self) -> Told {
         let args = self.args;
         let keys: Vec<usize> = self.operation.command.keys.places(args.len(), |at| args.get(at)).collect();
         let ids = keys.iter().map(|at| at + keys.len());
@@ -277,9 +322,9 @@ impl Waiter<'_> {
         if ends.is_empty() {
             return Ok(());
         }
-        let query =
-            cx.shared.query(&op::XLAST, cx.session.database, ends.iter().map(|(key, _)| args.get(*key)));
-        if let Value::Array(last) = value(&cx.shared.ask(self.group, HERE, query).await?)? {
+        let streams = ends.iter().map(|(key, _)| args.get(*key));
+        let last = self.ask(HERE, &op::XLAST, streams).await.map_err(|error| self.told(&error))?;
+        if let Value::Array(last) = value(&last)? {
             self.ends = ends.into_iter().zip(last).map(|((_, id), last)| (id, last.to_text())).collect();
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use bytes::BytesMut;
 
 use super::{
-    ALWAYS, Context, Flags, Row, Run, Told,
+    ALWAYS, COMMANDS, Context, Flags, Row, Run, Told,
     subcommands::{Subcommand, named},
     tracking,
 };
@@ -13,8 +13,10 @@ use crate::{
     resp::{Args, is, number, write},
     server::{
         Session, Shared,
-        clients::Muted,
+        pubsub::subscriptions::Kind,
+        session::Muted,
         texts::{SYNTAX_ERROR, ok, shown},
+        tracking::choice::{Choice, Mode},
         waits::Unblock,
     },
 };
@@ -110,11 +112,7 @@ fn tell(name: &str, session: &Session, reply: &mut BytesMut) {
         "getname" if session.name.is_empty() => write::null(reply),
         "getname" => write::bulk(reply, session.name.as_bytes()),
         "id" => write::count(reply, session.id),
-        "info" => {
-            let mut line = String::new();
-            session.describe(&mut line);
-            write::bulk(reply, line.as_bytes());
-        }
+        "info" => write::bulk(reply, describe(session).as_bytes()),
         _ => ok(reply),
     }
 }
@@ -231,21 +229,71 @@ impl Type {
 }
 
 fn list(shared: &Shared, options: Args<'_>, reply: &mut BytesMut) -> Told {
-    let found = match options.len() {
-        0 => shared.clients.list(|_| true),
+    let mut found = String::new();
+    let mut tell = |session: &Session| {
+        found += &describe(session);
+    };
+    match options.len() {
+        0 => shared.clients.for_each(tell),
         2 if is(options.get(0), "TYPE") => {
             let kind = Type::parse(options.get(1))?;
-            shared.clients.list(|session| Type::of(session) == kind)
+            shared.clients.for_each(|session| {
+                if Type::of(session) == kind {
+                    tell(session);
+                }
+            });
         }
         2.. if is(options.get(0), "ID") => {
             let ids: Option<Vec<u64>> = options.from(1).map(client_id).collect();
             let ids = ids.ok_or("ERR Invalid client ID")?;
-            shared.clients.list(|session| ids.contains(&session.id))
+            shared.clients.for_each(|session| {
+                if ids.contains(&session.id) {
+                    tell(session);
+                }
+            });
         }
         _ => return Err(SYNTAX_ERROR.into()),
-    };
+    }
     write::bulk(reply, found.as_bytes());
     Ok(())
+}
+
+/// One line of `CLIENT LIST`.
+pub(super) fn describe(session: &Session) -> String {
+    let line = &session.line;
+    let own = session.own.map(|own| own.to_string()).unwrap_or_default();
+    let [requests, answers] = line.waiting();
+    let [channels, patterns, shards] = Kind::ALL.map(|kind| line.subscriptions.count(kind));
+    let last = line.last_command().and_then(|index| COMMANDS.get(index));
+    format!(
+        "id={} addr={} laddr={own} name={} age={} flags={} db={} sub={channels} psub={patterns} ssub={shards} \
+         qbuf={requests} omem={answers} tot-mem={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}\n",
+        session.id,
+        session.peer,
+        session.name,
+        session.connected.elapsed().as_secs(),
+        flags(session),
+        session.database,
+        requests + answers,
+        last.map_or("NULL", |row| row.name),
+        session.access.name(),
+        Choice::redirect_shown(session.tracking),
+        if session.resp3 { 3 } else { 2 },
+        session.library.0,
+        session.library.1,
+    )
+}
+
+/// What Redis says of a client in a letter each.
+fn flags(session: &Session) -> String {
+    let flags = [
+        ('P', session.line.subscriptions.are_there()),
+        ('b', session.line.wait.is_on()),
+        ('t', session.tracking.is_some()),
+        ('B', session.tracking.is_some_and(|choice| choice.mode == Mode::Broadcast)),
+    ];
+    let set: String = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
+    if set.is_empty() { "N".into() } else { set }
 }
 
 /// Which clients `CLIENT KILL` is to disconnect: those of which all of this is true.

@@ -45,7 +45,7 @@ const KNOWN: &[Subcommand] = &[
 ];
 
 async fn cluster(cx: &mut Context<'_>) -> Told {
-    let Context { shared, args, reply, .. } = cx;
+    let Context { shared, args, reply, session, .. } = cx;
     if !shared.answers_cluster() {
         return Err(NO_CLUSTER.into());
     }
@@ -53,7 +53,7 @@ async fn cluster(cx: &mut Context<'_>) -> Told {
         return Ok(());
     };
     shared.wait_for_leaders().await;
-    let topology = shared.topology(shared.is_cluster() || name == "leaders");
+    let topology = shared.topology(shared.is_cluster() || name == "leaders", session.door);
     match name {
         "countkeysinslot" => {
             let keys = keys_in_slot(shared, slot(args.get(2))?, usize::MAX).await?;

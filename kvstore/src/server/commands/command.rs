@@ -38,7 +38,7 @@ const KNOWN: &[Subcommand] = &[
 ];
 
 fn command(cx: &mut Context<'_>) -> Told {
-    let Context { session, args, reply, .. } = cx;
+    let Context { args, reply, .. } = cx;
     if args.len() == 1 {
         describe_all(reply);
         return Ok(());
@@ -56,9 +56,7 @@ fn command(cx: &mut Context<'_>) -> Told {
                 Some(index) => describe(&COMMANDS[index], reply),
                 None => match subcommand(name) {
                     Some((name, command)) => describe_one(&name, &command, &[], reply),
-                    // In an array a null has to be that of the client's version.
-                    None if session.resp3 => write::null(reply),
-                    None => write::null_array(reply),
+                    None => write::null(reply),
                 },
             });
         }

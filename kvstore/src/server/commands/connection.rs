@@ -5,12 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::{
     ALWAYS, Context, Flags, Row, Run, Told,
     client::{BAD_NAME, is_valid},
-    users::{Access, DEFAULT},
+    users::{DEFAULT, access::Access},
 };
 use crate::{
     resp::{is, number, write},
     server::{
-        clients::Muted,
+        session::Muted,
         texts::{SYNTAX_ERROR, ok, shown, texts, wrong_arity},
         topology::NO_CLUSTER,
     },
@@ -192,14 +192,14 @@ fn role(cx: &mut Context<'_>) -> Told {
     let (shared, reply) = (cx.shared, &mut *cx.reply);
     let group = shared.groups.first();
     let applied = group.map_or(0, |group| group.metrics().applied_index.get());
-    if shared.is_master() {
+    if shared.is_master(cx.session.door) {
         write::array(reply, 3);
         texts(reply, &["master"]);
         write::count(reply, applied);
         write::array(reply, 0);
         return Ok(());
     }
-    let leader = shared.followed_master();
+    let leader = shared.followed_master(cx.session.door);
     let link = if leader.is_some() { "connected" } else { "connect" };
     let leader = leader.unwrap_or_default();
     let (host, port) = leader.for_clients();
@@ -260,7 +260,7 @@ async fn hello(cx: &mut Context<'_>) -> Told {
     write::integer(reply, if resp3 { 3 } else { 2 });
     texts(reply, &["id"]);
     write::count(reply, cx.session.id);
-    texts(reply, &["mode", cx.shared.mode(), "role", cx.shared.role(), "modules"]);
+    texts(reply, &["mode", cx.shared.mode(), "role", cx.shared.role(cx.session.door), "modules"]);
     write::array(reply, 0);
     Ok(())
 }

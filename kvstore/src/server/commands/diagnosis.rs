@@ -176,7 +176,7 @@ async fn memory(cx: &mut Context<'_>) -> Told {
             if !is_right {
                 return Err(SYNTAX_ERROR.into());
             }
-            let group = shared.group_for(Keys::between(2, 2, 1), *args, session.read_only)?;
+            let group = shared.group_for(Keys::between(2, 2, 1), *args, session, true)?;
             let query = shared.query(&op::MEMORY_USAGE, session.database, [args.get(2)]);
             shared.gate.wait_for(&op::MEMORY_USAGE, shared.settings.request_timeout).await;
             let answer = shared.ask(group, shared.settings.read, query).await?;

@@ -8,7 +8,8 @@ use super::{ALWAYS, Context, Row, Run, Told};
 use crate::{
     machine::{DATABASES, operations as op},
     resp::{Args, Value, is, write},
-    server::{Session, Shared, metrics::process_usage, pubsub::Kind},
+    server::{Session, Shared, metrics::process_usage, pubsub::subscriptions::Kind},
+    tls::Door,
 };
 
 pub(super) const ROWS: &[Row] =
@@ -142,14 +143,14 @@ async fn facts(section: &str, shared: &Shared, session: &Session) -> Vec<(&'stat
         }
         "Persistence" => vec![("loading", text("0")), ("aof_enabled", text("1"))],
         "Stats" => stats(shared),
-        "Replication" => replication(shared),
+        "Replication" => replication(shared, session.door),
         "CPU" => {
             let seconds = process_usage().map_or(0.0, |(seconds, _)| seconds);
             // What the kernel did for the node is in the second number.
             vec![("used_cpu_sys", text("0")), ("used_cpu_user", format!("{seconds:.6}"))]
         }
         "Cluster" => vec![("cluster_enabled", u8::from(shared.is_cluster()).to_string())],
-        _ => keyspace(shared).await,
+        _ => keyspace(shared, session.door).await,
     }
 }
 
@@ -175,7 +176,7 @@ fn stats(shared: &Shared) -> Vec<(&'static str, String)> {
 }
 
 /// The keys of each database, over the groups of which this node tells.
-async fn keyspace(shared: &Shared) -> Vec<(&'static str, String)> {
+async fn keyspace(shared: &Shared, door: Door) -> Vec<(&'static str, String)> {
     const NAMES: [&str; DATABASES as usize] = [
         "db0", "db1", "db2", "db3", "db4", "db5", "db6", "db7", "db8", "db9", "db10", "db11", "db12", "db13",
         "db14", "db15",
@@ -183,7 +184,7 @@ async fn keyspace(shared: &Shared) -> Vec<(&'static str, String)> {
     let local = Read::Stale { at_least: Slot::ZERO };
     let mut sums: BTreeMap<i64, [i64; 3]> = BTreeMap::new();
     let answers = shared.ask_all(local, &shared.query(&op::DATABASES, 0, [])).await;
-    for group in shared.told_groups() {
+    for group in shared.told_groups(door) {
         let Some(Ok(Value::Array(databases))) = answers.get(group) else { continue };
         for database in databases.chunks(4) {
             if let [
@@ -206,10 +207,10 @@ async fn keyspace(shared: &Shared) -> Vec<(&'static str, String)> {
     told.collect()
 }
 
-fn replication(shared: &Shared) -> Vec<(&'static str, String)> {
-    let mut facts = vec![("role", shared.role().to_owned())];
-    if !shared.is_master() {
-        let master = shared.followed_master();
+fn replication(shared: &Shared, door: Door) -> Vec<(&'static str, String)> {
+    let mut facts = vec![("role", shared.role(door).to_owned())];
+    if !shared.is_master(door) {
+        let master = shared.followed_master(door);
         let link = if master.is_some() { "up" } else { "down" };
         let master = master.unwrap_or_default();
         let (host, port) = master.for_clients();

@@ -50,7 +50,7 @@ async fn sizes(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, String> {
     let query = shared.query(&op::DBSIZE, cx.session.database, []);
     // A read takes its place at the call, so all groups work at once.
     let ask = |group: usize| (group, shared.groups[group].query(shared.settings.read, query.clone()));
-    let asked: Vec<_> = shared.told_groups().into_iter().map(ask).collect();
+    let asked: Vec<_> = shared.told_groups(cx.session.door).into_iter().map(ask).collect();
     let mut sizes = Vec::new();
     for (group, answer) in asked {
         let answer = answer.await.map_err(|error| shared.read_error(&error))?;
@@ -92,13 +92,17 @@ async fn randomkey(cx: &mut Context<'_>) -> Told {
 /// One page. The cursor means the same on every node and after a failover.
 async fn scan(cx: &mut Context<'_>) -> Told {
     let Context { shared, args, reply, session, .. } = cx;
-    // An empty cursor is 0 to Redis.
+    // An empty cursor is 0 to Redis, and any number is one: those that nobody was given stand at the end.
     let first = match args.get(1) {
         b"" => Some(Cursor::at(0)),
-        given => Cursor::parse(given).filter(|cursor| cursor.slot() < HASH_SLOTS),
+        given => Cursor::parse(given).filter(|cursor| cursor.slot() < HASH_SLOTS).or_else(|| {
+            let number = std::str::from_utf8(given).ok()?.parse::<u64>();
+            number.is_ok().then(|| Cursor::at(HASH_SLOTS - 1))
+        }),
     };
     let first = first.ok_or("ERR invalid cursor")?;
-    let told: Vec<_> = shared.told_groups().into_iter().map(|group| shared.shards.slots(group)).collect();
+    let told: Vec<_> =
+        shared.told_groups(session.door).into_iter().map(|group| shared.shards.slots(group)).collect();
     // From 0 the walk begins, and behind one group it goes on with the next one of which this node tells.
     let following = |slot: u16| told.iter().map(|slots| slots.start).find(|start| *start >= slot);
     let first = match following(0) {
@@ -165,7 +169,7 @@ async fn keys(cx: &mut Context<'_>) -> Told {
     let (shared, pattern) = (cx.shared, cx.args.get(1));
     let (mut found, mut count) = (BytesMut::new(), 0);
     let mut open: Vec<_> = shared
-        .told_groups()
+        .told_groups(cx.session.door)
         .into_iter()
         .map(|group| (group, shared.shards.slots(group)))
         .map(|(group, slots)| (group, Cursor::at(slots.start), slots.end))

@@ -9,6 +9,7 @@ mod places;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::future::join_all;
 use paxos::{
     Change, ChangeError, ChangeRejection, ClusterId, Membership, NodeId, ReadError, Role,
     node::{Group, Read},
@@ -26,7 +27,6 @@ use crate::{
     machine::operations as op,
     resp::{Args, is},
     server::Shared,
-    together::all,
 };
 
 pub(super) const ROWS: &[Row] = &[Row::new(
@@ -227,7 +227,7 @@ fn cluster_id(arg: &[u8]) -> Result<ClusterId, String> {
 async fn member(shared: &Shared, args: Args<'_>) -> Result<Vec<Outcome>, String> {
     if is(args.get(1), "LIST") {
         let groups = Options::parse(args, 2)?.groups(shared)?;
-        return Ok(all(groups.into_iter().map(|group| list(shared, group))).await);
+        return Ok(join_all(groups.into_iter().map(|group| list(shared, group))).await);
     }
     let (wish, options_at) = Wish::parse(args)?;
     let own = shared.settings.cluster_id;
@@ -244,7 +244,7 @@ async fn member(shared: &Shared, args: Args<'_>) -> Result<Vec<Outcome>, String>
     }
     let deadline = Instant::now() + shared.settings.request_timeout;
     let fulfilled = groups.into_iter().map(|group| fulfil(shared, group, &wish, options.force, deadline));
-    Ok(all(fulfilled).await)
+    Ok(join_all(fulfilled).await)
 }
 
 /// Looks at the address that the wish gives a node, if that is a new one in any of the groups.

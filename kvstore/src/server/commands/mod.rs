@@ -71,7 +71,9 @@ pub struct Context<'a> {
 impl Context<'_> {
     /// Has a group carry a command out for this client.
     async fn write(&mut self, group: usize, key: &[u8], draft: Draft) -> Result<Bytes, String> {
-        self.propose(group, draft).await.map_err(|error| self.shared.told(&error, group, key))
+        self.propose(group, draft)
+            .await
+            .map_err(|error| self.shared.told(&error, group, key, self.session.door))
     }
 
     /// As [`write`](Self::write), for who tells the client himself what became of it.

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     resp::{Args, write},
-    server::{Session, pubsub::Kind, texts::shown},
+    server::{Session, pubsub::subscriptions::Kind, texts::shown},
 };
 
 const fn row(

@@ -116,7 +116,7 @@ async fn read(cx: &mut Context<'_>) -> Told {
     let (text, patience) = (args.get(1), shared.settings.request_timeout);
     shared.gate.wait_for_command(&op::EVAL_RO, args.len(), patience).await;
     shared.admit(&op::EVAL_RO, args.len() - 1)?;
-    let group = shared.group_for(op::EVAL_RO.command.keys, args, session.read_only)?;
+    let group = shared.group_for(op::EVAL_RO.command.keys, args, session, true)?;
     let ask = |operation: &Operation, script: &[u8]| {
         let operands = [script].into_iter().chain(args.from(2));
         let query = match rights(session, operation) {

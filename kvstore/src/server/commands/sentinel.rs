@@ -13,6 +13,7 @@ use crate::{
     machine::NodeAddresses,
     resp::{is, write},
     server::{Shared, texts::texts, topology::id},
+    tls::Door,
 };
 
 pub(super) const ROWS: &[Row] = &[Row::new(
@@ -40,7 +41,7 @@ const KNOWN: &[Subcommand] = &[
 const USUAL_NAME: &str = "mymaster";
 
 async fn sentinel(cx: &mut Context<'_>) -> Told {
-    let Context { shared, args, reply, .. } = cx;
+    let Context { shared, args, reply, session, .. } = cx;
     let Some(name) = named("sentinel", KNOWN, *args, reply) else {
         return Ok(());
     };
@@ -56,7 +57,7 @@ async fn sentinel(cx: &mut Context<'_>) -> Told {
         _ => return Err(format!("ERR No such master with that name; there is {}", names.join(", or "))),
     }
     shared.wait_for_leaders().await;
-    let nodes = Nodes::of(shared);
+    let nodes = Nodes::of(shared, session.door);
     match name {
         "get-master-addr-by-name" => {
             let (host, port) = nodes.leader.1.for_clients();
@@ -122,9 +123,9 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn of(shared: &Shared) -> Self {
-        let found = |node: NodeId| Some((node, shared.addresses_of(node)?));
-        let own = || (shared.settings.node, shared.settings.addresses.clone());
+    fn of(shared: &Shared, door: Door) -> Self {
+        let found = |node: NodeId| Some((node, shared.reached(node, door)?));
+        let own = || (shared.settings.node, shared.own_addresses(door));
         let leader = shared.last_leader(0).and_then(found).unwrap_or_else(own);
         let membership = shared.groups.first().map(Group::membership);
         let members: Vec<NodeId> = membership

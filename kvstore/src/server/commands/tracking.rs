@@ -6,7 +6,7 @@ use crate::{
     server::{
         Session, Shared,
         texts::{SYNTAX_ERROR, ok, shown, texts},
-        tracking::{Choice, Mode},
+        tracking::choice::{Choice, Mode},
     },
 };
 

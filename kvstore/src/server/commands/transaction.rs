@@ -8,13 +8,18 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{ALWAYS, Context, Flags, Keys, Row, Run, Told, databases, scripts};
 use crate::{
-    client,
     machine::{
         codec::{self, Facts},
         operations::{self as op, Operation},
     },
     resp::{Args, Parser, Value, value as reply, write},
-    server::{Session, Shared, groups::value, routing::CROSS_SLOT, texts::ok, tracking::read_keys},
+    server::{
+        Session, Shared,
+        groups::value,
+        routing::CROSS_SLOT,
+        texts::ok,
+        tracking::{choice::Choice, read_keys},
+    },
 };
 
 const fn row(name: &'static str, arity: isize, run: Run, summary: &'static str) -> Row {
@@ -153,7 +158,7 @@ impl Transaction {
 
     /// Notes what a command that is queued will read, if the client keeps it.
     pub(in crate::server) fn note_reads(&mut self, session: &Session, row: &Row, args: Args<'_>) {
-        if session.keeps_reads() {
+        if session.tracking.is_some_and(Choice::keeps_reads) {
             let before = self.reads.len();
             self.reads.extend(read_keys(row, args).map(Bytes::copy_from_slice));
             self.bytes += self.reads[before..].iter().map(Bytes::len).sum::<usize>();
@@ -180,12 +185,12 @@ impl Transaction {
                 self.database = databases::database(args.get(1)).ok().or(self.database);
             }
             let mut bytes = BytesMut::new();
-            client::command(&mut bytes, &args.from(0).collect::<Vec<_>>());
+            write::command(&mut bytes, &args.from(0).collect::<Vec<_>>());
             return Ok(Queued::Here(row.run, bytes));
         };
         shared.admit(operation, args.len() - 1)?;
         let keys = operation.command.keys;
-        let group = shared.group_for(keys, args, false)?;
+        let group = shared.group_for(keys, args, session, false)?;
         match &self.place {
             Some((place, _)) if *place != group => return Err(CROSS_SLOT.into()),
             Some(_) => {}
@@ -366,13 +371,13 @@ fn discard(cx: &mut Context<'_>) -> Told {
 }
 
 async fn watch(cx: &mut Context<'_>) -> Told {
-    let Context { shared, args, transaction, .. } = cx;
+    let Context { shared, args, transaction, session, .. } = cx;
     if transaction.is_open {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
-    let group = shared.group_for(Keys::ALL, *args, false)?;
-    transaction.bytes += args.from(1).map(<[u8]>::len).sum::<usize>();
-    if transaction.bytes > MAX_BYTES || transaction.watched.len() + args.len() > MAX_COUNT {
+    let group = shared.group_for(Keys::ALL, *args, session, false)?;
+    let bytes = transaction.bytes + args.from(1).map(<[u8]>::len).sum::<usize>();
+    if bytes > MAX_BYTES || transaction.watched.len() + args.len() > MAX_COUNT {
         return Err(TOO_LARGE.into());
     }
     for key in args.from(1) {
@@ -382,6 +387,7 @@ async fn watch(cx: &mut Context<'_>) -> Told {
             return Err("ERR unexpected revision".into());
         };
         let (database, key) = (cx.session.database, Bytes::copy_from_slice(key));
+        transaction.bytes += key.len();
         transaction.watched.push(Watched { group, database, key, revision });
     }
     ok(cx.reply);
@@ -389,7 +395,8 @@ async fn watch(cx: &mut Context<'_>) -> Told {
 }
 
 fn unwatch(cx: &mut Context<'_>) -> Told {
-    cx.transaction.watched.clear();
+    // Behind `MULTI` it is queued, so here a transaction has nothing but what it watches.
+    cx.transaction.reset();
     ok(cx.reply);
     Ok(())
 }

@@ -6,15 +6,13 @@ mod watches;
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use paxos::node::Read;
 
 pub use self::setting::KeyspaceEvents;
 pub(super) use self::watches::{Interest, Watch, Watches};
 use super::{Shared, tracking};
-use crate::{
-    machine::events::{Classes, Event, Feed, Heard},
-    together::all,
-};
+use crate::machine::events::{Classes, Event, Feed, Heard};
 
 /// After so many events everything else on the thread has its turn.
 const EVENTS_AT_ONCE: usize = 256;
@@ -28,8 +26,8 @@ pub(super) async fn watch(shared: &Shared) {
     let groups = || 0..shared.groups.len();
     tokio::join!(
         tell(shared),
-        all(groups().map(|group| begin(shared, group))),
-        all(groups().map(|group| tracking::watch(shared, group))),
+        join_all(groups().map(|group| begin(shared, group))),
+        join_all(groups().map(|group| tracking::watch(shared, group))),
     );
 }
 

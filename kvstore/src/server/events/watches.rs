@@ -129,14 +129,19 @@ impl Watch<'_> {
         self.called.notified().await;
     }
 
-    /// Lets this client take one of so many elements at a key, if those before it leave one. It is no longer in the queue while
-    /// it does so, and if it has got nothing it is back in its old place. Who waits for several keys must try all that have
-    /// something: the first one is called once, and the others rely on it.
+    /// Lets this client take one of so many elements at a key, if it is its turn and those before it leave one. It is no longer in
+    /// the queue while it does so, and if it has got nothing it is back in its old place. Who waits for several keys must try all
+    /// that have something: the first one is called once, and the others rely on it.
     pub(in crate::server) fn take(&self, key: &[u8], elements: usize) -> Option<Taking<'_>> {
         let at = self.places.binary_search_by(|(_, watched)| watched[..].cmp(key)).ok()?;
         let place = &self.places[at];
         self.with_queue(place, |queue| {
-            if elements <= queue.taking + queue.position(self.id) {
+            if elements <= queue.taking {
+                return None;
+            }
+            if queue.position(self.id) > 0 {
+                // It has seen something before those whose turn it is.
+                queue.call();
                 return None;
             }
             queue.leave(self.id);
@@ -316,7 +321,10 @@ mod tests {
         let server = server();
         let watch = || server.watch_keys(0, [&b"k"[..]], Interest::Elements);
         let (first, second, third) = (watch(), watch(), watch());
-        assert!(second.take(b"k", 1).is_none(), "it is the first one's");
+        assert!(
+            second.take(b"k", 2).is_none() && is_called(&first).await,
+            "the first one has its turn first"
+        );
         let takes = first.take(b"k", 2).unwrap();
         assert!(is_called(&second).await, "there is one more");
         let takes_too = second.take(b"k", 2).unwrap();

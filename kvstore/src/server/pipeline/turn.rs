@@ -4,7 +4,7 @@ use paxos_transports::tcp::Stream;
 
 use crate::{
     resp::{Args, Parser},
-    server::{Session, Shared, socket::Answers},
+    server::{Session, Shared, answers::Answers},
 };
 
 /// What a connection works with while it carries commands out.

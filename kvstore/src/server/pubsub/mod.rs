@@ -5,46 +5,22 @@
 //! applies it.
 
 mod letters;
+pub(super) mod subscriptions;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use bytes::{Bytes, BytesMut};
 use paxos::metrics::Counter;
 
-use super::{
-    Session,
-    clients::{End, Line},
-};
+use self::subscriptions::Kind;
+use super::session::{End, Line, Session};
 use crate::{machine::matches_within, resp::write};
-
-/// What can be listened to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Channel,
-    /// All channels whose names match.
-    Pattern,
-    /// A sharded channel. Every node serves all of them.
-    Shard,
-}
-
-impl Kind {
-    pub(super) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
-
-    /// What precedes `subscribe`, `unsubscribe` and `message` in the words of Redis.
-    pub(super) const fn prefix(self) -> &'static str {
-        match self {
-            Self::Channel => "",
-            Self::Pattern => "p",
-            Self::Shard => "s",
-        }
-    }
-}
 
 /// How many bytes of names one client may listen to; each costs some more.
 const MAX_NAME_BYTES: usize = 64 << 20;
@@ -53,29 +29,6 @@ const BYTES_A_NAME: usize = 64;
 /// A pattern that takes more steps than this to be compared with a channel does not match it. Steps take a nanosecond, and
 /// patterns that anybody uses some hundred of them.
 const MAX_PATTERN_STEPS: u64 = 64 << 10;
-
-/// How many names of each kind a client listens to, as others see it.
-#[derive(Debug, Default)]
-pub(super) struct Subscriptions([AtomicUsize; 3]);
-
-impl Subscriptions {
-    pub(super) fn count(&self, kind: Kind) -> usize {
-        self.0[kind as usize].load(Relaxed)
-    }
-
-    /// Whether the client listens to anything.
-    pub(super) fn are_there(&self) -> bool {
-        Kind::ALL.iter().any(|kind| self.count(*kind) > 0)
-    }
-
-    /// The number that Redis tells after a change: channels and patterns count together.
-    pub(super) fn shown(&self, kind: Kind) -> usize {
-        match kind {
-            Kind::Shard => self.count(kind),
-            _ => self.count(Kind::Channel) + self.count(Kind::Pattern),
-        }
-    }
-}
 
 /// The subscribers of this node.
 #[derive(Debug, Default)]

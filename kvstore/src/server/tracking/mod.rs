@@ -4,6 +4,7 @@
 //! that comes later sees it. So whatever a client has read, it is told of the first write that its copy does not have. Pushes
 //! go out between replies only: a client never hears that a key has changed before it has the value from before.
 
+pub(super) mod choice;
 mod message;
 mod table;
 
@@ -20,46 +21,13 @@ use bytes::Bytes;
 use paxos::{metrics::Counter, node::Read};
 use tokio::time::{sleep, timeout};
 
-use self::{message::Message, table::Table};
-use super::{Session, Shared, clients::Clients, commands::Row};
+use self::{choice::Choice, message::Message, table::Table};
+use super::{Session, Shared, clients::Clients};
 use crate::{
-    commands::{Flags, Keys},
+    commands::{Command, Flags, Keys},
     machine::events::{Classes, Event, Feed, Heard},
     resp::Args,
 };
-
-/// How a client has its keys tracked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Choice {
-    pub(super) mode: Mode,
-    /// The client that is told instead.
-    pub(super) redirect: Option<u64>,
-    /// If it is not to be told of what it writes itself: the number that its commands carry for that, like no other's.
-    pub(super) no_loop: Option<u64>,
-    /// `CLIENT CACHING` has just been said: the next command is an exception.
-    pub(super) is_exception: bool,
-}
-
-/// Which keys are tracked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Mode {
-    /// Those that the client reads.
-    #[default]
-    Read,
-    /// The same, but only behind `CLIENT CACHING YES`.
-    OptIn,
-    /// The same, except behind `CLIENT CACHING NO`.
-    OptOut,
-    /// All that begin with the client's prefixes, whether it reads them or not.
-    Broadcast,
-}
-
-impl Choice {
-    /// As Redis shows it: 0 if the client is told itself, -1 if nothing is tracked for it.
-    pub(super) fn redirect_shown(tracking: Option<Self>) -> i64 {
-        tracking.map_or(-1, |choice| choice.redirect.unwrap_or_default() as i64)
-    }
-}
 
 /// The clients of this node that keep copies of values.
 #[derive(Debug, Default)]
@@ -158,22 +126,10 @@ impl Shared {
 }
 
 /// The keys that a command may read.
-pub(super) fn read_keys<'a>(row: &Row, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+pub(super) fn read_keys<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     // A script says which keys it uses, and not what for.
-    let reads = row.flags.has(Flags::READONLY) || row.group == "scripting";
-    if reads { row.keys } else { Keys::NONE }.of(args)
-}
-
-impl Session {
-    /// Whether the client may keep what the present command reads.
-    pub(super) fn keeps_reads(&self) -> bool {
-        self.tracking.is_some_and(|choice| match choice.mode {
-            Mode::Read => true,
-            Mode::OptIn => choice.is_exception,
-            Mode::OptOut => !choice.is_exception,
-            Mode::Broadcast => false,
-        })
-    }
+    let reads = command.flags.has(Flags::READONLY) || command.group == "scripting";
+    if reads { command.keys } else { Keys::NONE }.of(args)
 }
 
 impl Tracking {

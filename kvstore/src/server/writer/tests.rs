@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use paxos::{
     ApplyCommand, Ballot, Chosen, Incarnation, NodeId, ProposalId, Slot, StateMachine as _,
     sessions::Sessions,
 };
 
 use super::*;
-use crate::{
-    machine::{Machine, operations as op},
-    together::all,
-};
+use crate::machine::{Machine, operations as op};
 
 /// A group whose outcomes are spoilt as a test says.
 #[derive(Clone)]
@@ -98,7 +96,7 @@ impl Proposer for Spoilt {
 
 fn group() -> (Spoilt, Writer<Spoilt>) {
     let group = Spoilt(Arc::new(Mutex::new(Inner {
-        machine: Sessions::with_limits(Machine::default(), limits()),
+        machine: Sessions::with_limits(Machine::default(), crate::machine::session_limits()),
         slot: 0,
         plan: VecDeque::new(),
         proposed: 0,
@@ -158,7 +156,7 @@ async fn a_group_without_a_leader_keeps_no_other_from_its_work() {
     leaderless.0.lock().unwrap().plan = [Spoil::Stall].into();
     let bursts = [(&stuck, "a"), (&writer, "b")];
     let writes = bursts.map(|(writer, text)| writer.write(vec![append(text)], PATIENCE / 3));
-    let written: Vec<_> = all(writes).await.concat();
+    let written: Vec<_> = join_all(writes).await.concat();
     assert_eq!(lengths(&written), ["Expired", ":1"]);
     assert_eq!(value(&led), "b");
 }

@@ -1,11 +1,12 @@
-//! Streams and their groups. Ids are told: the clocks of two servers never agree.
+//! Streams and their groups. Ids are told: the clocks of two servers never agree. Values are short: `~` trims by whole nodes, and in
+//! Redis a long one has a node of its own.
 
 pub(super) const COMMANDS: &[&str] = &[
-    "XADD stream next [ value value ]+",
-    "XADD stream next value value",
-    "XADD stream next value value value",
-    "XADD stream next value value",
-    "XADD stream [ NOMKSTREAM | MAXLEN small | MAXLEN = small | MAXLEN ~ 0 | MINID id | MINID ~ id | LIMIT small ]* next value value",
+    "XADD stream next [ short short ]+",
+    "XADD stream next short short",
+    "XADD stream next short short short",
+    "XADD stream next short short",
+    "XADD stream [ NOMKSTREAM | MAXLEN small | MAXLEN = small | MAXLEN ~ 0 | MINID id | MINID ~ id | LIMIT small ]* next short short",
     "XDEL stream [ id ]+",
     "XLEN stream",
     "XRANGE stream - +",
@@ -32,8 +33,8 @@ pub(super) const COMMANDS: &[&str] = &[
 pub(super) const GROUPS: &[&str] = &[
     "XACK stream group [ id ]+",
     "XACK stream group [ id ]+",
-    "XADD stream next value value",
-    "XADD stream next value value",
+    "XADD stream next short short",
+    "XADD stream next short short",
     "XAUTOCLAIM stream group consumer 0 bound [ COUNT small | JUSTID ]*",
     "XAUTOCLAIM stream group consumer integer bound [ COUNT small | JUSTID ]*",
     "XCLAIM stream group consumer 0 [ id ]+ [ IDLE small | TIME small | RETRYCOUNT small | FORCE | JUSTID | LASTID id ]*",

@@ -5,7 +5,12 @@ mod encode;
 
 use self::{decode::decode, encode::encode};
 use super::{
-    super::{budget::Fault, machine::Machine, value::Value},
+    super::{
+        budget::Fault,
+        machine::Machine,
+        options::{Invalid, Settings},
+        value::Value,
+    },
     Arguments, Native,
 };
 
@@ -27,45 +32,6 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 pub(super) const CONSTANTS: &[(&str, Value)] = &[("null", Value::Null)];
 
 const MAX_DEPTH: (i64, i64) = (1, i32::MAX as i64);
-
-/// What is done with numbers that JSON does not have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Invalid {
-    Refused,
-    Written,
-    Null,
-}
-
-/// What a script can choose.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::lua) struct Settings {
-    encode_depth: i64,
-    decode_depth: i64,
-    /// Significant digits of numbers.
-    precision: i64,
-    encode_invalid: Invalid,
-    decode_invalid: bool,
-    /// A table whose largest index is beyond this, and beyond `sparse_ratio` times its items, is no array: ...
-    sparse_safe: i64,
-    sparse_ratio: i64,
-    /// ... it becomes an object if this is set, else it is refused.
-    sparse_convert: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            encode_depth: 1000,
-            decode_depth: 1000,
-            precision: 14,
-            encode_invalid: Invalid::Refused,
-            decode_invalid: true,
-            sparse_safe: 10,
-            sparse_ratio: 2,
-            sparse_convert: false,
-        }
-    }
-}
 
 /// Sets a number if there is an argument, and returns what holds.
 fn set(

@@ -26,8 +26,8 @@ impl<'a> Stream<'a> {
             let whole = Part::Group { name: name.to_vec(), last: group.last.into(), read: group.read };
             let consumers = self
                 .consumers(&group)
-                .map(|(consumer, _)| Part::Consumer { group: name.to_vec(), name: consumer.to_vec() });
-            let pending = self.pending(group.owner, Id::MIN, Id::MAX).map(|row| {
+                .map(move |(consumer, _)| Part::Consumer { group: name.to_vec(), name: consumer.to_vec() });
+            let pending = self.pending(group.owner, Id::MIN, Id::MAX).map(move |row| {
                 let delivery = Delivery::decode(row.value);
                 Part::Pending {
                     group: name.to_vec(),
@@ -37,7 +37,7 @@ impl<'a> Stream<'a> {
                     count: delivery.count,
                 }
             });
-            iter::once(whole).chain(consumers).chain(pending).collect::<Vec<_>>()
+            iter::once(whole).chain(consumers).chain(pending)
         });
         beginning.into_iter().chain(entries).chain([facts]).chain(groups)
     }

@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use paxos::{ClusterId, NodeId};
 use paxos_transports::tcp::{self, Answer, Security};
 use tokio::time::{sleep, timeout};
 
 use super::{Reason, Refusal};
-use crate::together::all;
 
 /// How long a name may take to be resolved, and a node to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -95,7 +95,7 @@ impl Place<'_> {
         let others = members.iter().filter(|(node, _)| **node != self.node);
         let wanted = resolve(self.address);
         let others =
-            all(others.map(|(node, address)| async move { (*node, address, resolve(address).await) }));
+            join_all(others.map(|(node, address)| async move { (*node, address, resolve(address).await) }));
         let (wanted, others) = tokio::join!(wanted, others);
         let is_there = |(_, address, places): &(NodeId, &String, BTreeSet<SocketAddr>)| {
             address.as_str() == self.address || !places.is_disjoint(&wanted)

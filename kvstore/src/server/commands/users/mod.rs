@@ -3,6 +3,7 @@
 //! The first group keeps the users; each node has a copy, at most [`PERIOD`] old, and judges its clients' commands by it. While
 //! there are no users everybody is `default`, who may do everything.
 
+pub(in crate::server) mod access;
 mod categories;
 mod channels;
 mod password;
@@ -19,20 +20,23 @@ use std::{
 
 use paxos::{Slot, metrics::Counter, node::Read};
 
+use self::access::Access;
 pub(super) use self::{
+    access::DEFAULT,
     categories::{ALL as CATEGORIES, member as category, of as categories_of},
-    password::hexadecimal,
     rules::{Denied, Selector, User, with_whole_parentheses},
 };
 use crate::{
     commands::Flags,
     machine::{Level, operations as op},
     resp::{Args, Value},
-    server::{Secret, Session, Shared, groups::value, pubsub::Kind},
+    server::{Secret, Session, Shared, groups::value, pubsub::subscriptions::Kind},
 };
 
 /// How often a node looks whether users have changed.
 const PERIOD: Duration = Duration::from_millis(100);
+/// As far as this node has got.
+const HERE: Read = Read::Stale { at_least: Slot::ZERO };
 /// How many refusals are remembered.
 const MAX_LOG_ENTRIES: usize = 128;
 /// Refusals that are alike count as one for so long.
@@ -42,42 +46,13 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 /// How long a wrong password takes over HTTP.
 const HTTP_DELAY: Duration = Duration::from_millis(200);
 
-/// The name of whoever does not say who he is.
-pub(in crate::server) const DEFAULT: &str = "default";
-
-/// Who a connection is, as far as that was found out.
-#[derive(Clone, Debug, Default)]
-pub(in crate::server) struct Access {
-    /// `None`: nobody yet.
-    user: Option<(String, Arc<User>)>,
-    may_do_all: bool,
-    /// Whether it may use all channels, too.
-    may_say_all: bool,
-    /// Of the users that this was found out with.
-    version: u64,
-}
-
 /// What a node answers while it does not know who there is: it changes nothing, and helps to find out why.
 const TOLD_TO_ALL: [&str; 7] = ["command", "echo", "info", "kv.status", "ping", "role", "time"];
 
-impl Access {
-    /// The user's name; that of the default one while nobody has said anything.
-    pub(in crate::server) fn name(&self) -> &str {
-        self.user.as_ref().map_or(DEFAULT, |(name, _)| name)
-    }
-
-    fn of(user: Option<(String, Arc<User>)>, version: u64) -> Self {
-        let may = |what: fn(&User) -> bool| user.as_ref().is_some_and(|(_, user)| what(user));
-        Self { may_do_all: may(User::may_do_all), may_say_all: may(User::may_say_all), user, version }
-    }
-
-    /// What the user may do in scripts, in the words of [`Grant`](crate::machine::operations::RUN_AS); `None`: everything.
-    pub(in crate::server) fn grant(&self) -> Option<String> {
-        let may_do_all = self.may_do_all && self.may_say_all;
-        let user = self.user.as_ref();
-        if may_do_all { None } else { Some(user.map_or_else(|| "-".into(), |(_, user)| user.grant())) }
-    }
-}
+/// What clients from other machines are told in protected mode.
+pub(in crate::server) const PROTECTED: &str = "DENIED this node runs in protected mode: as long as everybody may do everything it \
+    serves clients on its own machine only. Create a user there, as in ACL SETUSER default '>secret', or start the nodes without \
+    --protected-mode";
 
 /// What a node knows of the users, and of those who had to be turned away.
 #[derive(Debug, Default)]
@@ -92,11 +67,12 @@ pub(in crate::server) struct Users {
     pub(in crate::server) refused: Counter,
     /// Who the default user is while the cluster has not stored one.
     first: Option<Arc<User>>,
+    protected_mode: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
-    /// Of the replicated state; -1 means that it is that of no user at all.
+    /// Of the replicated state; 0 while it has stored no user.
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, Arc<User>>,
 }
@@ -118,13 +94,13 @@ pub(super) struct Refusal {
 
 impl Users {
     /// With the password of the default user of a new cluster, if there is one.
-    pub(in crate::server) fn new(password: &Secret) -> Self {
+    pub(in crate::server) fn new(password: &Secret, protected_mode: bool) -> Self {
         let first = || {
             let mut user = User::open();
             user.apply(&format!(">{}", password.0)).ok()?;
             Some(Arc::new(user))
         };
-        Self { first: if password.0.is_empty() { None } else { first() }, ..Self::default() }
+        Self { first: if password.0.is_empty() { None } else { first() }, protected_mode, ..Self::default() }
     }
 
     pub(super) fn known(&self) -> Known {
@@ -139,16 +115,28 @@ impl Users {
     fn learn(&self, told: Option<Known>) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(told) = told {
-            *known = told;
-            let first = self.first.clone().filter(|_| known.revision == 0);
-            known
-                .users
-                .entry(DEFAULT.into())
-                .or_insert_with(|| first.unwrap_or_else(|| Arc::new(User::open())));
+            *known = self.with_default(told);
         } else if self.version.load(Relaxed) > 0 {
             return;
         }
         self.version.fetch_add(1, Relaxed);
+    }
+
+    /// These users, and the default one if the cluster has not stored it.
+    fn with_default(&self, mut told: Known) -> Known {
+        let first = self.first.clone().filter(|_| told.revision == 0);
+        told.users.entry(DEFAULT.into()).or_insert_with(|| first.unwrap_or_else(|| Arc::new(User::open())));
+        told
+    }
+
+    /// Whether new clients from other machines are turned away.
+    pub(in crate::server) fn are_protected(&self) -> bool {
+        self.protected_mode && self.are_open()
+    }
+
+    /// Whether a client would have been turned away, had the users been known when it connected.
+    fn keep_out(&self, session: &Session) -> bool {
+        !session.is_local && session.access.version == 0 && self.are_protected()
     }
 
     /// Whether it is known who there is.
@@ -182,7 +170,7 @@ impl Users {
     /// Whether this is the password of a user, who the connection is from now on.
     pub(in crate::server) fn authenticate(&self, session: &mut Session, name: &str, password: &[u8]) -> bool {
         let version = self.version.load(Relaxed);
-        let user = self.find(name).filter(|user| user.admits(password));
+        let user = self.find(name).filter(|user| user.admits(password) && !self.keep_out(session));
         let is_right = user.is_some();
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(user) = user {
@@ -203,7 +191,8 @@ impl Users {
 
     /// Whether a connection is nobody yet who may do anything.
     pub(in crate::server) fn are_closed_to(&self, session: &mut Session) -> bool {
-        self.are_known() && (!self.refresh(session) || session.access.user.is_none())
+        self.are_known()
+            && (self.keep_out(session) || !self.refresh(session) || session.access.user.is_none())
     }
 
     /// How long the next attempt from there has to wait.
@@ -260,6 +249,10 @@ impl Users {
             let told = "LOADING this node does not know yet who may use it";
             return if is_harmless { Ok(()) } else { Err(told.into()) };
         }
+        if self.keep_out(session) {
+            session.close = true;
+            return Err(PROTECTED.into());
+        }
         if session.access.version != self.version.load(Relaxed) && !self.refresh(session) {
             session.close = true;
             return Err("NOAUTH this user has been removed".into());
@@ -298,8 +291,7 @@ impl Users {
         object: &str,
         username: &str,
     ) {
-        let mut client = String::new();
-        session.describe(&mut client);
+        let client = super::client::describe(session);
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, time) = (Instant::now(), SystemTime::now());
         let is_alike = |entry: &&mut Refusal| {
@@ -342,17 +334,31 @@ impl Shared {
     /// Whether this user, with this password, may see what HTTP tells; nobody is the default user.
     pub(crate) async fn admits_to_http(&self, given: Option<(&str, &str)>) -> bool {
         let (name, password) = given.unwrap_or((DEFAULT, ""));
-        let Some(user) = self.users.find(name) else {
-            return !self.users.are_known();
+        let user = if self.users.are_known() {
+            self.users.find(name)
+        } else {
+            self.users_here().await.users.remove(name)
         };
-        if !user.admits(password.as_bytes()) {
+        let Some(user) = user.filter(|user| user.admits(password.as_bytes())) else {
             if given.is_some() {
                 self.users.refused.increment();
                 tokio::time::sleep(HTTP_DELAY).await;
             }
             return false;
-        }
+        };
         user.may_run("info")
+    }
+
+    /// The users as this node's replica has them, however old that is: all there is to go by without a majority.
+    async fn users_here(&self) -> Known {
+        let mut told = None;
+        if !self.groups.is_empty()
+            && let Ok(reply) = self.ask(0, HERE, self.query(&op::USERS, 0, [])).await
+            && let Ok(Value::Array(users)) = value(&reply)
+        {
+            told = read(&users);
+        }
+        self.users.with_default(told.unwrap_or_default())
     }
 }
 
@@ -398,23 +404,23 @@ impl Shared {
         let version = self.users.version.load(Relaxed);
         self.learn_users(asks_others).await;
         if version != self.users.version.load(Relaxed) {
-            self.clients.kill(|session| !self.may_listen(session));
+            self.clients.kill(|session| !self.may_stay(session));
         }
     }
 
-    /// Whether a client may still listen to all that it listens to.
-    fn may_listen(&self, session: &Session) -> bool {
+    /// Whether a client's user is still there, and may listen to all that the client listens to.
+    fn may_stay(&self, session: &Session) -> bool {
         let may = |user: &User, kind| {
             self.pubsub
                 .names(session.id, kind)
                 .iter()
                 .all(|name| user.may_listen(kind == Kind::Pattern, name))
         };
-        !session.line.subscriptions.are_there()
-            || self
-                .users
-                .find(session.access.name())
-                .is_some_and(|user| user.may_say_all() || Kind::ALL.iter().all(|kind| may(&user, *kind)))
+        self.users.find(session.access.name()).is_some_and(|user| {
+            !session.line.subscriptions.are_there()
+                || user.may_say_all()
+                || Kind::ALL.iter().all(|kind| may(&user, *kind))
+        })
     }
 
     async fn learn_users(&self, asks_others: bool) {
@@ -423,16 +429,14 @@ impl Shared {
         }
         let known = self.users.known();
         let (revision, is_first) = (known.revision.to_string(), !self.users.are_known());
-        // What lies here may be old when a node is started, or nothing at all: the first look asks the others. Until they
-        // answer, what is here counts if there is anything.
+        // What lies here may be old when a node is started, or nothing at all: the first look asks the others.
         let present = |read| async move {
             let operands = [revision.as_bytes()];
             let query =
                 self.query(&op::USERS, 0, if is_first { &operands[..0] } else { &operands }.iter().copied());
             self.ask(0, read, query).await.and_then(|reply| value(&reply))
         };
-        let local = Read::Stale { at_least: Slot::ZERO };
-        match present(if is_first || asks_others { Read::Linearizable } else { local }).await {
+        match present(if is_first || asks_others { Read::Linearizable } else { HERE }).await {
             Ok(Value::Array(told)) => self.users.learn(read(&told)),
             // The first level knows no users.
             Err(_) if self.knows_no_users().await => self.users.learn(Some(Known::default())),
@@ -458,3 +462,6 @@ fn read(told: &[Value]) -> Option<Known> {
         users: users.chunks(2).filter_map(user).collect(),
     })
 }
+
+#[cfg(test)]
+mod tests;

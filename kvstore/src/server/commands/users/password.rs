@@ -1,7 +1,5 @@
 //! Passwords: only their hashes are kept, as Redis writes them.
 
-use std::fmt::Write as _;
-
 use sha2::{Digest as _, Sha256};
 
 /// SHA-256 of a password.
@@ -15,15 +13,6 @@ pub(super) fn hash(password: &[u8]) -> Hash {
 pub(super) fn are_equal(one: &Hash, other: &Hash) -> bool {
     let difference = one.iter().zip(other).fold(0, |sum, (one, other)| sum | (one ^ other));
     std::hint::black_box(difference) == 0
-}
-
-/// Two digits for each byte.
-pub(in crate::server) fn hexadecimal(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 /// Reads 64 digits, in lower case.

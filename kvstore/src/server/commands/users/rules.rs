@@ -10,7 +10,7 @@ use super::{
 use crate::{
     commands::{Command, Flags},
     machine::matches,
-    resp::{Args, is},
+    resp::{Args, is, number::hexadecimal},
     server::commands::{COMMANDS, Row, find},
 };
 
@@ -246,7 +246,7 @@ impl User {
     }
 
     pub(in crate::server) fn passwords(&self) -> Vec<String> {
-        self.passwords.iter().map(|hash| password::hexadecimal(hash)).collect()
+        self.passwords.iter().map(|hash| hexadecimal(hash)).collect()
     }
 
     /// The first one holds the user's own rules.
@@ -391,11 +391,20 @@ impl Selector {
         })
     }
 
+    /// A script's rights name whole commands: it gets those of which all subcommands are allowed, `HELP` aside.
+    fn grants(&self, index: usize) -> bool {
+        let (whole, known) = (self.commands[index], COMMANDS[index].subcommands);
+        let ruled = self.subcommands.range((index, String::new())..(index + 1, String::new()));
+        let is_ruled = |name: &str| ruled.clone().any(|((_, ruled), _)| ruled == name);
+        ruled.clone().all(|((_, name), is_allowed)| *is_allowed || name == "help")
+            && (whole || !known.is_empty() && known.iter().all(|subcommand| is_ruled(subcommand.name)))
+    }
+
     /// Whether most commands are allowed, the others, and the keys.
     fn grant(&self) -> String {
-        let allowed = self.commands.iter().filter(|allowed| **allowed).count();
-        let most = allowed > self.commands.len() / 2;
-        let others = COMMANDS.iter().zip(&self.commands).filter(|(_, allowed)| **allowed != most);
+        let granted: Vec<bool> = (0..COMMANDS.len()).map(|index| self.grants(index)).collect();
+        let most = granted.iter().filter(|allowed| **allowed).count() > granted.len() / 2;
+        let others = COMMANDS.iter().zip(&granted).filter(|(_, allowed)| **allowed != most);
         let mut words = vec![if most { "+" } else { "-" }.to_owned()];
         words.extend(others.map(|(row, _)| row.name.to_owned()));
         // Scripts may look at all that they write.

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::super::{Refused, digest};
+use super::{Refused, digest};
 use crate::lua::{Script, sha1};
 
 /// How many bytes the texts may have together.
@@ -35,14 +35,14 @@ struct Kept {
 /// The scripts that a group keeps. They belong to its state: what `EVALSHA` finds must be the same on every replica. For
 /// a new one those go that were not used for the longest time.
 #[derive(Clone, Debug, Default)]
-pub(in crate::machine) struct Scripts {
+pub(super) struct Scripts {
     kept: Arc<BTreeMap<Sha, Kept>>,
     bytes: usize,
 }
 
 impl Scripts {
     /// The script with this SHA-1.
-    pub(in crate::machine) fn get(&self, sha: &[u8]) -> Option<Result<Script, Refused>> {
+    pub(super) fn get(&self, sha: &[u8]) -> Option<Result<Script, Refused>> {
         let kept = self.kept.get(&named(sha)?)?;
         if let Some(script) = kept.script.get() {
             return Some(Ok(script.clone()));
@@ -52,7 +52,7 @@ impl Scripts {
     }
 
     /// Notes that a command of the log uses the script with this SHA-1, if it is here.
-    pub(in crate::machine) fn note_use(&mut self, sha: &[u8], revision: u64) {
+    pub(super) fn note_use(&mut self, sha: &[u8], revision: u64) {
         if let Some(sha) = named(sha).filter(|sha| self.kept.contains_key(sha))
             && let Some(kept) = Arc::make_mut(&mut self.kept).get_mut(&sha)
         {
@@ -61,7 +61,7 @@ impl Scripts {
     }
 
     /// Keeps a text that was last used at this revision, and what was made of it already.
-    pub(in crate::machine) fn add(&mut self, text: &[u8], used: u64, script: Option<&Script>) {
+    pub(super) fn add(&mut self, text: &[u8], used: u64, script: Option<&Script>) {
         let Some(sha) = named(sha1::hex(text).as_bytes()) else {
             return;
         };
@@ -79,22 +79,22 @@ impl Scripts {
     }
 
     /// Forgets all.
-    pub(in crate::machine) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
     /// How many there are.
-    pub(in crate::machine) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.kept.len()
     }
 
     /// All texts, each with the revision at which it was last used.
-    pub(in crate::machine) fn texts(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(super) fn texts(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.kept.values().map(|kept| (kept.used, &*kept.text))
     }
 
     /// Tells apart what is kept, and the order in which it will go.
-    pub(in crate::machine) fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         let digest =
             |(sha, kept): (&Sha, &Kept)| digest::record_digest(digest::key_hash(sha), b"", kept.used);
         self.kept.iter().map(digest).fold(0, u64::wrapping_add)

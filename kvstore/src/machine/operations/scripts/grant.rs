@@ -4,13 +4,13 @@
 //! of the client's selectors it says `+` or `-`, whether commands are allowed, then those for which the contrary holds, then
 //! the keys and channels as in `ACL SETUSER`: `+ flushall keys ~app:* %R~shared:* &news`.
 
-use super::super::{Refused, glob};
+use crate::machine::{Refused, glob};
 
 const NO_KEY: &str = "ERR The user executing the script can't access at least one of the keys mentioned in the command arguments";
 
 /// What a client may do; any of the selectors is enough.
 #[derive(Debug)]
-pub(in crate::machine) struct Grant<'a>(Vec<Selector<'a>>);
+pub(super) struct Grant<'a>(Vec<Selector<'a>>);
 
 #[derive(Debug)]
 struct Selector<'a> {
@@ -28,7 +28,7 @@ struct Keys<'a> {
 }
 
 impl<'a> Grant<'a> {
-    pub(in crate::machine) fn read(text: &'a [u8]) -> Result<Self, Refused> {
+    pub(super) fn read(text: &'a [u8]) -> Result<Self, Refused> {
         let malformed = || Refused::new("ERR malformed rights of a script");
         let mut selectors: Vec<Selector<'_>> = Vec::new();
         for word in std::str::from_utf8(text).map_err(|_| malformed())?.split(' ') {

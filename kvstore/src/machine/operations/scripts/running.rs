@@ -1,26 +1,19 @@
 //! Scripts in the replicated state: each replica runs them, and all come to the same.
 //!
 //! [`crate::lua`] sees to that for the language, and to bounds for whatever a script does. Here is what it calls: the
-//! [commands](super::operations) that everybody else calls too, on the keys of this group.
-
-mod answers;
-mod cache;
-mod caller;
-mod grant;
+//! [commands](crate::machine::operations) that everybody else calls too, on the keys of this group.
 
 use std::cell::RefCell;
 
 use bytes::BytesMut;
 
-use self::caller::{Access, Caller};
-pub(super) use self::{cache::Scripts, grant::Grant};
 use super::{
-    Refused, State,
-    codec::Operands,
-    operations::{Outcome, not_an_integer},
+    super::{Outcome, not_an_integer},
+    caller::{Access, Caller, Rules},
 };
 use crate::{
     lua::{Exhausted, Interpreter, Invocation, Limits, Script, sha1},
+    machine::{Refused, State, codec::Operands},
     resp::number,
 };
 
@@ -99,15 +92,6 @@ impl State {
         let outcome = run(Access::Read(self), script, arguments, rules, reply);
         outcome.map_err(|exhausted| Refused(exhausted.to_string()))
     }
-}
-
-/// What the circumstances allow a script.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Rules<'a> {
-    /// There is room for more data; else commands that would store some are refused.
-    pub(super) has_room: bool,
-    /// What the client may do, if that is not everything.
-    pub(super) grant: Option<&'a Grant<'a>>,
 }
 
 /// What a script is run with: `KEYS` and `ARGV`.

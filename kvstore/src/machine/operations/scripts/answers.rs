@@ -4,8 +4,10 @@
 
 use bytes::BytesMut;
 
-use super::super::{Refused, State, operations::Outcome};
-use crate::resp::{is, write};
+use crate::{
+    machine::{Refused, State, operations::Outcome},
+    resp::{is, write},
+};
 
 /// Writes the reply to a command with these operands.
 type Answer = fn(&State, &[&[u8]], &mut BytesMut) -> Outcome;

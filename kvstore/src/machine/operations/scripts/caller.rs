@@ -2,17 +2,26 @@
 
 use bytes::BytesMut;
 
-use super::super::{
-    Action, Record, Refused, State, codec,
-    operations::{self, MAX_VALUE_BYTES, Operation, Outcome, too_long},
-    settle,
-};
-use super::{Rules, answers};
+use super::{answers, grant::Grant};
 use crate::{
     commands::{Command, Flags},
     lua::{Host, Version},
+    machine::{
+        Record, Refused, State, codec,
+        operations::{self, Action, MAX_VALUE_BYTES, Operation, Outcome, too_long},
+        settle, settle_gaps,
+    },
     resp::is,
 };
+
+/// What the circumstances allow a script.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules<'a> {
+    /// There is room for more data; else commands that would store some are refused.
+    pub(super) has_room: bool,
+    /// What the client may do, if that is not everything.
+    pub(super) grant: Option<&'a Grant<'a>>,
+}
 
 /// The state, as a script may use it.
 pub(super) enum Access<'s> {
@@ -161,6 +170,7 @@ impl Host for Caller<'_> {
         self.counted += counted;
         let touched = *outcome.as_ref().unwrap_or(&0);
         settle(outcome.map(drop), reply);
+        settle_gaps(reply);
         counted + (CALL_STEPS + (touched + reply.len()) / BYTES_A_STEP) as u64
     }
 
@@ -202,4 +212,27 @@ fn elsewhere(key: &[u8]) -> Refused {
         "ERR Script attempted to access the key '{key}', which another group serves than the first key in KEYS; \
          give keys that belong together one hash tag, as in {{tag}}{key}, and name one of them in KEYS"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Level;
+
+    /// Replicas that count differently stop a long script at different places.
+    #[test]
+    fn a_call_costs_the_same_in_every_release() {
+        let mut state = State::default();
+        state.level = Level::NEWEST;
+        state.start(None);
+        let members = ["missing"; 1_000].map(str::as_bytes);
+        let places = [&[&b"GEOPOS"[..], b"key"], &members[..]].concat();
+        for (call, steps) in [(&places[..], 10_348), (&[b"GET", b"key"], 4)] {
+            let rules = Rules { has_room: true, grant: None };
+            let mut caller = Caller::new(Access::Read(&state), &[b"key"], rules);
+            let mut reply = BytesMut::new();
+            let counted = caller.call(call, Version::Two, &mut reply);
+            assert_eq!(counted, steps, "{}", String::from_utf8_lossy(&reply));
+        }
+    }
 }

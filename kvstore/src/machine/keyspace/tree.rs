@@ -1,0 +1,278 @@
+//! Many records in order: a B-tree.
+//!
+//! A clone shares all nodes until one side writes to them; then that side copies the few on the way to the record. To copy a
+//! node touches all that it holds, each somewhere else in memory: so nodes are small.
+
+use std::{cmp::Ordering, slice};
+
+use triomphe::Arc;
+
+use super::record::{Name, Named, Record, compare};
+
+/// So many records, or branches, a node has at most.
+const MAX_NODE: usize = 32;
+/// A node that has no more looks for a neighbour that can take it in.
+const SMALL_NODE: usize = MAX_NODE / 4;
+/// A leaf that grows gets room for so many records more.
+const GROWTH: usize = 2;
+
+/// Records in order of their hashes, then of their keys.
+#[derive(Clone, Debug)]
+pub(super) enum Tree {
+    Leaf(Arc<Vec<Record>>),
+    /// All branches are as high as each other, and none is empty.
+    Branches(Arc<Vec<Branch>>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Branch {
+    /// None of its records has a lower hash; of those in front of it, none has a higher one.
+    pub(super) from: u64,
+    pub(super) tree: Tree,
+}
+
+impl Tree {
+    /// Of a few records that are in order.
+    pub(super) fn of(records: Vec<Record>) -> Self {
+        Self::Leaf(Arc::new(records))
+    }
+
+    /// The records, if they are in one leaf.
+    pub(super) fn leaf(&self) -> Option<&[Record]> {
+        match self {
+            Self::Leaf(records) => Some(records),
+            Self::Branches(_) => None,
+        }
+    }
+
+    fn first(&self) -> Option<&Record> {
+        match self {
+            Self::Leaf(records) => records.first(),
+            Self::Branches(branches) => branches.first()?.tree.first(),
+        }
+    }
+
+    /// How many records or branches its topmost node has.
+    pub(super) fn width(&self) -> usize {
+        match self {
+            Self::Leaf(records) => records.len(),
+            Self::Branches(branches) => branches.len(),
+        }
+    }
+
+    pub(super) fn get(&self, name: &Name<'_>) -> Option<&Record> {
+        let mut tree = self;
+        loop {
+            match tree {
+                Self::Leaf(records) => return records.get(find(records, name).ok()?),
+                Self::Branches(branches) => tree = &branches.get(place(branches, name))?.tree,
+            }
+        }
+    }
+
+    /// A record, to be written to.
+    pub(super) fn get_mut(&mut self, name: &Name<'_>) -> Option<&mut Record> {
+        match self {
+            Self::Leaf(records) => {
+                let at = find(records, name).ok()?;
+                Arc::make_mut(records).get_mut(at)
+            }
+            Self::Branches(branches) => {
+                let at = place(branches, name);
+                Arc::make_mut(branches).get_mut(at)?.tree.get_mut(name)
+            }
+        }
+    }
+
+    /// Stores a record; returns the one that was there.
+    pub(super) fn replace(&mut self, record: Record) -> Option<Record> {
+        let before = self.put(record);
+        if let Some(second) = self.divide() {
+            let first = std::mem::replace(self, Self::of(Vec::new()));
+            *self = Self::Branches(Arc::new(vec![Branch { from: 0, tree: first }, second]));
+        }
+        before
+    }
+
+    /// As [`replace`](Self::replace); the topmost node may be too large then.
+    fn put(&mut self, record: Record) -> Option<Record> {
+        match self {
+            Self::Leaf(records) => {
+                let records = Arc::make_mut(records);
+                match find(records, &record) {
+                    Ok(at) => records.get_mut(at).map(|before| std::mem::replace(before, record)),
+                    Err(at) => {
+                        if records.len() == records.capacity() {
+                            records.reserve_exact(GROWTH);
+                        }
+                        records.insert(at, record);
+                        None
+                    }
+                }
+            }
+            Self::Branches(branches) => {
+                let branches = Arc::make_mut(branches);
+                let at = place(branches, &record);
+                let tree = &mut branches[at].tree;
+                let before = tree.put(record);
+                if let Some(second) = tree.divide() {
+                    branches.insert(at + 1, second);
+                }
+                before
+            }
+        }
+    }
+
+    /// Parts with its second half if the topmost node is too large.
+    fn divide(&mut self) -> Option<Branch> {
+        if self.width() <= MAX_NODE {
+            return None;
+        }
+        Some(match self {
+            Self::Leaf(records) => {
+                let records = Arc::make_mut(records);
+                let rest = records.split_off(records.len() / 2);
+                records.shrink_to_fit();
+                Branch { from: rest[0].hash, tree: Self::of(rest) }
+            }
+            Self::Branches(branches) => {
+                let branches = Arc::make_mut(branches);
+                let rest = branches.split_off(branches.len() / 2);
+                Branch { from: rest[0].from, tree: Self::Branches(Arc::new(rest)) }
+            }
+        })
+    }
+
+    /// Removes a record. Nothing is copied if it is not there.
+    pub(super) fn take(&mut self, name: &Name<'_>) -> Option<Record> {
+        self.get(name)?;
+        let taken = self.remove(name);
+        while let Self::Branches(branches) = self
+            && branches.len() == 1
+            && let Some(only) = Arc::make_mut(branches).pop()
+        {
+            *self = only.tree;
+        }
+        taken
+    }
+
+    fn remove(&mut self, name: &Name<'_>) -> Option<Record> {
+        match self {
+            Self::Leaf(records) => {
+                let at = find(records, name).ok()?;
+                let records = Arc::make_mut(records);
+                let record = records.remove(at);
+                if records.len() <= records.capacity() / 2 {
+                    records.shrink_to_fit();
+                }
+                Some(record)
+            }
+            Self::Branches(branches) => {
+                let branches = Arc::make_mut(branches);
+                let at = place(branches, name);
+                let tree = &mut branches.get_mut(at)?.tree;
+                let record = tree.remove(name);
+                if tree.width() == 0 {
+                    let empty = branches.remove(at);
+                    if let Some(next) = branches.get_mut(at) {
+                        next.from = empty.from;
+                    }
+                } else {
+                    join(branches, at);
+                }
+                record
+            }
+        }
+    }
+
+    /// Takes in what comes behind, as high as itself.
+    fn append(&mut self, next: Self) {
+        match (self, next) {
+            (Self::Leaf(records), Self::Leaf(more)) => {
+                Arc::make_mut(records).extend(Arc::unwrap_or_clone(more));
+            }
+            (Self::Branches(branches), Self::Branches(more)) => {
+                Arc::make_mut(branches).extend(Arc::unwrap_or_clone(more));
+            }
+            _ => unreachable!("all branches are as high as each other"),
+        }
+    }
+
+    /// The records from this hash on.
+    pub(super) fn walk(&self, hash: u64) -> Walk<'_> {
+        let (mut tree, mut behind) = (self, Vec::new());
+        let name = Name { hash, key: &[] };
+        loop {
+            match tree {
+                Self::Leaf(records) => {
+                    let at = find(records, &name).unwrap_or_else(|at| at);
+                    return Walk { records: records[at..].iter(), behind };
+                }
+                Self::Branches(branches) => {
+                    let (_, rest) = branches.split_at(place(branches, &name));
+                    let mut rest = rest.iter();
+                    let first = rest.next();
+                    behind.push(rest);
+                    match first {
+                        Some(first) => tree = &first.tree,
+                        None => return Walk { records: [].iter(), behind },
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Where it is in a leaf, or would be.
+fn find(records: &[Record], name: &impl Named) -> Result<usize, usize> {
+    records.binary_search_by(|record| compare(record, name))
+}
+
+/// In which branch it is, or would be.
+fn place(branches: &[Branch], name: &impl Named) -> usize {
+    let is_passed = |branch: &Branch| match branch.from.cmp(&name.hash()) {
+        Ordering::Less => true,
+        // Several records may have one hash, and lie in several branches.
+        Ordering::Equal => branch.tree.first().is_some_and(|first| compare(first, name).is_le()),
+        Ordering::Greater => false,
+    };
+    branches.partition_point(is_passed).saturating_sub(1)
+}
+
+/// Has a small branch and a neighbour become one, if that is not too large.
+fn join(branches: &mut Vec<Branch>, small: usize) {
+    if branches[small].tree.width() > SMALL_NODE {
+        return;
+    }
+    for first in [small, small.saturating_sub(1)] {
+        let both = branches.get(first..first + 2).unwrap_or_default();
+        if !both.is_empty() && both.iter().map(|branch| branch.tree.width()).sum::<usize>() <= MAX_NODE {
+            let next = branches.remove(first + 1);
+            return branches[first].tree.append(next.tree);
+        }
+    }
+}
+
+/// Records in order.
+pub(super) struct Walk<'a> {
+    records: slice::Iter<'a, Record>,
+    /// What comes behind them, the nearest last.
+    behind: Vec<slice::Iter<'a, Branch>>,
+}
+
+impl<'a> Iterator for Walk<'a> {
+    type Item = &'a Record;
+
+    fn next(&mut self) -> Option<&'a Record> {
+        loop {
+            if let Some(record) = self.records.next() {
+                return Some(record);
+            }
+            match self.behind.last_mut()?.next().map(|branch| &branch.tree) {
+                None => _ = self.behind.pop(),
+                Some(Tree::Leaf(records)) => self.records = records.iter(),
+                Some(Tree::Branches(branches)) => self.behind.push(branches.iter()),
+            }
+        }
+    }
+}

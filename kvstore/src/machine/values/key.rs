@@ -1,0 +1,56 @@
+//! The keys by which branches know their children.
+
+use std::{ops::Deref, sync::Arc};
+
+use super::run::compare;
+
+/// So many bytes lie in place.
+const SHORT_BYTES: usize = 30;
+
+/// Some bytes. A few lie in place: branches are searched and copied all the time, and that would touch other memory for each
+/// of their keys.
+#[derive(Clone, Debug)]
+pub(super) enum Key {
+    Short(u8, [u8; SHORT_BYTES]),
+    /// Its beginning lies in place too: as a rule that decides a comparison.
+    Long([u8; 8], Arc<[u8]>),
+}
+
+const _: () = assert!(size_of::<Key>() == 32, "a branch has many");
+
+impl Key {
+    /// Whether it is this key, or comes before it.
+    #[inline]
+    pub(super) fn is_at_most(&self, other: &[u8]) -> bool {
+        match (self, other.first_chunk()) {
+            (Self::Long(beginning, _), Some(other)) if beginning != other => {
+                compare(beginning, other).is_le()
+            }
+            _ => compare(self, other).is_le(),
+        }
+    }
+}
+
+impl From<&[u8]> for Key {
+    fn from(bytes: &[u8]) -> Self {
+        let mut short = [0; SHORT_BYTES];
+        match short.get_mut(..bytes.len()) {
+            Some(place) => {
+                place.copy_from_slice(bytes);
+                Self::Short(bytes.len() as u8, short)
+            }
+            None => Self::Long(bytes.first_chunk().copied().unwrap_or_default(), bytes.into()),
+        }
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Short(len, bytes) => bytes.get(..usize::from(*len)).unwrap_or_default(),
+            Self::Long(_, bytes) => bytes,
+        }
+    }
+}
