@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BytesMut};
 use paxos_transports::tcp::Stream;
 use tokio::{
     sync::Notify,
@@ -25,11 +25,12 @@ use tokio::{
 use crate::client::{connect, shown};
 
 use super::{
-    BenchOptions, replies,
+    BenchOptions,
+    commands::Commands,
+    replies,
     tally::{Live, Tally},
-    target::{KEY_BYTES, Target, key_name},
+    target::Target,
 };
-use crate::resp::Parser;
 
 /// How often the dispatcher looks at its schedule.
 const TICK: Duration = Duration::from_millis(1);
@@ -55,69 +56,6 @@ pub(super) struct Plan {
     pub(super) clients: Range<u32>,
     pub(super) commands: Arc<Commands>,
     pub(super) live: Arc<Live>,
-}
-
-/// The commands that are sent, with keys whose numbers are still to be written.
-#[derive(Debug)]
-pub(super) struct Commands {
-    get: Template,
-    set: Template,
-}
-
-/// Commands that are sent in one piece.
-#[derive(Debug)]
-struct Template {
-    bytes: Vec<u8>,
-    /// Where keys begin.
-    keys_at: Vec<usize>,
-    commands: u32,
-}
-
-impl Commands {
-    /// What is sent instead of `SET` may be said; see [`Template::read`].
-    pub(super) fn new(value_size: usize, written: Option<&str>) -> Result<Self, String> {
-        let mut random = fastrand::Rng::with_seed(1);
-        let value: Vec<u8> = (0..value_size).map(|_| random.alphanumeric() as u8).collect();
-        let set = Template::read(written.unwrap_or("SET {key} {value}"), &value)?;
-        Ok(Self { get: Template::read("GET {key}", &value)?, set })
-    }
-}
-
-impl Template {
-    /// Commands as one types them, with ` ; ` between them; `{key}` and `{value}` stand for any key and the value.
-    fn read(text: &str, value: &[u8]) -> Result<Self, String> {
-        let mut template = Self { bytes: Vec::new(), keys_at: Vec::new(), commands: 0 };
-        for line in text.split(" ; ") {
-            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
-            parser.parse(&mut buffer).map_err(|error| error.to_string())?;
-            if parser.is_empty() {
-                return Err(format!("'{text}' has an empty command"));
-            }
-            let args = parser.command(0, &buffer);
-            template.commands += 1;
-            template.bytes.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-            for arg in args.from(0) {
-                let (arg, is_key) = match arg {
-                    b"{key}" => (&key_name(0)[..], true),
-                    b"{value}" => (value, false),
-                    arg => (arg, false),
-                };
-                template.bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-                template.keys_at.extend(is_key.then_some(template.bytes.len()));
-                template.bytes.extend_from_slice(arg);
-                template.bytes.extend_from_slice(b"\r\n");
-            }
-        }
-        Ok(template)
-    }
-
-    fn append(&self, out: &mut BytesMut, key: u64) {
-        let begin = out.len();
-        out.put_slice(&self.bytes);
-        for at in &self.keys_at {
-            out[begin + at..begin + at + KEY_BYTES].copy_from_slice(&key_name(key));
-        }
-    }
 }
 
 /// Carries the plan out; blocks until every command has ended.
@@ -453,19 +391,6 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn commands_are_what_redis_reads() {
-        let mut out = BytesMut::new();
-        let template = |text: &str| Template::read(text, b"ab").unwrap();
-        template("SET {key} {value}").append(&mut out, 42);
-        template("GET {key}").append(&mut out, 123_456_789_012);
-        assert_eq!(
-            out,
-            "*3\r\n$3\r\nSET\r\n$18\r\nbench:000000000042\r\n$2\r\nab\r\n\
-             *2\r\n$3\r\nGET\r\n$18\r\nbench:123456789012\r\n"
-        );
-    }
 
     #[test]
     fn a_schedule_does_not_drift() {

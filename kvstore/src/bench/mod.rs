@@ -3,6 +3,7 @@
 //! Closed loop: each client sends when it has been answered, so the load adapts to the server. Open loop (a rate): commands
 //! are sent when they are due, whatever the answers take, and times count from then.
 
+mod commands;
 mod load;
 mod plot;
 mod replies;
@@ -20,7 +21,8 @@ use std::{
 use clap::Args;
 
 use self::{
-    load::{Commands, Plan},
+    commands::Commands,
+    load::Plan,
     tally::{Live, Tally},
 };
 pub use self::{
