@@ -3,19 +3,13 @@
 use bytes::BytesMut;
 
 use super::{
-    super::{
-        Kind, Refused, State,
-        codec::Operands,
-        values::{Tables, ranking::Ranking},
-    },
+    super::{Kind, Refused, State, codec::Operands, values::ranking::Ranking},
     Flags, Keys, Operation, Outcome,
     earth::{Area, Place, Shape},
     float,
     geo::{place, unit, write_distance, write_place},
     members::{expect, measured},
-    not_an_integer, reads,
-    sorted_sets::STEPS_OF_A_MEMBER_STORED,
-    syntax_error, writes,
+    not_an_integer, reads, syntax_error, writes,
 };
 use crate::resp::{is, number, write};
 
@@ -333,9 +327,8 @@ fn keep_or_tell(
     let Some(destination) = destination.or(search.destination) else {
         return write_places(state, reply, &places, &search.told);
     };
-    expect(state, places.len(), STEPS_OF_A_MEMBER_STORED)?;
     let score = |found: &Found<'_>| if search.stores_distances { found.distance } else { found.score };
-    let tables = Tables::of_ranked(places.iter().map(|found| (found.member, score(found))));
+    let tables = state.new_ranking(places.len(), places.iter().map(|found| (found.member, score(found))))?;
     write::count(reply, places.len() as u64);
     let event = if matches!(form, Form::Options { .. }) { "geosearchstore" } else { "georadiusstore" };
     state.store_ranked(destination, tables, event);

@@ -9,15 +9,12 @@ use super::{
         Kind, Refused, State,
         codec::Operands,
         events::Class,
-        values::{
-            Tables,
-            ranking::{Ranked, Ranking},
-        },
+        values::ranking::{Ranked, Ranking},
     },
     Flags, Keys, Operation, Outcome, float,
     members::{expect, measured},
     not_an_integer, reads,
-    sorted_sets::{STEPS_OF_A_MEMBER_STORED, STEPS_OF_A_WRITE},
+    sorted_sets::STEPS_OF_A_WRITE,
     syntax_error, writes,
 };
 use crate::resp::{is, number, write};
@@ -274,8 +271,7 @@ fn zrangestore(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesM
     let ranking = state.ranking(key)?;
     let ranks = query.ranks(ranking);
     let count = ranks.len();
-    expect(state, count, STEPS_OF_A_MEMBER_STORED)?;
-    let tables = Tables::of_ranked(ranking.range(ranks));
+    let tables = state.new_ranking(count, ranking.range(ranks))?;
     state.store_ranked(destination, tables, "zrangestore");
     write::count(reply, count as u64);
     Ok(())

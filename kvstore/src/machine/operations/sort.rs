@@ -243,6 +243,7 @@ fn sort(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     let strings = strings.iter().copied().map(Option::unwrap_or_default);
     // One string may be there many times.
     let count = measured(state, strings.clone())?;
+    state.afford_bytes(strings.clone().map(<[u8]>::len).sum())?;
     let mut list = Tables::new(Kind::List);
     list[0] = Table::of_rows(strings.map(|value| Row { key: &[], value }));
     state.store_and_tell(destination, (Kind::List, Class::List), list, "sortstore");

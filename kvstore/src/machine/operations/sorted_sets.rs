@@ -50,12 +50,23 @@ operations! {
 /// What it takes to change the score of a member, or to remove it.
 pub(super) const STEPS_OF_A_WRITE: u64 = 100;
 /// What it takes to store one of all members of a new sorted set.
-pub(super) const STEPS_OF_A_MEMBER_STORED: u64 = 20;
+const STEPS_OF_A_MEMBER_STORED: u64 = 20;
 
 impl State {
     /// The members of the sorted set under a key; none if it is missing.
     pub(super) fn ranking(&self, key: &[u8]) -> Result<Ranking<'_>, Refused> {
         Ok(Ranking::of(self.value(key, Kind::Zset)?))
+    }
+
+    /// A new sorted set of `count` members, unless making it takes too long.
+    pub(super) fn new_ranking<'a>(
+        &self,
+        count: usize,
+        members: impl Iterator<Item = Ranked<'a>> + Clone,
+    ) -> Result<Tables, Refused> {
+        expect(self, count, STEPS_OF_A_MEMBER_STORED)?;
+        self.afford_bytes(members.clone().map(|(member, _)| member.len()).sum())?;
+        Ok(Tables::of_ranked(members))
     }
 
     /// Stores a sorted set in the place of whatever is there.

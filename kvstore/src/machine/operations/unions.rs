@@ -9,7 +9,6 @@ use super::{
         Kind, Refused, State,
         codec::Operands,
         values::{
-            Tables,
             dictionary::Members,
             ranking::{Ranked, Ranking},
         },
@@ -17,7 +16,7 @@ use super::{
     Flags, Keys, Operation, Outcome, float,
     members::{STEPS_OF_A_SEARCH, expect},
     not_an_integer, reads,
-    sorted_sets::{STEPS_OF_A_MEMBER_STORED, write_members},
+    sorted_sets::write_members,
     syntax_error, writes,
 };
 use crate::resp::{is, number, write};
@@ -286,8 +285,8 @@ fn store(
 ) -> Outcome {
     let destination = operands.required()?;
     let members = Request::parse(state, operands, combination, Wanted::Key, command)?.members(state)?;
-    expect(state, members.len(), STEPS_OF_A_MEMBER_STORED)?;
-    let (count, tables) = (members.len(), Tables::of_ranked(members.into_iter()));
+    let count = members.len();
+    let tables = state.new_ranking(count, members.iter().copied())?;
     state.store_ranked(destination, tables, command);
     write::count(reply, count as u64);
     Ok(())

@@ -78,7 +78,6 @@ impl State {
         if tables.is_gone(kind) {
             self.space.remove(key);
         } else {
-            self.charge_bytes(tables.sums().0);
             self.space.put_tables(key, kind, tables, self.space.revision, None);
         }
     }

@@ -43,6 +43,16 @@ fn a_short_command_that_goes_over_a_large_member_again_and_again_is_refused() {
 }
 
 #[test]
+fn a_sorted_set_that_takes_too_long_is_refused_before_it_is_made() {
+    let (mut state, member) = (State::default(), megabytes(1));
+    state.level = Level::NEWEST;
+    state.start(None);
+    let members = std::iter::repeat_n((member.as_bytes(), 1.0), 300);
+    let taken = allocation_counter::measure(|| assert!(state.new_ranking(300, members).is_err()));
+    assert!(taken.bytes_total < 1 << 10, "{taken:?}");
+}
+
+#[test]
 fn a_dump_pays_for_each_copy_of_a_consumer_s_name() {
     let mut replica = Replica::new();
     (0..300).for_each(|_| _ = replica.ask("XADD s * f v"));
