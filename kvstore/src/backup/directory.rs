@@ -72,6 +72,15 @@ fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError 
 
 /// Writes a backup of all that a node has stored. The copy is made in the directory `copy_in`.
 pub async fn save(source: &Source, copy_in: &Path, to: impl Write) -> Result<Facts, DirectoryError> {
+    save_with(source, copy_in, |_| to).await
+}
+
+/// As [`save`]; `to` is told what the backup is of before it is written.
+pub(crate) async fn save_with<W: Write>(
+    source: &Source,
+    copy_in: &Path,
+    to: impl FnOnce(&Facts) -> W,
+) -> Result<Facts, DirectoryError> {
     let Source { directory, backend, owner, cluster, groups } = source;
     let copy = TemporaryCopy::of(directory, copy_in)?;
     let mut storage = paxos_backends::open(*backend, &copy.0, *owner)?;
@@ -92,7 +101,7 @@ pub async fn save(source: &Source, copy_in: &Path, to: impl Write) -> Result<Fac
         owner.node
     ));
     describe(&mut facts, &copied);
-    write(to, &facts, copied).map_err(failed("writing the backup of", directory))?;
+    write(to(&facts), &facts, copied).map_err(failed("writing the backup of", directory))?;
     Ok(facts)
 }
 

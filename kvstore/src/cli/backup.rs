@@ -88,7 +88,9 @@ async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> R
             let source = super::directory::source(data_dir)?;
             let copy_in =
                 if to.is_standard_output() { std::env::temp_dir() } else { parent(file).to_owned() };
-            let saved = directory::save(&source, &copy_in, &mut to).await;
+            let saved =
+                directory::save_with(&source, &copy_in, |facts| Progress::new(facts.bytes()).of(&mut to))
+                    .await;
             saved.map_err(|why| Failure::error(format!("{} cannot be saved: {why}", data_dir.display())))?
         }
     };
@@ -111,7 +113,7 @@ async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> R
 /// Receives a backup from the first endpoint that gives one.
 pub(super) async fn receive(options: &ClientOptions, to: &mut impl Write) -> Result<Facts, Failure> {
     let (mut client, facts) = begin(options).await?;
-    let mut progress = Progress::new(facts.bytes());
+    let mut to = Progress::new(facts.bytes()).of(to);
     let broke_off = |why: String| Failure::error(format!("the backup broke off: {why}; try it again"));
     loop {
         match client.call(&[b"KV.BACKUP", b"NEXT"]).await {
@@ -119,7 +121,6 @@ pub(super) async fn receive(options: &ClientOptions, to: &mut impl Write) -> Res
             Ok(Value::Bulk(piece)) => {
                 to.write_all(&piece)
                     .map_err(|error| Failure::error(format!("cannot write the backup: {error}")))?;
-                progress.add(piece.len() as u64);
             }
             Ok(other) => return Err(broke_off(other.to_text())),
             Err(error) => return Err(broke_off(error.to_string())),

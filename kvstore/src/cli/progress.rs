@@ -1,7 +1,7 @@
 //! A bar that shows how far something has come, for whoever watches.
 
 use std::{
-    io::IsTerminal as _,
+    io::{self, IsTerminal as _, Write},
     time::{Duration, Instant},
 };
 
@@ -22,7 +22,12 @@ pub(super) struct Progress {
 impl Progress {
     /// Nothing of so many bytes is done.
     pub(super) fn new(total: u64) -> Self {
-        Self { done: 0, total, drawn: std::io::stderr().is_terminal().then(Instant::now) }
+        Self { done: 0, total, drawn: io::stderr().is_terminal().then(Instant::now) }
+    }
+
+    /// Counts what is written to `to` as done.
+    pub(super) fn of(self, to: impl Write) -> impl Write {
+        Counted(self, to)
     }
 
     /// So many more bytes are done.
@@ -42,6 +47,18 @@ impl Drop for Progress {
         if self.drawn.is_some() {
             output::errors().write(b"\r\x1b[K");
         }
+    }
+}
+
+struct Counted<W>(Progress, W);
+
+impl<W: Write> Write for Counted<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.write(bytes).inspect(|written| self.0.add(*written as u64))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
     }
 }
 
