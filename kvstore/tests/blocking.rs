@@ -155,6 +155,42 @@ fn answer(client: &mut TcpStream, command: &str, bytes: usize) -> String {
 }
 
 #[test]
+fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut other = cluster.connect(1);
+    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut check = |commands: &str, expected: &str| {
+        let expected = expected.replace(' ', "\r\n") + "\r\n";
+        assert_eq!(
+            answer(&mut client, &commands.replace("; ", "\r\n"), expected.len()),
+            expected,
+            "{commands}"
+        );
+    };
+    check("RPUSH q a b; BLPOP q 0; BLPOP q 0; LLEN q", ":2 *2 $1 q $1 a *2 $1 q $1 b :0");
+    check("SET k 1; BLMOVE q r left right 0.01; INCR k", "+OK *-1 :2");
+
+    // What is before it is answered, what is behind it waits.
+    check("SET k 1; BLPOP q 0; INCR k", "+OK");
+    assert_eq!(ask(&mut other, "GET k"), Ok(1));
+    ask::<()>(&mut other, "RPUSH q c").unwrap();
+    check("PING", "*2 $1 q $1 c :2 +PONG");
+
+    let earlier = waits(&cluster, 1, "BLPOP q 0");
+    check("RPUSH q d; BLPOP q 0; INCR k", ":1");
+    assert_eq!(strings(earlier.join().unwrap()), ["q", "d"]);
+    ask::<()>(&mut other, "RPUSH q e").unwrap();
+    check("PING", "*2 $1 q $1 e :3 +PONG");
+
+    // Nothing more is done for a client that leaves while it waits.
+    check("SET k 1; BLPOP q 0; INCR k", "+OK");
+    client.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(client.read(&mut [0]).unwrap(), 0);
+    assert_eq!(ask(&mut other, "GET k"), Ok(1));
+}
+
+#[test]
 fn a_wait_ends_when_its_time_is_over_or_somebody_ends_it() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use self::burst::{Burst, Failure, Reply};
 pub(super) use self::turn::Turn;
 use super::{
-    commands::{COMMANDS, Context, Row, Run, find, pubsub, scripts, transaction::Transaction},
+    commands::{COMMANDS, Context, Row, Run, blocking, find, pubsub, scripts, transaction::Transaction},
     metrics::Alike,
     repeats::Progress,
     texts::wrong_arity,
@@ -43,6 +43,8 @@ enum Kind {
 #[derive(Debug)]
 enum Answer {
     Group(Asked),
+    /// The same, but if that is a null the client waits for more. Always the last of its burst.
+    Attempt(Asked),
     /// It waits for `EXEC`.
     Queued,
     /// An error that is known already.
@@ -113,8 +115,14 @@ impl Pipeline {
     /// Takes one command in; replies that are there go to the answers. False if these have no room for more: then it has
     /// not been taken. See [`finish`](Self::finish).
     pub(super) async fn take(&mut self, at: usize, turn: &mut Turn<'_>) -> bool {
-        if !turn.answers.have_room() || (self.asked.len() >= MAX_BURST_COMMANDS && !self.finish(turn).await) {
+        let is_complete =
+            self.asked.len() >= MAX_BURST_COMMANDS || matches!(self.asked.last(), Some(Answer::Attempt(_)));
+        if !turn.answers.have_room() || (is_complete && !self.finish(turn).await) {
             return false;
+        }
+        // The client may have left while it waited.
+        if turn.session.close {
+            return true;
         }
         let args = turn.command(at);
         let Some(index) = find(args.get(0)) else {
@@ -174,21 +182,18 @@ impl Pipeline {
         }
         let run = row.run.chosen(turn.shared, args);
         if let Run::Group(operation) = run {
-            return self.take_for_group(operation, index, at, turn).await;
+            return self.take_for_group(operation, index, at, Answer::Group, turn).await;
+        }
+        if row.flags.has(Flags::BLOCKING)
+            && self.burst.has_writes()
+            && let Some(operation) = blocking::early_attempt(turn.shared, turn.session.database, args)
+        {
+            return self.take_for_group(operation, index, at, Answer::Attempt, turn).await;
         }
         if !self.finish(turn).await {
             return false;
         }
-        let may_wait = row.flags.has(Flags::BLOCKING);
-        if may_wait {
-            // The client should have the answers before it now. What is wrong with the socket is found when the rest is written.
-            let _ = turn.answers.write_to(turn.client);
-        }
         self.carry_out(row, run, args, turn).await;
-        if may_wait {
-            // That it has waited does not make it slow.
-            self.begin();
-        }
         turn.shared.show(turn.session, row, args);
         self.answer_here(index, args, turn);
         true
@@ -200,6 +205,7 @@ impl Pipeline {
         operation: &Operation,
         index: usize,
         at: usize,
+        answer: fn(Asked) -> Answer,
         turn: &mut Turn<'_>,
     ) -> bool {
         let args = turn.command(at);
@@ -217,7 +223,11 @@ impl Pipeline {
         self.keys += keys;
         turn.shared.gate.wait_for_command(operation, args.len(), turn.shared.settings.request_timeout).await;
         turn.shared.show(turn.session, &COMMANDS[index], args);
-        self.ask(operation, index, at, turn);
+        let asked = self.ask(operation, args, turn).map(|group| Asked { group, index, at });
+        if asked.is_err() {
+            turn.shared.metrics.commands[index].failed.increment();
+        }
+        self.asked.push(asked.map_or_else(Answer::Refused, answer));
         true
     }
 
@@ -239,6 +249,11 @@ impl Pipeline {
 
     /// Has this node answer a command; the reply is left in `reply`.
     async fn carry_out(&mut self, row: &Row, run: Run, args: Args<'_>, turn: &mut Turn<'_>) {
+        let may_wait = row.flags.has(Flags::BLOCKING);
+        if may_wait {
+            // The client should have the answers before it now. What is wrong with the socket is found when the rest is written.
+            let _ = turn.answers.write_to(turn.client);
+        }
         let (resp3, line) = (turn.session.resp3, Arc::clone(&turn.session.line));
         // A copy that a client keeps must not get there behind the news that it has changed.
         let waits_alone = row.flags.has(Flags::READONLY) && turn.session.tracking.is_some();
@@ -255,7 +270,7 @@ impl Pipeline {
         let told = match (run, context.progress.refusal()) {
             (_, Some(refusal)) if !row.flags.has(Flags::STALE) => Err(refusal.to_owned()),
             (Run::Now(run), _) => run(&mut context),
-            (Run::Later(run), _) if row.flags.has(Flags::BLOCKING) && !waits_alone => tokio::select! {
+            (Run::Later(run), _) if may_wait && !waits_alone => tokio::select! {
                 biased;
                 told = run(&mut context) => told,
                 () = line.outbox.write_meanwhile(resp3, turn.answers, turn.client) => Ok(()),
@@ -263,6 +278,10 @@ impl Pipeline {
             (Run::Later(run), _) => run(&mut context).await,
             (Run::Group(_) | Run::Chosen(_), _) => Ok(()),
         };
+        if may_wait {
+            // That it has waited does not make it slow.
+            self.begin();
+        }
         match told {
             Ok(()) if row.changes() => self.progress.change(),
             Ok(()) => {}
@@ -273,22 +292,14 @@ impl Pipeline {
         }
     }
 
-    fn ask(&mut self, operation: &Operation, index: usize, at: usize, turn: &Turn<'_>) {
-        let (shared, args, database) = (turn.shared, turn.command(at), turn.session.database);
-        let admitted = match self.progress.refusal() {
-            Some(refusal) => Err(refusal.to_owned()),
-            None => shared.admit(operation, args.len() - 1),
-        };
-        let group = match admitted.and_then(|()| {
-            shared.group_for(operation.command.keys, args, turn.session, self.kind == Kind::Reads)
-        }) {
-            Ok(group) => group,
-            Err(error) => {
-                shared.metrics.commands[index].failed.increment();
-                self.asked.push(Answer::Refused(error));
-                return;
-            }
-        };
+    /// Adds a command to the burst; returns its group.
+    fn ask(&mut self, operation: &Operation, args: Args<'_>, turn: &Turn<'_>) -> Result<usize, String> {
+        let (shared, database) = (turn.shared, turn.session.database);
+        if let Some(refusal) = self.progress.refusal() {
+            return Err(refusal.to_owned());
+        }
+        shared.admit(operation, args.len() - 1)?;
+        let group = shared.group_for(operation.command.keys, args, turn.session, self.kind == Kind::Reads)?;
         match (self.kind, scripts::rights(turn.session, operation)) {
             (Kind::Reads, None) => {
                 self.burst.queries[group].push(shared.query(operation, database, args.from(1)));
@@ -307,7 +318,7 @@ impl Pipeline {
                 ));
             }
         }
-        self.asked.push(Answer::Group(Asked { group, index, at }));
+        Ok(group)
     }
 
     fn answer_here(&mut self, index: usize, args: Args<'_>, turn: &mut Turn<'_>) {
@@ -365,7 +376,16 @@ impl Pipeline {
         let mut alike = Alike::default();
         while self.answered < self.asked.len() && turn.answers.have_room() {
             let asked = match &mut self.asked[self.answered] {
-                Answer::Group(asked) => *asked,
+                &mut Answer::Attempt(Asked { group, index, at }) if self.burst.skip_null(group) => {
+                    // The commands before it count now, not when the wait is over.
+                    alike.count(shared, elapsed);
+                    let (row, args) = (&COMMANDS[index], turn.command(at));
+                    self.carry_out(row, row.run.chosen(shared, args), args, turn).await;
+                    self.answer_here(index, args, turn);
+                    self.answered += 1;
+                    continue;
+                }
+                Answer::Group(asked) | Answer::Attempt(asked) => *asked,
                 Answer::Queued => {
                     turn.answer(b"+QUEUED\r\n");
                     self.answered += 1;

@@ -132,10 +132,9 @@ impl Shared {
 
     /// Whether this node has found half of the voters dead, or more.
     fn misses_majority(&self) -> bool {
-        let (Some(node), Some(group)) = (self.node(), self.groups.first()) else { return false };
+        let Some(group) = self.groups.first() else { return false };
         let voters: Vec<_> = group.membership().borrow().voters().collect();
-        let dead =
-            node.peers().into_iter().filter(|peer| peer.alive == Some(false) && voters.contains(&peer.node));
+        let dead = self.silent_nodes().into_iter().filter(|node| voters.contains(node));
         !voters.is_empty() && 2 * dead.count() >= voters.len()
     }
 

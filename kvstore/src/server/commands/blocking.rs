@@ -57,6 +57,20 @@ pub(super) fn run(_: &Shared, args: Args<'_>) -> Run {
     }
 }
 
+/// The operation of a command that takes something, if it may be tried along with the writes before it in a pipeline, which saves it a
+/// commit of its own. It must not overtake clients that wait already.
+pub(in crate::server) fn early_attempt(
+    shared: &Shared,
+    database: u8,
+    args: Args<'_>,
+) -> Option<&'static Operation> {
+    // `XREADGROUP` would be proposed twice before it waits.
+    let operation =
+        op::named(args.get(0)).filter(|found| found.is_write() && found.code != op::XREADGROUP.code)?;
+    let mut keys = awaited(operation.command.keys, args.len(), |at| args.get(at));
+    keys.all(|at| !shared.watches.is_awaited(database, args.get(at))).then_some(operation)
+}
+
 async fn carry_out(cx: &mut Context<'_>) -> Told {
     let (shared, args, began) = (cx.shared, cx.args, Instant::now());
     let operation = op::named(args.get(0)).ok_or("ERR unknown command")?;
@@ -331,8 +345,13 @@ impl Waiter<'_> {
     }
 }
 
+/// Whether this is the answer of a command that has found nothing.
+pub(in crate::server) fn is_null(answer: &[u8]) -> bool {
+    matches!(answer, b"_\r\n" | b"*-1\r\n")
+}
+
 fn unless_null(answer: Bytes) -> Option<Bytes> {
-    Some(answer).filter(|answer| !matches!(&answer[..], b"_\r\n" | b"*-1\r\n"))
+    Some(answer).filter(|answer| !is_null(answer))
 }
 
 async fn until(deadline: Option<Instant>) {

@@ -9,7 +9,7 @@ mod absent;
 mod acl;
 mod admin;
 pub(super) mod backup;
-mod blocking;
+pub(super) mod blocking;
 mod client;
 mod cluster;
 mod command;

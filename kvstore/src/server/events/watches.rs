@@ -229,6 +229,11 @@ impl Watches {
         self.lock().len()
     }
 
+    /// Whether anybody waits for this key.
+    pub(in crate::server) fn is_awaited(&self, database: u8, key: &[u8]) -> bool {
+        self.are_there() && self.lock().contains_key(&(database, Bytes::copy_from_slice(key)))
+    }
+
     /// Something has happened to a key.
     pub(super) fn wake(&self, class: Classes, database: u8, key: &Bytes) {
         if self.are_there()

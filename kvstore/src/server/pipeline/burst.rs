@@ -6,6 +6,7 @@ use paxos::{ProposeError, ReadError, node::Answers};
 
 use crate::server::{
     Shared,
+    commands::blocking::is_null,
     repeats::Progress,
     writer::{Draft, WriteError},
 };
@@ -36,6 +37,17 @@ impl Burst {
     /// Whether what a group has replied is used up, and more is to be read from it.
     pub(super) fn has_more_to_read(&self, group: usize) -> bool {
         self.replies[group].len() == 0 && !self.queries[group].is_empty()
+    }
+
+    /// Whether something is to be written.
+    pub(super) fn has_writes(&self) -> bool {
+        self.drafts.iter().any(|drafts| !drafts.is_empty())
+    }
+
+    /// Drops a group's next reply if it is a null; whether it was.
+    pub(super) fn skip_null(&mut self, group: usize) -> bool {
+        let replies = &mut self.replies[group];
+        matches!(replies.as_slice(), [Ok(reply), ..] if is_null(reply)) && replies.next().is_some()
     }
 
     /// A group's next reply.
