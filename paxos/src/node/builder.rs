@@ -16,10 +16,6 @@ pub struct NodeBuilder<S, T> {
 }
 
 impl<S: Storage, T: Transport> NodeBuilder<S, T> {
-    pub(super) fn new(storage: S, transport: T) -> Self {
-        Self { storage, transport, config: Config::default(), snapshots: None, discovery: None }
-    }
-
     /// How the node runs; without this, [`Config::default`].
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;

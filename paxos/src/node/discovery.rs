@@ -43,51 +43,35 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
     let mut pause = first;
     loop {
         tokio::time::sleep(pause).await;
-        if !environment.is_lonely() {
+        let needs_peers = lock(&environment.address_book).needs_peers(node);
+        if !needs_peers || !environment.liveness.reachable().is_empty() {
             pause = first;
             continue;
         }
         let found = discover(discovery.clone(), node).await;
         tracing::info!(%node, ?found, "no peer answers; these may be some");
-        environment.set_hints(found);
+        let hints = found.into_iter().map(|peer| (peer.node, peer.address)).collect();
+        environment.update_peers(|book| book.set_hints(hints));
         tokio::time::sleep(pause).await;
         // Where nobody was found, what the memberships say is tried again.
-        let found = environment.liveness.who_is_there();
-        environment.reach(|book| book.keep_hints(|node| found.contains(&node)));
+        let found = environment.liveness.reachable();
+        environment.update_peers(|book| book.keep_hints(|node| found.contains(&node)));
         pause = (pause * 2).min(MAX_PAUSE.max(first));
     }
 }
 
-/// One search. If it panics nothing was found: this is not what the node's peers are to be lost by.
+/// One search. It has a task of its own, so that a panic does not end the searching for good.
 async fn discover(discovery: Arc<dyn Discovery>, node: NodeId) -> Vec<Peer> {
     // Ends with this future.
     let mut search = JoinSet::new();
     search.spawn(async move { discovery.discover().await });
-    let mut found = match tokio::time::timeout(SEARCH_WITHIN, search.join_next()).await {
-        Ok(Some(Ok(found))) => found,
+    match tokio::time::timeout(SEARCH_WITHIN, search.join_next()).await {
+        Ok(Some(Ok(found))) => return found.into_iter().take(MAX_HINTS).collect(),
         Ok(Some(Err(error))) => {
             tracing::error!(%node, %error, "the search for peers panicked; it is tried again");
-            Vec::new()
         }
-        Ok(None) => Vec::new(),
-        Err(_) => {
-            tracing::warn!(%node, limit = ?SEARCH_WITHIN, "the search for peers takes too long");
-            Vec::new()
-        }
-    };
-    found.truncate(MAX_HINTS);
-    found
-}
-
-impl Environment {
-    /// Whether there should be peers, and this node can talk to none.
-    fn is_lonely(&self) -> bool {
-        let needs_peers = lock(&self.address_book).needs_peers(self.identity.node);
-        needs_peers && self.liveness.who_is_there().is_empty()
+        Ok(None) => {}
+        Err(_) => tracing::warn!(%node, limit = ?SEARCH_WITHIN, "the search for peers takes too long"),
     }
-
-    fn set_hints(&self, found: Vec<Peer>) {
-        let hints = found.into_iter().map(|peer| (peer.node, peer.address));
-        self.reach(|book| book.set_hints(hints.collect()));
-    }
+    Vec::new()
 }

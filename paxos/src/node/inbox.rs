@@ -1,10 +1,7 @@
 //! The room for peers' messages to a group.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -30,14 +27,14 @@ pub(super) struct InboxRoom {
 }
 
 impl InboxRoom {
-    pub(super) fn new(max_bytes: usize, max_wait: Duration) -> Arc<Self> {
+    pub(super) fn new(max_bytes: usize, max_wait: Duration) -> Self {
         let max_bytes = u32::try_from(max_bytes.min(Semaphore::MAX_PERMITS)).unwrap_or(u32::MAX);
-        Arc::new(Self {
+        Self {
             free_bytes: Semaphore::new(max_bytes as usize),
             max_bytes,
             max_wait,
             stuck: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Takes room for a message that came in a frame of this many bytes; returns how much, to be

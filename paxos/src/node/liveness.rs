@@ -14,12 +14,9 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Clock, Config, Environment, event::Event, lock, routes::Routes};
+use super::{Clock, Config, Environment, event::Event, lock, routes::Routes, shared::Shared};
 use crate::{
-    core::{
-        self,
-        peers::{Announcement, Change, Peers},
-    },
+    core::peers::{self, Announcement, Change, Peers},
     types::{Incarnation, NodeId},
     wire::{Frame, Outgoing, WireError},
 };
@@ -70,20 +67,22 @@ pub struct PeerHealth {
 
 pub(super) struct Liveness {
     clock: Clock,
+    routes: Arc<Routes>,
     /// Groups are told of a change, or of a connection, while this is locked, so that each hears all in their order.
     peers: Mutex<Peers>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
-    /// What the service on this node says of itself.
-    facts: Mutex<Bytes>,
-    events: broadcast::Sender<PeerEvent>,
+    /// What the service on this node says of itself with every beat.
+    pub(super) facts: Mutex<Bytes>,
+    pub(super) events: broadcast::Sender<PeerEvent>,
 }
 
 impl Liveness {
-    pub(super) fn new(config: &Config, clock: Clock, incarnation: Incarnation) -> Self {
+    pub(super) fn new(config: &Config, clock: Clock, incarnation: Incarnation, routes: Arc<Routes>) -> Self {
         let (interval, silence) = (config.replica.heartbeat_interval, config.replica.election_timeout);
         Self {
             clock,
+            routes,
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             addresses: Mutex::default(),
             connected: Mutex::default(),
@@ -98,56 +97,51 @@ impl Liveness {
         *lock(&self.addresses) = addresses;
     }
 
-    /// Says this with every beat from now on.
-    pub(super) fn announce(&self, facts: Bytes) {
-        *lock(&self.facts) = facts;
-    }
-
     /// A beat came in.
-    pub(super) fn heard(&self, frame: Frame<'_>, routes: &Routes) -> Result<(), WireError> {
+    pub(super) fn heard(&self, frame: Frame<'_>) -> Result<(), WireError> {
         let (from, beat, announcement) = (frame.prefix().from, frame.beat()?, frame.announcement()?);
         let (mut peers, now) = (lock(&self.peers), self.clock.now());
         let changes = peers.heard(from, beat, now);
         if frame.takes_announcements() {
             peers.announced(from, beat, announcement, now);
         }
-        self.tell(changes, routes);
+        self.tell(changes);
         Ok(())
     }
 
     /// The transport can send to a peer.
-    pub(super) fn connected(&self, peer: NodeId, routes: &Routes) {
+    pub(super) fn connected(&self, peer: NodeId) {
         let _in_order = lock(&self.peers);
         lock(&self.connected).insert(peer);
-        routes.tell_all(|| Event::Connected(peer));
+        self.routes.tell_all(|| Event::Connected(peer));
         let _ = self.events.send(PeerEvent::Connected(peer));
     }
 
     /// The connection to a peer broke.
-    pub(super) fn disconnected(&self, peer: NodeId, routes: &Routes) {
+    pub(super) fn disconnected(&self, peer: NodeId) {
         let mut in_order = lock(&self.peers);
         in_order.disconnected(peer);
         lock(&self.connected).remove(&peer);
-        routes.tell_all(|| Event::Disconnected(peer));
+        self.routes.tell_all(|| Event::Disconnected(peer));
         let _ = self.events.send(PeerEvent::Disconnected(peer));
     }
 
     /// Makes a new group known to the transport, and tells it what the others have been told so far.
-    pub(super) fn introduce(&self, add: impl FnOnce(), tell: impl Fn(Event)) {
+    pub(super) fn introduce(&self, group: &Arc<Shared>) {
         let peers = lock(&self.peers);
-        add();
+        self.routes.add(group.clone());
         for peer in lock(&self.connected).iter() {
-            tell(Event::Connected(*peer));
+            group.tell(Event::Connected(*peer));
         }
         for change in peers.known() {
-            tell(Event::Peer(change));
+            group.tell(Event::Peer(change));
         }
     }
 
-    fn tell(&self, changes: Vec<Change>, routes: &Routes) {
+    fn tell(&self, changes: Vec<Change>) {
         for change in changes {
             tracing::debug!(?change, "peer");
-            routes.tell_all(|| Event::Peer(change));
+            self.routes.tell_all(|| Event::Peer(change));
             // Nobody listens: fine.
             let _ = self.events.send(match change {
                 Change::Alive(peer) => PeerEvent::Alive(peer),
@@ -162,11 +156,9 @@ impl Liveness {
     }
 
     /// The peers that are heard, and that the transport can send to.
-    pub(super) fn who_is_there(&self) -> BTreeSet<NodeId> {
-        let health = lock(&self.peers).health(self.clock.now());
-        let connected = lock(&self.connected);
-        let heard = health.into_iter().filter(|(_, health)| health.alive == Some(true));
-        heard.map(|(node, _)| node).filter(|node| connected.contains(node)).collect()
+    pub(super) fn reachable(&self) -> BTreeSet<NodeId> {
+        let reachable = self.health().into_iter().filter(|peer| peer.connected && peer.alive == Some(true));
+        reachable.map(|peer| peer.node).collect()
     }
 
     /// What this node says of itself now.
@@ -177,10 +169,6 @@ impl Liveness {
         Announcement { clock_millis, facts: lock(&self.facts).clone() }
     }
 
-    pub(super) fn events(&self) -> broadcast::Receiver<PeerEvent> {
-        self.events.subscribe()
-    }
-
     pub(super) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
         let (health, mut announcements) = {
@@ -188,7 +176,7 @@ impl Liveness {
             (peers.health(now), peers.announcements(now))
         };
         let (addresses, connected) = (lock(&self.addresses), lock(&self.connected));
-        let of_peer = |(node, health): (NodeId, core::peers::PeerHealth)| {
+        let of_peer = |(node, health): (NodeId, peers::PeerHealth)| {
             let announcement = announcements.remove(&node);
             PeerHealth {
                 node,
@@ -207,7 +195,7 @@ impl Liveness {
 }
 
 /// Sends this node's beats and notices who falls silent, until it is aborted.
-pub(super) async fn keep_watch(environment: Arc<Environment>, routes: Arc<Routes>) {
+pub(super) async fn keep_watch(environment: Arc<Environment>) {
     let liveness = &environment.liveness;
     let mut tick = interval(environment.config.replica.heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -216,7 +204,7 @@ pub(super) async fn keep_watch(environment: Arc<Environment>, routes: Arc<Routes
         let beats: Vec<_> = {
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(environment.clock.now());
-            liveness.tell(changes, &routes);
+            liveness.tell(changes);
             beats.into_iter().map(|(peer, beat)| (peer, beat, peers.takes_announcements(peer))).collect()
         };
         // The clock is read after the beats are dated: who hears them knows how long they have been on their way at the most.

@@ -15,7 +15,12 @@ pub(super) struct Loaded {
     pub(super) why: String,
 }
 
-type LoadDone = Box<dyn FnOnce(Loaded) + Send>;
+impl Loaded {
+    /// The last slot that was read or found damaged.
+    pub(super) fn last(&self) -> Option<Slot> {
+        self.entries.last().map(|(slot, _)| *slot).max(self.damaged.last().copied())
+    }
+}
 
 /// What to read: at least the first entry of these slots, further ones within the bytes.
 #[derive(Clone, Copy)]
@@ -29,5 +34,5 @@ pub(super) struct Range {
 /// A read, answered by a call; not at all if the store has failed.
 pub(super) struct Load {
     pub(super) range: Range,
-    pub(super) done: LoadDone,
+    pub(super) done: Box<dyn FnOnce(Loaded) + Send>,
 }

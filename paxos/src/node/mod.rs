@@ -64,8 +64,8 @@ use std::{
     convert::Infallible,
     fmt, format,
     panic::{AssertUnwindSafe, catch_unwind},
-    string::{String, ToString},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool, atomic::Ordering::Relaxed},
+    string::String,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
     vec::Vec,
 };
@@ -90,6 +90,7 @@ use self::{
     liveness::Liveness,
     removing::Changes,
     router::Router,
+    routes::Routes,
     worker::{Seat, Workers},
 };
 use crate::{
@@ -99,7 +100,7 @@ use crate::{
     state_machine::MachineError,
     storage::{Finding, RecoveredGroup, Storage, StorageError},
     transport::{Peer, Transport, TransportError},
-    types::{GroupId, Identity, Incarnation, Membership, NodeId, Time},
+    types::{GroupId, Identity, Incarnation, NodeId, Time},
     wire::Outgoing,
 };
 
@@ -114,29 +115,27 @@ pub struct Node {
     incarnation: Incarnation,
     findings: Vec<Finding>,
     metrics: Arc<NodeMetrics>,
-    halt: Halt,
     /// Send beats to the peers, look for them, and search the logs for damage.
     background: Vec<JoinHandle<()>>,
     /// What the store held for groups that have not been added yet.
-    recovered: Mutex<BTreeMap<GroupId, RecoveredGroup>>,
+    recovered: Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>,
     groups: Mutex<BTreeMap<GroupId, Served>>,
     workers: Workers,
     /// Groups that are being added or removed.
     changes: Changes,
     /// How often each group was served and removed in this life of the node.
     removals: Mutex<BTreeMap<GroupId, u64>>,
-    is_down: AtomicBool,
+    is_down: bool,
 }
 
 /// A group that was added.
 struct Served {
     handle: Group,
-    seat: Arc<Seat>,
-    ended: Ended,
+    /// The worker owns it: if that goes away with its runtime, so does the driver, and whoever waits is answered.
+    seat: Weak<Seat>,
+    /// Closes when everything of the group has ended on this node.
+    ended: oneshot::Receiver<Infallible>,
 }
-
-/// Ends when everything of a group has ended on this node; nothing is ever sent.
-type Ended = oneshot::Receiver<Infallible>;
 
 /// Why a node did not start, or a group could not be added.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -175,30 +174,18 @@ struct Environment {
     snapshots: Option<snapshots::Snapshots>,
     address_book: Mutex<AddressBook>,
     liveness: Arc<Liveness>,
+    routes: Arc<Routes>,
+    halt: Halt,
 }
 
 impl Environment {
-    /// The transport shall reach the members of all groups.
-    fn set_membership(&self, group: GroupId, membership: Membership) {
-        self.reach(|book| book.put_in_force(group, membership));
+    /// The error for a call that the store has left unanswered.
+    fn stopped(&self) -> NodeError {
+        NodeError::Stopped(self.halt.reason().unwrap_or_else(|| "the store is closed".into()))
     }
 
-    /// The transport shall reach these nodes too, until the group's next membership is in force.
-    fn hear_of(&self, group: GroupId, membership: Membership) {
-        self.reach(|book| book.hear_of(group, membership));
-    }
-
-    /// A node that was removed asks from there: it shall be answered.
-    fn answer_departed(&self, node: NodeId, address: String) {
-        self.reach(|book| book.note_departed(node, address));
-    }
-
-    /// The group is gone, and so are peers that were members of no other.
-    fn forget_membership(&self, group: GroupId) {
-        self.reach(|book| book.forget(group));
-    }
-
-    fn reach(&self, update: impl FnOnce(&mut AddressBook) -> bool) {
+    /// Updates the address book. If `update` says that it has changed, the transport and the watch over the peers follow.
+    fn update_peers(&self, update: impl FnOnce(&mut AddressBook) -> bool) {
         // Kept locked, so that an older set of peers never replaces a newer one.
         let mut book = lock(&self.address_book);
         if !update(&mut book) {
@@ -244,12 +231,19 @@ struct Halt {
 }
 
 impl Halt {
+    fn reason(&self) -> Option<String> {
+        self.reason.borrow().clone()
+    }
+
+    /// Fails if the node has halted.
+    fn check(&self) -> Result<(), NodeError> {
+        self.reason().map_or(Ok(()), |why| Err(NodeError::Stopped(why)))
+    }
+
     fn halt(&self, why: &str) {
         let first = self.reason.send_if_modified(|reason| {
             let first = reason.is_none();
-            if first {
-                *reason = Some(why.to_string());
-            }
+            reason.get_or_insert_with(|| why.into());
             first
         });
         if first {
@@ -266,7 +260,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Node {
     /// Puts a node together: `Node::builder(storage, transport).config(..).spawn().await`.
     pub fn builder<S: Storage, T: Transport>(storage: S, transport: T) -> NodeBuilder<S, T> {
-        NodeBuilder::new(storage, transport)
+        NodeBuilder { storage, transport, config: Config::default(), snapshots: None, discovery: None }
     }
 
     /// As [`builder`](Self::builder) with nothing beside this configuration.
@@ -276,11 +270,6 @@ impl Node {
         transport: T,
     ) -> Result<Self, NodeError> {
         Self::builder(storage, transport).config(config).spawn().await
-    }
-
-    fn stop_reason(&self) -> String {
-        let reason = self.halt.reason.borrow().clone();
-        reason.unwrap_or_else(|| "the store is closed".into())
     }
 
     /// The handle of a group that was added.
@@ -336,7 +325,7 @@ impl Node {
                 Announcement::MAX_FACTS_BYTES + 1
             )));
         }
-        self.environment.liveness.announce(facts);
+        *lock(&self.environment.liveness.facts) = facts;
         Ok(())
     }
 
@@ -365,7 +354,7 @@ impl Node {
     /// What happens to the links with the peers from now on. A receiver that falls more than 256 events behind misses
     /// the oldest and is told how many ([`RecvError::Lagged`](broadcast::error::RecvError::Lagged)).
     pub fn peer_events(&self) -> broadcast::Receiver<PeerEvent> {
-        self.environment.liveness.events()
+        self.environment.liveness.events.subscribe()
     }
 
     /// What the node has counted over all groups.
@@ -376,7 +365,7 @@ impl Node {
     /// Waits until the node halts by itself (a failed disk, as a rule), and says why. From then on every group answers
     /// with that reason. A group that halts alone (its state machine failed) does not end this.
     pub async fn halted(&self) -> String {
-        let mut reason = self.halt.reason.subscribe();
+        let mut reason = self.environment.halt.reason.subscribe();
         let halted = reason.wait_for(Option::is_some).await;
         halted.ok().and_then(|reason| reason.clone()).unwrap_or_else(|| "the node is gone".into())
     }
@@ -386,30 +375,24 @@ impl Node {
     /// return another node may use the store.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.hand_groups_over().await;
-        self.is_down.store(true, Relaxed);
-        self.stop_background();
-        self.router.close();
+        self.is_down = true;
+        self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
         for served in groups.into_values() {
             let _ = served.ended.await;
         }
-        self.workers.close();
-        self.workers.ended().await;
+        self.workers.close().await;
         self.environment.transport.close().await;
         let closed = self.environment.storage.close().await;
         tracing::info!(node = %self.environment.identity.node, "node stopped");
-        if let Some(why) = &*self.halt.reason.borrow() {
-            return Err(NodeError::Stopped(why.clone()));
-        }
+        self.environment.halt.check()?;
         Ok(closed?)
     }
-}
 
-impl Node {
-    fn stop_background(&self) {
-        for task in &self.background {
-            task.abort();
-        }
+    /// Ends the background tasks, and tells the groups to stop.
+    fn stop_tasks(&self) {
+        self.background.iter().for_each(JoinHandle::abort);
+        self.router.close();
     }
 
     /// A clean stop shall not cost an election timeout.
@@ -436,12 +419,10 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if self.is_down.load(Relaxed) {
+        if self.is_down {
             return;
         }
-        self.stop_background();
-        self.router.close();
-        self.workers.close();
+        self.stop_tasks();
         let transport = self.environment.transport.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { transport.close().await });
@@ -455,7 +436,7 @@ impl fmt::Debug for Node {
             .field("identity", &self.environment.identity)
             .field("incarnation", &self.incarnation)
             .field("groups", &self.groups())
-            .field("halted", &*self.halt.reason.borrow())
+            .field("halted", &self.environment.halt.reason())
             .finish_non_exhaustive()
     }
 }
@@ -467,8 +448,4 @@ fn caught<T>(what: &str, call: impl FnOnce() -> T) -> Result<T, String> {
         let said = said.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         format!("{what}: {}", said.unwrap_or("no message"))
     })
-}
-
-fn already_added(group: GroupId) -> NodeError {
-    NodeError::Configuration(format!("group {group} was added already; use Node::group for its handle"))
 }

@@ -2,6 +2,7 @@
 
 use std::vec::Vec;
 
+use super::{Halt, caught};
 use crate::{
     transport::{Outgoing, Transport},
     types::NodeId,
@@ -9,8 +10,9 @@ use crate::{
 
 /// What leaves with the next call of the transport, and whose it is.
 pub(super) struct Outbox<S> {
-    frames: Vec<(NodeId, Outgoing)>,
-    /// Up to where in `frames` they are whose.
+    /// A sender adds its messages here, and then [signs](Self::sign) them.
+    pub(super) frames: Vec<(NodeId, Outgoing)>,
+    /// Each sender, with the index in `frames` at which its messages end.
     senders: Vec<(usize, S)>,
 }
 
@@ -21,11 +23,6 @@ impl<S> Default for Outbox<S> {
 }
 
 impl<S: Clone> Outbox<S> {
-    /// Where a sender's messages go, until it has [signed](Self::sign).
-    pub(super) const fn frames(&mut self) -> &mut Vec<(NodeId, Outgoing)> {
-        &mut self.frames
-    }
-
     /// All messages since the last signature are of this sender.
     pub(super) fn sign(&mut self, sender: S) {
         if self.frames.len() > self.signed() {
@@ -43,12 +40,14 @@ impl<S: Clone> Outbox<S> {
         self.senders.last().map_or(0, |(end, _)| *end)
     }
 
-    /// Lets everything leave; returns what was refused: whose message, and to which peer.
-    pub(super) fn leave(&mut self, transport: &dyn Transport) -> Vec<(S, NodeId)> {
+    /// Sends everything; returns what was refused: whose message, and to which peer. A panic halts the node.
+    pub(super) fn flush(&mut self, transport: &dyn Transport, halt: &Halt) -> Vec<(S, NodeId)> {
         if self.frames.is_empty() {
             return Vec::new();
         }
-        let refused = transport.send_all(&self.frames).into_iter().filter_map(|(at, error)| {
+        let sent = caught("the transport panicked", || transport.send_all(&self.frames));
+        let refused = sent.inspect_err(|why| halt.halt(why)).unwrap_or_default();
+        let refused = refused.into_iter().filter_map(|(at, error)| {
             let (peer, _) = self.frames.get(at)?;
             tracing::debug!(%peer, %error, "the transport refused a message");
             let sender = self.senders.partition_point(|(end, _)| *end <= at);

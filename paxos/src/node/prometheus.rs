@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, string::String, vec::Vec};
 
-use super::{Node, Served, lock};
+use super::{Node, lock};
 use crate::{
     metrics::{Exposition, Kind, expose},
     types::NodeId,
@@ -11,11 +11,9 @@ use crate::{
 impl Node {
     /// Everything that the node, its groups and its transport have counted, in Prometheus' text format.
     pub fn prometheus(&self) -> String {
-        let counted = |served: &Served| {
-            served.seat.refresh();
-            (served.handle.id(), served.handle.metrics().clone())
-        };
-        let groups = lock(&self.groups).values().map(counted).collect();
+        let seats: Vec<_> = lock(&self.groups).values().filter_map(|served| served.seat.upgrade()).collect();
+        seats.iter().for_each(|seat| seat.refresh());
+        let groups = self.groups().iter().map(|group| (group.id(), group.metrics().clone())).collect();
         let mut to = Exposition::default();
         expose(&mut to, &self.metrics, &groups);
         self.expose_peers(&mut to);
@@ -24,22 +22,16 @@ impl Node {
 
     fn expose_peers(&self, to: &mut Exposition) {
         use Kind::{Counter, Gauge};
-        let (own, transport) = (self.environment.identity.node, &self.environment.transport);
-        let members = lock(&self.environment.address_book).members().clone();
-        let peers = members.into_keys().filter(|node| *node != own);
+        let transport = &self.environment.transport;
+        let peers = self.environment.liveness.peers().into_iter();
         let counters: Vec<_> = peers.map(|peer| (peer, transport.counters(Some(peer)))).collect();
         let health = self.peers();
 
         let sent = counters.iter().map(|(peer, counters)| (*peer, counters.sent_bytes));
         family(to, "paxos_peer_sent_bytes_total", Counter, "Bytes of frames sent to the peer", sent);
         let received = counters.iter().map(|(peer, counters)| (*peer, counters.received_bytes));
-        family(
-            to,
-            "paxos_peer_received_bytes_total",
-            Counter,
-            "Bytes of frames received from the peer",
-            received,
-        );
+        let help = "Bytes of frames received from the peer";
+        family(to, "paxos_peer_received_bytes_total", Counter, help, received);
         let alive = health.iter().map(|peer| (peer.node, u8::from(peer.alive == Some(true))));
         family(to, "paxos_peer_alive", Gauge, "1 if this node hears the peer", alive);
         let connected = health.iter().map(|peer| (peer.node, u8::from(peer.connected)));

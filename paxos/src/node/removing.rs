@@ -2,19 +2,18 @@
 
 use std::{
     collections::BTreeMap,
-    format, mem,
-    ops::Deref,
+    format,
     sync::{Arc, Mutex},
     vec,
 };
 
 use tokio::sync::oneshot;
 
-use super::{Ended, Environment, Halt, Node, NodeError, lock, storage};
-use crate::{
-    storage::RecoveredGroup,
-    types::{GroupId, Incarnation},
+use super::{
+    Environment, Node, NodeError, lock,
+    storage::{Done, Job, Write},
 };
+use crate::types::{GroupId, Incarnation, WriteOp};
 
 /// Groups to which something is being done, or was done by half.
 pub(super) type Changes = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
@@ -32,83 +31,36 @@ pub(super) enum Unfinished {
 pub(super) struct Changing {
     changes: Changes,
     group: GroupId,
-    /// How the group is left if nothing more is heard of this call.
-    leaves: Option<Unfinished>,
+    /// A removal has begun and not succeeded yet: if this is dropped now, the group is left half removed.
+    removing: bool,
 }
 
 impl Changing {
-    pub(super) fn to_add(changes: &Changes, group: GroupId) -> Result<Self, NodeError> {
-        Self::begin(changes, group, None)
-    }
-
-    pub(super) fn to_remove(changes: &Changes, group: GroupId) -> Result<Self, NodeError> {
-        Self::begin(changes, group, Some(Unfinished::HalfRemoved))
-    }
-
-    fn begin(changes: &Changes, group: GroupId, leaves: Option<Unfinished>) -> Result<Self, NodeError> {
+    pub(super) fn begin(changes: &Changes, group: GroupId, removing: bool) -> Result<Self, NodeError> {
         let mut all = lock(changes);
         match all.get(&group) {
             Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(
                 "group {group} is being added or removed right now; wait for that call to end"
             ))),
-            Some(Unfinished::HalfRemoved) if leaves.is_none() => Err(NodeError::Configuration(format!(
+            Some(Unfinished::HalfRemoved) if !removing => Err(NodeError::Configuration(format!(
                 "an earlier removal of group {group} failed on the way, so the store may still hold a part of it; call \
                  Node::remove_group once more and add the group when that has succeeded"
             ))),
             _ => {
                 all.insert(group, Unfinished::UnderWay);
-                Ok(Self { changes: changes.clone(), group, leaves })
+                Ok(Self { changes: changes.clone(), group, removing })
             }
         }
-    }
-
-    /// Nothing of the group is left.
-    fn removed(mut self) {
-        self.leaves = None;
     }
 }
 
 impl Drop for Changing {
     fn drop(&mut self) {
         let mut changes = lock(&self.changes);
-        match self.leaves {
-            Some(unfinished) => changes.insert(self.group, unfinished),
-            None => changes.remove(&self.group),
-        };
-    }
-}
-
-/// What the store held for a group; put back where it came from unless it is [kept](Self::keep).
-pub(super) struct Taken<'a> {
-    from: &'a Mutex<BTreeMap<GroupId, RecoveredGroup>>,
-    group: GroupId,
-    recovered: Option<RecoveredGroup>,
-    nothing: RecoveredGroup,
-}
-
-impl<'a> Taken<'a> {
-    pub(super) fn of(from: &'a Mutex<BTreeMap<GroupId, RecoveredGroup>>, group: GroupId) -> Self {
-        Self { from, group, recovered: lock(from).remove(&group), nothing: RecoveredGroup::default() }
-    }
-
-    /// It is used, and not needed again.
-    pub(super) fn keep(mut self) {
-        self.recovered = None;
-    }
-}
-
-impl Deref for Taken<'_> {
-    type Target = RecoveredGroup;
-
-    fn deref(&self) -> &RecoveredGroup {
-        self.recovered.as_ref().unwrap_or(&self.nothing)
-    }
-}
-
-impl Drop for Taken<'_> {
-    fn drop(&mut self) {
-        if let Some(recovered) = mem::take(&mut self.recovered) {
-            lock(self.from).insert(self.group, recovered);
+        if self.removing {
+            changes.insert(self.group, Unfinished::HalfRemoved);
+        } else {
+            changes.remove(&self.group);
         }
     }
 }
@@ -147,46 +99,38 @@ impl Node {
     /// stopped: then the group may or may not be removed, is served no more, and cannot be added before it is removed once
     /// more.
     pub async fn remove_group(&self, group: GroupId) -> Result<(), NodeError> {
-        if let Some(why) = &*self.halt.reason.borrow() {
-            return Err(NodeError::Stopped(why.clone()));
-        }
-        let changing = Changing::to_remove(&self.changes, group)?;
+        self.environment.halt.check()?;
+        let changing = Changing::begin(&self.changes, group, true)?;
         lock(&self.recovered).remove(&group);
-        self.router.routes.remove(group);
+        self.environment.routes.remove(group);
         let ended = lock(&self.groups).remove(&group).map(|served| served.ended);
         if ended.is_some() {
             *lock(&self.removals).entry(group).or_default() += 1;
         }
-        let removal = remove(self.environment.clone(), self.halt.clone(), group, ended, changing);
-        let removed = tokio::spawn(removal).await;
-        removed.unwrap_or_else(|_| Err(NodeError::Stopped(self.stop_reason())))
+        let environment = self.environment.clone();
+        let removal = tokio::spawn(async move {
+            if let Some(ended) = ended {
+                let _ = ended.await;
+            }
+            delete(&environment, group, changing).await
+        });
+        removal.await.map_err(|_| self.environment.stopped())?
     }
 }
 
-async fn remove(
-    environment: Arc<Environment>,
-    halt: Halt,
-    group: GroupId,
-    ended: Option<Ended>,
-    changing: Changing,
-) -> Result<(), NodeError> {
-    if let Some(ended) = ended {
-        // Says nothing, and is dropped at the end.
-        let _ = ended.await;
-    }
+/// Deletes the snapshots and the log of a group that has ended.
+async fn delete(environment: &Environment, group: GroupId, mut changing: Changing) -> Result<(), NodeError> {
     // First: a snapshot without its log would be believed.
     if let Some(snapshots) = &environment.snapshots {
         snapshots.remove(group).await?;
     }
     let (done, removed) = oneshot::channel();
+    let write = Write::new(group, vec![WriteOp::RemoveGroup { group }], true, Done::Removed(done));
     // All other writes of the group are in front of this one.
-    environment.storage.write(vec![storage::Write::removal(group, done)]);
-    let Ok(()) = removed.await else {
-        let why = halt.reason.borrow().clone();
-        return Err(NodeError::Stopped(why.unwrap_or_else(|| "the store is closed".into())));
-    };
-    environment.forget_membership(group);
+    environment.storage.send(Job::Write(vec![write]));
+    removed.await.map_err(|_| environment.stopped())?;
+    environment.update_peers(|book| book.forget(group));
     tracing::info!(%group, node = %environment.identity.node, "group removed");
-    changing.removed();
+    changing.removing = false;
     Ok(())
 }

@@ -6,43 +6,37 @@ use std::{
     vec::Vec,
 };
 
-use super::{event::Event, inbox::InboxRoom, shared::Shared};
+use super::{event::Event, shared::Shared};
 use crate::types::GroupId;
 
-/// The way to a group.
-pub(super) struct Route {
-    pub(super) group: Arc<Shared>,
-    pub(super) inbox: Arc<InboxRoom>,
-}
-
-/// The ways to all groups that are served now.
+/// All groups that are served now.
 #[derive(Default)]
-pub(super) struct Routes(RwLock<BTreeMap<GroupId, Arc<Route>>>);
+pub(super) struct Routes(RwLock<BTreeMap<GroupId, Arc<Shared>>>);
 
 impl Routes {
-    pub(super) fn add(&self, group: GroupId, route: Route) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group, Arc::new(route));
+    pub(super) fn add(&self, group: Arc<Shared>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group.id, group);
     }
 
     /// From now on nothing reaches this group but that it is to stop.
     pub(super) fn remove(&self, group: GroupId) {
-        let route = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
-        if let Some(route) = route {
-            route.group.tell(Event::Stop("the group was removed"));
+        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        if let Some(group) = removed {
+            group.tell(Event::Stop("the group was removed"));
         }
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<Arc<Route>> {
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<Shared>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Route>> {
+    pub(super) fn all(&self) -> Vec<Arc<Shared>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
     pub(super) fn tell_all(&self, event: impl Fn() -> Event) {
-        for route in self.all() {
-            route.group.tell(event());
+        for group in self.all() {
+            group.tell(event());
         }
     }
 }

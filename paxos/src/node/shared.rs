@@ -16,6 +16,7 @@ use super::{
     admission::{Admissions, Refusal, Weight},
     durable::Durable,
     event::Event,
+    inbox::InboxRoom,
     lock,
     request::{ReadRequest, UserRequest},
     responder::Responders,
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     pub(super) responders: Responders,
     /// That of the worker in which the group has its turns.
     pub(super) mailbox: Mailbox,
+    pub(super) inbox: InboxRoom,
     pub(super) durable: Durable,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
@@ -113,9 +115,9 @@ impl Shared {
         read.queries.refuse(error);
     }
 
-    /// Tells the group something. Never waits: what bounds the events is said at each. False if it has certainly ended.
-    pub(super) fn tell(self: &Arc<Self>, event: Event) -> bool {
-        self.mailbox.events.send(Mail::One(self.clone(), event)).is_ok()
+    /// Tells the group something, unless it has ended. Never waits: what bounds the events is said at each.
+    pub(super) fn tell(self: &Arc<Self>, event: Event) {
+        let _ = self.mailbox.events.send(Mail::One(self.clone(), event));
     }
 
     /// Tells several groups something; those of one worker hear it in one piece.

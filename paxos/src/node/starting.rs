@@ -7,7 +7,8 @@ use std::{
     collections::BTreeSet,
     format,
     string::String,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
+    vec,
     vec::Vec,
 };
 
@@ -19,24 +20,24 @@ use tokio::{
 use super::{
     Clock, Environment, FRAME_HEADROOM, Group, GroupStatus, Halt, Node, NodeBuilder, NodeError, Served,
     admission::{Admissions, Weight},
-    already_added, caught, discovery,
-    driver::{Driver, Parts},
+    caught, discovery,
+    driver::Driver,
     durable::Durable,
     event::Event,
     inbox::InboxRoom,
     liveness::{self, Liveness},
-    load::{Load, Loaded, Range},
+    load::{Loaded, Range},
     lock,
     machine::Machine,
-    removing::{Changes, Changing, Taken},
+    removing::{Changes, Changing},
     responder::Responders,
     router::Router,
-    routes::{Route, Routes},
+    routes::Routes,
     scrub,
     shared::Shared,
     snapshots::Snapshots,
-    storage,
-    worker::{Seat, Workers},
+    storage::{self, Job},
+    worker::Workers,
 };
 use crate::{
     core::{Replica, Start},
@@ -48,12 +49,9 @@ use crate::{
     types::{Accepted, Ballot, ChosenMembership, GroupId, Membership, Slot},
 };
 
-/// A machine that has been brought up to the newest snapshot.
-struct Restored {
-    machine: Box<dyn StateMachine>,
-    snapshot: Option<SnapshotHeader>,
-    /// How many newer ones were damaged.
-    damaged: usize,
+/// As of which slot the newest whole snapshot is; zero without one.
+fn newest_slot(found: &Found) -> Slot {
+    found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
 }
 
 /// Groups look whether the node has halted at the beginning of each turn, and would not begin one for that alone.
@@ -89,8 +87,16 @@ impl Node {
             tracing::warn!(node = %identity.node, ?finding, "the store has noticed something");
         }
         let clock = Clock { origin: Instant::now() };
-        let liveness = Arc::new(Liveness::new(&config, clock, recovered.incarnation));
-        let router = Arc::new(Router::new(identity, metrics.clone(), liveness.clone()));
+        let routes = Arc::new(Routes::default());
+        let liveness = Arc::new(Liveness::new(&config, clock, recovered.incarnation, routes.clone()));
+        let router = Arc::new(Router {
+            identity,
+            routes: routes.clone(),
+            metrics: metrics.clone(),
+            liveness: liveness.clone(),
+            letters: OnceLock::new(),
+            closed: AtomicBool::new(false),
+        });
         let inbox = transport::Inbox::new(identity, router.clone());
         if let Err(error) = transport.start(inbox).await {
             let _ = storage.close().await;
@@ -100,42 +106,41 @@ impl Node {
             node = %identity.node, cluster = %identity.cluster, storage = %identity.storage,
             incarnation = recovered.incarnation.0, "node started"
         );
-        let snapshots = snapshots.map(|store| Snapshots::new(store, &config));
-        let environment = Environment {
+        let environment = Arc::new(Environment {
+            snapshots: snapshots.map(|store| Snapshots::new(store, &config)),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
             clock,
             transport,
             storage,
-            snapshots,
             address_book: Mutex::default(),
             liveness,
-        };
-        let environment = Arc::new(environment);
-        let watch = tokio::spawn(liveness::keep_watch(environment.clone(), router.routes.clone()));
-        let wake = tokio::spawn(wake_when_halted(halt.reason.subscribe(), router.routes.clone()));
-        let doubles = tokio::spawn(doubles::watch(environment.clone(), halt.clone()));
-        let search =
-            discovery.map(|discovery| tokio::spawn(discovery::search(environment.clone(), discovery)));
-        let scrubs = environment.config.scrub_bytes_per_second > 0;
-        let scrub = scrubs
-            .then(|| tokio::spawn(scrub::run(environment.clone(), router.routes.clone(), metrics.clone())));
-        let background = [watch, wake, doubles].into_iter().chain(search).chain(scrub).collect();
+            routes,
+            halt,
+        });
+        let mut background = vec![
+            tokio::spawn(liveness::keep_watch(environment.clone())),
+            tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
+            tokio::spawn(doubles::watch(environment.clone())),
+        ];
+        background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
+        if environment.config.scrub_bytes_per_second > 0 {
+            background.push(tokio::spawn(scrub::run(environment.clone(), metrics.clone())));
+        }
         Ok(Self {
-            workers: Workers::start(environment.clone(), halt.clone()),
+            workers: Workers::start(&environment),
             environment,
             background,
             router,
             incarnation: recovered.incarnation,
             findings: recovered.findings,
             metrics,
-            halt,
-            recovered: Mutex::new(recovered.groups),
+            recovered: Mutex::new(recovered.groups.into_iter().map(|(id, held)| (id, held.into())).collect()),
             groups: Mutex::default(),
             changes: Changes::default(),
             removals: Mutex::default(),
-            is_down: AtomicBool::new(false),
+            is_down: false,
         })
     }
 
@@ -190,23 +195,20 @@ impl Node {
         membership: Membership,
         machine: M,
     ) -> Result<Group, NodeError> {
-        if let Some(why) = &*self.halt.reason.borrow() {
-            return Err(NodeError::Stopped(why.clone()));
-        }
-        let changing = Changing::to_add(&self.changes, group)?;
+        self.environment.halt.check()?;
+        let _changing = Changing::begin(&self.changes, group, false)?;
         if lock(&self.groups).contains_key(&group) {
-            return Err(already_added(group));
+            let why = format!("group {group} was added already; use Node::group for its handle");
+            return Err(NodeError::Configuration(why));
         }
-        // Put back unless the group is started.
-        let recovered = Taken::of(&self.recovered, group);
-        let (restored, no_way) = self.restore_group(group, &recovered, Box::new(machine)).await?;
-        let newest = restored.snapshot.as_ref();
+        let recovered = lock(&self.recovered).get(&group).cloned().unwrap_or_default();
+        let (machine, found) = self.restore_machine(group, Box::new(machine)).await?;
         let mut damaged = recovered.damaged.iter().copied().collect();
-        let in_force = self.load_membership(group, &membership, &recovered, newest, &mut damaged).await?;
-        if let Some(error) = no_way {
-            self.may_fetch_a_snapshot(group, &in_force, error)?;
+        let in_force = self.load_membership(group, &membership, &recovered, &found, &mut damaged).await?;
+        let newest = newest_slot(&found);
+        if newest < recovered.trimmed {
+            self.report_lost_state(group, recovered.trimmed, &found, &in_force.membership)?;
         }
-        let newest = newest.map_or(Slot::ZERO, |header| header.upto);
         let tail =
             self.load_tail(group, &recovered, recovered.hard_state.chosen.max(newest), &mut damaged).await?;
         self.tell_damage(group, &damaged, &in_force);
@@ -220,23 +222,20 @@ impl Node {
             trimmed: recovered.trimmed,
             tail,
             damaged: damaged.into_iter().collect(),
-            snapshot: restored.snapshot.clone(),
+            snapshot: found.newest.clone(),
         };
         let now = self.environment.clock.now();
         let config = self.environment.replica_config.clone();
         let replica = caught("the recovered state contradicts itself", || Replica::new(config, start, now))
             .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
-        recovered.keep();
+        // Only now: after an error, or if the call is cancelled, the next try needs it.
+        lock(&self.recovered).remove(&group);
         let in_force = replica.status(now).membership;
         if in_force.members.is_empty() && !membership.members.is_empty() {
-            self.environment.hear_of(group, membership);
+            self.environment.update_peers(|book| book.hear_of(group, membership));
         }
-        self.environment.set_membership(group, in_force);
-        let served = self.begin(group, replica, restored);
-        let handle = served.handle.clone();
-        lock(&self.groups).insert(group, served);
-        drop(changing);
-        Ok(handle)
+        self.environment.update_peers(|book| book.put_in_force(group, in_force));
+        Ok(self.begin(group, replica, Machine::new(machine), &found))
     }
 
     fn tell_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
@@ -255,44 +254,20 @@ impl Node {
         }
     }
 
-    /// No snapshot of this node reaches the log any more: that is an error, unless others may have one.
-    fn may_fetch_a_snapshot(
+    /// Brings a machine that is behind the newest whole snapshot up to it. Also returns which snapshots were found.
+    async fn restore_machine(
         &self,
         group: GroupId,
-        in_force: &ChosenMembership,
-        error: NodeError,
-    ) -> Result<(), NodeError> {
-        let node = self.environment.identity.node;
-        let members = &in_force.membership.members;
-        let is_alone = !members.is_empty() && members.iter().all(|member| member.node == node);
-        if self.environment.snapshots.is_none() || is_alone {
-            return Err(error);
-        }
-        tracing::error!(%group, %node, %error, "the state is lost; the other nodes are asked for a snapshot");
-        Ok(())
-    }
-
-    /// Brings a machine that is behind the newest whole snapshot up to it. Also says why, if no snapshot reaches the log.
-    async fn restore_group(
-        &self,
-        group: GroupId,
-        recovered: &RecoveredGroup,
         mut machine: Box<dyn StateMachine>,
-    ) -> Result<(Restored, Option<NodeError>), NodeError> {
+    ) -> Result<(Box<dyn StateMachine>, Found), NodeError> {
+        let Some(snapshots) = &self.environment.snapshots else { return Ok((machine, Found::default())) };
         let node = self.environment.identity.node;
-        let found = match &self.environment.snapshots {
-            Some(snapshots) => snapshots.newest(group).await?,
-            None => Found::default(),
-        };
+        let found = snapshots.newest(group).await?;
         for (upto, detail) in &found.damaged {
             tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
         }
-        let newest = found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto);
-        let no_way = (newest < recovered.trimmed)
-            .then(|| self.no_way_to_the_log(group, recovered.trimmed, newest, &found));
-        if let Some(snapshots) = &self.environment.snapshots
-            && machine.applied() < newest
-        {
+        let newest = newest_slot(&found);
+        if machine.applied() < newest {
             let began = Instant::now();
             machine = snapshots.restore(group, newest, machine).await.map_err(|why| {
                 NodeError::Machine(MachineError(format!(
@@ -304,11 +279,17 @@ impl Node {
                 "the state machine is restored from a snapshot"
             );
         }
-        let restored = Restored { machine, snapshot: found.newest, damaged: found.damaged.len() };
-        Ok((restored, no_way))
+        Ok((machine, found))
     }
 
-    fn no_way_to_the_log(&self, group: GroupId, trimmed: Slot, newest: Slot, found: &Found) -> NodeError {
+    /// No snapshot of this node reaches the log any more: that is an error, unless others may have one.
+    fn report_lost_state(
+        &self,
+        group: GroupId,
+        trimmed: Slot,
+        found: &Found,
+        in_force: &Membership,
+    ) -> Result<(), StorageError> {
         let what = match (&self.environment.snapshots, &found.newest) {
             (None, _) => String::from(
                 "and the node has no snapshot store; start it with the one that it had (Node::builder(..).snapshots(..))",
@@ -317,18 +298,23 @@ impl Node {
                 "and there is no whole snapshot; start the node with the snapshots that it had, or move its data \
                  directory away and let the node join anew",
             ),
-            (Some(_), Some(_)) => format!(
+            (Some(_), Some(SnapshotHeader { upto: newest, .. })) => format!(
                 "but the newest whole snapshot is as of slot {newest}; move the node's data directory away and let the \
                  node join anew"
             ),
         };
-        let damaged = found
-            .damaged
-            .iter()
-            .map(|(upto, detail)| format!("; the snapshot as of slot {upto} is damaged: {detail}"));
-        let damaged: String = damaged.collect();
-        let why = format!("the log of group {group} begins after slot {trimmed}, {what}{damaged}");
-        NodeError::Storage(StorageError::Corrupt(why))
+        let mut why = vec![format!("the log of group {group} begins after slot {trimmed}, {what}")];
+        for (upto, detail) in &found.damaged {
+            why.push(format!("the snapshot as of slot {upto} is damaged: {detail}"));
+        }
+        let error = StorageError::Corrupt(why.join("; "));
+        let (node, members) = (self.environment.identity.node, &in_force.members);
+        let is_alone = !members.is_empty() && members.iter().all(|member| member.node == node);
+        if self.environment.snapshots.is_none() || is_alone {
+            return Err(error);
+        }
+        tracing::error!(%group, %node, %error, "the state is lost; the other nodes are asked for a snapshot");
+        Ok(())
     }
 
     /// Differs between the nodes and groups of one seed, or they would all stand for election at the same moment.
@@ -345,14 +331,14 @@ impl Node {
         group: GroupId,
         first: &Membership,
         recovered: &RecoveredGroup,
-        snapshot: Option<&SnapshotHeader>,
+        snapshots: &Found,
         damaged: &mut BTreeSet<Slot>,
     ) -> Result<ChosenMembership, NodeError> {
         let at = recovered.hard_state.membership;
         if at == Slot::ZERO {
             return Ok(ChosenMembership::first(first.clone()));
         }
-        if let Some(header) = snapshot.filter(|header| at <= header.upto) {
+        if let Some(header) = snapshots.newest.as_ref().filter(|header| at <= header.upto) {
             return Ok(header.membership.clone());
         }
         let is_lost = at <= recovered.trimmed || damaged.contains(&at);
@@ -361,29 +347,20 @@ impl Node {
         if is_lost || damaged.contains(&at) {
             return Ok(ChosenMembership { at, ballot: Ballot::ZERO, membership: Membership::default() });
         }
-        let found = loaded.entries.first().filter(|(slot, _)| *slot == at);
-        let chosen = found.and_then(|(_, accepted)| {
-            Some(ChosenMembership {
-                at,
-                ballot: accepted.ballot,
-                membership: Membership::from_entry(&accepted.entry)?,
-            })
-        });
-        chosen.ok_or_else(|| {
-            NodeError::Storage(StorageError::Corrupt(format!(
-                "group {group}: the store does not hold the membership that it names, at slot {at}"
-            )))
-        })
+        if let Some((_, accepted)) = loaded.entries.first().filter(|(slot, _)| *slot == at)
+            && let Some(membership) = Membership::from_entry(&accepted.entry)
+        {
+            return Ok(ChosenMembership { at, ballot: accepted.ballot, membership });
+        }
+        let why =
+            format!("group {group}: the store does not hold the membership that it names, at slot {at}");
+        Err(StorageError::Corrupt(why).into())
     }
 
     /// Reads entries back: at least the first one of these slots, if there is any.
     async fn load(&self, group: GroupId, first: Slot, last: Slot) -> Result<Loaded, NodeError> {
-        let (reply, loaded) = oneshot::channel();
-        self.environment.storage.load(Load {
-            range: Range { group, first, last, max_bytes: self.environment.config.max_write_bytes },
-            done: Box::new(move |loaded| drop(reply.send(loaded))),
-        });
-        loaded.await.map_err(|_| NodeError::Stopped(self.stop_reason()))
+        let range = Range { group, first, last, max_bytes: self.environment.config.max_write_bytes };
+        self.environment.storage.read(Job::Load, range).await.ok_or_else(|| self.environment.stopped())
     }
 
     /// The entries above the watermark, but for damaged ones.
@@ -401,8 +378,7 @@ impl Node {
             let before = damaged.range(from..).next().map(|damaged| damaged.previous());
             let upto = before.map_or(last, |before| before.min(last));
             let loaded = self.load(group, *from, upto).await?;
-            let read = loaded.entries.last().map(|(slot, _)| *slot);
-            let Some(done) = read.max(loaded.damaged.last().copied()) else {
+            let Some(done) = loaded.last() else {
                 return Err(NodeError::Storage(StorageError::Corrupt(format!(
                     "group {group}: the store's index names an entry at slot {from}, but it does not give it back"
                 ))));
@@ -415,15 +391,12 @@ impl Node {
     }
 
     /// Everything is read: the group has turns from now on.
-    fn begin(&self, id: GroupId, replica: Replica, restored: Restored) -> Served {
+    fn begin(&self, id: GroupId, replica: Replica, machine: Machine, snapshots: &Found) -> Group {
         let config = &self.environment.config;
         let metrics = GroupMetrics::default();
-        metrics.snapshot_failures.add(restored.damaged as u64);
-        let machine = Machine::new(restored.machine);
-        let replica_status = replica.status(self.environment.clock.now());
-        let membership = replica_status.membership.clone();
+        metrics.snapshot_failures.add(snapshots.damaged.len() as u64);
         let status = GroupStatus {
-            replica: replica_status,
+            replica: replica.status(self.environment.clock.now()),
             applied: machine.applied(),
             digest: None,
             restoring: None,
@@ -431,7 +404,7 @@ impl Node {
             halted: None,
         };
         let bounds = &config.replica;
-        let worker = self.workers.for_group();
+        let worker = self.workers.for_group(&self.environment);
         let group = Arc::new(Shared {
             id,
             node: self.environment.identity.node,
@@ -442,32 +415,24 @@ impl Node {
             ),
             responders: Responders::new(),
             mailbox: worker.mailbox.clone(),
+            inbox: InboxRoom::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
             leader: watch::Sender::new(None),
-            membership: watch::Sender::new(membership),
+            membership: watch::Sender::new(status.replica.membership.clone()),
             metrics: Arc::new(metrics),
-            stopped: std::sync::OnceLock::new(),
+            stopped: OnceLock::new(),
             last_status: Mutex::new(status),
             read_timeout: config.read_timeout,
             change_timeout: config.change_timeout,
         });
-        let inbox = InboxRoom::new(config.max_inbox_bytes, config.max_inbox_wait);
         let (has_ended, ended) = oneshot::channel();
-        let driver = Driver::new(Parts {
-            environment: self.environment.clone(),
-            shared: group.clone(),
-            replica,
-            machine,
-            newest_snapshot: restored.snapshot.map_or(Slot::ZERO, |header| header.upto),
-            inbox: inbox.clone(),
-            ended: has_ended,
-        });
-        let seat = Seat::new(group.clone(), driver);
-        worker.begin(seat.clone());
-        let route = Route { group: group.clone(), inbox };
-        let routes = &self.router.routes;
-        self.environment.liveness.introduce(|| routes.add(id, route), |event| _ = group.tell(event));
+        let newest = newest_slot(snapshots);
+        let driver =
+            Driver::new(self.environment.clone(), group.clone(), replica, machine, newest, has_ended);
+        let seat = worker.seat(group.clone(), driver);
+        self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");
-        Served { handle: Group(group), seat, ended }
+        lock(&self.groups).insert(id, Served { handle: Group(group.clone()), seat, ended });
+        Group(group)
     }
 }

@@ -10,6 +10,7 @@ mod merged;
 mod yielding;
 
 use std::{
+    boxed::Box,
     collections::VecDeque,
     convert::Infallible,
     format,
@@ -17,7 +18,6 @@ use std::{
     sync::{Arc, Mutex, Weak},
     thread,
     time::Duration,
-    vec,
     vec::Vec,
 };
 
@@ -31,7 +31,7 @@ use self::{
     yielding::YieldPolicy,
 };
 use super::{
-    Config, Halt, caught,
+    Config, Halt,
     event::Event,
     load::{Load, Loaded, Range},
     lock,
@@ -58,7 +58,6 @@ const ROOM_RETRY: Duration = Duration::from_millis(100);
 /// One group's write, and what is to be done when it is durable.
 pub(super) struct Write {
     pub(super) group: GroupId,
-    id: PersistId,
     ops: Vec<WriteOp>,
     sync: bool,
     /// These leave then...
@@ -69,70 +68,53 @@ pub(super) struct Write {
 }
 
 /// Whom to tell that a write is durable.
-enum Done {
-    Group(Arc<Shared>),
+pub(super) enum Done {
+    Group(Arc<Shared>, PersistId),
     /// Whoever removes the group.
     Removed(oneshot::Sender<()>),
 }
 
 impl Write {
     /// Without messages as yet.
-    pub(super) fn new(group: &Arc<Shared>, id: PersistId, ops: Vec<WriteOp>, sync: bool) -> Self {
-        let done = Done::Group(group.clone());
-        Self { group: group.id, id, ops, sync, messages: Vec::new(), acknowledgement: None, done }
-    }
-
-    /// The store forgets the group.
-    pub(super) fn removal(group: GroupId, done: oneshot::Sender<()>) -> Self {
-        Self {
-            group,
-            id: PersistId(0),
-            ops: vec![WriteOp::RemoveGroup { group }],
-            sync: true,
-            messages: Vec::new(),
-            acknowledgement: None,
-            done: Done::Removed(done),
-        }
+    pub(super) const fn new(group: GroupId, ops: Vec<WriteOp>, sync: bool, done: Done) -> Self {
+        Self { group, ops, sync, messages: Vec::new(), acknowledgement: None, done }
     }
 }
 
 /// After so many slots the search for the damaged ones among them goes on in the next read.
 const MAX_SEARCHED_SLOTS: usize = 1_024;
 
-enum Job {
+pub(super) enum Job {
     Write(Vec<Write>),
     Load(Load),
+    /// Reads the store as it is, behind everything else that waits; one at a time.
     Scrub(Load),
     Close(oneshot::Sender<Result<(), StorageError>>),
 }
 
 /// The node's end of the storage thread.
-#[derive(Clone)]
 pub(super) struct Handle {
     jobs: mpsc::UnboundedSender<Job>,
-    thread: Arc<Mutex<Option<thread::JoinHandle<()>>>>,
+    thread: Mutex<Option<thread::JoinHandle<()>>>,
 }
 
 impl Handle {
     /// Never waits. After a failure of the store it does nothing: the node halts.
-    pub(super) fn write(&self, writes: Vec<Write>) {
-        let _ = self.jobs.send(Job::Write(writes));
+    pub(super) fn send(&self, job: Job) {
+        let _ = self.jobs.send(job);
     }
 
-    /// As [`write`](Self::write).
-    pub(super) fn load(&self, load: Load) {
-        let _ = self.jobs.send(Job::Load(load));
-    }
-
-    /// As [`load`](Self::load), of the store as it is, behind everything else that waits; one at a time.
-    pub(super) fn scrub(&self, load: Load) {
-        let _ = self.jobs.send(Job::Scrub(load));
+    /// Reads entries back, as a [`Job::Load`] or a [`Job::Scrub`]. `None` if the store has failed or is closed.
+    pub(super) async fn read(&self, job: fn(Load) -> Job, range: Range) -> Option<Loaded> {
+        let (reply, loaded) = oneshot::channel();
+        self.send(job(Load { range, done: Box::new(move |loaded| drop(reply.send(loaded))) }));
+        loaded.await.ok()
     }
 
     /// Writes what is left, closes the store and ends the thread. On return the store may be opened again.
     pub(super) async fn close(&self) -> Result<(), StorageError> {
         let (reply, closed) = oneshot::channel();
-        let _ = self.jobs.send(Job::Close(reply));
+        self.send(Job::Close(reply));
         let result = closed.await;
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread {
@@ -177,7 +159,7 @@ pub(super) async fn start<S: Storage>(
         tokio::spawn(server.run(opened));
         None
     };
-    let handle = Handle { jobs, thread: Arc::new(Mutex::new(thread)) };
+    let handle = Handle { jobs, thread: Mutex::new(thread) };
     match recovered.await {
         Ok(recovered) => Ok((handle, recovered?)),
         Err(_) => Err(StorageError::Corrupt("the storage panicked while it was opened".into())),
@@ -217,9 +199,7 @@ impl<S: Storage> Server<S> {
     async fn run(mut self, opened: oneshot::Sender<Result<Recovered, StorageError>>) {
         let _watch = HaltOnPanic(self.halt.clone());
         match self.storage.recover().await {
-            Ok(recovered) => {
-                let _ = opened.send(Ok(recovered));
-            }
+            Ok(recovered) => drop(opened.send(Ok(recovered))),
             Err(error) => {
                 drop(self.storage);
                 let _ = opened.send(Err(error));
@@ -235,7 +215,9 @@ impl<S: Storage> Server<S> {
                 drop(self.storage);
                 let _ = reply.send(result);
             }
-            End::Failed(error) => self.halt.halt(&describe(&error)),
+            // Already begins with "disk full".
+            End::Failed(error @ StorageError::Full { .. }) => self.halt.halt(&error.to_string()),
+            End::Failed(error) => self.halt.halt(&format!("the store failed: {error}")),
         }
     }
 
@@ -303,18 +285,14 @@ impl<S: Storage> Server<S> {
     }
 
     async fn answer(&mut self, Load { range, done }: Load) -> Result<(), StorageError> {
-        done(self.load(range).await?);
+        let loaded =
+            match self.storage.read(range.group, range.first..range.last.next(), range.max_bytes).await {
+                // Damage of what one group holds; the store goes on.
+                Err(StorageError::Corrupt(why)) => self.search(range, why).await?,
+                entries => Loaded { entries: entries?, ..Loaded::default() },
+            };
+        done(loaded);
         Ok(())
-    }
-
-    async fn load(&mut self, range: Range) -> Result<Loaded, StorageError> {
-        let slots = range.first..range.last.next();
-        match self.storage.read(range.group, slots, range.max_bytes).await {
-            Ok(entries) => Ok(Loaded { entries, ..Loaded::default() }),
-            // Damage of what one group holds; the store goes on.
-            Err(StorageError::Corrupt(why)) => self.search(range, why).await,
-            Err(error) => Err(error),
-        }
     }
 
     /// Finds the first run of damaged slots, and reads what stands before it.
@@ -357,7 +335,6 @@ impl<S: Storage> Server<S> {
             tracing::warn!(millis = took.as_millis() as u64, bytes, sync, "slow write of the store");
         }
         self.tell(merged.writes.drain(..));
-        merged.clear();
         Ok(())
     }
 
@@ -423,9 +400,7 @@ impl<S: Storage> Server<S> {
             _ => false,
         })
     }
-}
 
-impl<S> Server<S> {
     /// Lets the messages leave that waited for these writes, sorted by group, and tells the groups that they are durable.
     fn tell(&self, writes: impl Iterator<Item = Write>) {
         let mut outbox = Outbox::default();
@@ -433,7 +408,7 @@ impl<S> Server<S> {
         let mut answers = Vec::new();
         let mut writes = writes.peekable();
         while let Some(write) = writes.next() {
-            outbox.frames().extend(write.messages);
+            outbox.frames.extend(write.messages);
             acknowledgement = write.acknowledgement.or(acknowledgement);
             if writes.peek().is_some_and(|next| next.group == write.group) {
                 continue;
@@ -445,33 +420,20 @@ impl<S> Server<S> {
                     outbox.forget_unsigned();
                     let _ = reply.send(());
                 }
-                Done::Group(group) => {
-                    outbox.frames().extend(acknowledgement);
+                Done::Group(group, id) => {
+                    outbox.frames.extend(acknowledgement);
                     outbox.sign(group.clone());
-                    if group.durable.advance(write.id) {
+                    if group.durable.advance(id) {
                         answers.push((group, Event::Wake));
                     }
                 }
             }
         }
         if let Some(transport) = self.transport.upgrade() {
-            match caught("the transport panicked", || outbox.leave(&*transport)) {
-                Ok(refused) => {
-                    let refused = refused.into_iter();
-                    answers.extend(refused.map(|(group, peer)| (group, Event::Refused(peer))));
-                }
-                Err(why) => self.halt.halt(&why),
-            }
+            let refused = outbox.flush(&*transport, &self.halt).into_iter();
+            answers.extend(refused.map(|(group, peer)| (group, Event::Refused(peer))));
         }
         Shared::tell_all(answers);
-    }
-}
-
-fn describe(error: &StorageError) -> String {
-    match error {
-        // Already begins with "disk full".
-        StorageError::Full { .. } => error.to_string(),
-        _ => format!("the store failed: {error}"),
     }
 }
 

@@ -5,10 +5,7 @@ use std::vec::Vec;
 use tokio::time::Instant;
 
 use super::{outbox::Outbox, storage};
-use crate::{
-    transport::Outgoing,
-    types::{NodeId, Time},
-};
+use crate::types::Time;
 
 /// What the groups that have a turn together share.
 pub(super) struct Turn {
@@ -34,10 +31,5 @@ impl Turn {
             outbox: Outbox::default(),
             writes: Vec::new(),
         }
-    }
-
-    /// Lets a message leave with those of the other groups.
-    pub(super) fn send(&mut self, to: &[NodeId], frame: &Outgoing) {
-        self.outbox.frames().extend(to.iter().map(|peer| (*peer, frame.clone())));
     }
 }

@@ -12,30 +12,33 @@ use std::{
     convert::Infallible,
     mem,
     pin::Pin,
-    string::String,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
     vec::Vec,
 };
 
 use tokio::{
     runtime::{self, RuntimeFlavor},
-    sync::{mpsc, watch},
+    sync::mpsc,
     task::yield_now,
     time::{Instant, Sleep, sleep_until},
 };
 
 use super::{
-    Environment, Halt, caught,
+    Environment, caught,
     deadlines::Deadlines,
     driver::{Driver, End},
     event::Event,
     lock,
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
+    storage::Job,
     turn::Turn,
 };
-use crate::types::{GroupId, Time};
+use crate::{
+    core::Input,
+    types::{GroupId, Time},
+};
 
 /// When nothing is due.
 const FAR: Duration = Duration::from_hours(1);
@@ -48,18 +51,6 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    pub(super) fn new(shared: Arc<Shared>, driver: Driver) -> Arc<Self> {
-        Arc::new(Self { shared, driver: Mutex::new(Some(driver)) })
-    }
-
-    /// Does a part of a turn with the group, unless it has ended; a panic ends it.
-    fn with_driver<T>(&self, part: impl FnOnce(&mut Driver) -> Result<T, End>) -> Option<Result<T, End>> {
-        let mut driver = lock(&self.driver);
-        let driver = driver.as_mut()?;
-        let done = caught("the replica broke an invariant", || part(driver));
-        Some(done.unwrap_or_else(|why| Err(End::Broken(why))))
-    }
-
     /// Lets gauges and the last known status follow the replica now, unless the group is at work.
     pub(super) fn refresh(&self) {
         if let Ok(mut driver) = self.driver.try_lock()
@@ -67,12 +58,6 @@ impl Seat {
         {
             driver.refresh_now();
         }
-    }
-
-    /// Nobody turns to the group any more; what refers to it in its own driver is dropped with that.
-    fn forget(&self) {
-        let driver = lock(&self.driver).take();
-        drop(driver);
     }
 }
 
@@ -86,7 +71,7 @@ pub(super) struct WorkerHandle {
 
 impl WorkerHandle {
     /// Starts a worker without groups. It keeps `alive` until it has let go of everything.
-    fn spawn(environment: Arc<Environment>, halt: &Halt, alive: mpsc::Sender<Infallible>) -> Self {
+    fn spawn(environment: Arc<Environment>, alive: mpsc::Sender<Infallible>) -> Self {
         let (events, mail) = mpsc::unbounded_channel();
         let (requests, requested) = mpsc::unbounded_channel();
         let (groups, newcomers) = mpsc::unbounded_channel();
@@ -94,10 +79,7 @@ impl WorkerHandle {
             newcomers,
             mail,
             requests: requested,
-            taken_mail: None,
             taken_request: None,
-            halted: halt.reason.subscribe(),
-            halt: halt.clone(),
             groups: BTreeMap::new(),
             deadlines: Deadlines::default(),
             busy: Vec::new(),
@@ -111,17 +93,16 @@ impl WorkerHandle {
     }
 
     /// The group has its turns in this worker from now on.
-    pub(super) fn begin(self, group: Arc<Seat>) {
-        if let Err(mpsc::error::SendError(group)) = self.groups.send(group) {
-            group.forget();
-        }
+    pub(super) fn seat(self, shared: Arc<Shared>, driver: Driver) -> Weak<Seat> {
+        let seat = Arc::new(Seat { shared, driver: Mutex::new(Some(driver)) });
+        // Fails only if the runtime has ended.
+        let _ = self.groups.send(seat.clone());
+        Arc::downgrade(&seat)
     }
 }
 
 /// The workers of a node.
 pub(super) struct Workers {
-    environment: Arc<Environment>,
-    halt: Halt,
     /// For all groups; `None` if each has its own.
     shared: Option<WorkerHandle>,
     /// Every worker has a sender, and nothing is ever sent.
@@ -130,36 +111,24 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub(super) fn start(environment: Arc<Environment>, halt: Halt) -> Self {
+    pub(super) fn start(environment: &Arc<Environment>) -> Self {
         let has_one_thread = runtime::Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         let (alive, ended) = mpsc::channel(1);
-        Self {
-            shared: has_one_thread.then(|| WorkerHandle::spawn(environment.clone(), &halt, alive.clone())),
-            environment,
-            halt,
-            alive: Some(alive),
-            ended,
-        }
+        let shared = has_one_thread.then(|| WorkerHandle::spawn(environment.clone(), alive.clone()));
+        Self { shared, alive: Some(alive), ended }
     }
 
     /// Where the next group is to have its turns.
-    pub(super) fn for_group(&self) -> WorkerHandle {
-        let own = || {
-            let alive = self.alive.clone().expect("no group is added to a node that is shut down");
-            WorkerHandle::spawn(self.environment.clone(), &self.halt, alive)
-        };
-        self.shared.clone().unwrap_or_else(own)
+    pub(super) fn for_group(&self, environment: &Arc<Environment>) -> WorkerHandle {
+        let alive = self.alive.clone().expect("no group is added to a node that is shut down");
+        self.shared.clone().unwrap_or_else(|| WorkerHandle::spawn(environment.clone(), alive))
     }
 
-    /// No group comes any more.
-    pub(super) fn close(&mut self) {
+    /// No group comes any more. Waits until the last worker has let go of the store and everything else.
+    pub(super) async fn close(&mut self) {
         self.alive = None;
         self.shared = None;
-    }
-
-    /// Waits until the last worker has let go of the store and everything else; it must have been [closed](Self::close).
-    pub(super) async fn ended(&mut self) {
-        let _ = self.ended.recv().await;
+        self.ended.recv().await;
     }
 }
 
@@ -169,10 +138,7 @@ struct Worker {
     mail: mpsc::UnboundedReceiver<Mail>,
     requests: mpsc::UnboundedReceiver<(Arc<Shared>, UserRequest)>,
     /// Received, and not looked at yet.
-    taken_mail: Option<Mail>,
     taken_request: Option<(Arc<Shared>, UserRequest)>,
-    halted: watch::Receiver<Option<String>>,
-    halt: Halt,
     groups: BTreeMap<GroupId, Arc<Seat>>,
     deadlines: Deadlines,
     /// The groups of this turn; between two turns, those that left something to be done.
@@ -189,12 +155,13 @@ impl Worker {
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         let mut armed = Time::default();
         while !self.is_closing || !self.groups.is_empty() {
+            let mut first_mail = None;
             if self.busy.is_empty() {
                 tokio::select! {
                     biased;
                     mail = self.mail.recv() => {
                         self.is_closing |= mail.is_none();
-                        self.taken_mail = mail;
+                        first_mail = mail;
                     }
                     request = self.requests.recv() => self.taken_request = request,
                     newcomer = self.newcomers.recv(), if !self.is_closing => self.admit(newcomer),
@@ -203,7 +170,7 @@ impl Worker {
             }
             // What else has arrived comes first, and has its part in the turn.
             yield_now().await;
-            self.take_turn();
+            self.take_turn(first_mail);
             self.arm(timer.as_mut(), &mut armed);
         }
     }
@@ -218,9 +185,8 @@ impl Worker {
         }
     }
 
-    fn take_turn(&mut self) {
-        let halted = self.halted.borrow().clone();
-        if let Some(why) = halted {
+    fn take_turn(&mut self, first_mail: Option<Mail>) {
+        if let Some(why) = self.environment.halt.reason() {
             for group in self.groups.values().cloned().collect::<Vec<_>>() {
                 self.end(&group, End::Halted(why.clone()));
             }
@@ -233,7 +199,7 @@ impl Worker {
         while let Some(newcomer) = next_of(&mut self.newcomers) {
             self.admit(Some(newcomer));
         }
-        if let Some(mail) = self.taken_mail.take() {
+        if let Some(mail) = first_mail {
             self.take_mail(mail);
         }
         for _ in 0..waiting {
@@ -244,10 +210,7 @@ impl Worker {
         self.take_requests();
         self.take_deadlines();
         let mut busy = mem::take(&mut self.busy);
-        for (index, group) in busy.iter().enumerate() {
-            self.act(index, group);
-        }
-        self.flush(&busy);
+        self.act(&busy);
         busy.retain(|group| self.finish(group));
         if !busy.is_empty() {
             // Whoever had no time in this turn is the first in one of the next.
@@ -293,8 +256,9 @@ impl Worker {
     /// Takes in so many requests that the turn stays short: a burst counts for all of its commands.
     fn take_requests(&mut self) {
         let mut room = self.environment.config.max_turn_inputs;
-        let mut next = self.taken_request.take().or_else(|| next_of(&mut self.requests));
-        while let Some((group, request)) = next {
+        while room > 0
+            && let Some((group, request)) = self.taken_request.take().or_else(|| next_of(&mut self.requests))
+        {
             room = room.saturating_sub(request.count());
             match self.seat_of(&group) {
                 Some(seat) => self.include(seat, |driver, turn| {
@@ -303,76 +267,65 @@ impl Worker {
                 }),
                 None => group.refuse_stopped(request),
             }
-            if room == 0 {
-                return;
-            }
-            next = next_of(&mut self.requests);
         }
     }
 
     fn take_deadlines(&mut self) {
         let now = self.turn.now;
         while let Some(id) = self.deadlines.pop(now) {
-            let Some(group) = self.groups.get(&id).cloned() else {
-                continue;
-            };
-            match group.with_driver(|driver| Ok(driver.due())) {
-                Some(Ok(Some(due))) if due > now => self.deadlines.bring_forward(id, due),
-                Some(Ok(Some(_))) => self.include(group, |driver, turn| {
-                    driver.tick(turn);
+            let Some(group) = self.groups.get(&id).cloned() else { continue };
+            match self.drive(&group, |driver, _| Ok(driver.due())).flatten() {
+                Some(due) if due > now => self.deadlines.bring_forward(id, due),
+                Some(_) => self.include(group, |driver, _| {
+                    driver.step(now, Input::Tick);
                     Ok(())
                 }),
-                Some(Ok(None)) | None => {}
-                Some(Err(end)) => self.end(&group, end),
+                None => {}
             }
         }
+    }
+
+    /// Does a part of a turn with a group. An error or a panic ends the group; `None` if it has ended, now or before.
+    fn drive<T>(
+        &mut self,
+        group: &Seat,
+        part: impl FnOnce(&mut Driver, &mut Turn) -> Result<T, End>,
+    ) -> Option<T> {
+        let done = {
+            let mut driver = lock(&group.driver);
+            let driver = driver.as_mut()?;
+            caught("the replica broke an invariant", || part(driver, &mut self.turn))
+        };
+        done.map_err(End::Broken).flatten().map_err(|end| self.end(group, end)).ok()
     }
 
     /// Does something with a group, which has a part in this turn then.
     fn include(&mut self, group: Arc<Seat>, part: impl FnOnce(&mut Driver, &mut Turn) -> Result<(), End>) {
-        let done = group.with_driver(|driver| {
-            let is_new = !mem::replace(&mut driver.is_busy, true);
-            part(driver, &mut self.turn).map(|()| is_new)
+        let was_busy = self.drive(&group, |driver, turn| {
+            let was_busy = mem::replace(&mut driver.is_busy, true);
+            part(driver, turn).map(|()| was_busy)
         });
-        match done {
-            Some(Ok(true)) => self.busy.push(group),
-            Some(Ok(false)) | None => {}
-            Some(Err(end)) => self.end(&group, end),
+        if was_busy == Some(false) {
+            self.busy.push(group);
         }
     }
 
-    /// Carries out what a group wants.
-    fn act(&mut self, index: usize, group: &Arc<Seat>) {
-        let turn = &mut self.turn;
-        let done = group.with_driver(|driver| driver.act(turn));
-        turn.outbox.sign(index);
-        if let Some(Err(end)) = done {
-            // Nothing counts on it yet.
-            turn.writes.retain(|write| write.group != group.shared.id);
-            self.end(group, end);
-        }
-    }
-
-    /// Lets everybody's messages leave, and hands over what is to be written.
-    fn flush(&mut self, busy: &[Arc<Seat>]) {
-        let (outbox, transport) = (&mut self.turn.outbox, &self.environment.transport);
-        match caught("the transport panicked", || outbox.leave(&**transport)) {
-            Ok(refused) => {
-                for (index, peer) in refused {
-                    // If it has ended, or is about to, that is seen soon.
-                    let _ = busy.get(index).map(|group| {
-                        group.with_driver(|driver| {
-                            driver.note_refusal(peer);
-                            Ok(())
-                        })
-                    });
-                }
+    /// Carries out what the groups want; then sends all their messages, and hands over all their writes.
+    fn act(&mut self, busy: &[Arc<Seat>]) {
+        for (index, group) in busy.iter().enumerate() {
+            let earlier_writes = self.turn.writes.len();
+            if self.drive(group, Driver::act).is_none() {
+                // The group has ended, and nothing counts on its writes yet.
+                self.turn.writes.truncate(earlier_writes);
             }
-            Err(why) => self.halt.halt(&why),
+            self.turn.outbox.sign(index);
+        }
+        for (index, peer) in self.turn.outbox.flush(&*self.environment.transport, &self.environment.halt) {
+            self.drive(&busy[index], |driver, turn| driver.take_event(turn, Event::Refused(peer)));
         }
         let writes = mem::take(&mut self.turn.writes);
         if !writes.is_empty() {
-            self.environment.storage.write(writes);
+            self.environment.storage.send(Job::Write(writes));
         }
         self.turn.applying_since = None;
         self.turn.answering_since = None;
@@ -380,29 +333,20 @@ impl Worker {
     }
 
     /// Does what others wait for less urgently than peers for messages. True if something is left for the next turn.
-    fn finish(&mut self, group: &Arc<Seat>) -> bool {
-        let turn = &mut self.turn;
-        let done = group.with_driver(|driver| {
+    fn finish(&mut self, group: &Seat) -> bool {
+        let done = self.drive(group, |driver, turn| {
             driver.end_turn(turn)?;
             Ok((driver.is_busy, driver.due()))
         });
-        match done {
-            Some(Ok((is_busy, due))) => {
-                if let Some(due) = due {
-                    self.deadlines.bring_forward(group.shared.id, due);
-                }
-                is_busy
-            }
-            None => false,
-            Some(Err(end)) => {
-                self.end(group, end);
-                false
-            }
+        let Some((is_busy, due)) = done else { return false };
+        if let Some(due) = due {
+            self.deadlines.bring_forward(group.shared.id, due);
         }
+        is_busy
     }
 
     /// The group has no more turns: everybody who waits for it is answered.
-    fn end(&mut self, group: &Arc<Seat>, end: End) {
+    fn end(&mut self, group: &Seat, end: End) {
         let Some(driver) = lock(&group.driver).take() else {
             return;
         };
@@ -420,17 +364,10 @@ impl Drop for Worker {
     /// The runtime may end without the node: nobody shall wait for what no one does any more.
     fn drop(&mut self) {
         self.requests.close();
-        self.mail.close();
-        self.newcomers.close();
-        let taken = self.taken_request.take();
-        for (group, request) in taken.into_iter().chain(std::iter::from_fn(|| self.requests.try_recv().ok()))
+        while let Some((group, request)) = self.taken_request.take().or_else(|| self.requests.try_recv().ok())
         {
             group.refuse_stopped(request);
         }
-        while let Ok(newcomer) = self.newcomers.try_recv() {
-            newcomer.forget();
-        }
-        self.groups.values().for_each(|group| group.forget());
     }
 }
 

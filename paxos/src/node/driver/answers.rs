@@ -193,7 +193,7 @@ impl Driver {
             members = ?membership.members, "the membership changed"
         );
         self.shared.membership.send_replace(membership.clone());
-        self.environment.set_membership(self.shared.id, membership);
+        self.environment.update_peers(|book| book.put_in_force(self.shared.id, membership));
         if self.has_left() {
             // No leader would ever answer them.
             for token in self.waiting.reads_of_the_group() {

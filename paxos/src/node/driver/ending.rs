@@ -29,7 +29,7 @@ impl Driver {
             }
         };
         let _ = self.shared.stopped.set(why);
-        self.inbox.close();
+        self.shared.inbox.close();
         self.shared.leader.send_replace(None);
         if replica_is_sane {
             let now = self.shared.clock.now();

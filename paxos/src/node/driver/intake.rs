@@ -26,7 +26,7 @@ impl Driver {
                 return self.take_snapshot_event(now, event);
             }
             Event::Message { from, storage, message, room } => {
-                self.inbox.give_back(room as usize);
+                self.shared.inbox.give_back(room as usize);
                 Input::Message { from, storage, message }
             }
             Event::Connected(peer) => Input::Connected(peer),
@@ -64,7 +64,8 @@ impl Driver {
                 return Ok(());
             }
             Event::Refused(peer) => {
-                self.note_refusal(peer);
+                self.shared.metrics.refused_sends.increment();
+                self.refused.insert(peer);
                 return Ok(());
             }
             Event::Wake => {

@@ -17,7 +17,6 @@ use self::snapshots::SnapshotWork;
 use super::{
     Environment,
     admission::{Limiter, Limiters},
-    inbox::InboxRoom,
     machine::Machine,
     shared::Shared,
     slow::SlowLogs,
@@ -61,7 +60,6 @@ pub(super) struct Driver {
     waiting: Waiting,
     limiters: Limiters,
     snapshots: SnapshotWork,
-    inbox: Arc<InboxRoom>,
     /// The group has a part in the present turn, or left something for the next one.
     pub(super) is_busy: bool,
     /// Peers to which the transport refused a message in the last turn.
@@ -73,25 +71,20 @@ pub(super) struct Driver {
     ended: oneshot::Sender<Infallible>,
 }
 
-/// What a driver is made of.
-pub(super) struct Parts {
-    pub(super) environment: Arc<Environment>,
-    pub(super) shared: Arc<Shared>,
-    pub(super) replica: Replica,
-    pub(super) machine: Machine,
-    /// As of which slot the newest snapshot is.
-    pub(super) newest_snapshot: Slot,
-    pub(super) inbox: Arc<InboxRoom>,
-    pub(super) ended: oneshot::Sender<Infallible>,
-}
-
 impl Driver {
-    pub(super) fn new(parts: Parts) -> Self {
-        let config = &parts.environment.config;
-        let now = parts.shared.clock.now();
+    pub(super) fn new(
+        environment: Arc<Environment>,
+        shared: Arc<Shared>,
+        replica: Replica,
+        machine: Machine,
+        newest_snapshot: Slot,
+        ended: oneshot::Sender<Infallible>,
+    ) -> Self {
+        let config = &environment.config;
+        let now = shared.clock.now();
         let limiter = |max| Limiter::new(config.target_delay, max, now);
-        if parts.replica.status(now).damaged > 0 {
-            parts.shared.metrics.damaged_reads.increment();
+        if replica.status(now).damaged > 0 {
+            shared.metrics.damaged_reads.increment();
         }
         Self {
             limiters: Limiters {
@@ -99,19 +92,18 @@ impl Driver {
                 reads: limiter(config.replica.max_pending_reads),
             },
             slow: SlowLogs::new(config),
-            environment: parts.environment,
-            shared: parts.shared,
-            replica: parts.replica,
+            environment,
+            shared,
+            replica,
             durable: PersistId(0),
-            machine: parts.machine,
+            machine,
             holds_apply: false,
             waiting: Waiting::default(),
-            snapshots: SnapshotWork::new(parts.newest_snapshot),
-            inbox: parts.inbox,
+            snapshots: SnapshotWork::new(newest_snapshot),
             is_busy: false,
             refused: BTreeSet::new(),
             refreshed: None,
-            ended: parts.ended,
+            ended,
         }
     }
 
@@ -119,11 +111,6 @@ impl Driver {
     pub(super) fn due(&self) -> Option<Time> {
         let due = [self.replica.deadline(), self.waiting.next_deadline()];
         due.into_iter().flatten().min()
-    }
-
-    /// That time has come.
-    pub(super) fn tick(&mut self, turn: &Turn) {
-        self.step(turn.now, Input::Tick);
     }
 
     /// Carries out what follows from everything that was taken in.
@@ -147,7 +134,7 @@ impl Driver {
     }
 
     /// Gives the replica an input, after what the store has done meanwhile.
-    fn step(&mut self, now: Time, input: Input) {
+    pub(super) fn step(&mut self, now: Time, input: Input) {
         self.note_durable(now);
         self.replica.step(now, input);
     }

@@ -6,7 +6,7 @@ use super::{
     super::{
         event::Event,
         load::{Load, Range},
-        storage::Write,
+        storage::{Done, Job, Write},
         turn::Turn,
         waiting::Waiter,
     },
@@ -15,7 +15,6 @@ use super::{
 use crate::{
     core::{Alarm, Message, Output},
     error::TransferError,
-    types::NodeId,
     wire::{Envelope, Outgoing},
 };
 
@@ -24,11 +23,11 @@ impl Driver {
         match output {
             Output::Send { to, message } => {
                 if let Some(frame) = self.encode(message) {
-                    turn.send(&to, &frame);
+                    turn.outbox.frames.extend(to.iter().map(|peer| (*peer, frame.clone())));
                 }
             }
             Output::Persist { id, ops, sync } => {
-                let mut write = Write::new(&self.shared, id, ops, sync);
+                let mut write = Write::new(self.shared.id, ops, sync, Done::Group(self.shared.clone(), id));
                 while let Some((to, message)) = self.replica.message_after(id) {
                     let is_acknowledgement = matches!(message, Message::Accepted { .. });
                     if let Some(frame) = self.encode(message) {
@@ -49,12 +48,9 @@ impl Driver {
             }
             Output::Load { from, upto, max_bytes } => {
                 let group = self.shared.clone();
-                self.environment.storage.load(Load {
-                    range: Range { group: self.shared.id, first: from, last: upto, max_bytes },
-                    done: Box::new(move |loaded| {
-                        group.tell(Event::Loaded { from, loaded });
-                    }),
-                });
+                let range = Range { group: group.id, first: from, last: upto, max_bytes };
+                let done = Box::new(move |loaded| group.tell(Event::Loaded { from, loaded }));
+                self.environment.storage.send(Job::Load(Load { range, done }));
             }
             Output::TakeSnapshot(header) => self.machine.freeze(header),
             Output::InstallSnapshot { upto } => self.machine.restore(upto),
@@ -72,8 +68,10 @@ impl Driver {
                 }
             }
             Output::Membership { membership, .. } => self.note_membership(turn.now, membership),
-            Output::Departed { node, address } => self.environment.answer_departed(node, address),
-            Output::Peers(membership) => self.environment.hear_of(self.shared.id, membership),
+            Output::Departed { node, address } => {
+                self.environment.update_peers(|book| book.note_departed(node, address));
+            }
+            Output::Peers(peers) => self.environment.update_peers(|book| book.hear_of(self.shared.id, peers)),
             Output::MembershipChanged { token, result } => self.membership_changed(token, result),
             Output::Alarm(alarm) => {
                 self.note_alarm(&alarm);
@@ -97,12 +95,6 @@ impl Driver {
             }
         }
         Ok(())
-    }
-
-    /// The transport refused a message to this peer.
-    pub(in super::super) fn note_refusal(&mut self, peer: NodeId) {
-        self.shared.metrics.refused_sends.increment();
-        self.refused.insert(peer);
     }
 
     pub(super) fn encode(&self, message: Message) -> Option<Outgoing> {

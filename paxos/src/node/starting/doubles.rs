@@ -2,7 +2,7 @@
 
 use std::{format, sync::Arc, vec::Vec};
 
-use super::super::{Environment, Halt, Node};
+use super::super::{Environment, Node};
 use crate::transport::Double;
 
 impl Node {
@@ -15,13 +15,13 @@ impl Node {
 }
 
 /// Halts the node if it turns out to run on a copy of its disk, while the original runs too. The transport is silent by then.
-pub(super) async fn watch(environment: Arc<Environment>, halt: Halt) {
+pub(super) async fn watch(environment: Arc<Environment>) {
     let own = environment.identity.node;
     loop {
         tokio::time::sleep(environment.config.replica.election_timeout).await;
         let doubles = environment.transport.doubles();
         if let Some(double) = doubles.iter().find(|double| double.is_here) {
-            return halt.halt(&format!(
+            return environment.halt.halt(&format!(
                 "this process runs on a copy of the disk of node {own}, which runs at {original}, where the members look for \
                  it. If that one is to go, stop it first. To try the copy, start it where it cannot reach that cluster; to \
                  make another cluster of it beside that one is not possible yet",

@@ -1,6 +1,6 @@
 //! Writes of several groups that share one write of the store.
 
-use std::vec::Vec;
+use std::{mem, vec::Vec};
 
 use super::{super::load::Range, Write};
 use crate::types::{WriteBatch, WriteOp};
@@ -31,13 +31,8 @@ impl Merged {
         for write in &mut self.writes {
             ops.append(&mut write.ops);
         }
-        WriteBatch { sync: self.sync, ops }
-    }
-
-    /// Begins anew, in the same memory.
-    pub(super) fn clear(&mut self) {
         self.bytes = 0;
-        self.sync = false;
+        WriteBatch { sync: mem::take(&mut self.sync), ops }
     }
 }
 
