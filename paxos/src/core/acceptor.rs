@@ -9,8 +9,7 @@ use core::{mem, time::Duration};
 use super::{
     Base,
     alarm::Alarm,
-    gate::After,
-    log::Followed,
+    log::{After, Followed},
     message::Message,
     next::Next,
     report::{Checkpoint, Life, Pulse, Reported},
@@ -74,7 +73,7 @@ impl Base {
         slots.extend(self.log.from(known).map(|(slot, accepted)| (slot, Some(accepted))));
         if !planted::is("damaged_slot_reported_empty") {
             let untold = (known.0..=self.log.chosen().0).map(Slot);
-            let damaged = untold.chain(self.log.damage().lost_from(self.log.chosen().next()));
+            let damaged = untold.chain(self.log.damage.lost_from(self.log.chosen().next()));
             slots.extend(damaged.map(|slot| (slot, None)));
         }
         let empty = |first| Reported { first, last: Slot::MAX, entries: vec![], damaged: vec![] };
@@ -111,7 +110,7 @@ impl Base {
     fn claimed_watermark(&self, first: Slot) -> Slot {
         let chosen = self.log.chosen();
         let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
-        let lost = if is_gone { Some(first) } else { self.log.damage().first_from(first) };
+        let lost = if is_gone { Some(first) } else { self.log.damage.first_from(first) };
         match lost {
             Some(lost) if lost <= chosen && chosen.since(lost) < MAX_UNTOLD_SLOTS => lost.previous(),
             _ => chosen,
@@ -154,7 +153,7 @@ impl Base {
             return;
         }
         let waits = !planted::is("accepted_before_sync");
-        if !waits || self.log.after(After::Accepted { ballot, upto, is_told: false }).is_some() {
+        if !waits || self.log.gate.after(After::Accepted { ballot, upto, is_told: false }).is_some() {
             self.unsettled |= self.log.accepted_durably(ballot, upto, false);
         }
     }

@@ -110,7 +110,7 @@ impl Candidate {
     /// This node's own promise is durable: it reports to itself.
     pub(super) fn on_own_promise(&mut self, base: &mut Base) -> Next {
         let chosen = base.log.chosen();
-        let damaged = base.log.damage().lost_from(chosen.next()).collect();
+        let damaged = base.log.damage.lost_from(chosen.next()).collect();
         self.promises.take_own(base.own(), chosen, damaged);
         self.conclude(base)
     }

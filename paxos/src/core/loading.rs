@@ -83,7 +83,7 @@ impl Base {
         let is_trimmed = first <= self.log.trimmed();
         if is_trimmed {
             self.offer_snapshot(peer, first);
-        } else if self.log.damage().has(first) {
+        } else if self.log.damage.has(first) {
             self.teach_nothing(peer, first);
         } else {
             return true;
@@ -140,7 +140,7 @@ impl Base {
     fn waits_for_repair(&self) -> bool {
         let next = self.applying.applied().next();
         let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
-        self.lacks_snapshot() || (is_in_store && self.log.damage().has(next))
+        self.lacks_snapshot() || (is_in_store && self.log.damage.has(next))
     }
 }
 
@@ -167,7 +167,7 @@ impl Base {
     fn load(&mut self, from: Slot, upto: Slot, purpose: Purpose) {
         self.loading.open = Some((from, purpose));
         // What stands behind a damaged slot is read later.
-        let damaged = self.log.damage().first_from(from);
+        let damaged = self.log.damage.first_from(from);
         let upto = damaged.map_or(upto, |damaged| upto.min(damaged.previous()));
         let max_bytes = self.config.max_message_bytes;
         self.outputs.push_back(Output::Load { from, upto, max_bytes });

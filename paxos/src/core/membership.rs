@@ -55,7 +55,7 @@ impl Base {
     /// Whether this node has lost chosen entries, or the state that they led to, that others may have to learn from it before
     /// they can go on: then one of them shall lead. Nobody else has use for the entries of a node that is alone.
     fn lacks_what_others_may_need(&self) -> bool {
-        (self.log.damage().reaches(self.log.chosen()) || self.lacks_snapshot())
+        (self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot())
             && self.other_members().next().is_some()
     }
 

@@ -76,7 +76,6 @@ mod election;
 #[cfg(feature = "testing")]
 mod exploration;
 mod follower;
-mod gate;
 mod hash;
 mod inspect;
 mod io;
@@ -121,10 +120,9 @@ use self::{
     apply::Applying,
     catch_up::CatchUp,
     follower::Following,
-    gate::After,
     leader::{ChangeRequest, Leader},
     loading::Loading,
-    log::Log,
+    log::{After, Log},
     membership::Told,
     next::Next,
     nodes::Nodes,
@@ -202,7 +200,7 @@ impl Replica {
             }
             Input::Persisted(id) => {
                 base.log.persisted(id);
-                while let Some(released) = self.base.log.released() {
+                while let Some(released) = self.base.log.gate.released() {
                     self.release(released);
                 }
             }
@@ -281,11 +279,7 @@ impl Replica {
             self.base.unsettled = false;
             self.flush();
         }
-        if let Some(output) = self.base.outputs.pop_front() {
-            return Some(output);
-        }
-        let (id, ops, sync) = self.base.log.take_write()?;
-        Some(Output::Persist { id, ops, sync })
+        self.base.outputs.pop_front().or_else(|| self.base.log.gate.take_write())
     }
 
     /// What may be said as soon as a write is durable, without another look at this replica; `None` when that is all. For
@@ -295,7 +289,7 @@ impl Replica {
     /// These messages stay true whatever happens until then: a promise and an acceptance are never taken back, and a later
     /// promise reports what was accepted before it.
     pub fn message_after(&mut self, id: PersistId) -> Option<(NodeId, Message)> {
-        self.base.log.message_after(id, self.base.identity.node)
+        self.base.log.gate.message_after(id, self.base.identity.node, self.base.log.chosen())
     }
 
     /// The first write that this replica waits for: [`Input::Persisted`] is due as soon as it is durable. Other writes may
@@ -389,7 +383,7 @@ impl Base {
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),
             loading: Loading::default(),
-            snapshots: Snapshots::new(upto, log.damage().count() > 0),
+            snapshots: Snapshots::new(upto, log.damage.count() > 0),
             requests: Requests::new(incarnation),
             unsettled: true,
             outputs: VecDeque::new(),
@@ -459,7 +453,7 @@ impl Base {
 
     /// Sends a message that says something about this node's disk, as soon as that is true.
     fn send_when_durable(&mut self, to: NodeId, message: Message) {
-        if let Some(After::Send(message)) = self.log.after(After::Send((to, message).into())) {
+        if let Some(After::Send(message)) = self.log.gate.after(After::Send((to, message).into())) {
             self.send(message.0, message.1);
         }
     }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use serde::Serialize;
 
-use crate::types::{Accepted, Ballot, HardState, Incarnation, NodeId, Slot, StorageId};
+use crate::types::{Accepted, Ballot, Incarnation, NodeId, Slot, StorageId};
 
 /// Who says something: a node, and its disk. A node with another disk is another acceptor.
 pub(super) type AcceptorId = (NodeId, StorageId);
@@ -86,12 +86,6 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// What was found on a disk: with this hard state, and records of entries up to this slot. One that is damaged counts,
-    /// too: the disk has not forgotten it.
-    pub(super) fn found(hard_state: &HardState, last: Slot) -> Self {
-        Self { slot: hard_state.chosen.max(last), promised: hard_state.promised }
-    }
-
     /// Whether anything of `other` is missing here.
     pub(super) fn lacks(self, other: Self) -> bool {
         self.slot < other.slot || self.promised < other.promised

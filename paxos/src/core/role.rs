@@ -7,8 +7,8 @@ use super::{
     Base, Replica,
     alarm::Alarm,
     election::{Candidate, PreVote},
-    gate::After,
     leader::Leader,
+    log::After,
     next::Next,
     report::{AcceptorId, Reported},
     status::Phase,
@@ -80,7 +80,7 @@ impl Replica {
                 if let Some(candidate) = Candidate::stand(&mut self.base, released, by_hand) {
                     let ballot = candidate.ballot;
                     self.role = Role::Candidate(candidate);
-                    if self.base.log.after(After::OwnPromise { ballot }).is_some() {
+                    if self.base.log.gate.after(After::OwnPromise { ballot }).is_some() {
                         self.on_own_promise(ballot);
                     }
                 }
@@ -98,7 +98,7 @@ impl Replica {
             Next::Quarantine(why) => {
                 self.turn(Next::Follow(None));
                 self.base.log.enter_quarantine(why);
-                if self.base.log.after(After::Quarantined).is_some() {
+                if self.base.log.gate.after(After::Quarantined).is_some() {
                     self.base.tell_quarantine();
                 }
             }

@@ -232,7 +232,7 @@ impl Base {
 
     /// Asks the peers, one after the other, for chosen entries that are damaged here.
     pub(super) fn ask_for_repairs(&mut self) -> Next {
-        let Some((from, upto)) = self.log.damage().first_run(self.log.chosen()) else {
+        let Some((from, upto)) = self.log.damage.first_run(self.log.chosen()) else {
             self.catch_up.forget_damage();
             return Next::Stay;
         };
@@ -291,7 +291,7 @@ impl Base {
 
     /// A peer has trimmed a damaged entry that it was asked for.
     fn on_damaged_trimmed(&mut self, from: NodeId, snapshot: Slot) {
-        let Some((lost, _)) = self.log.damage().first_run(self.log.chosen()) else {
+        let Some((lost, _)) = self.log.damage.first_run(self.log.chosen()) else {
             return;
         };
         if self.is_repaired_by(snapshot) {
@@ -306,7 +306,7 @@ impl Base {
     /// Whether a peer's snapshot, which may be no newer than what is known chosen here, brings the state machine over a
     /// damaged entry.
     pub(super) fn is_repaired_by(&self, snapshot: Slot) -> bool {
-        let lost = self.log.damage().lost_from(self.applying.applied().next()).next();
+        let lost = self.log.damage.lost_from(self.applying.applied().next()).next();
         lost.is_some_and(|lost| lost <= snapshot && lost <= self.log.chosen())
     }
 }

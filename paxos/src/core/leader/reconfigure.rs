@@ -160,7 +160,7 @@ impl Leader {
     /// The membership that this leader has proposed is chosen.
     pub(super) fn on_change_chosen(&mut self, base: &mut Base) {
         let own = base.own();
-        let (before, latest) = (base.log.members_before().clone(), base.log.membership().clone());
+        let (before, latest) = (base.log.memberships.previous().clone(), base.log.membership().clone());
         let (at, current) = (latest.at, latest.membership);
         let stays = |node| {
             node == own.0 || !current.has_moved(node, &before) || planted::is("moved_voter_has_promised")

@@ -1,7 +1,7 @@
 //! Which slots' records are damaged. A slot is whole again when something has been written over it durably: an accepted
 //! entry, a learned one, or, where the entry is still in memory, that.
 
-use alloc::collections::{BTreeMap, btree_map::Entry};
+use alloc::collections::BTreeMap;
 
 use super::Log;
 use crate::core::io::PersistId;
@@ -69,19 +69,6 @@ impl Damage {
         self.slots.last_key_value().map(|(slot, _)| *slot).unwrap_or_default()
     }
 
-    /// Whether the slot is damaged and nothing is under way to its place.
-    pub(super) fn is_lost(&self, slot: Slot) -> bool {
-        self.slots.get(&slot) == Some(&None)
-    }
-
-    /// This slot is damaged. Whether that is news.
-    pub(super) fn add(&mut self, slot: Slot) -> bool {
-        match self.slots.entry(slot) {
-            Entry::Vacant(place) => place.insert(None).is_none(),
-            Entry::Occupied(_) => false,
-        }
-    }
-
     /// This write puts an entry into the slot.
     pub(super) fn overwrites(&mut self, slot: Slot, persist: PersistId) {
         if let Some(state) = self.slots.get_mut(&slot) {
@@ -110,17 +97,17 @@ impl Damage {
 impl Log {
     /// The store cannot give back this slot. If its entry is in memory, it is written again.
     pub(crate) fn note_damage(&mut self, slot: Slot) {
-        if slot > self.trimmed
-            && self.damage.add(slot)
-            && let Some(accepted) = self.window.get(slot).cloned()
-        {
-            self.write_entry(slot, accepted);
+        if slot > self.trimmed && !self.damage.has(slot) {
+            self.damage.slots.insert(slot, None);
+            if let Some(accepted) = self.window.get(slot).cloned() {
+                self.write_entry(slot, accepted);
+            }
         }
     }
 
     /// Writes the chosen entry of a slot at or below the watermark again. Whether it was damaged.
     pub(crate) fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
-        let is_lost = self.damage.is_lost(slot);
+        let is_lost = self.damage.slots.get(&slot) == Some(&None);
         if is_lost {
             self.write_entry(slot, accepted);
         }

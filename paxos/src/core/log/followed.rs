@@ -36,8 +36,7 @@ impl Log {
     pub(crate) fn begin_to_follow(&mut self, ballot: Ballot, start: Slot) {
         if self.followed.ballot != ballot {
             let upto = start.previous().max(self.chosen);
-            let Followed { is_untold, .. } = self.followed;
-            self.followed = Followed { ballot, start, received: upto, durable: upto, is_untold };
+            self.followed = Followed { ballot, start, received: upto, durable: upto, ..self.followed };
             self.count_received();
         }
     }

@@ -6,7 +6,7 @@ use crate::types::{ChosenMembership, Membership, Slot};
 
 /// The chosen memberships of a group, the oldest first; never empty. Those that nothing needs any more are forgotten.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Memberships(Vec<ChosenMembership>);
+pub(crate) struct Memberships(Vec<ChosenMembership>);
 
 impl Memberships {
     pub(super) fn new(first: ChosenMembership) -> Self {
@@ -19,7 +19,7 @@ impl Memberships {
     }
 
     /// The one before the last, or the last if there was none.
-    pub(super) fn previous(&self) -> &Membership {
+    pub(crate) fn previous(&self) -> &Membership {
         match &self.0[..] {
             [.., before, _] => &before.membership,
             _ => &self.latest().membership,
@@ -28,7 +28,7 @@ impl Memberships {
 
     /// The one in force after `slot`, which is the last one chosen at or below it. `None` if that is not known: a restart
     /// remembers none from before its watermark.
-    pub(super) fn as_of(&self, slot: Slot) -> Option<&ChosenMembership> {
+    pub(crate) fn as_of(&self, slot: Slot) -> Option<&ChosenMembership> {
         self.0.iter().rev().find(|chosen| chosen.at <= slot)
     }
 

@@ -6,18 +6,16 @@
 
 mod damage;
 mod followed;
+mod gate;
 mod memberships;
 mod window;
 
-use alloc::vec::Vec;
 use core::time::Duration;
 
-pub(super) use self::followed::Followed;
-use self::{damage::Damage, memberships::Memberships, window::Window};
+use self::{damage::Damage, gate::Gate, memberships::Memberships, window::Window};
+pub(super) use self::{followed::Followed, gate::After};
 use super::{
-    gate::{After, Gate},
     io::{PersistId, Start},
-    message::Message,
     report::Holding,
 };
 use crate::planted;
@@ -49,11 +47,11 @@ pub(super) struct Log {
     chosen_written_at: Time,
     /// Every slot up to this one is dropped: a snapshot covers it.
     trimmed: Slot,
-    memberships: Memberships,
+    pub(super) memberships: Memberships,
     window: Window,
     followed: Followed,
-    damage: Damage,
-    gate: Gate,
+    pub(super) damage: Damage,
+    pub(super) gate: Gate,
     quarantine: Option<Quarantine>,
     /// What the store held when this life began.
     began: Holding,
@@ -116,19 +114,9 @@ impl Log {
         self.memberships.latest()
     }
 
-    /// The membership before the last one; the last one if there was none.
-    pub(super) fn members_before(&self) -> &Membership {
-        self.memberships.previous()
-    }
-
-    /// The membership in force after `slot`: what a snapshot as of `slot` has to carry. `None` if that is not known.
-    pub(super) fn membership_as_of(&self, slot: Slot) -> Option<&ChosenMembership> {
-        self.memberships.as_of(slot)
-    }
-
     /// Who votes for the slot after the watermark.
     pub(super) fn electorate(&self) -> &Membership {
-        if planted::is("old_quorum_after_change") { self.members_before() } else { self.members() }
+        if planted::is("old_quorum_after_change") { self.memberships.previous() } else { self.members() }
     }
 
     /// Whether the membership in force is not known, because its entry is damaged. Until it is repaired nothing more is
@@ -140,8 +128,9 @@ impl Log {
 
     /// The last membership that is accepted here and not known to be chosen.
     pub(super) fn accepted_membership(&self) -> Option<Membership> {
-        let accepted = self.from(self.chosen().next()).map(|(_, accepted)| &accepted.entry);
-        accepted.filter(|entry| entry.kind == EntryKind::Membership).filter_map(Membership::from_entry).last()
+        self.from(self.chosen.next())
+            .filter_map(|(_, accepted)| Membership::from_entry(&accepted.entry))
+            .last()
     }
 
     /// Whether a membership in the next entry would count. One that was made from another membership than the present
@@ -169,11 +158,6 @@ impl Log {
     /// The last slot that holds an entry.
     pub(super) fn last(&self) -> Slot {
         self.window.last()
-    }
-
-    /// The slots whose records are damaged.
-    pub(super) const fn damage(&self) -> &Damage {
-        &self.damage
     }
 
     pub(super) const fn quarantine(&self) -> Option<Quarantine> {
@@ -227,6 +211,8 @@ impl Log {
             window.set(slot, accepted, PersistId(0));
         }
         let damage = Damage::new(damaged.into_iter().filter(|slot| *slot > trimmed));
+        // A damaged record counts, too: the disk has not forgotten it.
+        let last = chosen.max(window.last()).max(damage.last());
         let mut log = Self {
             group,
             promised: hard_state.promised,
@@ -236,7 +222,7 @@ impl Log {
             chosen_written: chosen,
             chosen_written_at: now,
             trimmed,
-            began: Holding::found(&hard_state, window.last().max(upto).max(damage.last())),
+            began: Holding { slot: last, promised: hard_state.promised },
             memberships,
             window,
             followed: Followed::nobody(chosen),
@@ -349,7 +335,7 @@ impl Log {
     /// From now on this replica takes part in nothing, and nothing happens any more that waits for a write.
     pub(super) fn enter_quarantine(&mut self, why: Quarantine) {
         self.quarantine = Some(why);
-        self.gate.forget_what_waits();
+        self.gate.held.clear();
         self.write_hard_state();
     }
 }
@@ -383,7 +369,8 @@ impl Log {
         self.damage.trimmed(upto);
         if self.chosen_written < upto {
             // A restart must find trimmed slots chosen.
-            self.write_hard_state_lazily();
+            let op = self.hard_state_op();
+            self.gate.write_lazily(op);
         }
         self.gate.write_lazily(WriteOp::Trim { group: self.group, upto });
     }
@@ -396,25 +383,17 @@ impl Log {
 
 /// Writes.
 impl Log {
-    fn hard_state(&self) -> HardState {
-        HardState {
-            promised: self.promised,
-            chosen: self.chosen,
-            membership: self.memberships.latest().at,
-            quarantine: self.quarantine,
-        }
+    /// The change that stores the hard state, which the caller has to write: the watermark counts as written from now on.
+    fn hard_state_op(&mut self) -> WriteOp {
+        self.chosen_written = self.chosen;
+        let Self { group, promised, chosen, quarantine, .. } = *self;
+        let state = HardState { promised, chosen, membership: self.membership().at, quarantine };
+        WriteOp::HardState { group, state }
     }
 
     pub(super) fn write_hard_state(&mut self) {
-        let state = self.hard_state();
-        self.chosen_written = self.chosen;
-        self.gate.write(WriteOp::HardState { group: self.group, state });
-    }
-
-    fn write_hard_state_lazily(&mut self) {
-        let state = self.hard_state();
-        self.chosen_written = self.chosen;
-        self.gate.write_lazily(WriteOp::HardState { group: self.group, state });
+        let op = self.hard_state_op();
+        self.gate.write(op);
     }
 
     /// Writes the watermark now and then, so that a restart finds most of the log chosen: with whatever else is written, or
@@ -423,13 +402,9 @@ impl Log {
         let due = now.since(self.chosen_written_at) >= interval;
         if self.chosen > self.chosen_written && due && (self.gate.has_ops() || self.gate.is_idle()) {
             self.chosen_written_at = now;
-            self.write_hard_state_lazily();
+            let op = self.hard_state_op();
+            self.gate.write_lazily(op);
         }
-    }
-
-    /// Holds `what` back until everything written so far is durable. Returns it if that is so already.
-    pub(super) fn after(&mut self, what: After) -> Option<After> {
-        self.gate.after(what)
     }
 
     /// This write and all before it are durable.
@@ -438,31 +413,10 @@ impl Log {
         self.damage.persisted(id);
     }
 
-    /// The next thing that waits no longer.
-    pub(super) fn released(&mut self) -> Option<After> {
-        self.gate.released()
-    }
-
-    /// The write of this round, if there is anything to write: its number, its changes, and whether anything waits for it.
-    pub(super) fn take_write(&mut self) -> Option<(PersistId, Vec<WriteOp>, bool)> {
-        self.gate.take()
-    }
-
-    /// The next message to another node than `own` that may leave as soon as the write that was handed out last is durable.
-    pub(super) fn message_after(&mut self, id: PersistId, own: NodeId) -> Option<(NodeId, Message)> {
-        match self.gate.message_after(id, own)? {
-            After::Accepted { ballot, upto, .. } => {
-                Some((ballot.node, Message::Accepted { ballot, upto, chosen: self.chosen }))
-            }
-            After::Send(message) => Some(*message),
-            After::OwnPromise { .. } | After::Quarantined => None,
-        }
-    }
-
     /// The first write that something waits for; any, if `is_urgent` or damaged records are being written anew.
     pub(super) fn awaits(&self, is_urgent: bool, waits: impl Fn(&After) -> bool) -> Option<PersistId> {
         if is_urgent || self.damage.is_being_repaired() {
-            return self.gate.first_pending();
+            return self.gate.pending.front().map(|write| write.id);
         }
         self.gate.held.iter().find(|(_, what)| waits(what)).map(|(id, _)| *id)
     }

@@ -94,14 +94,12 @@ impl Window {
     /// Forgets the oldest chosen entries while they have more than `max_bytes`. Entries whose write is not durable stay:
     /// the store could not give them back.
     pub(super) fn evict(&mut self, durable: PersistId, max_bytes: usize) {
-        while self.chosen_bytes > max_bytes && self.first <= self.chosen {
-            match self.entries.front() {
-                Some(Some(held)) if held.persist <= durable => {
-                    self.chosen_bytes -= held.accepted.entry.size();
-                }
-                _ => return,
-            }
-            self.entries.pop_front();
+        let is_durable = |held: &mut Option<Held>| held.as_ref().is_some_and(|held| held.persist <= durable);
+        while self.chosen_bytes > max_bytes
+            && self.first <= self.chosen
+            && let Some(Some(held)) = self.entries.pop_front_if(is_durable)
+        {
+            self.chosen_bytes -= held.accepted.entry.size();
             self.first = self.first.next();
         }
     }

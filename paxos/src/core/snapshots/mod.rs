@@ -104,7 +104,7 @@ impl Base {
     pub(super) fn trim(&mut self, peers: &[Laggard]) {
         // What is lost of the log and covered by a snapshot is of no use.
         let newest = self.snapshots.newest;
-        let lost = self.log.damage().lost_from(Slot::ZERO).take_while(|slot| *slot <= newest).last();
+        let lost = self.log.damage.lost_from(Slot::ZERO).take_while(|slot| *slot <= newest).last();
         let upto = self.trim_limit(peers).max(lost.unwrap_or_default());
         if upto > self.log.trimmed() {
             self.log.trim(upto);

@@ -100,7 +100,7 @@ impl Base {
             return;
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
-        let Some(membership) = self.log.membership_as_of(applied).filter(known).cloned() else {
+        let Some(membership) = self.log.memberships.as_of(applied).filter(known).cloned() else {
             // Not known while the log is replayed up to it, or on a node that joins.
             return;
         };

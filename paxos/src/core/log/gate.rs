@@ -1,20 +1,25 @@
 //! The durability gate: what asserts a durable fact waits here until its write is durable.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use core::mem;
 
-use super::{io::PersistId, message::Message, report::Holding};
+use crate::core::{
+    io::{Output, PersistId},
+    message::Message,
+    report::Holding,
+};
 use crate::types::{Ballot, NodeId, Slot, WriteOp};
 
 /// What becomes true, or may be said, once a write is durable.
 #[derive(Clone, Debug, Hash)]
-pub(super) enum After {
+pub(crate) enum After {
     /// This message may be sent.
     Send(Box<(NodeId, Message)>),
     /// This node has accepted at `ballot` all slots up to `upto` (as [`Message::Accepted`] words it).
     Accepted {
         ballot: Ballot,
         upto: Slot,
-        /// The [message](super::Replica::message_after) that says so is out.
+        /// The [message](crate::core::Replica::message_after) that says so is out.
         is_told: bool,
     },
     /// This node has promised itself as candidate.
@@ -48,9 +53,9 @@ pub(super) struct Pending {
     adds: Holding,
 }
 
-/// Collects the changes of one round into one write, and holds back what depends on writes.
+/// Collects the changes of one round into one write, and holds back what depends on writes. Only the log adds changes.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     ops: Vec<WriteOp>,
     sync: bool,
     /// The number that the collected changes will get.
@@ -104,7 +109,7 @@ impl Gate {
 
     /// Holds `what` back until everything written so far, lazy changes aside, is durable. Returns it if that is so
     /// already.
-    pub(super) fn after(&mut self, what: After) -> Option<After> {
+    pub(crate) fn after(&mut self, what: After) -> Option<After> {
         if self.needed <= self.durable {
             return Some(what);
         }
@@ -118,30 +123,28 @@ impl Gate {
         None
     }
 
-    /// The next message to another node than `own` among what waits for the write that was handed out last.
-    pub(super) fn message_after(&mut self, id: PersistId, own: NodeId) -> Option<After> {
+    /// The next message to another node than `own` that may leave as soon as the write that was handed out last is durable.
+    pub(crate) fn message_after(
+        &mut self,
+        id: PersistId,
+        own: NodeId,
+        chosen: Slot,
+    ) -> Option<(NodeId, Message)> {
         let first = self.held.partition_point(|(write, _)| *write < id);
-        for (at, (_, what)) in self.held.iter_mut().enumerate().skip(first) {
-            match what {
-                After::Send(_) => return self.held.remove(at).map(|(_, what)| what),
-                After::Accepted { ballot, is_told, .. } if ballot.node != own && !*is_told => {
+        for at in first..self.held.len() {
+            match self.held[at].1 {
+                After::Send(_) => {
+                    let (_, After::Send(message)) = self.held.remove(at)? else { return None };
+                    return Some(*message);
+                }
+                After::Accepted { ballot, upto, ref mut is_told } if ballot.node != own && !*is_told => {
                     *is_told = true;
-                    return Some(what.clone());
+                    return Some((ballot.node, Message::Accepted { ballot, upto, chosen }));
                 }
                 _ => {}
             }
         }
         None
-    }
-
-    /// Nothing that waits for a write happens any more.
-    pub(super) fn forget_what_waits(&mut self) {
-        self.held.clear();
-    }
-
-    /// The oldest write that is not durable and that something may depend on.
-    pub(super) fn first_pending(&self) -> Option<PersistId> {
-        self.pending.front().map(|write| write.id)
     }
 
     /// Whether nothing that matters is collected or on its way to the disk.
@@ -154,13 +157,13 @@ impl Gate {
     }
 
     /// The write of this round, if there is anything to write.
-    pub(super) fn take(&mut self) -> Option<(PersistId, Vec<WriteOp>, bool)> {
+    pub(crate) fn take_write(&mut self) -> Option<Output> {
         if self.ops.is_empty() {
             return None;
         }
         let id = self.building;
         self.building = PersistId(id.0 + 1);
-        Some((id, core::mem::take(&mut self.ops), core::mem::take(&mut self.sync)))
+        Some(Output::Persist { id, ops: mem::take(&mut self.ops), sync: mem::take(&mut self.sync) })
     }
 
     /// This write and all before it are durable.
@@ -174,11 +177,7 @@ impl Gate {
     }
 
     /// The next thing that waits no longer.
-    pub(super) fn released(&mut self) -> Option<After> {
-        let (id, _) = self.held.front()?;
-        if *id > self.durable {
-            return None;
-        }
-        self.held.pop_front().map(|(_, what)| what)
+    pub(crate) fn released(&mut self) -> Option<After> {
+        self.held.pop_front_if(|(id, _)| *id <= self.durable).map(|(_, what)| what)
     }
 }
