@@ -30,11 +30,6 @@ impl Base {
         self.log.promised().max(self.leader().unwrap_or(Ballot::ZERO))
     }
 
-    pub(super) fn refuse(&mut self, to: NodeId, ballot: Ballot) {
-        let promised = self.floor();
-        self.send(to, Message::Refuse { ballot, promised });
-    }
-
     /// Another node asks whether its candidacy has a chance.
     pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none();
@@ -47,7 +42,7 @@ impl Base {
     /// Another node asks for a promise.
     pub(super) fn on_prepare(&mut self, ballot: Ballot, first: Slot, released: Option<Ballot>) -> Next {
         if ballot < self.floor() {
-            self.refuse(ballot.node, ballot);
+            self.send(ballot.node, Message::Refuse { ballot, promised: self.floor() });
             return Next::Stay;
         }
         let is_new = ballot > self.log.promised();
@@ -158,20 +153,6 @@ impl Base {
         }
     }
 
-    /// Sends the leader one message for all that became durable in this round. A leader is told by what this returns: up to
-    /// where it has accepted its own entries.
-    pub(super) fn send_acknowledgement(&mut self) -> Option<(Ballot, Slot)> {
-        let (ballot, upto) = self.log.take_acknowledgement()?;
-        if ballot.node == self.identity.node {
-            return Some((ballot, upto));
-        }
-        if ballot >= self.floor() {
-            let chosen = self.log.chosen();
-            self.send(ballot.node, Message::Accepted { ballot, upto, chosen });
-        }
-        None
-    }
-
     /// A leader announces its watermark: what was accepted at its ballot up to there is chosen.
     pub(super) fn on_leader_watermark(&mut self, ballot: Ballot, chosen: Slot) {
         if planted::is("watermark_of_any_ballot") {
@@ -241,7 +222,7 @@ impl Base {
     pub(super) fn rest_with_leader(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
         let is_in_step = self.log.chosen() >= chosen && self.has_nothing_to_do();
         if self.leader() == Some(ballot) && is_in_step && self.nodes.is_alive(ballot.node) {
-            self.rest();
+            self.following.election_at = None;
             self.send(ballot.node, Message::Rests { ballot, round });
         }
     }

@@ -25,7 +25,6 @@ use super::{
     Base,
     alarm::Alarm,
     hash,
-    io::Input,
     next::Next,
     report::{Checkpoint, Holding},
 };
@@ -127,18 +126,4 @@ impl Base {
             self.alarm(Alarm::Quarantined(why));
         }
     }
-}
-
-/// Whether a replica in quarantine still takes this in: users are answered, and the quarantine becomes durable.
-pub(super) const fn passes_quarantine(input: &Input) -> bool {
-    matches!(
-        input,
-        Input::Persisted(_)
-            | Input::Propose { .. }
-            | Input::Read { .. }
-            | Input::ReadByLease { .. }
-            | Input::TransferLeadership { .. }
-            | Input::ChangeMembership { .. }
-            | Input::Cancel { .. }
-    )
 }

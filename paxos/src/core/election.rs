@@ -25,7 +25,7 @@ const MAX_PLAUSIBLE_TAIL: u64 = 1 << 20;
 /// A question to all voters whether a candidacy has a chance.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct PreVote {
-    ballot: Ballot,
+    pub(super) ballot: Ballot,
     /// Who said yes, with which disk.
     granted: BTreeMap<NodeId, StorageId>,
 }
@@ -54,11 +54,8 @@ impl PreVote {
         Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
     }
 
-    /// A voter has answered.
-    pub(super) fn on_reply(&mut self, base: &Base, (from, storage): AcceptorId, ballot: Ballot) -> Next {
-        if self.ballot != ballot {
-            return Next::Stay;
-        }
+    /// A voter has said yes.
+    pub(super) fn on_granted(&mut self, base: &Base, (from, storage): AcceptorId) -> Next {
         self.granted.insert(from, storage);
         self.conclude(base)
     }
@@ -119,17 +116,13 @@ impl Candidate {
         &mut self,
         base: &mut Base,
         from: AcceptorId,
-        ballot: Ballot,
         chosen: Slot,
         reported: Reported,
         patience: Time,
     ) -> Next {
-        if self.ballot != ballot {
-            return Next::Stay;
-        }
         if self.promises.take(from, chosen, base.log.chosen(), reported) {
             self.ask_again_at = base.ask_again_at();
-            base.wait_until(patience);
+            base.following.election_at = Some(patience);
         }
         base.log.note_watermark(from.0, chosen);
         self.conclude(base)
@@ -143,9 +136,9 @@ impl Candidate {
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
         if is_too_low || !base.is_voter() {
             // The membership became known after the ballot was chosen.
-            let next = base.step_down();
+            base.postpone_election();
             base.hasten_election();
-            return next;
+            return Next::Follow(None);
         }
         Next::Lead
     }
@@ -156,7 +149,7 @@ impl Candidate {
             // A new ballot would not become durable any sooner.
             return Next::Stay;
         }
-        if base.following.election_at().is_some_and(|at| base.now >= at) {
+        if base.is_election_due() {
             return Next::PreVote;
         }
         if base.now >= self.ask_again_at {
@@ -169,7 +162,7 @@ impl Candidate {
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let waits = self.promises.has(base.identity.node);
-        let election_at = base.following.election_at().unwrap_or(self.ask_again_at);
+        let election_at = base.following.election_at.unwrap_or(self.ask_again_at);
         waits.then_some(self.ask_again_at.min(election_at))
     }
 }

@@ -43,7 +43,9 @@ impl Replica {
         if let Role::Leader(leader) = &mut self.role {
             leader.forget_times();
         }
-        self.base.following.forget_times(self.base.now, self.base.config.election_timeout);
+        self.base
+            .following
+            .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
         self.base.log.count_writes_anew();
     }
 }

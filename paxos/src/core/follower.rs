@@ -2,13 +2,10 @@
 //!
 //! Every replica follows somebody, or waits for a leader to come. A leader follows itself: see [`acceptor`](super::acceptor).
 
-use core::time::Duration;
-
 use super::{
     Base,
     io::Output,
     lease::{Granted, Lease},
-    next::Next,
     rng::Rng,
 };
 use crate::types::{Ballot, Slot, Time};
@@ -20,37 +17,24 @@ pub(super) struct Following {
     leader: Option<Ballot>,
     heard_at: Time,
     /// When this node asks for votes if it hears of no leader; `None` while it rests.
-    election_at: Option<Time>,
-    granted: Granted,
+    pub(super) election_at: Option<Time>,
+    pub(super) granted: Granted,
     rng: Rng,
 }
 
 impl Following {
     /// Of a replica that starts now and follows nobody yet.
     pub(super) fn new(lease: Option<Lease>, seed: u64, now: Time) -> Self {
-        Self {
-            leader: None,
-            heard_at: now,
-            election_at: Some(now),
-            granted: Granted::new(lease, now),
-            rng: Rng::new(seed),
-        }
-    }
-
-    pub(super) const fn leader(&self) -> Option<Ballot> {
-        self.leader
-    }
-
-    pub(super) const fn election_at(&self) -> Option<Time> {
-        self.election_at
+        let granted = Granted::new(lease, now);
+        Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng::new(seed) }
     }
 
     /// Forgets what was drawn at random, and when something was heard.
     #[cfg(feature = "testing")]
-    pub(super) fn forget_times(&mut self, now: Time, election_timeout: Duration) {
+    pub(super) fn forget_times(&mut self, now: Time, election_at: Time) {
         self.rng = Rng::new(0);
         self.heard_at = now;
-        self.election_at = Some(now.plus(election_timeout));
+        self.election_at = Some(election_at);
     }
 
     /// The time to wait for a leader is over.
@@ -63,6 +47,11 @@ impl Following {
 
 /// Whom it follows.
 impl Base {
+    /// Whom this node follows, itself included.
+    pub(super) const fn leader(&self) -> Option<Ballot> {
+        self.following.leader
+    }
+
     /// Who leads is known anew, or not any more. Whoever gives up a role for it says so by [`Next`](super::next::Next).
     pub(super) fn set_leader(&mut self, leader: Option<Ballot>) {
         self.unsettled = true;
@@ -73,7 +62,7 @@ impl Base {
         self.outputs.push_back(Output::Leader(leader));
         self.requests.leader_changed(leader, self.now, &mut self.outputs);
         if let Some(leader) = leader {
-            self.nodes.has_led(leader.node);
+            self.nodes.failed_handovers.remove(&leader.node);
         }
     }
 
@@ -96,34 +85,18 @@ impl Base {
 impl Base {
     /// Gives the present leader, or a candidate that asks, time.
     pub(super) fn postpone_election(&mut self) {
-        let patience = self.draw_patience();
-        self.following.election_at = Some(patience);
+        self.following.election_at = Some(self.draw_patience());
     }
 
-    /// Leads or stands no longer, and waits for somebody else to lead.
-    pub(super) fn step_down(&mut self) -> Next {
-        self.postpone_election();
-        Next::Follow(None)
-    }
-
-    /// A replica that neither leads nor collects promises asks for votes when it has waited long enough.
-    pub(super) fn on_time(&self) -> Next {
-        if self.following.election_at.is_some_and(|at| self.now >= at) { Next::PreVote } else { Next::Stay }
+    /// Whether this node has waited long enough for a leader.
+    pub(super) fn is_election_due(&self) -> bool {
+        self.following.election_at.is_some_and(|at| self.now >= at)
     }
 
     /// Until when to wait for a leader.
     pub(super) fn draw_patience(&mut self) -> Time {
         let timeout = self.config.election_timeout;
         self.now.plus(timeout + self.following.rng.up_to(timeout))
-    }
-
-    /// The leader has nothing to do: no sign of life is waited for.
-    pub(super) const fn rest(&mut self) {
-        self.following.election_at = None;
-    }
-
-    pub(super) fn wait_until(&mut self, patience: Time) {
-        self.following.election_at = Some(patience);
     }
 
     /// Asks for votes soon, with a little randomness against duels.
@@ -143,29 +116,5 @@ impl Base {
     pub(super) fn expect_leader(&mut self) {
         self.following.heard_at = self.now;
         self.postpone_election();
-    }
-}
-
-/// Leases.
-impl Base {
-    /// A leader asks for a lease. False if this node could not keep its word: after a restart it would be silent for
-    /// its own configured duration only.
-    pub(super) fn grant(&mut self, ballot: Ballot, duration: Duration) -> bool {
-        let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
-        if able {
-            self.following.granted.grant(ballot, self.now.plus(duration));
-        }
-        able
-    }
-
-    /// Whether this ballot holds the last lease that this node has granted.
-    pub(super) fn has_granted(&self, ballot: Ballot) -> bool {
-        self.following.granted.is_held_by(ballot)
-    }
-
-    /// Until when this node must not help anybody to lead but the holder of the lease that it granted, unless the
-    /// holder has released it.
-    pub(super) fn bound_until(&self, released: Option<Ballot>) -> Option<Time> {
-        self.following.granted.bound_until(released, self.now)
     }
 }

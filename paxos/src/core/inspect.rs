@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{Replica, role::Role, status::Status};
+use super::{Replica, leader::Leader, status::Status};
 use crate::types::{Ballot, Time};
 
 impl Replica {
@@ -13,19 +13,13 @@ impl Replica {
     /// names the same ballot and a time that the clock has not reached: then no other node has led before that moment.
     /// To be called from the thread that steps the replica.
     pub fn lease(&self) -> Option<(Ballot, Time)> {
-        match &self.role {
-            Role::Leader(leader) => leader.lease(&self.base),
-            _ => None,
-        }
+        self.role.leader()?.lease(&self.base)
     }
 
     /// What the replica is now.
     pub fn status(&self, now: Time) -> Status {
         let base = &self.base;
-        let leader = match &self.role {
-            Role::Leader(leader) => Some(leader),
-            _ => None,
-        };
+        let leader = self.role.leader();
         Status {
             group: base.log.group(),
             phase: self.role.phase(),
@@ -43,7 +37,7 @@ impl Replica {
             trimmed: base.log.trimmed(),
             lacks_snapshot: base.lacks_snapshot(),
             damaged: base.log.damage.count(),
-            undecided: leader.and_then(|leader| leader.undecided()),
+            undecided: leader.and_then(Leader::undecided),
             repaired: base.log.damage.repaired(),
             last: base.log.last().max(base.log.chosen()),
             membership: base.log.members().clone(),

@@ -197,6 +197,20 @@ pub enum Input {
     PeerSilent(NodeId),
 }
 
+impl Input {
+    /// Whether a user asks for something, and waits for the answer.
+    pub(super) const fn is_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Propose { .. }
+                | Self::Read { .. }
+                | Self::ReadByLease { .. }
+                | Self::TransferLeadership { .. }
+                | Self::ChangeMembership { .. }
+        )
+    }
+}
+
 /// What a replica wants done.
 #[derive(Clone, Debug, Hash)]
 pub enum Output {

@@ -18,6 +18,7 @@
 
 use core::time::Duration;
 
+use super::Base;
 use crate::planted;
 use crate::types::{Ballot, Time};
 
@@ -56,32 +57,37 @@ pub(super) struct Granted {
 impl Granted {
     /// Of a node that starts now.
     pub(super) fn new(lease: Option<Lease>, now: Time) -> Self {
-        Self {
-            to: Ballot::ZERO,
-            until: now,
-            silent_until: lease.map_or(now, |lease| now.plus(lease.duration)),
+        let silent_until = lease.map_or(now, |lease| now.plus(lease.duration));
+        Self { to: Ballot::ZERO, until: now, silent_until }
+    }
+}
+
+impl Base {
+    /// A leader asks for a lease. False if this node could not keep its word: after a restart it would be silent for
+    /// its own configured duration only.
+    pub(super) fn grant(&mut self, ballot: Ballot, duration: Duration) -> bool {
+        let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
+        if able {
+            let (granted, until) = (&mut self.following.granted, self.now.plus(duration));
+            granted.until = if granted.to == ballot { granted.until.max(until) } else { until };
+            granted.to = ballot;
         }
+        able
     }
 
-    /// Grants a lease to the leader with this ballot.
-    pub(super) fn grant(&mut self, to: Ballot, until: Time) {
-        self.until = if self.to == to { self.until.max(until) } else { until };
-        self.to = to;
-    }
-
-    /// Whether this ballot holds the last lease that was granted.
-    pub(super) fn is_held_by(&self, ballot: Ballot) -> bool {
-        self.to == ballot
+    /// Whether this ballot holds the last lease that this node has granted.
+    pub(super) fn has_granted(&self, ballot: Ballot) -> bool {
+        self.following.granted.to == ballot
     }
 
     /// Until when this node must not help anybody to lead but the holder of the lease, unless the holder has released it.
-    pub(super) fn bound_until(&self, released: Option<Ballot>, now: Time) -> Option<Time> {
+    pub(super) fn bound_until(&self, released: Option<Ballot>) -> Option<Time> {
         if planted::is("promise_during_grant") {
             return None;
         }
-        let Self { to, until, silent_until } = *self;
+        let Granted { to, until, silent_until } = self.following.granted;
         let bound = if released == Some(to) { silent_until } else { silent_until.max(until) };
-        (now < bound).then_some(bound)
+        (self.now < bound).then_some(bound)
     }
 }
 

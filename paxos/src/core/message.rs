@@ -339,7 +339,7 @@ impl Message {
     }
 
     /// Whether the message is an answer. Some of them may come late to a leader that rests.
-    pub(super) const fn asks_nothing(&self) -> bool {
+    pub(super) const fn is_reply(&self) -> bool {
         matches!(
             self,
             Self::CanvassReply { .. }

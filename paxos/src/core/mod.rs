@@ -100,7 +100,7 @@ mod snapshots;
 mod status;
 mod waking;
 
-use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
+use alloc::{collections::VecDeque, sync::Arc};
 
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
@@ -185,7 +185,9 @@ impl Replica {
     pub fn step(&mut self, now: Time, input: Input) {
         self.base.now = self.base.now.max(now);
         self.base.unsettled = true;
-        if self.base.log.quarantine().is_some() && !audit::passes_quarantine(&input) {
+        // In quarantine users are still answered, and the quarantine itself becomes durable.
+        let passes = || input.is_request() || matches!(input, Input::Persisted(_) | Input::Cancel { .. });
+        if self.base.log.quarantine().is_some() && !passes() {
             return;
         }
         self.wake_for(&input);
@@ -195,7 +197,8 @@ impl Replica {
             Input::Message { from, storage, message } => {
                 let is_barred = base.is_barred((from, storage), &message);
                 if from != base.identity.node && !(is_barred && base.turn_away(from, &message)) {
-                    self.on_message((from, storage), message);
+                    let next = self.on_message((from, storage), message);
+                    self.turn(next);
                 }
             }
             Input::Persisted(id) => {
@@ -224,11 +227,9 @@ impl Replica {
                 _ => base.ask_for_change(token, expected, changes, force),
             },
             Input::Cancel { token } => {
-                let is_own_change = match &mut self.role {
-                    Role::Leader(leader) => leader.forget_asker(token),
-                    _ => false,
-                };
-                if is_own_change {
+                if let Role::Leader(leader) = &mut self.role
+                    && leader.forget_asker(token)
+                {
                     base.outputs.push_back(Output::Unknown { token });
                 } else {
                     base.on_cancel(token);
@@ -268,7 +269,14 @@ impl Replica {
             After::Accepted { ballot, upto, is_told } => {
                 self.base.unsettled |= self.base.log.accepted_durably(ballot, upto, is_told);
             }
-            After::OwnPromise { ballot } => self.on_own_promise(ballot),
+            After::OwnPromise { ballot } => {
+                if let Role::Candidate(candidate) = &mut self.role
+                    && candidate.ballot == ballot
+                {
+                    let next = candidate.on_own_promise(&mut self.base);
+                    self.turn(next);
+                }
+            }
             After::Quarantined => self.base.tell_quarantine(),
         }
     }
@@ -309,11 +317,7 @@ impl Replica {
     /// writes. Each part comes after those that give it something to do. Whatever gives an earlier one something to do sets
     /// `unsettled`, and there is another pass; the simulator checks that nothing is left undone.
     fn flush(&mut self) {
-        if let Some((ballot, upto)) = self.base.send_acknowledgement()
-            && let Role::Leader(leader) = &mut self.role
-        {
-            leader.on_own_accepted(&mut self.base, ballot, upto);
-        }
+        self.send_acknowledgement();
         self.on_time();
         self.lead(Leader::tend_reconfiguration);
         self.base.refuse_when_leaving();
@@ -334,19 +338,11 @@ impl Replica {
             leader.tell_watermark(base);
             Next::Stay
         });
-        self.trim();
-        self.base.log.write_watermark(self.base.now, self.base.config.heartbeat_interval);
-    }
-
-    /// Drops what no longer needs to be held of the log, if something has happened that may have made it so.
-    fn trim(&mut self) {
         if self.base.snapshots.take_trim_due() {
-            let peers = match &self.role {
-                Role::Leader(leader) => leader.laggards(&self.base),
-                _ => Vec::new(),
-            };
-            self.base.trim(&peers);
+            let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
+            self.base.trim(&peers.unwrap_or_default());
         }
+        self.base.log.write_watermark(self.base.now, self.base.config.heartbeat_interval);
     }
 
     /// When [`Input::Tick`] is due at the latest. Valid after `poll` has returned `None`, until the next `step`.
@@ -404,11 +400,6 @@ impl Base {
         let own = self.identity.node;
         let members = self.log.members().members.iter();
         members.map(|member| member.node).filter(move |node| *node != own)
-    }
-
-    /// Whom this node follows, itself included.
-    const fn leader(&self) -> Option<Ballot> {
-        self.following.leader()
     }
 
     /// Whether this node leads.

@@ -6,10 +6,12 @@ use crate::types::{Ballot, Quarantine};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum Next {
-    /// What it is.
+    /// It keeps its role.
     Stay,
     /// A follower of this leader, or of nobody as yet.
     Follow(Option<Ballot>),
+    /// A follower of nobody, which gives others an election timeout before it asks for votes.
+    StepDown,
     /// Somebody who asks whether a candidacy has a chance.
     PreVote,
     /// A candidate; `released` is the leader that asks for it, `by_hand` tells that a user does.

@@ -9,6 +9,7 @@ use super::{
     election::{Candidate, PreVote},
     leader::Leader,
     log::After,
+    message::Message,
     next::Next,
     report::{AcceptorId, Reported},
     status::Phase,
@@ -31,6 +32,11 @@ pub(super) enum Role {
 }
 
 impl Role {
+    pub(super) fn leader(&self) -> Option<&Leader> {
+        if let Self::Leader(leader) = self { Some(leader) } else { None }
+    }
+
+    /// The role as [`Status`](super::Status) shows it.
     pub(super) const fn phase(&self) -> Phase {
         match self {
             Self::Follower => Phase::Follower,
@@ -65,10 +71,13 @@ impl Replica {
                 }
                 self.base.set_leader(leader);
             }
+            Next::StepDown => {
+                self.base.postpone_election();
+                self.turn(Next::Follow(None));
+            }
             Next::PreVote => {
                 let in_vain = matches!(self.role, Role::PreVote(_));
-                let next = self.base.step_down();
-                self.turn(next);
+                self.turn(Next::StepDown);
                 if let Some(pre_vote) = PreVote::begin(&mut self.base, in_vain) {
                     let next = pre_vote.conclude(&self.base);
                     self.role = Role::PreVote(pre_vote);
@@ -80,8 +89,8 @@ impl Replica {
                 if let Some(candidate) = Candidate::stand(&mut self.base, released, by_hand) {
                     let ballot = candidate.ballot;
                     self.role = Role::Candidate(candidate);
-                    if self.base.log.gate.after(After::OwnPromise { ballot }).is_some() {
-                        self.on_own_promise(ballot);
+                    if let Some(durable) = self.base.log.gate.after(After::OwnPromise { ballot }) {
+                        self.release(durable);
                     }
                 }
             }
@@ -116,12 +125,25 @@ impl Replica {
     /// Whether a leader that speaks is to be followed: from now on this replica follows it.
     pub(super) fn follow(&mut self, ballot: Ballot, start: Slot) -> bool {
         if ballot < self.base.floor() && !planted::is("accept_below_promise") {
-            self.base.refuse(ballot.node, ballot);
+            self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.floor() });
             return false;
         }
         self.turn(Next::Follow(Some(ballot)));
         self.base.hear_leader(ballot, start);
         true
+    }
+
+    /// Tells the leader, which may be this node, of all that became durable in this round, in one message.
+    pub(super) fn send_acknowledgement(&mut self) {
+        let base = &mut self.base;
+        let Some((ballot, upto)) = base.log.take_acknowledgement() else { return };
+        if let Role::Leader(leader) = &mut self.role
+            && leader.ballot() == ballot
+        {
+            leader.on_own_accepted(base, upto);
+        } else if ballot.node != base.identity.node && ballot >= base.floor() {
+            base.send(ballot.node, Message::Accepted { ballot, upto, chosen: base.log.chosen() });
+        }
     }
 
     /// All that is due by the clock.
@@ -131,7 +153,8 @@ impl Replica {
         let next = match &mut self.role {
             Role::Leader(leader) => leader.on_time(base),
             Role::Candidate(candidate) => candidate.on_time(base),
-            Role::Follower | Role::PreVote(_) => base.on_time(),
+            _ if base.is_election_due() => Next::PreVote,
+            _ => Next::Stay,
         };
         self.turn(next);
     }
@@ -141,33 +164,13 @@ impl Replica {
         match &self.role {
             Role::Leader(leader) => leader.deadline(&self.base),
             Role::Candidate(candidate) => candidate.deadline(&self.base),
-            Role::Follower | Role::PreVote(_) => self.base.following.election_at(),
+            Role::Follower | Role::PreVote(_) => self.base.following.election_at,
         }
     }
 }
 
 /// What candidates hear.
 impl Replica {
-    /// A voter says whether it would promise.
-    pub(super) fn on_vote(&mut self, from: AcceptorId, ballot: Ballot, granted: bool) {
-        if let Role::PreVote(pre_vote) = &mut self.role
-            && granted
-        {
-            let next = pre_vote.on_reply(&self.base, from, ballot);
-            self.turn(next);
-        }
-    }
-
-    /// This node's own promise is durable.
-    pub(super) fn on_own_promise(&mut self, ballot: Ballot) {
-        if let Role::Candidate(candidate) = &mut self.role
-            && candidate.ballot == ballot
-        {
-            let next = candidate.on_own_promise(&mut self.base);
-            self.turn(next);
-        }
-    }
-
     pub(super) fn on_promise(&mut self, from: AcceptorId, ballot: Ballot, chosen: Slot, reported: Reported) {
         let base = &mut self.base;
         if !base.is_plausible(from.0, chosen, &reported) {
@@ -175,12 +178,14 @@ impl Replica {
         }
         let patience = base.draw_patience();
         match &mut self.role {
-            Role::Candidate(candidate) => {
-                let next = candidate.on_promise(base, from, ballot, chosen, reported, patience);
+            Role::Candidate(candidate) if candidate.ballot == ballot => {
+                let next = candidate.on_promise(base, from, chosen, reported, patience);
                 self.turn(next);
             }
-            Role::Leader(leader) => leader.on_promise(base, from, ballot, chosen, reported),
-            Role::Follower | Role::PreVote(_) => {}
+            Role::Leader(leader) if leader.ballot() == ballot => {
+                leader.on_promise(base, from, chosen, reported);
+            }
+            _ => {}
         }
     }
 
@@ -193,8 +198,7 @@ impl Replica {
             Role::Follower | Role::PreVote(_) => return,
         };
         if own == ballot && promised > ballot {
-            let next = self.base.step_down();
-            self.turn(next);
+            self.turn(Next::StepDown);
         }
     }
 }
@@ -204,11 +208,11 @@ impl Replica {
     /// A peer teaches chosen entries.
     pub(super) fn on_learned(&mut self, from: NodeId, first: Slot, entries: Vec<Accepted>, chosen: Slot) {
         let members_of = self.base.log.membership().at;
-        let learned = self.base.on_learned(from, first, entries, chosen);
+        let (newly, is_other) = self.base.on_learned(from, first, entries, chosen);
         if let Role::Leader(leader) = &mut self.role {
-            let next = leader.on_learned(&mut self.base, &learned.newly, learned.is_other);
+            let next = leader.on_learned(&mut self.base, &newly, is_other);
             self.turn(next);
-        } else if !learned.newly.is_empty() {
+        } else if !newly.is_empty() {
             self.review_candidacy(members_of);
         }
     }
@@ -222,8 +226,7 @@ impl Replica {
         }
         if let Role::Leader(_) = self.role {
             // Others have chosen what this leader did not.
-            let next = self.base.step_down();
-            self.turn(next);
+            self.turn(Next::StepDown);
         } else {
             self.review_candidacy(members_of);
         }
@@ -232,10 +235,10 @@ impl Replica {
     /// More is known to be chosen here: perhaps that is what a candidate lacked. Its votes and promises are those of the
     /// members as of this slot.
     fn review_candidacy(&mut self, members_of: Slot) {
-        let has_others = self.base.log.membership().at > members_of;
+        let members_changed = self.base.log.membership().at > members_of;
         match &self.role {
             // A voter that has moved since is another one, and has promised nothing.
-            Role::PreVote(_) | Role::Candidate(_) if has_others => self.turn(Next::Follow(None)),
+            Role::PreVote(_) | Role::Candidate(_) if members_changed => self.turn(Next::Follow(None)),
             Role::Candidate(candidate) => {
                 self.base.postpone_election();
                 let next = candidate.conclude(&mut self.base);
@@ -263,8 +266,7 @@ impl Replica {
             Ordering::Greater => {
                 let may_vote = base.on_later_membership(from, at, membership);
                 if !may_vote && !matches!(self.role, Role::Follower) {
-                    let next = base.step_down();
-                    self.turn(next);
+                    self.turn(Next::StepDown);
                 }
             }
         }

@@ -3,28 +3,31 @@
 use core::time::Duration;
 
 use super::{
-    Replica, leader::ChangeRequest, message::Message, rejection::TransferRejection, report::AcceptorId,
-    requests::Asker, role::Role,
+    Replica, leader::ChangeRequest, message::Message, next::Next, rejection::TransferRejection,
+    report::AcceptorId, requests::Asker, role::Role,
 };
-use crate::types::{Ballot, ChangeRejection, Slot};
+use crate::planted;
+use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
 
 impl Replica {
-    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) {
+    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) -> Next {
         let (from, base) = (sender.0, &mut self.base);
         if message.ballot_of_speaker().is_some_and(|ballot| ballot.node != from) {
-            return;
+            return Next::Stay;
         }
         match message {
             Message::Canvass { ballot, chosen } => self.on_canvass(from, ballot, chosen),
             Message::CanvassReply { ballot, granted, highest, chosen } => {
                 base.log.note_ballot(highest);
                 base.log.note_watermark(from, chosen);
-                self.on_vote(sender, ballot, granted);
+                if granted
+                    && let Role::PreVote(pre_vote) = &mut self.role
+                    && pre_vote.ballot == ballot
+                {
+                    return pre_vote.on_granted(base, sender);
+                }
             }
-            Message::Prepare { ballot, from: first, released } => {
-                let next = base.on_prepare(ballot, first, released);
-                self.turn(next);
-            }
+            Message::Prepare { ballot, from, released } => return base.on_prepare(ballot, from, released),
             Message::Promise { ballot, chosen, reported } => {
                 self.on_promise(sender, ballot, chosen, reported);
             }
@@ -58,8 +61,7 @@ impl Replica {
             }
             Message::ReadIndexReply { token, slot } => base.on_read_index_reply(token, slot),
             Message::TakeOver { ballot, start, chosen, by_hand } => {
-                let next = base.on_take_over(ballot, start, chosen, by_hand);
-                self.turn(next);
+                return base.on_take_over(ballot, start, chosen, by_hand);
             }
             Message::TransferRefused { request, reason } => base.on_transfer_refused(from, request, reason),
             Message::LeadsOn { request } => base.on_leads_on(from, request),
@@ -68,15 +70,12 @@ impl Replica {
             Message::NotAdmitted { at, membership } => self.on_not_admitted(sender, at, &membership),
             Message::Members { at, membership } => base.on_members(from, at, membership),
             Message::RolledBack { ballot, incarnation, lost } => {
-                let next = base.on_rolled_back(ballot, incarnation, lost);
-                self.turn(next);
+                return base.on_rolled_back(ballot, incarnation, lost);
             }
-            Message::Diverged { ballot, right } => {
-                let next = base.on_diverged(ballot, right);
-                self.turn(next);
-            }
+            Message::Diverged { ballot, right } => return base.on_diverged(ballot, right),
             message => self.on_message_to_leader(sender, message),
         }
+        Next::Stay
     }
 
     /// A leader lives, and says how much is chosen.
@@ -86,7 +85,7 @@ impl Replica {
         }
     }
 
-    /// What only a leader takes in. Others say that they are none, if anybody waits for an answer.
+    /// What only a leader takes in, and only for its present ballot. Others say that they do not lead, if anybody waits.
     fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
         let (from, base) = (sender.0, &mut self.base);
         let Role::Leader(leader) = &mut self.role else {
@@ -105,17 +104,20 @@ impl Replica {
                 _ => {}
             };
         };
+        let own = leader.ballot();
         match message {
-            Message::Accepted { ballot, upto, chosen } => {
-                leader.on_accepted(base, sender, ballot, upto, chosen);
+            Message::Accepted { ballot, upto, chosen }
+                if ballot == own || planted::is("accepted_of_any_ballot") =>
+            {
+                leader.on_accepted(base, sender, upto, chosen);
             }
-            Message::HeartbeatReply { ballot, pulse } => {
-                let next = leader.on_heartbeat_reply(base, sender, ballot, pulse);
+            Message::HeartbeatReply { ballot, pulse } if ballot == own => {
+                let next = leader.on_heartbeat_reply(base, sender, pulse);
                 self.turn(next);
             }
-            Message::Rests { ballot, round } => leader.on_rests(base, from, ballot, round),
-            Message::Forward { ballot, incarnation, first, commands } => {
-                leader.on_forward(base, from, ballot, incarnation, first, commands);
+            Message::Rests { ballot, round } if ballot == own => leader.on_rests(base, from, round),
+            Message::Forward { ballot, incarnation, first, commands } if ballot == own => {
+                leader.on_forward(base, ProposalId { node: from, incarnation, sequence: first }, commands);
             }
             Message::ReadIndex { token } => leader.on_read_index(base, from, token),
             Message::TransferLeadership { request, to } => {
@@ -125,7 +127,7 @@ impl Replica {
                 let change = ChangeRequest { expected, changes, force };
                 leader.on_change(base, Asker::Peer { node: from, number }, change);
             }
-            Message::Drained { ballot, number } => leader.on_drained(from, ballot, number),
+            Message::Drained { ballot, number } if ballot == own => leader.on_drained(from, number),
             _ => {}
         }
     }

@@ -5,37 +5,23 @@ use super::{Replica, io::Input, next::Next, role::Role};
 use crate::planted;
 use crate::types::{Ballot, NodeId, Slot};
 
-/// Whether an input brings something to do.
-const fn wakes(input: &Input, leads: bool) -> bool {
-    match input {
-        Input::Message { message, .. } => leads && !message.asks_nothing(),
-        Input::Propose { .. }
-        | Input::Read { .. }
-        | Input::ReadByLease { .. }
-        | Input::TransferLeadership { .. }
-        | Input::ChangeMembership { .. }
-        | Input::HoldApply(_)
-        | Input::Damaged { .. } => true,
-        _ => false,
-    }
-}
-
 impl Replica {
     /// Whether the replica rests: it sends nothing and has no timer, until something wakes it.
     pub const fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_resting(),
-            _ => self.base.following.election_at().is_none(),
+            _ => self.base.following.election_at.is_none(),
         }
-    }
-
-    const fn leads(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
     }
 
     /// Whoever brings something to do wakes the replica.
     pub(super) fn wake_for(&mut self, input: &Input) {
-        if wakes(input, self.leads()) {
+        let brings_work = match input {
+            Input::Message { message, .. } => self.role.leader().is_some() && !message.is_reply(),
+            Input::HoldApply(_) | Input::Damaged { .. } => true,
+            _ => input.is_request(),
+        };
+        if brings_work {
             self.wake();
         }
     }
@@ -56,15 +42,16 @@ impl Replica {
         if planted::is("unheard_peer_is_excused") {
             return;
         }
-        self.base.nodes.connected(peer);
-        if self.leads() && !self.base.nodes.is_alive(peer) {
+        // Even if it counts as alive: it may have restarted before it was missed, and still fall silent.
+        self.base.nodes.unheard.insert(peer);
+        if self.base.leads() && !self.base.nodes.is_alive(peer) {
             self.wake();
         }
     }
 
     /// The connection to a peer broke. If it leads, it may be dead: ask the others at once.
     pub(super) fn on_disconnected(&mut self, peer: NodeId) {
-        self.base.nodes.disconnected(peer);
+        self.base.nodes.unheard.remove(&peer);
         if let Role::Leader(leader) = &mut self.role {
             leader.pause(peer);
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {
@@ -74,19 +61,22 @@ impl Replica {
     }
 
     pub(super) fn on_peer_alive(&mut self, peer: NodeId) {
-        let is_back = self.base.nodes.heard(peer);
-        if is_back && self.leads() && !planted::is("returning_peer_wakes_nobody") {
+        self.base.nodes.silent.remove(&peer);
+        self.base.nodes.unheard.remove(&peer);
+        let is_back = self.base.nodes.alive.insert(peer);
+        if is_back && self.base.leads() && !planted::is("returning_peer_wakes_nobody") {
             self.wake();
         }
     }
 
     pub(super) fn on_peer_silent(&mut self, peer: NodeId) {
-        self.base.nodes.fell_silent(peer);
+        self.base.nodes.alive.remove(&peer);
+        self.base.nodes.silent.insert(peer);
         if !self.is_resting() {
             return;
         }
         if let Role::Leader(leader) = &self.role {
-            if !leader.hears_quorum(&self.base) || self.base.nodes.is_unheard(peer) {
+            if !leader.hears_quorum(&self.base) || self.base.nodes.unheard.contains(&peer) {
                 self.wake();
             }
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {
@@ -99,8 +89,7 @@ impl Replica {
     pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         if self.is_resting() {
             if self.base.leader().is_some_and(|leader| leader.node == from && leader < ballot) {
-                let next = self.base.step_down();
-                self.turn(next);
+                self.turn(Next::StepDown);
             } else {
                 self.wake();
             }

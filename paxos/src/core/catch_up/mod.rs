@@ -79,14 +79,6 @@ impl Inquiry {
     }
 }
 
-/// What came of the entries that a peer has taught.
-pub(super) struct Learned {
-    /// The slots that are chosen now.
-    pub(super) newly: Vec<NewlyChosen>,
-    /// Whether an entry was other than what was held here: somebody leads at a higher ballot.
-    pub(super) is_other: bool,
-}
-
 impl CatchUp {
     /// Nobody can tell what is chosen at this slot. Whether that is news.
     pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
@@ -116,14 +108,15 @@ impl Base {
 
 /// Learning.
 impl Base {
-    /// A peer teaches a run of chosen entries.
+    /// A peer teaches a run of chosen entries. Returns the slots that are chosen now, and whether an entry differed from
+    /// what was held here: then somebody leads at a higher ballot.
     pub(super) fn on_learned(
         &mut self,
         from: NodeId,
         first: Slot,
         entries: Vec<Accepted>,
         chosen: Slot,
-    ) -> Learned {
+    ) -> (Vec<NewlyChosen>, bool) {
         let (mut newly, mut is_other, mut is_repaired) = (Vec::new(), false, false);
         let answers_nothing = entries.is_empty();
         for (accepted, slot) in entries.into_iter().zip((first.0..=chosen.0).map(Slot)) {
@@ -156,7 +149,7 @@ impl Base {
             self.log.note_source(from);
             self.acknowledge();
         }
-        Learned { newly, is_other }
+        (newly, is_other)
     }
 
     /// Asks for chosen entries that are missing here: first whoever announced them, on silence the next member.
@@ -256,8 +249,7 @@ impl Base {
             }
             if self.leads() && !self.is_about_to_cover(from) {
                 // They may hold it as accepted, and learn from the next leader that it is chosen.
-                self.postpone_election();
-                next = Next::Follow(None);
+                next = Next::StepDown;
             }
         }
         self.catch_up.damaged.ask(peer, again_at);

@@ -211,7 +211,9 @@ impl Leader {
         // Commands have waited for it.
         base.unsettled = true;
         if let Some(transfer) = self.handover.open.take() {
-            base.nodes.handover_failed(transfer.to, base.log.members());
+            let failed = &mut base.nodes.failed_handovers;
+            failed.retain(|node, _| base.log.members().member(*node).is_some());
+            *failed.entry(transfer.to).or_default() += 1;
         }
         base.transfer_failed(self.ballot);
         if !self.handover.is_released || base.config.lease.is_none() {
@@ -221,7 +223,7 @@ impl Leader {
         if base.could_lead() {
             Next::Stand { released: Some(self.ballot), by_hand: self.handover.kept_among.is_some() }
         } else {
-            base.step_down()
+            Next::StepDown
         }
     }
 }
@@ -242,7 +244,7 @@ impl Leader {
         let Some(node) = preferred else {
             return;
         };
-        let doublings = base.nodes.failed_handovers(node).min(MAX_DOUBLINGS);
+        let doublings = base.nodes.failed_handovers.get(&node).copied().unwrap_or(0).min(MAX_DOUBLINGS);
         let patience: Duration = base.config.election_timeout * (PATIENCE << doublings);
         if base.now.since(self.handover.preferred_since) >= patience {
             self.handover.preferred_since = base.now;

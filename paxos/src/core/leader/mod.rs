@@ -127,7 +127,7 @@ impl Leader {
             return Next::Stay;
         }
         if !self.was_followed(base) {
-            return base.step_down();
+            return Next::StepDown;
         }
         if let Some(next) = self.own_change(base) {
             self.propose_membership(base, &next, None);
@@ -220,17 +220,8 @@ impl Leader {
     }
 
     /// A peer has accepted everything up to `upto`.
-    pub(super) fn on_accepted(
-        &mut self,
-        base: &mut Base,
-        (from, storage): AcceptorId,
-        ballot: Ballot,
-        upto: Slot,
-        chosen: Slot,
-    ) {
-        if self.ballot != ballot && !planted::is("accepted_of_any_ballot") {
-            return;
-        }
+    pub(super) fn on_accepted(&mut self, base: &mut Base, sender: AcceptorId, upto: Slot, chosen: Slot) {
+        let (from, storage) = sender;
         let Some(peer) = self.peers.get_mut(from) else {
             return;
         };
@@ -244,14 +235,9 @@ impl Leader {
     }
 
     /// A peer has answered a heartbeat.
-    pub(super) fn on_heartbeat_reply(
-        &mut self,
-        base: &mut Base,
-        (from, storage): AcceptorId,
-        ballot: Ballot,
-        pulse: Pulse,
-    ) -> Next {
-        let Some(peer) = self.peers.get_mut(from).filter(|_| self.ballot == ballot) else {
+    pub(super) fn on_heartbeat_reply(&mut self, base: &mut Base, sender: AcceptorId, pulse: Pulse) -> Next {
+        let (from, storage) = sender;
+        let Some(peer) = self.peers.get_mut(from) else {
             return Next::Stay;
         };
         // Only answers to new heartbeats tell which disk a node has now: others may be late.
@@ -289,11 +275,9 @@ impl Leader {
     }
 
     /// This node's own accepts up to `upto` are durable.
-    pub(super) fn on_own_accepted(&mut self, base: &mut Base, ballot: Ballot, upto: Slot) {
-        if self.ballot == ballot {
-            self.own_matched = self.own_matched.max(upto);
-            self.count_votes(base);
-        }
+    pub(super) fn on_own_accepted(&mut self, base: &mut Base, upto: Slot) {
+        self.own_matched = self.own_matched.max(upto);
+        self.count_votes(base);
     }
 
     /// Moves the watermark over every next slot that a quorum of the voters in force there has accepted.

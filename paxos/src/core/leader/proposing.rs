@@ -11,7 +11,7 @@ use crate::core::{
     message::Message,
 };
 use crate::snapshot::Origins;
-use crate::types::{Ballot, Incarnation, NodeId, ProposalId};
+use crate::types::ProposalId;
 
 /// Commands that other nodes have forwarded; this node's own wait in its [requests](crate::core::requests).
 #[derive(Clone, Debug, Default, Hash)]
@@ -93,27 +93,19 @@ impl Leader {
         room.taken
     }
 
-    /// A follower forwards commands of its users.
-    pub(crate) fn on_forward(
-        &mut self,
-        base: &mut Base,
-        from: NodeId,
-        ballot: Ballot,
-        incarnation: Incarnation,
-        first: u64,
-        commands: Vec<Bytes>,
-    ) {
-        let Intake { origins, forwarded, forwarded_bytes, .. } = &mut self.intake;
-        let Some(origins) = origins.as_mut().filter(|_| self.ballot == ballot) else {
+    /// A follower forwards commands of its users, numbered from `first` on.
+    pub(crate) fn on_forward(&mut self, base: &mut Base, first: ProposalId, commands: Vec<Bytes>) {
+        let ProposalId { node: from, incarnation, .. } = first;
+        let Intake { origins: Some(origins), forwarded, forwarded_bytes, .. } = &mut self.intake else {
             return;
         };
-        for (payload, sequence) in commands.into_iter().zip(first..=u64::MAX) {
+        for (payload, sequence) in commands.into_iter().zip(first.sequence..=u64::MAX) {
             if forwarded.len() >= base.config.max_pending_commands
                 || *forwarded_bytes >= base.config.max_pending_bytes
             {
                 break;
             }
-            let id = ProposalId { node: from, incarnation, sequence };
+            let id = ProposalId { sequence, ..first };
             if origins.admit(id) {
                 *forwarded_bytes += payload.len();
                 forwarded.push_back(Command { id, payload });
@@ -123,7 +115,7 @@ impl Leader {
         if let Some(peer) = self.peers.get_mut(from) {
             peer.sending.awaits = true;
         }
-        base.send(from, Message::Forwarded { ballot, incarnation, expected });
+        base.send(from, Message::Forwarded { ballot: self.ballot, incarnation, expected });
     }
 }
 

@@ -27,7 +27,7 @@ use crate::core::{
     requests::Asker,
 };
 use crate::planted;
-use crate::types::{Ballot, ChangeRejection, Entry, Member, Membership, NodeId, Slot};
+use crate::types::{ChangeRejection, Entry, Member, Membership, NodeId, Slot};
 
 /// Changes that are asked for.
 impl Leader {
@@ -50,9 +50,9 @@ impl Leader {
     }
 
     /// A node that this leader takes out has nothing open.
-    pub(crate) fn on_drained(&mut self, from: NodeId, ballot: Ballot, number: u64) {
-        if self.ballot == ballot {
-            self.reconfiguration.note_drained(from, number);
+    pub(crate) fn on_drained(&mut self, from: NodeId, number: u64) {
+        if let Stage::Draining(drain, _) = &mut self.reconfiguration.stage {
+            drain.note_drained(from, number);
         }
     }
 
@@ -262,7 +262,6 @@ impl Leader {
         &mut self,
         base: &mut Base,
         from: AcceptorId,
-        ballot: Ballot,
         chosen: Slot,
         mut reported: Reported,
     ) {
@@ -270,7 +269,7 @@ impl Leader {
         // Whoever has forgotten something may have forgotten what it should report.
         let counts = |peer: &Progress| peer.counts() || peer.storage != Some(from.1);
         let counts = self.peers.get(from.0).is_none_or(counts);
-        if self.ballot == ballot && collects && counts {
+        if collects && counts {
             let known = base.log.chosen();
             reported.entries.retain(|(slot, _)| *slot > known);
             self.reconfiguration.promises.take(from, chosen, known, reported);
@@ -302,6 +301,6 @@ impl Leader {
         let told = Message::Chosen { ballot: self.ballot, start: self.start, chosen: base.log.chosen() };
         base.send_all(base.other_members().collect(), told);
         self.finish_change(base);
-        base.step_down()
+        Next::StepDown
     }
 }

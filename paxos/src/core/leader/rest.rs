@@ -14,7 +14,7 @@
 use super::Leader;
 use crate::core::Base;
 use crate::planted;
-use crate::types::{Ballot, Member, NodeId};
+use crate::types::{Member, NodeId};
 
 /// A leader on its way to rest.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -103,8 +103,8 @@ impl Leader {
     }
 
     /// A peer rests.
-    pub(crate) fn on_rests(&mut self, base: &Base, from: NodeId, ballot: Ballot, round: u64) {
-        if let Some(peer) = self.peers.get_mut(from).filter(|_| self.ballot == ballot) {
+    pub(crate) fn on_rests(&mut self, base: &Base, from: NodeId, round: u64) {
+        if let Some(peer) = self.peers.get_mut(from) {
             peer.contact.rests_in = peer.contact.rests_in.max(round);
             self.rest_if_all_do(base);
         }

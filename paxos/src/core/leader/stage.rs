@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::drain::Drain;
 use crate::core::{message::Message, promises::Promises, receivers::Receivers, requests::Asker};
-use crate::types::{Ballot, Change, Membership, NodeId, Time};
+use crate::types::{Ballot, Change, Membership, Time};
 
 /// A change that was asked for.
 #[derive(Clone, Debug, Hash)]
@@ -91,13 +91,6 @@ impl Reconfiguration {
         match &self.stage {
             Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain.message(ballot, among)),
             _ => None,
-        }
-    }
-
-    /// A node that a change takes out has nothing open.
-    pub(super) fn note_drained(&mut self, node: NodeId, number: u64) {
-        if let Stage::Draining(drain, _) = &mut self.stage {
-            drain.note_drained(node, number);
         }
     }
 
