@@ -6,7 +6,7 @@ use crate::types::NodeId;
 
 /// A map with as few entries as a group has members, sorted by node. A leader goes through all of them at every turn, which
 /// takes less in a vector than in a tree.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct ByNode<T>(Vec<(NodeId, T)>);
 
 impl<T> ByNode<T> {
@@ -33,23 +33,11 @@ impl<T> ByNode<T> {
         self.0.iter_mut().map(|(node, of)| (&*node, of))
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &NodeId> {
-        self.iter().map(|(node, _)| node)
-    }
-
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.iter().map(|(_, of)| of)
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&NodeId) -> bool) {
         self.0.retain(|(node, _)| keep(node));
-    }
-}
-
-impl<T> FromIterator<(NodeId, T)> for ByNode<T> {
-    fn from_iter<I: IntoIterator<Item = (NodeId, T)>>(entries: I) -> Self {
-        let mut entries: Vec<_> = entries.into_iter().collect();
-        entries.sort_unstable_by_key(|(node, _)| *node);
-        Self(entries)
     }
 }

@@ -95,7 +95,10 @@ impl Candidate {
         base.postpone_election();
         let ballot = base.next_ballot()?;
         base.log.promise_own(ballot);
-        let reaches_accepted = base.reach_accepted_members();
+        // A voter may have moved by a change that is accepted here, and perhaps chosen: its promise comes from there.
+        let moved = base.log.accepted_membership().filter(|next| next.version > base.log.members().version);
+        let reaches_accepted = moved.is_some();
+        base.outputs.extend(moved.map(Output::Peers));
         let from = base.log.chosen().next();
         let voters = base.log.members().voters().map(|voter| (voter, from)).collect();
         base.ask_for_promises(ballot, voters, released);
@@ -164,24 +167,6 @@ impl Candidate {
         let waits = self.promises.has(base.identity.node);
         let election_at = base.following.election_at.unwrap_or(self.ask_again_at);
         waits.then_some(self.ask_again_at.min(election_at))
-    }
-}
-
-/// Whom a candidate asks.
-impl Base {
-    /// A voter may have moved by a change that is accepted here, and perhaps chosen: its promise comes from there. Whether
-    /// there is such a change.
-    fn reach_accepted_members(&mut self) -> bool {
-        let present = self.log.members().version;
-        let accepted = self.log.accepted_membership().filter(|next| next.version > present);
-        let is_any = accepted.is_some();
-        self.outputs.extend(accepted.map(Output::Peers));
-        is_any
-    }
-
-    /// What was accepted may have come to nothing. A leader that proposes it anew names its members again.
-    pub(super) fn reach_members_as_told(&mut self) {
-        self.outputs.push_back(Output::Peers(self.members_as_told().clone()));
     }
 }
 

@@ -59,10 +59,12 @@ impl Base {
             && self.other_members().next().is_some()
     }
 
-    /// The members of the latest membership that is chosen, known here or not: as far as this node has been told.
-    pub(super) fn members_as_told(&self) -> &Membership {
+    /// Has the driver reach the members of the latest chosen membership that this node was told of, because one that was only
+    /// accepted may have come to nothing. A leader that proposes it anew names its members again.
+    pub(super) fn reach_members_as_told(&mut self) {
         let (at, told) = &self.told.members;
-        if *at > self.log.membership().at { told } else { self.log.members() }
+        let members = if *at > self.log.membership().at { told } else { self.log.members() };
+        self.outputs.push_back(Output::Peers(members.clone()));
     }
 
     /// The entry that the log holds at the next slot is chosen. If it is a membership, that is in force from then on.

@@ -93,11 +93,6 @@ impl Promises {
         }
     }
 
-    /// Whatever this node has promised does not count any more.
-    pub(super) fn forget(&mut self, node: NodeId) {
-        self.reports.remove(&node);
-    }
-
     /// Only what these nodes have promised still counts.
     pub(super) fn keep(&mut self, of: impl Fn(NodeId) -> bool) {
         self.reports.retain(|node, _| of(*node));

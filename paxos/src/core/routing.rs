@@ -88,18 +88,16 @@ impl Replica {
     /// What only a leader takes in, and only for its present ballot. Others say that they do not lead, if anybody waits.
     fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
         let (from, base) = (sender.0, &mut self.base);
+        let asker = |number| Asker::Peer { node: from, number };
         let Role::Leader(leader) = &mut self.role else {
             return match message {
-                Message::ReadIndex { token } => {
-                    base.send(from, Message::ReadIndexReply { token, slot: None });
-                }
+                Message::ReadIndex { token } => base.answer_read(asker(token), None),
                 Message::TransferLeadership { request, .. } => {
                     let reason = TransferRejection::NoLeader;
                     base.send(from, Message::TransferRefused { request, reason });
                 }
                 Message::ChangeMembership { token, .. } => {
-                    let result = Err(ChangeRejection::NoLeader);
-                    base.send(from, Message::MembershipChanged { token, result });
+                    base.answer_change(asker(token), Err(ChangeRejection::NoLeader));
                 }
                 _ => {}
             };
@@ -119,13 +117,12 @@ impl Replica {
             Message::Forward { ballot, incarnation, first, commands } if ballot == own => {
                 leader.on_forward(base, ProposalId { node: from, incarnation, sequence: first }, commands);
             }
-            Message::ReadIndex { token } => leader.on_read_index(base, from, token),
+            Message::ReadIndex { token } => leader.on_read_index(base, asker(token)),
             Message::TransferLeadership { request, to } => {
                 leader.on_transfer_request(base, from, request, to);
             }
-            Message::ChangeMembership { token: number, expected, changes, force } => {
-                let change = ChangeRequest { expected, changes, force };
-                leader.on_change(base, Asker::Peer { node: from, number }, change);
+            Message::ChangeMembership { token, expected, changes, force } => {
+                leader.on_change(base, asker(token), ChangeRequest { expected, changes, force });
             }
             Message::Drained { ballot, number } if ballot == own => leader.on_drained(from, number),
             _ => {}

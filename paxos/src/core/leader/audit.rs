@@ -1,26 +1,25 @@
 //! The leader looks whether its peers are sound: whether they have applied the same ([`audit`](crate::core::audit)), and
 //! still have what they said to have ([`rollback`](super::rollback)).
 
-use super::Leader;
+use super::{Leader, progress::Progress};
 use crate::core::{
     Base,
     alarm::Alarm,
     message::Message,
     next::Next,
-    report::{Checkpoint, Life},
+    report::{Checkpoint, Pulse},
 };
 use crate::planted;
-use crate::types::{Member, NodeId, Quarantine};
+use crate::types::{Ballot, Member, NodeId, Quarantine};
 
 impl Leader {
     /// What a heartbeat asks to be compared: as new as may be, but such that every living peer has applied it,
     /// as far as the leader remembers so far back.
     pub(super) fn checkpoint_to_compare(&self, base: &Base) -> Checkpoint {
         let history = &base.applying.history;
-        let latest = history.latest();
         let (now, timeout) = (base.now, base.config.election_timeout);
         let peers = self.peers.values().filter(|peer| peer.contact.is_alive(now, timeout));
-        let reached = peers.filter_map(|peer| history.newest_upto(peer.known_chosen.min(latest.slot)));
+        let reached = peers.filter_map(|peer| history.newest_upto(peer.known_chosen));
         let common = reached.min_by_key(|checkpoint| checkpoint.slot);
         common.filter(|common| common.is_known()).unwrap_or_default()
     }
@@ -52,7 +51,7 @@ impl Leader {
         let has_quorum = |hash: u64| {
             let wanted = Checkpoint { hash, ..own };
             let agrees = |voter: &Member| {
-                self.voter_satisfies(voter, base.own(), |peer| peer.compared == wanted, || own == wanted)
+                self.voter_satisfies(voter, base.own(), |peer| peer.compared == wanted, own == wanted)
             };
             base.log.members().is_quorum(agrees) != planted::is("majority_is_quarantined")
         };
@@ -69,36 +68,30 @@ impl Leader {
         base.send_all(wrong, Message::Diverged { ballot: self.ballot, right });
         Next::Stay
     }
+}
 
-    /// A peer has answered the heartbeat of this round. False if its disk has gone back, so that nothing that it says
-    /// counts.
-    pub(super) fn disk_is_sound(
+impl Progress {
+    /// This peer has answered a heartbeat; `sent` is the last round sent. True if its disk was set back, so that nothing
+    /// that it says counts: then it is told so.
+    pub(super) fn has_rolled_back(
         &mut self,
         base: &mut Base,
         peer: NodeId,
-        round: u64,
+        ballot: Ballot,
+        pulse: &Pulse,
         sent: u64,
-        life: Life,
     ) -> bool {
-        let Some(progress) = self.peers.get_mut(peer) else {
+        if !self.may_vote(peer, base.log.members()) {
+            return false;
+        }
+        let was_known = self.reported.lost().is_some();
+        let Some(lost) = self.reported.take(pulse.life, pulse.round, sent) else {
             return false;
         };
-        if !progress.may_vote(peer, base.log.members()) {
-            return true;
-        }
-        let was_known = progress.reported.lost().is_some();
-        let Some(lost) = progress.reported.take(life, round, sent) else {
-            return true;
-        };
-        let incarnation = progress.reported.incarnation();
-        if !planted::is("rolled_back_counts") {
-            // Nobody knows which life has told it.
-            self.reconfiguration.promises.forget(peer);
-        }
         if !was_known {
             base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
         }
-        base.send(peer, Message::RolledBack { ballot: self.ballot, incarnation, lost });
-        planted::is("rolled_back_counts")
+        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.incarnation(), lost });
+        !planted::is("rolled_back_counts")
     }
 }

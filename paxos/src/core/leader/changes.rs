@@ -33,37 +33,29 @@ impl Leader {
         if present != expected {
             return Err(ChangeRejection::VersionMismatch { expected, present });
         }
-        if !self.reconfiguration.is_steady() || self.handover.is_open() {
+        if self.is_in_transition() {
             return Err(ChangeRejection::UnderWay);
         }
-        if !self.has_adopted() || base.log.chosen() < self.inherited {
+        if !self.is_established(base) {
             return Err(ChangeRejection::NotReady);
         }
         let mut next = current.changed(&change.changes, next_first_round(base))?;
         self.pin(base, &mut next);
         if !change.force {
-            self.check_voters(base, current, &next)?;
+            self.check_voters(base, &next)?;
         }
         Ok(next)
     }
 
     /// Refuses a change after which nothing could be chosen at once.
-    fn check_voters(
-        &self,
-        base: &Base,
-        current: &Membership,
-        next: &Membership,
-    ) -> Result<(), ChangeRejection> {
-        let timeout = base.config.election_timeout;
-        let is_reached = |voter: &&Member| {
-            let is_alive = |peer: &Progress| peer.contact.is_alive(base.now, timeout);
-            self.voter_satisfies(voter, base.own(), is_alive, || true)
-        };
+    fn check_voters(&self, base: &Base, next: &Membership) -> Result<(), ChangeRejection> {
+        let is_alive = |peer: &Progress| peer.contact.is_alive(base.now, base.config.election_timeout);
+        let is_reached = |voter: &&Member| self.voter_satisfies(voter, base.own(), is_alive, true);
         let (reached, unreached): (Vec<&Member>, Vec<&Member>) = next.voting().partition(is_reached);
         let (ready, behind): (Vec<&Member>, Vec<&Member>) =
             reached.into_iter().partition(|voter| self.has_caught_up(base, voter.node));
         let enough = ready.len() >= next.quorum();
-        let is_new = |voter: &&Member| !current.voters().any(|node| node == voter.node);
+        let is_new = |voter: &&Member| !base.log.members().voters().any(|node| node == voter.node);
         let blamed = |voters: Vec<&Member>| -> Vec<NodeId> {
             let counts = |voter: &&Member| !enough || is_new(voter);
             voters.into_iter().filter(counts).map(|voter| voter.node).collect()
@@ -91,8 +83,7 @@ impl Leader {
 impl Leader {
     /// Records disks, admits members with new ones, promotes learners: the membership after that, if it is another one.
     pub(super) fn own_change(&self, base: &Base) -> Option<Membership> {
-        let is_busy = !self.reconfiguration.is_steady() || self.handover.is_open() || !self.has_adopted();
-        if is_busy || base.log.chosen() < self.inherited {
+        if self.is_in_transition() || !self.is_established(base) {
             return None;
         }
         let current = base.log.members();

@@ -12,7 +12,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::core::{Base, message::Message, receivers::Receivers};
+use crate::core::{Base, message::Message};
 use crate::types::{Ballot, NodeId, Time};
 
 /// The nodes that a change takes out.
@@ -35,16 +35,14 @@ impl Drain {
         let others = leaving.iter().filter(|node| **node != own);
         let told = others.map(|node| (*node, false)).collect();
         let drain = Self { number, told, give_up_at: base.now.plus(base.config.election_timeout) };
-        let (to, message) = drain.message(ballot, leaving);
-        base.send_all(to, message);
+        drain.tell(base, ballot, leaving);
         drain
     }
 
-    /// What those of these nodes are told that leave.
-    pub(super) fn message(&self, ballot: Ballot, among: &[NodeId]) -> (Receivers, Message) {
-        let leaves = |node: &&NodeId| self.told.contains_key(*node);
-        let to = among.iter().filter(leaves).copied().collect();
-        (to, Message::Drain { ballot, number: self.number })
+    /// Tells those of these nodes that leave to drain.
+    pub(super) fn tell(&self, base: &mut Base, ballot: Ballot, among: &[NodeId]) {
+        let to = among.iter().copied().filter(|node| self.told.contains_key(node)).collect();
+        base.send_all(to, Message::Drain { ballot, number: self.number });
     }
 
     /// This node has nothing open.

@@ -12,7 +12,6 @@
 //! something newer.
 
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use super::{Leader, progress::Progress};
 use crate::core::{Base, io::Token, message::Message, next::Next, rejection::TransferRejection};
@@ -115,18 +114,15 @@ impl Leader {
         by_hand: bool,
     ) -> Result<NodeId, TransferRejection> {
         if let Some(open) = &mut self.handover.open {
-            return if to.is_none_or(|to| to == open.to) {
-                open.by_hand |= by_hand;
-                Ok(open.to)
-            } else {
-                Err(TransferRejection::UnderWay { to: open.to })
-            };
+            if to.is_some_and(|to| to != open.to) {
+                return Err(TransferRejection::UnderWay { to: open.to });
+            }
+            open.by_hand |= by_hand;
+            return Ok(open.to);
         }
         let to = match to {
             Some(node) if node == base.identity.node => {
-                if by_hand {
-                    self.keep_leading(base);
-                }
+                self.keep_leading(base);
                 return Ok(node);
             }
             Some(node) => self.may_succeed(base, node).map(|_| node)?,
@@ -232,7 +228,7 @@ impl Leader {
 impl Leader {
     /// Called with every heartbeat: hands over to a node that should lead instead, if that has been so for a while.
     pub(super) fn follow_preference(&mut self, base: &Base) {
-        if self.reconfiguration.drains_nodes() {
+        if self.reconfiguration.drain().is_some() {
             // The change would be refused for it.
             return;
         }
@@ -245,7 +241,7 @@ impl Leader {
             return;
         };
         let doublings = base.nodes.failed_handovers.get(&node).copied().unwrap_or(0).min(MAX_DOUBLINGS);
-        let patience: Duration = base.config.election_timeout * (PATIENCE << doublings);
+        let patience = base.config.election_timeout * (PATIENCE << doublings);
         if base.now.since(self.handover.preferred_since) >= patience {
             self.handover.preferred_since = base.now;
             // Refused: then it is not so any more, or a transfer is open.

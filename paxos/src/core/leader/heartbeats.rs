@@ -12,35 +12,17 @@ use crate::types::{Ballot, Member, NodeId, Slot, Time};
 const MAX_REMEMBERED: usize = 64;
 
 /// The heartbeats of one leader.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Heartbeats {
-    /// Counts them.
-    round: u64,
+    /// The number of the last one.
+    pub(super) round: u64,
     /// When the next regular one is due.
-    next_at: Time,
+    pub(super) next_at: Time,
     /// When the latest ones were sent, oldest first.
     sent: VecDeque<(u64, Time)>,
 }
 
 impl Heartbeats {
-    pub(super) const fn new(now: Time) -> Self {
-        Self { round: 0, next_at: now, sent: VecDeque::new() }
-    }
-
-    /// The number of the last heartbeat.
-    pub(super) const fn round(&self) -> u64 {
-        self.round
-    }
-
-    pub(super) const fn next_at(&self) -> Time {
-        self.next_at
-    }
-
-    /// The next regular heartbeat is due.
-    pub(super) const fn hurry(&mut self, now: Time) {
-        self.next_at = now;
-    }
-
     fn begin(&mut self, now: Time) -> u64 {
         self.round += 1;
         if self.sent.len() == MAX_REMEMBERED {
@@ -105,8 +87,8 @@ impl Leader {
                 silent.push(*node);
             }
         }
-        if let Some((to, drain)) = self.reconfiguration.drain_message(self.ballot, &receivers) {
-            base.send_all(to, drain);
+        if let Some(drain) = self.reconfiguration.drain() {
+            drain.tell(base, self.ballot, &receivers);
         }
         // They may not know yet who the members are, or have forgotten it with their disk, or where they are now. First of
         // all, because they may be those of another group than they know.
@@ -143,23 +125,18 @@ impl Leader {
     pub(crate) fn lease(&self, base: &Base) -> Option<(Ballot, Time)> {
         let lease = base.config.lease?;
         // While the membership changes, two quorums would have to grant it.
-        if self.handover.has_released_lease() || !self.has_adopted() || base.log.chosen() < self.inherited {
+        if self.handover.has_released_lease() || !self.is_established(base) {
             return None;
         }
-        let from = self.granted_from(base)?;
-        Some((self.ballot, from.plus(lease.usable())))
-    }
-
-    /// From when on a quorum's grants count: the sending time of the newest heartbeat that a quorum has granted.
-    fn granted_from(&self, base: &Base) -> Option<Time> {
-        let (own, storage) = base.own();
         let granted = |voter: &Member| {
-            if voter.node == own {
-                return voter.admits(storage).then_some(base.now);
+            if voter.node == base.identity.node {
+                return voter.admits(base.identity.storage).then_some(base.now);
             }
             self.counting_voter(voter)?.contact.granted
         };
-        base.log.members().reached_by_quorum(granted).flatten()
+        // It counts from the sending of the newest heartbeat that a quorum has granted.
+        let from = base.log.members().reached_by_quorum(granted).flatten()?;
+        Some((self.ballot, from.plus(lease.usable())))
     }
 }
 
@@ -173,6 +150,6 @@ impl Leader {
 
     /// The next heartbeat is due.
     pub(crate) fn expire(&mut self, now: Time) {
-        self.heartbeats.hurry(now);
+        self.heartbeats.next_at = now;
     }
 }

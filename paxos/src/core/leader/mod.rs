@@ -45,7 +45,7 @@ use super::{
     status::PeerStatus,
 };
 use crate::planted;
-use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
+use crate::types::{Accepted, Ballot, Entry, Member, NodeId, Slot, Time};
 
 /// What a leader holds beside what every replica holds.
 #[derive(Clone, Debug, Hash)]
@@ -88,17 +88,18 @@ impl Leader {
             next: start,
             // Damaged slots are proposed for too: that repairs them.
             inherited: promises.last().max(chosen),
-            peers: base.other_members().map(|peer| (peer, Progress::new(start, 0, now))).collect(),
+            peers: ByNode::default(),
             own_matched: chosen,
             in_flight_bytes: 0,
             intake: Intake::default(),
             delays: Delays::default(),
-            heartbeats: Heartbeats::new(now),
+            heartbeats: Heartbeats::default(),
             reads: LeaderReads::default(),
-            reconfiguration: Reconfiguration::new(promises),
+            reconfiguration: Reconfiguration { promises, ..Reconfiguration::default() },
             handover: Handover::default(),
             rest: Rest::default(),
         };
+        leader.add_peers(base, base.log.members());
         if by_hand {
             leader.keep_leading(base);
         }
@@ -123,7 +124,7 @@ impl Leader {
 
     /// What is due by the clock.
     pub(super) fn on_time(&mut self, base: &mut Base) -> Next {
-        if self.rest.is_resting() || base.now < self.heartbeats.next_at() {
+        if self.is_resting() || base.now < self.heartbeats.next_at {
             return Next::Stay;
         }
         if !self.was_followed(base) {
@@ -139,7 +140,7 @@ impl Leader {
 
     /// When something of this leader's is due.
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
-        let heartbeat_at = (!self.rest.is_resting()).then_some(self.heartbeats.next_at());
+        let heartbeat_at = (!self.is_resting()).then_some(self.heartbeats.next_at);
         let times = [heartbeat_at, self.reconfiguration.deadline(), self.reads.deadline()];
         let times = times.into_iter().chain(self.delays.deadlines()).chain([self.handover.deadline(base)]);
         times.flatten().min()
@@ -155,10 +156,10 @@ impl Leader {
         voter: &Member,
         own: AcceptorId,
         of_peer: impl Fn(&Progress) -> bool,
-        of_self: impl Fn() -> bool,
+        of_self: bool,
     ) -> bool {
         if voter.node == own.0 {
-            return voter.admits(own.1) && of_self();
+            return voter.admits(own.1) && of_self;
         }
         self.counting_voter(voter).is_some_and(of_peer)
     }
@@ -192,7 +193,7 @@ impl Leader {
         let status = |(node, peer): (&NodeId, &Progress)| {
             let contact = &peer.contact;
             // While the group rests, only the peer's node is heard.
-            let alive = if self.rest.is_resting() {
+            let alive = if self.is_resting() {
                 contact.is_heard && base.nodes.is_alive(*node)
             } else {
                 contact.is_alive(now, base.config.election_timeout)
@@ -245,17 +246,16 @@ impl Leader {
             if pulse.round <= peer.contact.answered {
                 return Next::Stay;
             }
-            *peer = Progress::of_disk(storage, self.start, base.now);
+            *peer = Progress { storage: Some(storage), ..Progress::new(self.start, 0, base.now) };
         }
-        if !self.disk_is_sound(base, from, pulse.round, self.heartbeats.round(), pulse.life) {
+        if peer.has_rolled_back(base, from, self.ballot, &pulse, self.heartbeats.round) {
+            // Nobody knows which of its lives made the promise.
+            self.reconfiguration.promises.keep(|node| node != from);
             return Next::Stay;
         }
         // A heartbeat that is not remembered was sent too long ago to grant anything.
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
         let now = base.now;
-        let Some(peer) = self.peers.get_mut(from) else {
-            return Next::Stay;
-        };
         peer.acknowledged(pulse.accepted, pulse.chosen, now);
         peer.heartbeat_answered(pulse.round, pulse.received, now);
         let contact = &mut peer.contact;
@@ -285,7 +285,7 @@ impl Leader {
         loop {
             let slot = base.log.chosen().next();
             let own_voted = slot <= self.own_matched;
-            if slot >= self.next || !self.is_chosen(own_voted, slot, base.log.electorate(), base.own()) {
+            if slot >= self.next || !self.is_chosen(base, slot, own_voted) {
                 break;
             }
             let newly = base.advance_chosen();
@@ -294,10 +294,11 @@ impl Leader {
     }
 
     /// Whether the slot is chosen if this node has voted for it, or has not.
-    fn is_chosen(&self, own_voted: bool, slot: Slot, members: &Membership, own: AcceptorId) -> bool {
+    fn is_chosen(&self, base: &Base, slot: Slot, own_voted: bool) -> bool {
+        let (members, own) = (base.log.electorate(), base.own());
         let mut votes = 0;
         members.is_quorum(|voter| {
-            let voted = self.voter_satisfies(voter, own, |peer| peer.voted(slot), || own_voted);
+            let voted = self.voter_satisfies(voter, own, |peer| peer.voted(slot), own_voted);
             votes += usize::from(voted);
             voted
         }) || (planted::is("quorum_too_small") && votes + 1 == members.quorum())
@@ -306,7 +307,7 @@ impl Leader {
     /// Whether the next slot is chosen as soon as this node has voted itself.
     pub(super) fn lacks_own_vote(&self, base: &Base) -> bool {
         let slot = base.log.chosen().next();
-        slot < self.next && self.is_chosen(true, slot, base.log.electorate(), base.own())
+        slot < self.next && self.is_chosen(base, slot, true)
     }
 
     /// The watermark moved over an entry: the peers must hear of it.
@@ -341,22 +342,32 @@ impl Leader {
         !self.reconfiguration.bars_proposals() && self.next > self.inherited
     }
 
+    /// Whether everything inherited from earlier leaders is chosen, and nothing bars proposals.
+    fn is_established(&self, base: &Base) -> bool {
+        self.has_adopted() && base.log.chosen() >= self.inherited
+    }
+
+    /// Whether the members or the leader are about to change, or this leader waits for more promises.
+    const fn is_in_transition(&self) -> bool {
+        !self.reconfiguration.is_steady() || self.handover.is_open()
+    }
+
     /// Sends nothing but heartbeats to this peer until it answers one.
     pub(super) fn pause(&mut self, peer: NodeId) {
         if let Some(progress) = self.peers.get_mut(peer) {
-            progress.sending.pause(self.heartbeats.round());
+            progress.sending.pause(self.heartbeats.round);
             // Others are needed in its place.
             self.delays.ask_all_now();
         }
     }
 
     /// Whether everything that was proposed is chosen, and nobody waits for anything.
-    fn is_idle(&self, chosen: Slot) -> bool {
-        self.next.previous() == chosen
+    fn is_idle(&self, base: &Base) -> bool {
+        base.has_nothing_to_do()
+            && self.next.previous() == base.log.chosen()
             && self.intake.is_empty()
             && self.delays.are_over()
             && self.reads.is_idle()
-            && !self.handover.is_open()
-            && self.reconfiguration.is_steady()
+            && !self.is_in_transition()
     }
 }

@@ -154,40 +154,6 @@ impl Sending {
     pub(super) fn accepts_after(&self, now: Time) -> Duration {
         self.accepting.takes(self.in_flight.front().map(|sent| sent.at), now)
     }
-
-    /// Everything up to `upto` has arrived and needs not be sent.
-    fn acknowledged(&mut self, upto: Slot, now: Time) {
-        self.next = self.next.max(upto.next());
-        let mut newest = None;
-        while let Some(sent) = self.in_flight.pop_front_if(|sent| sent.upto <= upto) {
-            self.in_flight_bytes -= sent.bytes;
-            newest = Some(sent.at);
-        }
-        if let Some(at) = newest {
-            self.accepting.note(now.since(at));
-        }
-    }
-
-    /// The peer answered a heartbeat: everything up to `received` has arrived there; what was sent before that
-    /// heartbeat and has not arrived is lost, and is sent again.
-    fn probe_answered(&mut self, round: u64, received: Slot, now: Time) {
-        let mut sent_before = None;
-        while let Some((_, next)) = self.probes.pop_front_if(|(probe, _)| *probe <= round) {
-            sent_before = Some(next);
-        }
-        let is_lost = sent_before.is_some_and(|next| received.next() < next);
-        let is_resumed = self.paused.is_some_and(|last| round > last);
-        if is_resumed || (is_lost && self.paused.is_none()) {
-            self.paused = None;
-            self.next = received.next();
-            if let Some(oldest) = self.in_flight.front() {
-                self.accepting.note(now.since(oldest.at));
-            }
-            self.in_flight.clear();
-            self.in_flight_bytes = 0;
-            self.probes.clear();
-        }
-    }
 }
 
 impl Progress {
@@ -200,11 +166,6 @@ impl Progress {
             reported: ReportedState::since(round),
             ..Self::default()
         }
-    }
-
-    /// A peer that turned out to have another disk than was known.
-    pub(super) fn of_disk(storage: StorageId, start: Slot, now: Time) -> Self {
-        Self { storage: Some(storage), ..Self::new(start, 0, now) }
     }
 
     /// Whether it votes, with the disk that it has.
@@ -240,19 +201,44 @@ impl Progress {
         }
     }
 
-    /// The peer's cumulative acknowledgement.
+    /// The peer's cumulative acknowledgement: what it covers need not be sent.
     pub(super) fn acknowledged(&mut self, upto: Slot, chosen: Slot, now: Time) {
         self.matched = self.matched.max(upto);
         self.known_chosen = self.known_chosen.max(chosen);
-        self.sending.acknowledged(upto.max(chosen), now);
+        let (sending, arrived) = (&mut self.sending, upto.max(chosen));
+        sending.next = sending.next.max(arrived.next());
+        let mut newest = None;
+        while let Some(sent) = sending.in_flight.pop_front_if(|sent| sent.upto <= arrived) {
+            sending.in_flight_bytes -= sent.bytes;
+            newest = Some(sent.at);
+        }
+        if let Some(at) = newest {
+            sending.accepting.note(now.since(at));
+        }
     }
 
-    /// The peer answered a heartbeat, and has received everything up to `received`.
+    /// The peer answered a heartbeat, and has received everything up to `received`. What was sent before that heartbeat
+    /// and has not arrived is lost, and is sent again.
     pub(super) fn heartbeat_answered(&mut self, round: u64, received: Slot, now: Time) {
         if let Some((_, at)) = self.contact.asked.take_if(|(asked, _)| *asked <= round) {
             self.contact.answering.note(now.since(at));
         }
-        self.sending.probe_answered(round, received, now);
+        let sending = &mut self.sending;
+        let mut is_lost = false;
+        while let Some((_, next)) = sending.probes.pop_front_if(|(probe, _)| *probe <= round) {
+            is_lost = received.next() < next;
+        }
+        let sends_again = sending.paused.map_or(is_lost, |last| round > last);
+        if sends_again {
+            sending.paused = None;
+            sending.next = received.next();
+            if let Some(oldest) = sending.in_flight.front() {
+                sending.accepting.note(now.since(oldest.at));
+            }
+            sending.in_flight.clear();
+            sending.in_flight_bytes = 0;
+            sending.probes.clear();
+        }
     }
 }
 

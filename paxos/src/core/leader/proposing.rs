@@ -64,33 +64,26 @@ impl Leader {
 
     /// The commands of the next entry: forwarded ones and own ones take turns to go first.
     fn next_batch(&mut self, base: &mut Base) -> Vec<Command> {
-        let mut room = BatchRoom {
-            commands: base.config.max_batch_commands,
-            bytes: base.config.max_batch_bytes,
-            taken: Vec::new(),
-        };
+        let (max_commands, mut room) = (base.config.max_batch_commands, base.config.max_batch_bytes);
+        let mut batch = Vec::new();
         let intake = &mut self.intake;
         intake.own_first = !intake.own_first;
         for own in [intake.own_first, !intake.own_first] {
-            if own {
-                let proposals = &mut base.requests.proposals;
-                while let Some(command) = proposals.peek_unproposed(base.identity.node, base.incarnation) {
-                    if !room.take(command) {
-                        break;
-                    }
-                    proposals.proposed();
-                }
-            } else {
-                while let Some(command) = intake.forwarded.front() {
-                    if !room.take(command.clone()) {
-                        break;
-                    }
-                    intake.forwarded_bytes -= command.payload.len();
-                    intake.forwarded.pop_front();
-                }
+            loop {
+                // The first command always fits.
+                let fits = |bytes| batch.is_empty() || (batch.len() < max_commands && bytes <= room);
+                let next = if own {
+                    base.requests.proposals.next_to_propose(base.identity.node, base.incarnation, fits)
+                } else {
+                    let next = intake.forwarded.pop_front_if(|command| fits(command.payload.len()));
+                    next.inspect(|command| intake.forwarded_bytes -= command.payload.len())
+                };
+                let Some(command) = next else { break };
+                room = room.saturating_sub(command.payload.len());
+                batch.push(command);
             }
         }
-        room.taken
+        batch
     }
 
     /// A follower forwards commands of its users, numbered from `first` on.
@@ -116,25 +109,5 @@ impl Leader {
             peer.sending.awaits = true;
         }
         base.send(from, Message::Forwarded { ballot: self.ballot, incarnation, expected });
-    }
-}
-
-/// Collects the commands of one batch within its bounds.
-struct BatchRoom {
-    commands: usize,
-    bytes: usize,
-    taken: Vec<Command>,
-}
-
-impl BatchRoom {
-    /// Takes the command if it fits; the first one always fits.
-    fn take(&mut self, command: Command) -> bool {
-        let size = command.payload.len();
-        if !self.taken.is_empty() && (self.taken.len() >= self.commands || size > self.bytes) {
-            return false;
-        }
-        self.bytes = self.bytes.saturating_sub(size);
-        self.taken.push(command);
-        true
     }
 }

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::{Leader, progress::quorum_order};
-use crate::core::{Base, message::Message, requests::Asker};
+use crate::core::{Base, requests::Asker};
 use crate::planted;
 use crate::types::{Member, NodeId, Slot, Time};
 
@@ -41,11 +41,11 @@ impl LeaderReads {
 
 impl Leader {
     /// Another node asks for its users' reads.
-    pub(crate) fn on_read_index(&mut self, base: &mut Base, from: NodeId, number: u64) {
+    pub(crate) fn on_read_index(&mut self, base: &mut Base, asker: Asker) {
         if self.reads.waiting.len() < base.config.max_pending_reads {
-            self.reads.waiting.push(Asker::Peer { node: from, number });
+            self.reads.waiting.push(asker);
         } else {
-            base.send(from, Message::ReadIndexReply { token: number, slot: None });
+            base.answer_read(asker, None);
         }
     }
 
@@ -67,12 +67,9 @@ impl Leader {
         askers.extend(base.requests.reads.take_waiting().map(Asker::Own));
         let enough = self.quick_quorum(base);
         let widen_at = enough.as_ref().map(|_| base.now.plus(base.config.heartbeat_interval / 10));
-        let heartbeat = self.heartbeats.round() + 1;
+        let heartbeat = self.heartbeats.round + 1;
         self.reads.round = Some(Round { heartbeat, index, askers, widen_at });
-        match enough {
-            Some(voters) => self.heartbeat_to(base, |node| voters.contains(&node)),
-            None => self.heartbeat_to(base, |_| true),
-        }
+        self.heartbeat_to(base, |node| enough.as_ref().is_none_or(|voters| voters.contains(&node)));
         self.confirm_reads(base);
     }
 
@@ -83,8 +80,7 @@ impl Leader {
             return None;
         }
         let (members, own, now) = (base.log.members(), base.own(), base.now);
-        let votes = |voter: &Member| self.voter_satisfies(voter, own, |_| false, || true);
-        let needed = members.quorum() - usize::from(members.voting().any(votes));
+        let needed = members.quorum() - usize::from(members.may_vote(own.0, own.1));
         let prompt = members.voting().filter_map(|voter| {
             let peer = self.counting_voter(voter)?;
             peer.sending.is_possible().then_some((voter.node, peer))
@@ -110,7 +106,7 @@ impl Leader {
         };
         let own = base.own();
         let answered = |voter: &Member| {
-            self.voter_satisfies(voter, own, |peer| peer.contact.answered >= open.heartbeat, || true)
+            self.voter_satisfies(voter, own, |peer| peer.contact.answered >= open.heartbeat, true)
         };
         let is_confirmed =
             self.reconfiguration.electorates(base.log.members()).all(|members| members.is_quorum(answered));
@@ -121,13 +117,10 @@ impl Leader {
             return;
         };
         for asker in askers {
-            match asker {
-                Asker::Own(token) => base.read_ready(token, index),
-                Asker::Peer { node, number } => {
-                    self.tell_soon(node);
-                    base.send(node, Message::ReadIndexReply { token: number, slot: Some(index) });
-                }
+            if let Asker::Peer { node, .. } = asker {
+                self.tell_soon(node);
             }
+            base.answer_read(asker, Some(index));
         }
     }
 
@@ -135,12 +128,7 @@ impl Leader {
     pub(super) fn give_up_reads(&mut self, base: &mut Base) {
         let LeaderReads { waiting, round } = core::mem::take(&mut self.reads);
         for asker in round.map(|round| round.askers).into_iter().flatten().chain(waiting) {
-            match asker {
-                Asker::Own(token) => base.requests.reads.wait_again(token),
-                Asker::Peer { node, number } => {
-                    base.send(node, Message::ReadIndexReply { token: number, slot: None });
-                }
-            }
+            base.answer_read(asker, None);
         }
     }
 }

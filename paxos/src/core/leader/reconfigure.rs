@@ -58,8 +58,7 @@ impl Leader {
 
     /// The nodes that a change takes out have been drained: makes it, unless there is something against it by now.
     fn end_drain(&mut self, base: &mut Base) {
-        let stage = core::mem::replace(&mut self.reconfiguration.stage, Stage::Steady);
-        let Stage::Draining(drain, change) = stage else {
+        let Stage::Draining(drain, change) = core::mem::take(&mut self.reconfiguration.stage) else {
             return;
         };
         match self.check_change(base, &change) {
@@ -93,7 +92,7 @@ impl Leader {
                     base.outputs.push_back(Output::Unknown { token });
                 }
                 // It may come to nothing, and with it where it says the members are.
-                base.outputs.push_back(Output::Peers(base.members_as_told().clone()));
+                base.reach_members_as_told();
             }
             _ => self.finish_change(base),
         }
@@ -146,8 +145,8 @@ impl Leader {
         }
     }
 
-    fn add_peers(&mut self, base: &Base, members: &Membership) {
-        let (next, round) = (base.log.chosen().next(), self.heartbeats.round());
+    pub(super) fn add_peers(&mut self, base: &Base, members: &Membership) {
+        let (next, round) = (base.log.chosen().next(), self.heartbeats.round);
         for member in members.members.iter().filter(|member| member.node != base.identity.node) {
             // It may have been a member before, and have forgotten that.
             self.peers.add(member.node, || Progress::new(next, round, base.now));
@@ -169,10 +168,11 @@ impl Leader {
         for (node, peer) in self.peers.iter_mut() {
             if !peer.may_vote(*node, &before) || !peer.may_vote(*node, &current) {
                 // What it said when it was no voter, or before, obliges it to nothing.
-                peer.reported = ReportedState::since(self.heartbeats.round());
+                peer.reported = ReportedState::since(self.heartbeats.round);
             }
         }
-        let gone = self.peers.keys().copied().filter(|node| current.member(*node).is_none()).collect();
+        let gone =
+            self.peers.iter().map(|(node, _)| *node).filter(|node| current.member(*node).is_none()).collect();
         self.peers.retain(|node| current.member(*node).is_some());
         let may_lead = current.may_vote(own.0, own.1);
         self.reconfiguration.stage = if planted::is("new_voters_not_asked") || planted::is("barrier_skipped")
@@ -294,7 +294,7 @@ impl Leader {
     fn leave_if_known(&mut self, base: &mut Base) -> Next {
         let (latest, own) = (base.log.membership(), base.own());
         let knows =
-            |voter: &Member| self.voter_satisfies(voter, own, |peer| peer.known_chosen >= latest.at, || true);
+            |voter: &Member| self.voter_satisfies(voter, own, |peer| peer.known_chosen >= latest.at, true);
         if !latest.membership.is_quorum(knows) {
             return Next::Stay;
         }

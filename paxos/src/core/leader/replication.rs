@@ -17,8 +17,8 @@ use super::{
     Leader,
     progress::{Progress, quorum_order},
 };
-use crate::core::{Base, io::Output, message::Message, receivers::Receivers, report::AcceptorId};
-use crate::types::{Membership, NodeId, Slot, Time};
+use crate::core::{Base, io::Output, message::Message, receivers::Receivers};
+use crate::types::{NodeId, Time};
 
 /// Until when peers wait that were not told or sent something at once.
 #[derive(Clone, Debug, Default, Hash)]
@@ -66,22 +66,11 @@ impl Delays {
 
 /// Who is left out.
 impl Leader {
-    /// Whether every voter has to be asked, because who votes is about to change or somebody waits for a certain one.
-    const fn needs_everybody(&self) -> bool {
-        !self.reconfiguration.is_steady() || self.handover.is_open()
-    }
-
     /// Leaves out all peers that entries need not be sent to at once; nobody while too few are near the end. Who has been sent
     /// everything is counted on already, or each look would pick others beside them.
-    fn leave_out(
-        &mut self,
-        members: &Membership,
-        own: AcceptorId,
-        chosen: Slot,
-        now: Time,
-        max_copy_entries: u64,
-    ) {
-        let end = self.next;
+    fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
+        let (members, own, now) = (base.log.members(), base.own(), base.now);
+        let (chosen, end) = (base.log.chosen(), self.next);
         for (_, peer) in self.peers.iter_mut() {
             peer.sending.left_out = !peer.sending.awaits && peer.sending.next < end;
         }
@@ -92,7 +81,7 @@ impl Leader {
                 let keeps_up = peer.sending.next >= end || peer.holds() >= chosen;
                 is_prompt(peer) && !peer.sending.left_out && keeps_up
             };
-            self.voter_satisfies(voter, own, of_peer, || self.own_matched >= chosen)
+            self.voter_satisfies(voter, own, of_peer, self.own_matched >= chosen)
         };
         let asked = members.voting().filter(is_asked).count();
         let prompt = members.voting().filter_map(|voter| self.counting_voter(voter));
@@ -152,7 +141,9 @@ impl Leader {
         let is_over = |at: &mut Option<Time>| at.take_if(|at| *at <= now).is_some();
         let delays_over = [&mut self.delays.copy_at, &mut self.delays.ask_all_at].map(is_over);
         let is_due = is_full || delays_over.contains(&true);
-        let asks_everybody = is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.needs_everybody();
+        // In a transition, who votes is about to change, or somebody waits for a certain voter.
+        let asks_everybody =
+            is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.is_in_transition();
         let is_left_out = |peer: &Progress| peer.sending.left_out && !peer.sending.awaits && !asks_everybody;
         if self.peers.values().all(|peer| peer.sending.next >= end || is_left_out(peer)) {
             return;
@@ -164,7 +155,7 @@ impl Leader {
         if asks_everybody {
             self.leave_out_nobody();
         } else {
-            self.leave_out(base.log.members(), base.own(), chosen, now, max_copy_entries);
+            self.leave_out(base, max_copy_entries);
         }
         let is_ready = |peer: &Progress| !peer.sending.left_out && may_be_sent(peer);
         loop {
@@ -208,9 +199,7 @@ impl Leader {
                 self.delays.ask_all_at.get_or_insert(now.plus(vote_delay));
             }
         } else {
-            self.delays.copy_at = None;
-            self.delays.ask_all_at = None;
-            self.delays.copy_bytes = 0;
+            self.delays = Delays { tell_at: self.delays.tell_at, ..Delays::default() };
         }
     }
 

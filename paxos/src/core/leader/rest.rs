@@ -26,12 +26,6 @@ pub(super) struct Rest {
     is_resting: bool,
 }
 
-impl Rest {
-    pub(super) const fn is_resting(&self) -> bool {
-        self.is_resting
-    }
-}
-
 impl Leader {
     pub(crate) const fn is_resting(&self) -> bool {
         self.rest.is_resting
@@ -40,7 +34,7 @@ impl Leader {
     /// There is something to do.
     pub(crate) fn wake(&mut self, base: &Base) {
         if core::mem::take(&mut self.rest).is_resting {
-            self.heartbeats.hurry(base.now);
+            self.heartbeats.next_at = base.now;
             for (node, peer) in self.peers.iter_mut() {
                 if base.nodes.is_alive(*node) {
                     peer.contact.at = base.now;
@@ -52,7 +46,7 @@ impl Leader {
     /// Whether the nodes that are alive are enough to lead on.
     pub(crate) fn hears_quorum(&self, base: &Base) -> bool {
         let is_alive = |voter: &Member| {
-            self.voter_satisfies(voter, base.own(), |_| base.nodes.is_alive(voter.node), || true)
+            self.voter_satisfies(voter, base.own(), |_| base.nodes.is_alive(voter.node), true)
         };
         base.log.members().is_quorum(is_alive)
     }
@@ -66,19 +60,11 @@ impl Leader {
         }) || planted::is("rests_before_its_peers_know")
     }
 
-    /// Whether every peer whose node is alive has confirmed that it rests.
-    fn all_rest(&self, base: &Base) -> bool {
-        let rests = |round: u64| self.rest.asked_in.is_some_and(|asked_in| round >= asked_in);
-        self.peers.iter().all(|(node, peer)| base.nodes.is_excused(*node) || rests(peer.contact.rests_in))
-            || planted::is("rests_before_its_peers_know")
-    }
-
     /// The next heartbeat is due.
     pub(super) fn heartbeat_or_rest(&mut self, base: &mut Base) {
-        let is_idle = base.has_nothing_to_do()
+        let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
             && self.is_preferred(base)
-            && self.is_idle(base.log.chosen())
             && self.all_in_step(base);
         let enough = base.config.rest_after_heartbeats;
         if !is_idle || enough == 0 {
@@ -89,15 +75,17 @@ impl Leader {
             self.rest.heartbeats += 1;
             return self.heartbeat(base);
         }
-        let next_round = self.heartbeats.round() + 1;
-        self.rest.asked_in.get_or_insert(next_round);
+        self.rest.asked_in.get_or_insert(self.heartbeats.round + 1);
         self.ask_to_rest(base);
         self.rest_if_all_do(base);
     }
 
+    /// Falls silent if every peer whose node is alive has confirmed that it rests.
     fn rest_if_all_do(&mut self, base: &Base) {
-        let is_idle = base.has_nothing_to_do() && self.is_idle(base.log.chosen());
-        if is_idle && self.rest.asked_in.is_some() && self.all_rest(base) {
+        let Some(asked_in) = self.rest.asked_in else { return };
+        let mut awake = self.peers.iter().filter(|(_, peer)| peer.contact.rests_in < asked_in);
+        let all_rest = awake.all(|(node, _)| base.nodes.is_excused(*node));
+        if self.is_idle(base) && (all_rest || planted::is("rests_before_its_peers_know")) {
             self.rest.is_resting = true;
         }
     }

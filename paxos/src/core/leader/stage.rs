@@ -11,8 +11,8 @@
 use alloc::vec::Vec;
 
 use super::drain::Drain;
-use crate::core::{message::Message, promises::Promises, receivers::Receivers, requests::Asker};
-use crate::types::{Ballot, Change, Membership, Time};
+use crate::core::{promises::Promises, requests::Asker};
+use crate::types::{Change, Membership, Time};
 
 /// A change that was asked for.
 #[derive(Clone, Debug, Hash)]
@@ -24,9 +24,10 @@ pub(crate) struct ChangeRequest {
 }
 
 /// How far the leader is with what stops it.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) enum Stage {
     /// Nothing does: it proposes whatever comes.
+    #[default]
     Steady,
     /// The nodes that a change takes out end what their users have under way. Then it is proposed; until then the leader goes
     /// on.
@@ -45,7 +46,7 @@ pub(super) enum Stage {
 }
 
 /// The members as this leader changes them.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Reconfiguration {
     pub(super) stage: Stage,
     /// What has been promised at this leader's ballot, with what is still to be adopted.
@@ -57,10 +58,6 @@ pub(super) struct Reconfiguration {
 }
 
 impl Reconfiguration {
-    pub(super) const fn new(promises: Promises) -> Self {
-        Self { stage: Stage::Steady, promises, asker: None, drains: 0 }
-    }
-
     /// Whether nothing is under way.
     pub(super) const fn is_steady(&self) -> bool {
         matches!(self.stage, Stage::Steady)
@@ -71,9 +68,12 @@ impl Reconfiguration {
         !matches!(self.stage, Stage::Steady | Stage::Draining(..))
     }
 
-    /// Whether nodes that a change takes out are being drained, or were and it is proposed.
-    pub(super) const fn drains_nodes(&self) -> bool {
-        matches!(self.stage, Stage::Draining(..) | Stage::Proposed(_, Some(_)))
+    /// The drain of the nodes that a change takes out, until that change is chosen.
+    pub(super) const fn drain(&self) -> Option<&Drain> {
+        match &self.stage {
+            Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain),
+            _ => None,
+        }
     }
 
     /// The memberships of which the leader needs a quorum each in order to know that it leads.
@@ -84,14 +84,6 @@ impl Reconfiguration {
             Stage::Chosen { before, .. } | Stage::Leaving { before } => Some(before),
         };
         core::iter::once(current).chain(other)
-    }
-
-    /// What those of these nodes are told that a change takes out.
-    pub(super) fn drain_message(&self, ballot: Ballot, among: &Receivers) -> Option<(Receivers, Message)> {
-        match &self.stage {
-            Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain.message(ballot, among)),
-            _ => None,
-        }
     }
 
     /// When the leader asks again for the promises that it waits for.

@@ -114,20 +114,22 @@ impl Proposals {
         self.forward_next < self.end() || !self.waiting.is_empty()
     }
 
-    /// The next command that this node, as leader, must put into an entry.
-    pub(crate) fn peek_unproposed(&mut self, node: NodeId, incarnation: Incarnation) -> Option<Command> {
+    /// Takes the next command that this node, as leader, must put into an entry, if its length `fits`.
+    pub(crate) fn next_to_propose(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        fits: impl Fn(usize) -> bool,
+    ) -> Option<Command> {
         self.drop_cancelled();
         let sequence = self.propose_next;
-        let pending = self.numbered(sequence).or_else(|| self.waiting.front())?;
-        Some(Command { id: ProposalId { node, incarnation, sequence }, payload: pending.command.clone() })
-    }
-
-    /// The command that was peeked is in an entry now.
-    pub(crate) fn proposed(&mut self) {
-        if self.propose_next == self.end() {
+        let pending = self.numbered(sequence).or_else(|| self.waiting.front());
+        let payload = pending.filter(|pending| fits(pending.command.len()))?.command.clone();
+        if sequence == self.end() {
             self.number_next();
         }
         self.propose_next += 1;
+        Some(Command { id: ProposalId { node, incarnation, sequence }, payload })
     }
 
     /// The leader has all commands below `expected`.

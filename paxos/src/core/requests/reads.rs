@@ -7,6 +7,7 @@ use alloc::{
 };
 use core::mem;
 
+use super::Asker;
 use crate::core::{
     Base,
     io::{Output, Token},
@@ -69,13 +70,6 @@ impl Reads {
         self.waiting.drain(..).filter(|read| self.open.contains(read))
     }
 
-    /// This node led, and does no more: a read that it had not confirmed waits for the next leader.
-    pub(crate) fn wait_again(&mut self, token: Token) {
-        if self.open.contains(&token) {
-            self.waiting.push(token);
-        }
-    }
-
     /// The user waits no longer. Whether the read was open.
     fn cancel(&mut self, token: Token) -> bool {
         let was_open = self.open.remove(&token);
@@ -109,10 +103,19 @@ impl Base {
         }
     }
 
-    /// The read may be answered once this slot has been applied.
-    pub(crate) fn read_ready(&mut self, token: Token, slot: Slot) {
-        if self.requests.reads.open.remove(&token) {
-            self.outputs.push_back(Output::ReadReady { token, slot, lease: None });
+    /// Tells a reader which slot to wait for. `None`: this node cannot confirm the read, so it has to be asked for again.
+    pub(crate) fn answer_read(&mut self, asker: Asker, slot: Option<Slot>) {
+        let reads = &mut self.requests.reads;
+        match (asker, slot) {
+            (Asker::Peer { node, number: token }, _) => {
+                self.send(node, Message::ReadIndexReply { token, slot });
+            }
+            (Asker::Own(token), None) => reads.waiting.extend(reads.open.get(&token)),
+            (Asker::Own(token), Some(slot)) => {
+                if reads.open.remove(&token) {
+                    self.outputs.push_back(Output::ReadReady { token, slot, lease: None });
+                }
+            }
         }
     }
 
@@ -155,7 +158,7 @@ impl Base {
         let reads = mem::take(&mut question.reads);
         questions.remove(at);
         for token in reads {
-            self.read_ready(token, slot);
+            self.answer_read(Asker::Own(token), Some(slot));
         }
     }
 
