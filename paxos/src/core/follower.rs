@@ -60,7 +60,7 @@ impl Base {
         }
         self.following.leader = leader;
         self.outputs.push_back(Output::Leader(leader));
-        self.requests.leader_changed(leader, self.now, &mut self.outputs);
+        self.redirect_requests();
         if let Some(leader) = leader {
             self.nodes.failed_handovers.remove(&leader.node);
         }

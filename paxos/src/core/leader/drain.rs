@@ -30,7 +30,7 @@ impl Drain {
     pub(super) fn begin(base: &mut Base, ballot: Ballot, number: u64, leaving: &[NodeId]) -> Self {
         let own = base.identity.node;
         if leaving.contains(&own) {
-            base.requests.drain_own(ballot, number);
+            base.requests.drain_own(number);
         }
         let others = leaving.iter().filter(|node| **node != own);
         let told = others.map(|node| (*node, false)).collect();

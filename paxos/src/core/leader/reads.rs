@@ -60,7 +60,7 @@ impl Leader {
         }
         let index = base.log.chosen();
         let is_known = index >= self.inherited || planted::is("read_before_inherited");
-        if !is_known || (self.reads.waiting.is_empty() && !base.requests.reads.wait()) {
+        if !is_known || (self.reads.waiting.is_empty() && !base.requests.reads.has_waiting()) {
             return;
         }
         let mut askers = core::mem::take(&mut self.reads.waiting);

@@ -1,4 +1,4 @@
-//! Other members, that users of this node ask for.
+//! Changes of the membership that users of this node ask for.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -27,18 +27,9 @@ impl Changes {
         Self { asked: BTreeMap::new(), last: incarnation.0 << 20 }
     }
 
-    /// Another leader: what became of the requests to the one before, nobody says any more. (A leader that leaves because
-    /// of the change itself still answers, so nothing is given up before there is another one.)
-    pub(super) fn give_up(&mut self, leader: Ballot) -> impl Iterator<Item = Output> {
-        let lost = self.asked.extract_if(.., move |_, (_, asked)| *asked != leader);
-        lost.map(|(_, (token, _))| Output::Unknown { token })
-    }
-
     /// The user waits no longer. Whether this was its request.
     pub(super) fn cancel(&mut self, token: Token) -> bool {
-        let before = self.asked.len();
-        self.asked.retain(|_, (asked, _)| *asked != token);
-        self.asked.len() < before
+        self.asked.extract_if(.., |_, (asked, _)| *asked == token).count() > 0
     }
 }
 
@@ -59,6 +50,13 @@ impl Base {
             }
         };
         self.outputs.push_back(Output::MembershipChanged { token, result: Err(refusal) });
+    }
+
+    /// Another leader: nobody will say what became of the requests to the one before. (A leader that leaves because of the
+    /// change itself still answers, so nothing is given up before there is another one.)
+    pub(super) fn give_up_changes(&mut self, leader: Ballot) {
+        let lost = self.requests.changes.asked.extract_if(.., |_, (_, asked)| *asked != leader);
+        self.outputs.extend(lost.map(|(_, (token, _))| Output::Unknown { token }));
     }
 
     /// The leader has answered.

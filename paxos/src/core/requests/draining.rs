@@ -10,22 +10,14 @@ use super::Requests;
 /// and overtake each other.
 const MAX_UNTOLD_HEARTBEATS: u32 = 3;
 
-/// What the leader has said.
+/// What the present leader has said; forgotten when the leader changes.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Draining {
-    /// The leader that says so.
-    ballot: Ballot,
     /// Counts the drains of that leader.
     number: u64,
     /// How many of that leader's heartbeats came since it said so last.
     untold_heartbeats: u32,
     is_answer_due: bool,
-}
-
-impl Draining {
-    pub(super) fn is_told_by(&self, leader: Option<Ballot>) -> bool {
-        leader == Some(self.ballot)
-    }
 }
 
 impl Requests {
@@ -35,8 +27,8 @@ impl Requests {
     }
 
     /// This node, which leads, is about to take itself out of the group.
-    pub(crate) fn drain_own(&mut self, ballot: Ballot, number: u64) {
-        self.draining = Some(Draining { ballot, number, untold_heartbeats: 0, is_answer_due: false });
+    pub(crate) fn drain_own(&mut self, number: u64) {
+        self.draining = Some(Draining { number, untold_heartbeats: 0, is_answer_due: false });
     }
 
     /// Nothing came of it: commands are taken again.
@@ -58,22 +50,20 @@ impl Requests {
 impl Base {
     /// A leader takes this node out.
     pub(crate) fn on_drain(&mut self, ballot: Ballot, number: u64) {
-        let is_old = |known: Draining| known.ballot == ballot && known.number > number;
+        let is_old = |known: Draining| known.number > number;
         if self.leader() == Some(ballot) && !self.requests.draining.is_some_and(is_old) {
-            let told = Draining { ballot, number, untold_heartbeats: 0, is_answer_due: true };
+            let told = Draining { number, untold_heartbeats: 0, is_answer_due: true };
             self.requests.draining = Some(told);
         }
     }
 
     /// Tells the leader when nothing is open here.
     pub(crate) fn answer_drain(&mut self) {
-        let is_open = self.requests.proposals.count() > 0;
-        if let Some(draining) = &mut self.requests.draining
-            && draining.is_answer_due
-            && !is_open
+        if let Some(told @ Draining { number, is_answer_due: true, .. }) = self.requests.draining
+            && self.requests.proposals.count() == 0
+            && let Some(ballot) = self.leader()
         {
-            draining.is_answer_due = false;
-            let Draining { ballot, number, .. } = *draining;
+            self.requests.draining = Some(Draining { is_answer_due: false, ..told });
             self.send(ballot.node, Message::Drained { ballot, number });
         }
     }

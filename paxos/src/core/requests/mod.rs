@@ -10,11 +10,11 @@ mod proposals;
 mod reads;
 mod transfers;
 
-use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
-use self::{changes::Changes, draining::Draining, proposals::Proposals, reads::Reads, transfers::Transfers};
-use super::io::{Output, Token};
-use crate::types::{Ballot, Incarnation, NodeId, Time};
+use self::{changes::Changes, draining::Draining, proposals::Proposals, reads::Reads, transfers::Transfer};
+use super::{Base, io::Token};
+use crate::types::{Incarnation, NodeId};
 
 /// Who waits for an answer of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
     changes: Changes,
-    transfers: Transfers,
+    transfers: Vec<Transfer>,
     /// The leader is about to take this node out of the group.
     draining: Option<Draining>,
 }
@@ -42,7 +42,7 @@ impl Requests {
             proposals: Proposals::new(),
             reads: Reads::new(incarnation),
             changes: Changes::new(incarnation),
-            transfers: Transfers::default(),
+            transfers: Vec::new(),
             draining: None,
         }
     }
@@ -51,20 +51,17 @@ impl Requests {
     pub(super) fn is_idle(&self) -> bool {
         self.proposals.count() == 0 && self.draining.is_none() && self.reads.is_idle()
     }
+}
 
-    /// Who leads is known anew, or not any more.
-    pub(super) fn leader_changed(
-        &mut self,
-        leader: Option<Ballot>,
-        now: Time,
-        outputs: &mut VecDeque<Output>,
-    ) {
-        self.draining.take_if(|draining| !draining.is_told_by(leader));
-        self.proposals.forward_anew();
-        self.reads.ask_again(now);
-        if let Some(leader) = leader {
-            outputs.extend(self.changes.give_up(leader));
-            outputs.extend(self.transfers.answer(leader));
+impl Base {
+    /// The leader has changed, or none is known any more: open requests are asked again, or ended.
+    pub(super) fn redirect_requests(&mut self) {
+        self.requests.stop_draining();
+        self.requests.proposals.forward_anew();
+        self.requests.reads.ask_again(self.now);
+        if let Some(leader) = self.leader() {
+            self.give_up_changes(leader);
+            self.settle_transfers(leader);
         }
     }
 }

@@ -86,10 +86,8 @@ impl Proposals {
     }
 
     fn drop_cancelled(&mut self) {
-        while self.waiting.front().is_some_and(|pending| pending.cancelled) {
-            if let Some(pending) = self.waiting.pop_front() {
-                self.bytes -= pending.command.len();
-            }
+        while let Some(pending) = self.waiting.pop_front_if(|pending| pending.cancelled) {
+            self.bytes -= pending.command.len();
         }
     }
 
@@ -200,6 +198,11 @@ impl Proposals {
         commands
     }
 
+    /// All own commands below `next` are in the log already; takes them out, and yields those whose users still wait.
+    pub(crate) fn covered(&mut self, next: u64) -> impl Iterator<Item = Token> {
+        (self.first..next).filter_map(|sequence| self.applied(sequence))
+    }
+
     /// Nobody will tell what becomes of the commands that may be on their way.
     pub(crate) fn give_up(&mut self) -> impl Iterator<Item = Token> {
         let numbered = self.numbered.iter_mut().filter(|pending| !pending.cancelled);
@@ -207,15 +210,6 @@ impl Proposals {
             pending.cancelled = true;
             pending.token
         })
-    }
-
-    /// All own commands below `next` are in the log already; returns those whose users still wait.
-    pub(crate) fn covered(&mut self, next: u64) -> Vec<Token> {
-        let mut waiting = Vec::new();
-        while self.first < next && !self.numbered.is_empty() {
-            waiting.extend(self.applied(self.first));
-        }
-        waiting
     }
 }
 
@@ -243,19 +237,17 @@ impl Base {
     /// The user of a command, a change of the members or a read waits no longer.
     pub(crate) fn on_cancel(&mut self, token: Token) {
         let cancel = |pending: &mut VecDeque<Pending>| {
-            let index = pending.binary_search_by_key(&token, |pending| pending.token).ok()?;
-            let found = pending.get_mut(index).filter(|pending| !pending.cancelled)?;
-            found.cancelled = true;
-            Some(())
+            let found = pending.binary_search_by_key(&token, |pending| pending.token);
+            found.is_ok_and(|index| !core::mem::replace(&mut pending[index].cancelled, true))
         };
-        let Requests { proposals, changes, .. } = &mut self.requests;
-        if cancel(&mut proposals.waiting).is_some() {
+        let Requests { proposals, changes, reads, .. } = &mut self.requests;
+        if cancel(&mut proposals.waiting) {
             proposals.drop_cancelled();
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
-        } else if cancel(&mut proposals.numbered).is_some() || changes.cancel(token) {
+        } else if cancel(&mut proposals.numbered) || changes.cancel(token) {
             self.outputs.push_back(Output::Unknown { token });
-        } else {
-            self.cancel_read(token);
+        } else if reads.cancel(token) {
+            self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Reads {
 struct Question {
     number: u64,
     reads: Vec<Token>,
-    again_at: Time,
+    ask_at: Time,
 }
 
 impl Reads {
@@ -48,14 +48,14 @@ impl Reads {
     }
 
     /// Whether any read waits for the leader.
-    pub(crate) fn wait(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty() || !self.questions.is_empty()
     }
 
     /// The leader has changed: what was asked of the old one is asked again.
     pub(super) fn ask_again(&mut self, now: Time) {
         for question in &mut self.questions {
-            question.again_at = now;
+            question.ask_at = now;
         }
     }
 
@@ -71,7 +71,7 @@ impl Reads {
     }
 
     /// The user waits no longer. Whether the read was open.
-    fn cancel(&mut self, token: Token) -> bool {
+    pub(super) fn cancel(&mut self, token: Token) -> bool {
         let was_open = self.open.remove(&token);
         // Nothing else drops cancelled reads while no round begins.
         if self.waiting.len() > 2 * self.open.len() {
@@ -97,12 +97,6 @@ impl Base {
         self.outputs.push_back(Output::Rejected { token, reason });
     }
 
-    pub(super) fn cancel_read(&mut self, token: Token) {
-        if self.requests.reads.cancel(token) {
-            self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
-        }
-    }
-
     /// Tells a reader which slot to wait for. `None`: this node cannot confirm the read, so it has to be asked for again.
     pub(crate) fn answer_read(&mut self, asker: Asker, slot: Option<Slot>) {
         let reads = &mut self.requests.reads;
@@ -121,50 +115,40 @@ impl Base {
 
     /// Asks a leader elsewhere for all reads that wait, and again for what has not been answered.
     pub(crate) fn ask_for_reads(&mut self) {
-        let Some(leader) = self.leader_elsewhere().filter(|_| self.requests.reads.wait()) else {
+        let Some(leader) = self.leader_elsewhere().filter(|_| self.requests.reads.has_waiting()) else {
             return;
         };
-        let now = self.now;
-        let again_at = self.ask_again_at();
-        let reads = &mut self.requests.reads;
-        let mut numbers = Vec::new();
-        for question in reads.questions.iter_mut().filter(|question| question.again_at <= now) {
-            question.again_at = again_at;
-            numbers.push(question.number);
+        let (now, again_at) = (self.now, self.ask_again_at());
+        let Reads { waiting, questions, last_question, .. } = &mut self.requests.reads;
+        if !waiting.is_empty() && questions.len() < MAX_OPEN_QUESTIONS {
+            *last_question += 1;
+            questions.push_back(Question { number: *last_question, reads: mem::take(waiting), ask_at: now });
         }
-        if !reads.waiting.is_empty() && reads.questions.len() < MAX_OPEN_QUESTIONS {
-            reads.last_question += 1;
-            let number = reads.last_question;
-            let waiting = mem::take(&mut reads.waiting);
-            reads.questions.push_back(Question { number, reads: waiting, again_at });
-            numbers.push(number);
-        }
-        for token in numbers {
-            self.send(leader.node, Message::ReadIndex { token });
+        for question in questions.iter_mut().filter(|question| question.ask_at <= now) {
+            question.ask_at = again_at;
+            let message = Message::ReadIndex { token: question.number };
+            self.outputs.push_back(Output::Send { to: leader.node.into(), message });
         }
     }
 
     /// The leader names the slot that the reads of a question have to wait for; or it is none.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
         let questions = &mut self.requests.reads.questions;
-        let mut asked = questions.iter_mut().enumerate();
-        let Some((at, question)) = asked.find(|(_, question)| question.number == number) else {
+        let Some(at) = questions.iter().position(|question| question.number == number) else {
             return;
         };
-        let Some(slot) = slot else {
-            question.again_at = self.now.plus(self.config.heartbeat_interval);
-            return;
-        };
-        let reads = mem::take(&mut question.reads);
-        questions.remove(at);
-        for token in reads {
-            self.answer_read(Asker::Own(token), Some(slot));
+        if slot.is_none() {
+            questions[at].ask_at = self.now.plus(self.config.heartbeat_interval);
+        } else if let Some(question) = questions.remove(at) {
+            for token in question.reads {
+                self.answer_read(Asker::Own(token), slot);
+            }
         }
     }
 
     pub(crate) fn questions_deadline(&self) -> Option<Time> {
         self.leader_elsewhere()?;
-        self.requests.reads.questions.iter().map(|question| question.again_at).min()
+        self.requests.reads.questions.iter().map(|question| question.ask_at).min()
     }
 }
 

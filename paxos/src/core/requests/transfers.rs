@@ -1,6 +1,4 @@
-//! Another leader, that users of this node ask for.
-
-use alloc::vec::Vec;
+//! Transfers of leadership that users of this node ask for.
 
 use crate::core::{
     Base,
@@ -15,7 +13,7 @@ const MAX_OPEN: usize = 16;
 
 /// A request of a user of this node.
 #[derive(Clone, Copy, Debug, Hash)]
-struct Transfer {
+pub(super) struct Transfer {
     token: Token,
     /// Who shall lead.
     to: NodeId,
@@ -24,31 +22,6 @@ struct Transfer {
     /// When a leader that shall lead on is asked again: nothing else shows whether it has heard of it.
     ask_again_at: Option<Time>,
     give_up_at: Time,
-}
-
-/// The open requests.
-#[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Transfers(Vec<Transfer>);
-
-impl Transfers {
-    /// Ends the requests of which `is_over` holds.
-    fn end(
-        &mut self,
-        is_over: impl Fn(&Transfer) -> bool,
-        result: impl Fn(&Transfer) -> Result<NodeId, TransferRejection>,
-    ) -> Vec<Output> {
-        let over = self.0.extract_if(.., |open| is_over(open));
-        over.map(|open| Output::Transferred { token: open.token, result: result(&open) }).collect()
-    }
-
-    /// Who leads is known anew: that ends every request to another leader, one way or the other.
-    pub(super) fn answer(&mut self, leader: Ballot) -> Vec<Output> {
-        let node = leader.node;
-        let result = |open: &Transfer| {
-            if open.to == node { Ok(node) } else { Err(TransferRejection::OtherLeader { node }) }
-        };
-        self.end(|open| open.of != leader, result)
-    }
 }
 
 impl Base {
@@ -68,7 +41,7 @@ impl Base {
 
     /// Whether one more user may wait for another leader; else it is told so.
     pub(crate) fn can_await_transfer(&mut self, token: Token) -> bool {
-        let has_room = self.requests.transfers.0.len() < MAX_OPEN;
+        let has_room = self.requests.transfers.len() < MAX_OPEN;
         if !has_room {
             self.end_transfer(token, Err(TransferRejection::TooMany));
         }
@@ -78,11 +51,10 @@ impl Base {
     /// The user waits until `to` leads.
     pub(crate) fn await_transfer(&mut self, token: Token, to: NodeId) {
         let of = self.leader().unwrap_or_default();
-        let ask_again_at = self.ask_again_at();
-        let ask_again_at = (to == of.node).then_some(ask_again_at);
+        let ask_again_at = (to == of.node).then_some(self.ask_again_at());
         // The leader gives up after one election timeout; it has to hear of this first.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
-        self.requests.transfers.0.push(Transfer { token, to, of, ask_again_at, give_up_at });
+        self.requests.transfers.push(Transfer { token, to, of, ask_again_at, give_up_at });
     }
 
     pub(crate) fn end_transfer(&mut self, token: Token, result: Result<NodeId, TransferRejection>) {
@@ -94,8 +66,17 @@ impl Base {
         is_over: impl Fn(&Transfer) -> bool,
         result: Result<NodeId, TransferRejection>,
     ) {
-        let ends = self.requests.transfers.end(is_over, |_| result);
-        self.outputs.extend(ends);
+        let over = self.requests.transfers.extract_if(.., |open| is_over(open));
+        self.outputs.extend(over.map(|open| Output::Transferred { token: open.token, result }));
+    }
+
+    /// A new leader ends every request to an earlier one, one way or the other.
+    pub(super) fn settle_transfers(&mut self, leader: Ballot) {
+        let node = leader.node;
+        for Transfer { token, to, .. } in self.requests.transfers.extract_if(.., |open| open.of != leader) {
+            let result = if to == node { Ok(node) } else { Err(TransferRejection::OtherLeader { node }) };
+            self.outputs.push_back(Output::Transferred { token, result });
+        }
     }
 
     /// The leader that this node asked to lead on will do so.
@@ -115,25 +96,22 @@ impl Base {
 
     /// Asks again what may not have been heard, and ends the requests that wait in vain.
     pub(crate) fn tend_transfers(&mut self) {
-        if self.requests.transfers.0.is_empty() {
+        if self.requests.transfers.is_empty() {
             return;
         }
         let (now, again_at) = (self.now, self.ask_again_at());
-        let mut asked = Vec::new();
-        for open in &mut self.requests.transfers.0 {
-            if open.ask_again_at.take_if(|at| *at <= now).is_some() {
+        for open in &mut self.requests.transfers {
+            if open.ask_again_at.is_some_and(|at| at <= now) {
                 open.ask_again_at = Some(again_at);
-                asked.push((open.to, open.token.0));
+                let message = Message::TransferLeadership { request: open.token.0, to: open.to };
+                self.outputs.push_back(Output::Send { to: open.to.into(), message });
             }
-        }
-        for (to, request) in asked {
-            self.send(to, Message::TransferLeadership { request, to });
         }
         self.end_transfers(|open| open.give_up_at <= now, Err(TransferRejection::TimedOut));
     }
 
     pub(crate) fn transfers_deadline(&self) -> Option<Time> {
-        let open = self.requests.transfers.0.iter();
+        let open = self.requests.transfers.iter();
         open.map(|open| open.ask_again_at.unwrap_or(open.give_up_at).min(open.give_up_at)).min()
     }
 }
