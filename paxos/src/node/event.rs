@@ -1,14 +1,17 @@
 //! What reaches a group beside its users' commands and reads.
 
-use std::{boxed::Box, vec::Vec};
+use std::{boxed::Box, string::String, vec::Vec};
+
+use tokio::time::Instant;
 
 use super::{
-    load::Loaded, machine::Applied, responder::Responder, snapshots::SnapshotEvent, status::GroupStatus,
+    load::Loaded, machine::Applied, responder::Responder, snapshots::ChunkRequest, status::GroupStatus,
 };
 use crate::{
     core::{Message, peers::Change},
     error::{ChangeError, TransferError},
-    snapshot::SnapshotError,
+    snapshot::{Chunk, Received, SnapshotError},
+    state_machine::StateMachine,
     types::{self, Membership, NodeId, Slot, StorageId, Time},
 };
 
@@ -55,8 +58,14 @@ pub(super) enum Event {
         reply: Responder<Result<Membership, ChangeError>>,
         deadline: Time,
     },
-    /// Work on snapshots has come to something.
-    Snapshot(SnapshotEvent),
+    /// A snapshot of the group is durable, with so many bytes, or not.
+    SnapshotSaved { upto: Slot, began: Instant, result: Result<u64, SnapshotError> },
+    /// A piece of a snapshot for a peer.
+    ChunkLoaded { request: ChunkRequest, chunk: Result<Chunk, SnapshotError> },
+    /// What became of a peer's piece.
+    ChunkStored { upto: Slot, stored: Result<Received, SnapshotError> },
+    /// The machine is back from being restored, or why not.
+    Restored { upto: Slot, machine: Result<Box<dyn StateMachine>, String> },
     /// The group is to end, for this reason.
     Stop(&'static str),
 }

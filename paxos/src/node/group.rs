@@ -181,10 +181,7 @@ impl Group {
         let timeout = (read == Read::Linearizable).then_some(self.0.read_timeout);
         match self.0.admissions.reads.admit_all(queries.all(), timeout) {
             Ok(()) => self.0.hand_over(UserRequest::Read(ReadRequest { read, queries, since, deadline })),
-            Err(refusal) => {
-                let error = self.0.refused_reads(refusal, queries.weight().count);
-                queries.refuse(error);
-            }
+            Err(refusal) => self.0.refuse_reads(queries, refusal),
         }
         async move {
             answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("the node's runtime has ended".into())))

@@ -19,11 +19,11 @@ use crate::{
 const RUN_COMMANDS: usize = 256;
 
 pub(super) struct Machine {
-    /// `None` while it is away: being restored, or applying on a thread of its own; and for good after an error.
+    /// `None` while it is away: being restored, or applying a run; and for good after an error.
     inner: Option<Box<dyn StateMachine>>,
     applied: Slot,
     /// Whether its runs are applied on a thread of their own.
-    may_block: bool,
+    pub(super) may_block: bool,
     /// What is to be done, oldest first.
     steps: VecDeque<Step>,
     /// What the runs among them hold.
@@ -47,7 +47,8 @@ const COMMAND_BYTES: usize = size_of::<ApplyCommand>() + size_of::<Option<Token>
 /// Chosen entries that are applied together.
 #[derive(Default)]
 pub(super) struct Run {
-    upto: Slot,
+    /// After the run the machine has applied all slots up to this one.
+    pub(super) upto: Slot,
     pub(super) commands: Vec<ApplyCommand>,
     /// Whose proposals they are.
     pub(super) tokens: Vec<Option<Token>>,
@@ -56,22 +57,24 @@ pub(super) struct Run {
     bytes: usize,
 }
 
-/// A run that was applied on a thread of its own, and the machine, which comes back with it.
+/// A run that was applied, and the machine, which comes back with it unless it has failed.
 pub(super) struct Applied {
-    pub(super) machine: Box<dyn StateMachine>,
+    pub(super) machine: Result<Box<dyn StateMachine>, MachineError>,
     pub(super) run: Run,
     pub(super) began: Instant,
-    pub(super) result: Result<(), MachineError>,
 }
 
 impl Run {
-    /// After it the machine has applied all slots up to this one.
-    pub(super) const fn upto(&self) -> Slot {
-        self.upto
+    /// Applies it. A machine that fails is dropped: nothing must be asked of it any more.
+    pub(super) fn apply(mut self, mut machine: Box<dyn StateMachine>, began: Instant) -> Applied {
+        if let Err(error) = self.apply_checked(&mut *machine) {
+            let _ = caught("dropping it panicked", || drop(machine));
+            return Applied { machine: Err(error), run: self, began };
+        }
+        Applied { machine: Ok(machine), run: self, began }
     }
 
-    /// Applies it. After an error the machine must not be used any more.
-    pub(super) fn apply(&mut self, machine: &mut dyn StateMachine) -> Result<(), MachineError> {
+    fn apply_checked(&mut self, machine: &mut dyn StateMachine) -> Result<(), MachineError> {
         let chosen = Chosen { upto: self.upto, commands: &self.commands };
         let replies = &mut self.replies;
         replies.reserve(chosen.commands.len());
@@ -96,11 +99,10 @@ impl Run {
 
 impl Machine {
     pub(super) fn new(machine: Box<dyn StateMachine>) -> Self {
-        let applied = machine.applied();
         Self {
+            applied: machine.applied(),
             may_block: machine.may_block(),
             inner: Some(machine),
-            applied,
             steps: VecDeque::new(),
             waiting_bytes: 0,
             spare: Run::default(),
@@ -110,10 +112,6 @@ impl Machine {
     /// The last slot that the machine has applied.
     pub(super) const fn applied(&self) -> Slot {
         self.applied
-    }
-
-    pub(super) const fn may_block(&self) -> bool {
-        self.may_block
     }
 
     /// Whether the whole machine is at this slot: it is not away, and no part of it is ahead of the log.
@@ -190,8 +188,8 @@ impl Machine {
     }
 
     /// Takes the machine back, at the slot where it is now.
-    pub(super) fn come_back(&mut self, machine: Box<dyn StateMachine>) {
-        self.applied = machine.applied();
+    pub(super) fn come_back(&mut self, machine: Box<dyn StateMachine>, applied: Slot) {
+        self.applied = applied;
         self.inner = Some(machine);
     }
 
@@ -199,20 +197,6 @@ impl Machine {
     pub(super) fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, String> {
         let machine = self.inner.as_ref().ok_or("it is being restored")?;
         caught("snapshot panicked", || machine.snapshot())?.map_err(|error| error.0)
-    }
-
-    /// Applies a run here and now. After an error the machine must not be used any more.
-    pub(super) fn apply(&mut self, run: &mut Run) -> Result<(), MachineError> {
-        let Some(machine) = &mut self.inner else {
-            return Err(MachineError::new("it was to apply while it is away"));
-        };
-        if let Err(error) = run.apply(&mut **machine) {
-            // Nothing is asked of it any more.
-            let _ = caught("dropping it panicked", || drop(self.inner.take()));
-            return Err(error);
-        }
-        self.applied = run.upto;
-        Ok(())
     }
 
     /// The run's proposers are answered: its allocations are used again.
@@ -322,10 +306,11 @@ mod tests {
 
     /// Applies the next run; returns who gets which reply.
     fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
-        let Some(Step::Apply(mut run)) = machine.next_step() else {
+        let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("there is no run");
         };
-        machine.apply(&mut run)?;
+        let Applied { machine: back, run, .. } = run.apply(machine.send_away().unwrap(), Instant::now());
+        machine.come_back(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();
         machine.recycle(run);
         Ok(answers)

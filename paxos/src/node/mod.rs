@@ -171,7 +171,7 @@ struct Environment {
     transport: Arc<dyn Transport>,
     storage: storage::Handle,
     /// Without a store no snapshots are taken, and nothing is trimmed.
-    snapshots: Option<snapshots::Snapshots>,
+    snapshots: Option<Arc<snapshots::Snapshots>>,
     address_book: Mutex<AddressBook>,
     liveness: Arc<Liveness>,
     routes: Arc<Routes>,

@@ -122,7 +122,7 @@ impl Node {
 async fn delete(environment: &Environment, group: GroupId, mut changing: Changing) -> Result<(), NodeError> {
     // First: a snapshot without its log would be believed.
     if let Some(snapshots) = &environment.snapshots {
-        snapshots.remove(group).await?;
+        snapshots.try_run(move |store| store.remove_group(group)).await?;
     }
     let (done, removed) = oneshot::channel();
     let write = Write::new(group, vec![WriteOp::RemoveGroup { group }], true, Done::Removed(done));

@@ -56,6 +56,14 @@ pub(super) enum UserRequest {
 }
 
 impl UserRequest {
+    /// When the user asked.
+    pub(super) const fn since(&self) -> Instant {
+        match self {
+            Self::Propose { since, .. } | Self::ProposeAll { since, .. } => *since,
+            Self::Read(request) => request.since,
+        }
+    }
+
     /// How many commands or reads it is.
     pub(super) fn count(&self) -> usize {
         match self {

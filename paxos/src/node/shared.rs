@@ -18,7 +18,7 @@ use super::{
     event::Event,
     inbox::InboxRoom,
     lock,
-    request::{ReadRequest, UserRequest},
+    request::{Queries, UserRequest},
     responder::Responders,
     status::GroupStatus,
 };
@@ -82,12 +82,13 @@ impl Shared {
         }
     }
 
-    /// As [`refused`](Self::refused), of reads.
-    pub(super) fn refused_reads(&self, refusal: Refusal, count: usize) -> ReadError {
-        match self.refused(refusal, count) {
+    /// Counts refused reads, and answers them. They must not count as open any more.
+    pub(super) fn refuse_reads(&self, queries: Queries, refusal: Refusal) {
+        let error = match self.refused(refusal, queries.all().len()) {
             ProposeError::Stopped(why) => ReadError::Stopped(why),
             _ => ReadError::Overloaded { retry_after: self.admissions.reads.retry_after() },
-        }
+        };
+        queries.refuse(error);
     }
 
     /// Answers a request that was let in but has not reached the replica, because the group has stopped: nothing
@@ -104,15 +105,9 @@ impl Shared {
             }
             UserRequest::Read(read) => {
                 self.admissions.reads.ended(read.queries.weight());
-                self.refuse_read(read);
+                self.refuse_reads(read.queries, Refusal::Stopped);
             }
         }
-    }
-
-    /// Answers a read that is not open any more, because the group has stopped.
-    pub(super) fn refuse_read(&self, read: ReadRequest) {
-        let error = self.refused_reads(Refusal::Stopped, read.queries.weight().count);
-        read.queries.refuse(error);
     }
 
     /// Tells the group something, unless it has ended. Never waits: what bounds the events is said at each.

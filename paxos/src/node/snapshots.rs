@@ -9,44 +9,48 @@ use std::{
 };
 
 use tokio::{
-    sync::{Mutex, OwnedMutexGuard, watch},
-    task::JoinSet,
-    time::{Instant, sleep_until},
+    sync::{Mutex, MutexGuard, watch},
+    task::spawn_blocking,
+    time::sleep_until,
 };
 
 use super::{Clock, Config, caught};
 use crate::{
-    snapshot::{Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore},
+    snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{SnapshotSource, StateMachine},
     types::{GroupId, NodeId, Slot, Time},
 };
 
 /// A node's snapshot store.
-#[derive(Clone)]
 pub(super) struct Snapshots {
     pub(super) store: Arc<dyn SnapshotStore>,
-    throttle: Arc<Throttle>,
-    blocking: BlockingWork,
+    throttle: Throttle,
+    /// Whether work goes to threads where it may block: not in tests whose clock is paused.
+    threads: bool,
 }
 
 impl Snapshots {
     pub(super) fn new(store: Arc<dyn SnapshotStore>, config: &Config) -> Self {
-        Self {
-            store,
-            throttle: Arc::new(Throttle::new(config.max_snapshot_bytes_per_second)),
-            blocking: BlockingWork::new(config),
-        }
+        let throttle = Throttle::new(config.max_snapshot_bytes_per_second);
+        Self { store, throttle, threads: config.storage_thread }
     }
 
-    pub(super) const fn blocking(&self) -> BlockingWork {
-        self.blocking
-    }
-
-    /// The newest whole snapshot of a group.
-    pub(super) async fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
+    /// Works with the store where that may block. `None` if the runtime ends meanwhile.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&dyn SnapshotStore) -> T + Send + 'static,
+    ) -> Option<T> {
         let store = self.store.clone();
-        let found = self.blocking.run(move || call(|| store.newest(group)));
-        found.await.unwrap_or_else(|| Err(runtime_ended()))
+        if self.threads { spawn_blocking(move || job(&*store)).await.ok() } else { Some(job(&*store)) }
+    }
+
+    /// As [`run`](Self::run), with a panic and the end of the runtime as errors.
+    pub(super) async fn try_run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&dyn SnapshotStore) -> Result<T, SnapshotError> + Send + 'static,
+    ) -> Result<T, SnapshotError> {
+        let done = self.run(|store| call(|| job(store))).await;
+        done.ok_or_else(|| SnapshotError::Stopped("the node's runtime has ended".into()))?
     }
 
     /// Reads a piece for a peer when the throttle lets it; `None` if nobody wants it any more by then.
@@ -62,44 +66,11 @@ impl Snapshots {
             () = cancel.cancelled() => return None,
             permit = self.throttle.permit(clock) => permit,
         };
-        let store = self.store.clone();
         let ChunkRequest { upto, offset, max_bytes, .. } = request;
-        let read = move || call(|| store.read_chunk(group, upto, offset, max_bytes));
-        let chunk = self.blocking.run(read).await?;
+        let chunk = self.run(move |store| call(|| store.read_chunk(group, upto, offset, max_bytes))).await?;
         permit.used(clock, chunk.as_ref().map_or(0, |chunk| chunk.data.len()));
         Some(chunk)
     }
-
-    /// Removes all of a group's snapshots.
-    pub(super) async fn remove(&self, group: GroupId) -> Result<(), SnapshotError> {
-        let store = self.store.clone();
-        let removed = self.blocking.run(move || call(|| store.remove_group(group)));
-        removed.await.unwrap_or_else(|| Err(runtime_ended()))
-    }
-
-    /// Restores a machine before its group starts.
-    pub(super) async fn restore(
-        &self,
-        group: GroupId,
-        upto: Slot,
-        machine: Box<dyn StateMachine>,
-    ) -> Result<Box<dyn StateMachine>, String> {
-        let store = self.store.clone();
-        let restored = self.blocking.run(move || restore(&*store, group, upto, machine, &Cancel::default()));
-        restored.await.unwrap_or_else(|| Err("its thread is gone".into()))
-    }
-}
-
-/// What work on a group's snapshots has come to.
-pub(super) enum SnapshotEvent {
-    /// A snapshot of the group is durable, with so many bytes, or not.
-    Saved { upto: Slot, began: Instant, result: Result<u64, SnapshotError> },
-    /// A piece of a snapshot for a peer.
-    ChunkLoaded { request: ChunkRequest, chunk: Result<Chunk, SnapshotError> },
-    /// What became of a peer's piece.
-    ChunkStored { upto: Slot, stored: Result<Received, SnapshotError> },
-    /// The machine is back from being restored, or why not.
-    Restored { upto: Slot, machine: Result<Box<dyn StateMachine>, String> },
 }
 
 /// A piece that a peer waits for.
@@ -109,31 +80,6 @@ pub(super) struct ChunkRequest {
     pub(super) upto: Slot,
     pub(super) offset: u64,
     pub(super) max_bytes: usize,
-}
-
-/// Where work on snapshots is done: on threads where it may block, or in tests whose clock is paused as tasks.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct BlockingWork {
-    threads: bool,
-}
-
-impl BlockingWork {
-    pub(super) const fn new(config: &Config) -> Self {
-        Self { threads: config.storage_thread }
-    }
-
-    pub(super) fn spawn(self, jobs: &mut JoinSet<()>, job: impl FnOnce() + Send + 'static) {
-        if self.threads {
-            jobs.spawn_blocking(job);
-        } else {
-            jobs.spawn(async move { job() });
-        }
-    }
-
-    /// `None` if the runtime ends meanwhile.
-    async fn run<T: Send + 'static>(self, job: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        if self.threads { tokio::task::spawn_blocking(job).await.ok() } else { Some(job()) }
-    }
 }
 
 /// Tells work that nobody wants its result any more.
@@ -151,10 +97,7 @@ impl Cancel {
     }
 
     fn check(&self) -> io::Result<()> {
-        if *self.0.borrow() {
-            return Err(io::Error::other("the node stops"));
-        }
-        Ok(())
+        if *self.0.borrow() { Err(io::Error::other("the node stops")) } else { Ok(()) }
     }
 }
 
@@ -193,10 +136,6 @@ pub(super) fn call<T>(call: impl FnOnce() -> Result<T, SnapshotError>) -> Result
         .unwrap_or_else(|why| Err(SnapshotError::Panicked(why)))
 }
 
-fn runtime_ended() -> SnapshotError {
-    SnapshotError::Stopped("the node's runtime has ended".into())
-}
-
 /// Writes a frozen state, and reads all of it back from the store: the log is trimmed behind it. Returns how many bytes it has.
 pub(super) fn save(
     store: &dyn SnapshotStore,
@@ -206,21 +145,16 @@ pub(super) fn save(
 ) -> Result<u64, SnapshotError> {
     let source = Box::new(Cancellable { inner: source, cancel: cancel.clone() });
     call(|| {
+        let SnapshotHeader { group, upto, .. } = *header;
         store.save(header, source)?;
-        let mut saved = Cancellable { inner: store.open(header.group, header.upto)?, cancel };
-        let read = io::copy(&mut saved, &mut io::sink());
-        read.map_err(|error| unread(header, error))
+        let mut saved = Cancellable { inner: store.open(group, upto)?, cancel };
+        io::copy(&mut saved, &mut io::sink()).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                SnapshotError::Damaged { group, upto, detail: error.to_string() }
+            }
+            _ => SnapshotError::io("reading a new snapshot back", error),
+        })
     })
-}
-
-fn unread(header: &SnapshotHeader, error: io::Error) -> SnapshotError {
-    let SnapshotHeader { group, upto, .. } = *header;
-    match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-            SnapshotError::Damaged { group, upto, detail: error.to_string() }
-        }
-        _ => SnapshotError::io("reading a new snapshot back", error),
-    }
 }
 
 /// Replaces a machine's state by a snapshot. After an error the machine is gone: its state is nobody's.
@@ -247,24 +181,24 @@ pub(super) fn restore(
 struct Throttle {
     /// 0 for no bound: then nothing waits.
     bytes_per_second: u64,
-    free_at: Arc<Mutex<Time>>,
+    free_at: Mutex<Time>,
 }
 
 /// The right to read a piece.
-struct Permit {
+struct Permit<'a> {
     bytes_per_second: u64,
-    free_at: Option<OwnedMutexGuard<Time>>,
+    free_at: Option<MutexGuard<'a, Time>>,
 }
 
 impl Throttle {
     fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, free_at: Arc::default() }
+        Self { bytes_per_second, free_at: Mutex::default() }
     }
 
-    async fn permit(&self, clock: Clock) -> Permit {
+    async fn permit(&self, clock: Clock) -> Permit<'_> {
         let mut free_at = None;
         if self.bytes_per_second > 0 {
-            let locked = self.free_at.clone().lock_owned().await;
+            let locked = self.free_at.lock().await;
             sleep_until(clock.instant_of(*locked)).await;
             free_at = Some(locked);
         }
@@ -272,7 +206,7 @@ impl Throttle {
     }
 }
 
-impl Permit {
+impl Permit<'_> {
     /// So many bytes are on their way now.
     fn used(self, clock: Clock, bytes: usize) {
         if let Some(mut free_at) = self.free_at {
@@ -285,6 +219,8 @@ impl Permit {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ use super::{
     routes::Routes,
     scrub,
     shared::Shared,
-    snapshots::Snapshots,
+    snapshots::{Cancel, Snapshots, restore},
     storage::{self, Job},
     worker::Workers,
 };
@@ -107,7 +107,7 @@ impl Node {
             incarnation = recovered.incarnation.0, "node started"
         );
         let environment = Arc::new(Environment {
-            snapshots: snapshots.map(|store| Snapshots::new(store, &config)),
+            snapshots: snapshots.map(|store| Arc::new(Snapshots::new(store, &config))),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
@@ -262,14 +262,16 @@ impl Node {
     ) -> Result<(Box<dyn StateMachine>, Found), NodeError> {
         let Some(snapshots) = &self.environment.snapshots else { return Ok((machine, Found::default())) };
         let node = self.environment.identity.node;
-        let found = snapshots.newest(group).await?;
+        let found = snapshots.try_run(move |store| store.newest(group)).await?;
         for (upto, detail) in &found.damaged {
             tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
         }
         let newest = newest_slot(&found);
         if machine.applied() < newest {
             let began = Instant::now();
-            machine = snapshots.restore(group, newest, machine).await.map_err(|why| {
+            let restored =
+                snapshots.run(move |store| restore(store, group, newest, machine, &Cancel::default()));
+            machine = restored.await.unwrap_or_else(|| Err("its thread is gone".into())).map_err(|why| {
                 NodeError::Machine(MachineError(format!(
                     "group {group} could not be restored from its snapshot as of slot {newest}: {why}"
                 )))

@@ -17,7 +17,7 @@ use tracing::{Span, debug_span, field::Empty};
 use super::machine::Run;
 use crate::{
     core::Token,
-    types::{GroupId, NodeId, Slot},
+    types::{GroupId, NodeId},
 };
 
 /// The span of a proposal, if anybody listens.
@@ -32,13 +32,6 @@ impl Trace {
         );
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
-
-    fn is_applied_by(&self, run: &Span, slot: Slot) {
-        if let Some(span) = &self.0 {
-            span.record("slot", slot.0);
-            run.follows_from(&**span);
-        }
-    }
 }
 
 /// The span in which a run is applied. `proposal` gives that of a proposal of this node.
@@ -49,12 +42,13 @@ pub(super) fn apply<'a>(
     proposal: impl Fn(Token) -> Option<&'a Trace>,
 ) -> Span {
     let span = debug_span!(
-        target: "paxos::command", "apply", %group, %node, upto = run.upto().0, commands = run.commands.len()
+        target: "paxos::command", "apply", %group, %node, upto = run.upto.0, commands = run.commands.len()
     );
     if !span.is_disabled() {
         for (token, command) in run.tokens.iter().zip(&run.commands) {
-            if let Some(proposal) = token.and_then(&proposal) {
-                proposal.is_applied_by(&span, command.slot);
+            if let Some(Trace(Some(proposal))) = token.and_then(&proposal) {
+                proposal.record("slot", command.slot.0);
+                span.follows_from(&**proposal);
             }
         }
     }

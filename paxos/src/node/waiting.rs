@@ -75,9 +75,6 @@ impl Waiting {
     pub(super) fn add(&mut self, waiter: Waiter, deadline: Option<Time>) -> Token {
         self.last += 1;
         let token = Token(self.last);
-        if let Waiter::Read { slot: Some(slot), .. } = &waiter {
-            self.reads.insert((*slot, token));
-        }
         self.waiters.insert(token, waiter);
         if let Some(deadline) = deadline {
             self.deadlines.push(Reverse((deadline, token)));
@@ -138,12 +135,9 @@ impl Waiting {
     }
 
     /// The reads that wait for the group to say which slot they must see.
-    pub(super) fn reads_of_the_group(&self) -> Vec<Token> {
-        let waits = |waiter: &Waiter| matches!(waiter, Waiter::Read { slot: None, .. });
-        let mut tokens: Vec<_> =
-            self.waiters.iter().filter(|(_, waiter)| waits(waiter)).map(|(token, _)| *token).collect();
-        tokens.sort_unstable();
-        tokens
+    pub(super) fn reads_without_slot(&self) -> Vec<Token> {
+        let has_no_slot = |token: &Token| matches!(self.waiters[token], Waiter::Read { slot: None, .. });
+        self.tokens().into_iter().filter(has_no_slot).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {

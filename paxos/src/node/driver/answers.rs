@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{
-    super::{
+use super::{Driver, READS_PER_TURN};
+use crate::{
+    core::{Input, Rejection, Token},
+    error::{ChangeError, ProposeError, ReadError, TransferError},
+    node::{
+        admission::Refusal,
         request::{Answers, Queries, Read, ReadRequest},
         turn::Turn,
         waiting::Waiter,
     },
-    Driver, READS_PER_TURN,
-};
-use crate::{
-    core::{Input, Rejection, Token},
-    error::{ChangeError, ProposeError, ReadError},
-    types::{Ballot, ChangeRejection, Membership, Time},
+    types::{Ballot, Membership, Time},
 };
 
 impl Driver {
@@ -161,7 +160,8 @@ impl Driver {
         }
     }
 
-    /// The proposal may or may not happen later.
+    /// No outcome will be known: a proposal or a change may or may not happen later. Reads and transfers end so only when
+    /// the group stops.
     pub(super) fn fail(&mut self, token: Token) {
         match self.waiting.remove(token, &self.shared.admissions) {
             Some(Waiter::Proposal { reply, .. }) => {
@@ -169,14 +169,11 @@ impl Driver {
                 reply.send(Err(ProposeError::Unknown));
             }
             Some(Waiter::Change(reply)) => reply.answer(Err(ChangeError::Unknown)),
-            Some(Waiter::Read { .. } | Waiter::Transfer(_)) | None => {}
-        }
-    }
-
-    /// A membership change has ended.
-    pub(super) fn membership_changed(&mut self, token: Token, result: Result<Membership, ChangeRejection>) {
-        if let Some(Waiter::Change(reply)) = self.waiting.remove(token, &self.shared.admissions) {
-            reply.answer(result.map_err(ChangeError::Refused));
+            Some(Waiter::Read { request, .. }) => self.shared.refuse_reads(request.queries, Refusal::Stopped),
+            Some(Waiter::Transfer(reply)) => {
+                reply.answer(Err(TransferError::Stopped(self.shared.stop_reason())));
+            }
+            None => {}
         }
     }
 
@@ -196,7 +193,7 @@ impl Driver {
         self.environment.update_peers(|book| book.put_in_force(self.shared.id, membership));
         if self.has_left() {
             // No leader would ever answer them.
-            for token in self.waiting.reads_of_the_group() {
+            for token in self.waiting.reads_without_slot() {
                 self.step(now, Input::Cancel { token });
             }
         }

@@ -3,20 +3,19 @@
 use std::{boxed::Box, string::ToString, time::Duration};
 
 use tokio::time::Instant;
-use tracing::Span;
 
-use super::{
-    super::{
+use super::{APPLIES_PER_TURN, Driver, End};
+use crate::{
+    core::Input,
+    node::{
         event::Event,
         machine::{Applied, Run, Step},
-        snapshots::BlockingWork,
         trace,
         turn::Turn,
         waiting::Waiter,
     },
-    APPLIES_PER_TURN, Driver, End,
+    types::Time,
 };
-use crate::{core::Input, types::Time};
 
 impl Driver {
     /// Goes on with the machine for a while. What is left is done in the next turns, unless it is too much to be kept.
@@ -29,8 +28,7 @@ impl Driver {
                 break;
             }
             match self.machine.next_step() {
-                Some(Step::Apply(run)) if self.machine.may_block() => self.apply_elsewhere(run),
-                Some(Step::Apply(run)) => turn.looked = self.apply_here(run, turn.looked)?,
+                Some(Step::Apply(run)) => self.apply(turn, run)?,
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
                 Some(Step::Restore(upto)) => self.install_snapshot(upto),
                 None => {}
@@ -39,39 +37,18 @@ impl Driver {
         Ok(())
     }
 
-    /// The span in which a run is applied.
-    fn trace(&self, run: &Run) -> Span {
-        trace::apply(self.shared.id, self.shared.node, run, |token| self.waiting.trace(token))
-    }
-
-    /// Returns when it was done.
-    fn apply_here(&mut self, mut run: Run, began: Instant) -> Result<Instant, End> {
-        let span = self.trace(&run);
-        // Those whose commands are in the run hear "unknown" when the group ends: they were chosen.
-        span.in_scope(|| self.machine.apply(&mut run)).map_err(|error| End::Halted(error.to_string()))?;
-        Ok(self.answer_run(run, began))
-    }
-
-    /// The machine is away until the run is applied; the group votes, and answers heartbeats, all the while.
-    fn apply_elsewhere(&mut self, mut run: Run) {
-        let Some(mut machine) = self.machine.send_away() else {
-            return;
-        };
-        let span = self.trace(&run);
-        let shared = self.shared.clone();
-        BlockingWork::new(&self.environment.config).spawn(&mut self.snapshots.jobs, move || {
-            let began = Instant::now();
-            let result = span.in_scope(|| run.apply(&mut *machine));
-            shared.tell(Event::Applied(Box::new(Applied { machine, run, began, result })));
-        });
-    }
-
-    /// The machine is back from a run.
-    pub(super) fn applied(&mut self, applied: Applied) -> Result<(), End> {
-        let Applied { machine, run, began, result } = applied;
-        result.map_err(|error| End::Halted(error.to_string()))?;
-        self.machine.come_back(machine);
-        self.answer_run(run, began);
+    /// The machine is away until the run is applied. If it may block, that happens on another thread: the group votes, and
+    /// answers heartbeats, all the while.
+    fn apply(&mut self, turn: &mut Turn, run: Run) -> Result<(), End> {
+        let Some(machine) = self.machine.send_away() else { return Ok(()) };
+        let span = trace::apply(self.shared.id, self.shared.node, &run, |token| self.waiting.trace(token));
+        if self.machine.may_block {
+            self.spawn_blocking(move || {
+                Event::Applied(Box::new(span.in_scope(|| run.apply(machine, Instant::now()))))
+            });
+        } else {
+            turn.looked = self.applied(span.in_scope(|| run.apply(machine, turn.looked)))?;
+        }
         Ok(())
     }
 
@@ -86,8 +63,10 @@ impl Driver {
         }
     }
 
-    /// Gives the proposers their replies. Returns when that began.
-    fn answer_run(&mut self, mut run: Run, began: Instant) -> Instant {
+    /// Takes the machine back from a run, and gives the proposers their replies. Returns when that began.
+    pub(super) fn applied(&mut self, Applied { machine, mut run, began }: Applied) -> Result<Instant, End> {
+        // Those whose commands are in the run hear "unknown" when the group ends: they were chosen.
+        self.machine.come_back(machine.map_err(|error| End::Halted(error.to_string()))?, run.upto);
         let metrics = &self.shared.metrics;
         let now = Instant::now();
         let took = now - began;
@@ -130,6 +109,6 @@ impl Driver {
             }
         }
         metrics.applied_index.set(self.machine.applied().0);
-        now
+        Ok(now)
     }
 }

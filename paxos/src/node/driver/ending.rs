@@ -1,12 +1,10 @@
 //! The end of a group on this node: everything that is open is answered, as truly as can be known.
 
-use super::{
-    super::{caught, waiting::Waiter},
-    Driver, End,
-};
+use super::{Driver, End};
 use crate::{
     core::{Input, Output},
-    error::{ChangeError, ProposeError, ReadError, TransferError},
+    error::{ChangeError, ProposeError, ReadError},
+    node::{caught, waiting::Waiter},
     snapshot::SnapshotError,
     types::Time,
 };
@@ -14,7 +12,7 @@ use crate::{
 impl Driver {
     /// Answers everything that is open, as truly as can be known, and lets nothing in any more. What is still being
     /// written or restored may take its time to notice: that is what the future waits for.
-    pub(in super::super) fn end(mut self, end: End) -> impl Future<Output = ()> + Send + 'static {
+    pub(in crate::node) fn end(mut self, end: End) -> impl Future<Output = ()> + Send + 'static {
         let (group, node) = (self.shared.id, self.shared.node);
         let replica_is_sane = !matches!(end, End::Broken(_));
         let why = match end {
@@ -31,32 +29,16 @@ impl Driver {
         let _ = self.shared.stopped.set(why);
         self.shared.inbox.close();
         self.shared.leader.send_replace(None);
-        if replica_is_sane {
-            let now = self.shared.clock.now();
-            let asked = caught("cancelling", || self.cancel_all(now));
-            if asked.is_ok() {
-                self.shared.keep_status(self.status(now));
-            }
+        let now = self.shared.clock.now();
+        if replica_is_sane && caught("cancelling", || self.cancel_all(now)).is_ok() {
+            self.shared.keep_status(self.status(now));
         }
         self.shared.metrics.has_leader.set(0);
         self.shared.metrics.is_leader.set(0);
         for token in self.waiting.tokens() {
-            match self.waiting.remove(token, &self.shared.admissions) {
-                Some(Waiter::Proposal { reply, .. }) => {
-                    self.shared.metrics.proposals_failed.increment();
-                    reply.send(Err(ProposeError::Unknown));
-                }
-                Some(Waiter::Read { request, .. }) => {
-                    self.shared.refuse_read(request);
-                }
-                Some(Waiter::Transfer(reply)) => {
-                    reply.answer(Err(TransferError::Stopped(self.shared.stop_reason())));
-                }
-                Some(Waiter::Change(reply)) => reply.answer(Err(ChangeError::Unknown)),
-                None => {}
-            }
+            self.fail(token);
         }
-        self.snapshots.answer_wanted(&Err(SnapshotError::Stopped(self.shared.stop_reason())));
+        self.snapshots.refuse_wanted(&SnapshotError::Stopped(self.shared.stop_reason()));
         let Self { mut snapshots, ended, .. } = self;
         async move {
             snapshots.end().await;
@@ -74,17 +56,11 @@ impl Driver {
                 && let Some(waiter) = self.waiting.remove(token, &self.shared.admissions)
             {
                 self.shared.metrics.rejected.stopped.increment();
+                let why = self.shared.stop_reason();
                 match waiter {
-                    Waiter::Proposal { reply, .. } => {
-                        reply.send(Err(ProposeError::Stopped(self.shared.stop_reason())));
-                    }
-                    Waiter::Change(reply) => {
-                        reply.answer(Err(ChangeError::Stopped(self.shared.stop_reason())));
-                    }
-                    Waiter::Read { request, .. } => {
-                        let error = ReadError::Stopped(self.shared.stop_reason());
-                        request.queries.refuse(error);
-                    }
+                    Waiter::Proposal { reply, .. } => reply.send(Err(ProposeError::Stopped(why))),
+                    Waiter::Change(reply) => reply.answer(Err(ChangeError::Stopped(why))),
+                    Waiter::Read { request, .. } => request.queries.refuse(ReadError::Stopped(why)),
                     // Cannot be cancelled.
                     Waiter::Transfer(_) => {}
                 }

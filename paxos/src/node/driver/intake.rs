@@ -1,119 +1,80 @@
 //! What a turn takes in: peers' messages, the store's answers, users' requests.
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
-use super::{
-    super::{
+use super::{Driver, End};
+use crate::{
+    core::{Input, Rejection, Token},
+    error::ReadError,
+    node::{
         event::Event,
         request::{Read, ReadRequest, Reply, UserRequest},
         turn::Turn,
         waiting::Waiter,
     },
-    Driver, End,
-};
-use crate::{
-    core::{Input, Rejection, Token},
-    error::ReadError,
     types::Time,
 };
 
 impl Driver {
-    pub(in super::super) fn take_event(&mut self, turn: &Turn, event: Event) -> Result<(), End> {
+    pub(in crate::node) fn take_event(&mut self, turn: &Turn, event: Event) -> Result<(), End> {
         let now = turn.now;
-        let input = match event {
-            Event::Snapshot(event) => {
-                return self.take_snapshot_event(now, event);
-            }
+        match event {
             Event::Message { from, storage, message, room } => {
                 self.shared.inbox.give_back(room as usize);
-                Input::Message { from, storage, message }
+                self.step(now, Input::Message { from, storage, message });
             }
-            Event::Connected(peer) => Input::Connected(peer),
-            Event::Disconnected(peer) => Input::Disconnected(peer),
-            Event::Peer(change) => change.into(),
-            Event::Applied(applied) => return self.applied(*applied),
-            Event::Status(reply) => {
-                reply.answer(self.status(now));
-                return Ok(());
-            }
-            Event::Transfer { to, reply } => {
-                let token = self.waiting.add(Waiter::Transfer(reply), None);
-                Input::TransferLeadership { token, to }
-            }
-            Event::SaveSnapshot(reply) => {
-                self.want_snapshot(now, reply);
-                return Ok(());
-            }
-            Event::PauseTrimming(paused) => Input::PauseTrimming(paused),
-            Event::HurryTo(nodes) => Input::HurryTo(nodes),
-            Event::ChangeMembership { expected, changes, force, reply, deadline } => {
-                Input::ChangeMembership {
-                    token: self.waiting.add(Waiter::Change(reply), Some(deadline)),
-                    expected,
-                    changes,
-                    force,
-                }
-            }
-            Event::Loaded { from, loaded } => {
-                self.note_damage(now, loaded.damaged, &loaded.why);
-                Input::Loaded { from, entries: loaded.entries }
-            }
-            Event::Damaged(found) => {
-                self.note_damage(now, found.damaged, &found.why);
-                return Ok(());
-            }
+            Event::Connected(peer) => self.step(now, Input::Connected(peer)),
+            Event::Disconnected(peer) => self.step(now, Input::Disconnected(peer)),
+            Event::Peer(change) => self.step(now, change.into()),
             Event::Refused(peer) => {
                 self.shared.metrics.refused_sends.increment();
                 self.refused.insert(peer);
-                return Ok(());
             }
-            Event::Wake => {
-                self.note_durable(now);
-                return Ok(());
+            Event::Wake => self.note_durable(now),
+            Event::Applied(applied) => _ = self.applied(*applied)?,
+            Event::Loaded { from, loaded } => {
+                self.note_damage(now, &loaded);
+                self.step(now, Input::Loaded { from, entries: loaded.entries });
             }
+            Event::Damaged(loaded) => self.note_damage(now, &loaded),
+            Event::Status(reply) => reply.answer(self.status(now)),
+            Event::Transfer { to, reply } => {
+                let token = self.waiting.add(Waiter::Transfer(reply), None);
+                self.step(now, Input::TransferLeadership { token, to });
+            }
+            Event::SaveSnapshot(reply) => self.want_snapshot(now, reply),
+            Event::PauseTrimming(paused) => self.step(now, Input::PauseTrimming(paused)),
+            Event::HurryTo(nodes) => self.step(now, Input::HurryTo(nodes)),
+            Event::ChangeMembership { expected, changes, force, reply, deadline } => {
+                let token = self.waiting.add(Waiter::Change(reply), Some(deadline));
+                self.step(now, Input::ChangeMembership { token, expected, changes, force });
+            }
+            Event::SnapshotSaved { upto, began, result } => self.snapshot_saved(now, upto, began, result),
+            Event::ChunkLoaded { request, chunk } => self.chunk_loaded(now, request, chunk),
+            Event::ChunkStored { upto, stored } => self.chunk_stored(now, upto, stored),
+            Event::Restored { upto, machine } => self.restored(now, upto, machine)?,
             Event::Stop(why) => return Err(End::Stopped(why.into())),
-        };
-        self.step(now, input);
+        }
         Ok(())
     }
 
-    pub(in super::super) fn take_request(&mut self, turn: &Turn, request: UserRequest) {
+    pub(in crate::node) fn take_request(&mut self, turn: &Turn, request: UserRequest) {
         let now = turn.now;
-        let queued = |since: Instant| {
-            let delay = turn.looked.saturating_duration_since(since);
-            self.shared.metrics.queue_delay.record(delay);
+        let since = request.since();
+        self.shared.metrics.queue_delay.record(turn.looked.saturating_duration_since(since));
+        let mut propose = |command: Bytes, reply, deadline| {
+            let token = self.waiting.add(Waiter::Proposal { reply, since, bytes: command.len() }, deadline);
+            self.step(now, Input::Propose { token, command });
         };
         match request {
-            UserRequest::Propose { command, reply, since, deadline } => {
-                queued(since);
-                self.take_proposal(now, command, reply, since, deadline);
-            }
-            UserRequest::ProposeAll { commands, burst, since, deadline } => {
-                queued(since);
+            UserRequest::Propose { command, reply, deadline, .. } => propose(command, reply, deadline),
+            UserRequest::ProposeAll { commands, burst, deadline, .. } => {
                 for (position, command) in commands.into_iter().enumerate() {
-                    let burst = burst.clone();
-                    self.take_proposal(now, command, Reply::Burst { burst, position }, since, deadline);
+                    propose(command, Reply::Burst { burst: burst.clone(), position }, deadline);
                 }
             }
-            UserRequest::Read(request) => {
-                queued(request.since);
-                self.take_read(now, request);
-            }
+            UserRequest::Read(request) => self.take_read(now, request),
         }
-    }
-
-    fn take_proposal(
-        &mut self,
-        now: Time,
-        command: Bytes,
-        reply: Reply,
-        since: Instant,
-        deadline: Option<Time>,
-    ) {
-        let waiter = Waiter::Proposal { reply, since, bytes: command.len() };
-        let token = self.waiting.add(waiter, deadline);
-        self.step(now, Input::Propose { token, command });
     }
 
     fn take_read(&mut self, now: Time, request: ReadRequest) {
@@ -122,28 +83,19 @@ impl Driver {
             self.shared.admissions.reads.ended(request.queries.weight());
             return request.queries.refuse(ReadError::Left);
         }
-        match request.read {
-            Read::Linearizable => {
-                let token = self.wait_for_read(request);
-                self.step(now, Input::Read { token });
-            }
-            Read::Lease => {
-                let token = self.wait_for_read(request);
-                self.step(now, Input::ReadByLease { token });
-            }
-            Read::Stale { at_least } => {
-                let deadline = Some(request.deadline);
-                let waiter = Waiter::Read { request, slot: Some(at_least), lease: None };
-                self.waiting.add(waiter, deadline);
-            }
+        let read = request.read;
+        let token = self.wait_for_read(request);
+        match read {
+            Read::Linearizable => self.step(now, Input::Read { token }),
+            Read::Lease => self.step(now, Input::ReadByLease { token }),
+            Read::Stale { at_least } => self.waiting.note_read_slot(token, at_least, None),
         }
     }
 
-    /// Waits until the replica says which slot the read has to see.
+    /// Waits until it is known which slot the read has to see.
     fn wait_for_read(&mut self, request: ReadRequest) -> Token {
         let deadline = Some(request.deadline);
-        let waiter = Waiter::Read { request, slot: None, lease: None };
-        self.waiting.add(waiter, deadline)
+        self.waiting.add(Waiter::Read { request, slot: None, lease: None }, deadline)
     }
 
     /// A lease ended before the query under it had run: asks a quorum after all, in the next turn.

@@ -17,6 +17,7 @@ use self::snapshots::SnapshotWork;
 use super::{
     Environment,
     admission::{Limiter, Limiters},
+    event::Event,
     machine::Machine,
     shared::Shared,
     slow::SlowLogs,
@@ -130,6 +131,17 @@ impl Driver {
                 return Ok(());
             }
             self.note_durable(now);
+        }
+    }
+
+    /// Runs a job that may block outside of the turns; the group is told the event that it returns. In tests whose clock is
+    /// paused it runs as a task.
+    fn spawn_blocking(&mut self, job: impl FnOnce() -> Event + Send + 'static) {
+        let (shared, jobs) = (self.shared.clone(), self.snapshots.jobs());
+        if self.environment.config.storage_thread {
+            jobs.spawn_blocking(move || shared.tell(job()));
+        } else {
+            jobs.spawn(async move { shared.tell(job()) });
         }
     }
 

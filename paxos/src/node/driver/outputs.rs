@@ -2,19 +2,20 @@
 
 use std::{boxed::Box, format, string::ToString};
 
-use super::{
-    super::{
+use super::{Driver, End};
+use crate::{
+    core::{Alarm, Message, Output},
+    error::{ChangeError, TransferError},
+    node::{
         event::Event,
         load::{Load, Range},
+        snapshots::ChunkRequest,
         storage::{Done, Job, Write},
         turn::Turn,
         waiting::Waiter,
     },
-    Driver, End,
-};
-use crate::{
-    core::{Alarm, Message, Output},
-    error::TransferError,
+    snapshot::Chunk,
+    types::Identity,
     wire::{Envelope, Outgoing},
 };
 
@@ -30,12 +31,11 @@ impl Driver {
                 let mut write = Write::new(self.shared.id, ops, sync, Done::Group(self.shared.clone(), id));
                 while let Some((to, message)) = self.replica.message_after(id) {
                     let is_acknowledgement = matches!(message, Message::Accepted { .. });
-                    if let Some(frame) = self.encode(message) {
-                        if is_acknowledgement {
-                            write.acknowledgement = Some((to, frame));
-                        } else {
-                            write.messages.push((to, frame));
-                        }
+                    let Some(frame) = self.encode(message) else { continue };
+                    if is_acknowledgement {
+                        write.acknowledgement = Some((to, frame));
+                    } else {
+                        write.messages.push((to, frame));
                     }
                 }
                 turn.writes.push(write);
@@ -54,11 +54,13 @@ impl Driver {
             }
             Output::TakeSnapshot(header) => self.machine.freeze(header),
             Output::InstallSnapshot { upto } => self.machine.restore(upto),
-            Output::LoadChunk { to, upto, offset, max_bytes } => self.load_chunk(to, upto, offset, max_bytes),
-            Output::StoreChunk { upto, total, offset, data } => self.store_chunk(upto, total, offset, data),
-            Output::ReadReady { token, slot, lease } => {
-                self.waiting.note_read_slot(token, slot, lease);
+            Output::LoadChunk { to, upto, offset, max_bytes } => {
+                self.load_chunk(ChunkRequest { to, upto, offset, max_bytes });
             }
+            Output::StoreChunk { upto, total, offset, data } => {
+                self.store_chunk(upto, offset, Chunk { total, data });
+            }
+            Output::ReadReady { token, slot, lease } => self.waiting.note_read_slot(token, slot, lease),
             Output::Rejected { token, reason } => self.reject(token, reason),
             Output::Unknown { token } => self.fail(token),
             Output::Leader(leader) => self.note_leader(leader),
@@ -72,9 +74,14 @@ impl Driver {
                 self.environment.update_peers(|book| book.note_departed(node, address));
             }
             Output::Peers(peers) => self.environment.update_peers(|book| book.hear_of(self.shared.id, peers)),
-            Output::MembershipChanged { token, result } => self.membership_changed(token, result),
+            Output::MembershipChanged { token, result } => {
+                if let Some(Waiter::Change(reply)) = self.waiting.remove(token, &self.shared.admissions) {
+                    reply.answer(result.map_err(ChangeError::Refused));
+                }
+            }
             Output::Alarm(alarm) => {
-                self.note_alarm(&alarm);
+                self.shared.metrics.alarms.increment();
+                tracing::error!(group = %self.shared.id, node = %self.shared.node, ?alarm, "alarm");
                 let why = match alarm {
                     Alarm::Missing { slot } => {
                         format!("the store does not give back the chosen entry at slot {slot}")
@@ -88,7 +95,10 @@ impl Driver {
                          this node holds is from before, and stays as it is. To keep it, stop the other nodes; to give it up, \
                          move this node's data directory away and start it again"
                     ),
-                    Alarm::Quarantined(why) => why.to_string(),
+                    Alarm::Quarantined(why) => {
+                        self.shared.metrics.quarantined.set(1);
+                        why.to_string()
+                    }
                     _ => return Ok(()),
                 };
                 return Err(End::Halted(why));
@@ -97,22 +107,13 @@ impl Driver {
         Ok(())
     }
 
-    pub(super) fn encode(&self, message: Message) -> Option<Outgoing> {
-        let identity = self.environment.identity;
-        let envelope = Envelope {
-            cluster: identity.cluster,
-            from: identity.node,
-            storage: identity.storage,
-            group: self.shared.id,
-            message,
-        };
-        Outgoing::encode(&envelope)
-            .inspect_err(|error| {
-                tracing::error!(
-                    group = %self.shared.id, node = %identity.node, %error,
-                    message = envelope.message.name(), "cannot encode a message"
-                );
-            })
-            .ok()
+    fn encode(&self, message: Message) -> Option<Outgoing> {
+        let (Identity { cluster, node, storage }, group) = (self.environment.identity, self.shared.id);
+        let envelope = Envelope { cluster, from: node, storage, group, message };
+        let encoded = Outgoing::encode(&envelope);
+        if let Err(error) = &encoded {
+            tracing::error!(%group, %node, %error, message = envelope.message.name(), "cannot encode a message");
+        }
+        encoded.ok()
     }
 }

@@ -11,22 +11,19 @@ use std::{
     vec::Vec,
 };
 
-use bytes::Bytes;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{
-    super::{
-        event::Event,
-        responder::Responder,
-        snapshots::{self, Cancel, ChunkRequest, SnapshotEvent, Snapshots},
-    },
-    Driver, End,
-};
+use super::{Driver, End};
 use crate::{
     core::Input,
+    node::{
+        event::Event,
+        responder::Responder,
+        snapshots::{self, Cancel, ChunkRequest},
+    },
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::{SnapshotSource, StateMachine},
-    types::{NodeId, Slot, Time},
+    types::{Slot, Time},
 };
 
 /// A snapshot with fewer bytes is written in a moment.
@@ -43,7 +40,7 @@ type SaveReply = Responder<Result<Slot, SnapshotError>>;
 /// What a group is doing about snapshots.
 pub(super) struct SnapshotWork {
     /// Why the group takes none.
-    pub(super) off: Option<String>,
+    off: Option<String>,
     /// What was wrong with the last one, if it could not be read back.
     unreadable: Option<String>,
     /// As of which slot the newest durable one is.
@@ -56,7 +53,7 @@ pub(super) struct SnapshotWork {
     to_store: VecDeque<Piece>,
     storing: bool,
     /// All that is done elsewhere for the group.
-    pub(super) jobs: JoinSet<()>,
+    jobs: JoinSet<()>,
     cancel: Cancel,
 }
 
@@ -81,6 +78,12 @@ impl SnapshotWork {
         }
     }
 
+    /// The jobs under way. Those that are done are forgotten, or they would pile up.
+    pub(super) fn jobs(&mut self) -> &mut JoinSet<()> {
+        while self.jobs.try_join_next().is_some() {}
+        &mut self.jobs
+    }
+
     /// Nobody wants the results any more; waits until nothing is under way.
     pub(super) async fn end(&mut self) {
         self.cancel.cancel();
@@ -92,9 +95,9 @@ impl SnapshotWork {
         self.off.clone().or_else(|| self.unreadable.clone())
     }
 
-    pub(super) fn answer_wanted(&mut self, result: &Result<Slot, SnapshotError>) {
+    pub(super) fn refuse_wanted(&mut self, error: &SnapshotError) {
         for (_, reply) in self.wanted.drain(..) {
-            reply.answer(result.clone());
+            reply.answer(Err(error.clone()));
         }
     }
 }
@@ -105,31 +108,15 @@ impl Drop for SnapshotWork {
     }
 }
 
-impl Driver {
-    pub(super) fn take_snapshot_event(&mut self, now: Time, event: SnapshotEvent) -> Result<(), End> {
-        // Forgets those that are done.
-        while self.snapshots.jobs.try_join_next().is_some() {}
-        match event {
-            SnapshotEvent::Saved { upto, began, result } => self.snapshot_saved(now, upto, began, result),
-            SnapshotEvent::ChunkLoaded { request, chunk } => self.chunk_loaded(now, request, chunk),
-            SnapshotEvent::ChunkStored { upto, stored } => self.chunk_stored(now, upto, stored),
-            SnapshotEvent::Restored { upto, machine } => self.restored(now, upto, machine)?,
-        }
-        Ok(())
-    }
-}
-
 /// Taking.
 impl Driver {
     /// A user wants a snapshot of at least what is applied now.
     pub(super) fn want_snapshot(&mut self, now: Time, reply: SaveReply) {
-        let off = match &self.environment.snapshots {
-            None => Some(
-                "the node has no snapshot store; give it one with Node::builder(..).snapshots(..)".into(),
-            ),
-            Some(_) => self.snapshots.off.clone(),
-        };
-        if let Some(why) = off {
+        if self.environment.snapshots.is_none() {
+            let why = "the node has no snapshot store; give it one with Node::builder(..).snapshots(..)";
+            return reply.answer(Err(SnapshotError::Off(why.into())));
+        }
+        if let Some(why) = self.snapshots.off.clone() {
             return reply.answer(Err(SnapshotError::Off(why)));
         }
         let upto = self.machine.applied();
@@ -144,12 +131,8 @@ impl Driver {
     /// Answers whoever wanted a snapshot that is there now, and asks for another one if somebody still waits.
     fn answer_wanted(&mut self, now: Time) {
         let newest = self.snapshots.newest;
-        for (at_least, reply) in std::mem::take(&mut self.snapshots.wanted) {
-            if at_least <= newest {
-                reply.answer(Ok(newest));
-            } else {
-                self.snapshots.wanted.push((at_least, reply));
-            }
+        for (_, reply) in self.snapshots.wanted.extract_if(.., |(at_least, _)| *at_least <= newest) {
+            reply.answer(Ok(newest));
         }
         if !self.snapshots.wanted.is_empty() {
             self.step(now, Input::TakeSnapshot);
@@ -160,7 +143,13 @@ impl Driver {
     pub(super) fn take_snapshot(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
         match (self.environment.snapshots.clone(), self.freeze(upto)) {
-            (Some(snapshots), Ok(source)) => self.save(&snapshots, header, source),
+            (Some(snapshots), Ok(source)) => {
+                let (cancel, began) = (self.snapshots.cancel.clone(), Instant::now());
+                self.spawn_blocking(move || {
+                    let result = snapshots::save(&*snapshots.store, &header, source, cancel);
+                    Event::SnapshotSaved { upto, began, result }
+                });
+            }
             (_, Err(error)) => self.snapshot_failed(upto, &error),
             (None, _) => self.snapshot_failed(upto, &SnapshotError::Off("there is no store".into())),
         }
@@ -185,17 +174,13 @@ impl Driver {
         })
     }
 
-    fn save(&mut self, snapshots: &Snapshots, header: SnapshotHeader, source: Box<dyn SnapshotSource>) {
-        let (store, shared) = (snapshots.store.clone(), self.shared.clone());
-        let (cancel, began) = (self.snapshots.cancel.clone(), Instant::now());
-        snapshots.blocking().spawn(&mut self.snapshots.jobs, move || {
-            let upto = header.upto;
-            let result = snapshots::save(&*store, &header, source, cancel);
-            shared.tell(Event::Snapshot(SnapshotEvent::Saved { upto, began, result }));
-        });
-    }
-
-    fn snapshot_saved(&mut self, now: Time, upto: Slot, began: Instant, result: Result<u64, SnapshotError>) {
+    pub(super) fn snapshot_saved(
+        &mut self,
+        now: Time,
+        upto: Slot,
+        began: Instant,
+        result: Result<u64, SnapshotError>,
+    ) {
         match result {
             Ok(bytes) => {
                 let took = began.elapsed();
@@ -222,7 +207,7 @@ impl Driver {
 
     fn snapshot_failed(&mut self, upto: Slot, error: &SnapshotError) {
         self.step(self.shared.clock.now(), Input::SnapshotFailed { upto });
-        self.snapshots.answer_wanted(&Err(error.clone()));
+        self.snapshots.refuse_wanted(error);
     }
 
     /// The state would be lost with the log. The next one is tried all the same: it may be another state.
@@ -243,27 +228,31 @@ impl Driver {
             let why = format!("{error}; restart the node");
             self.snapshots.off = Some(why.clone());
             self.step(now, Input::SnapshotsOff);
-            self.snapshots.answer_wanted(&Err(SnapshotError::Off(why)));
+            self.snapshots.refuse_wanted(&SnapshotError::Off(why));
         }
     }
 }
 
 /// Sending and receiving.
 impl Driver {
-    pub(super) fn load_chunk(&mut self, to: NodeId, upto: Slot, offset: u64, max_bytes: usize) {
+    pub(super) fn load_chunk(&mut self, request: ChunkRequest) {
         let Some(snapshots) = self.environment.snapshots.clone() else {
             return;
         };
-        let request = ChunkRequest { to, upto, offset, max_bytes };
         let (shared, cancel) = (self.shared.clone(), self.snapshots.cancel.clone());
-        self.snapshots.jobs.spawn(async move {
+        self.snapshots.jobs().spawn(async move {
             if let Some(chunk) = snapshots.read_chunk(shared.clock, shared.id, request, cancel).await {
-                shared.tell(Event::Snapshot(SnapshotEvent::ChunkLoaded { request, chunk }));
+                shared.tell(Event::ChunkLoaded { request, chunk });
             }
         });
     }
 
-    fn chunk_loaded(&mut self, now: Time, request: ChunkRequest, chunk: Result<Chunk, SnapshotError>) {
+    pub(super) fn chunk_loaded(
+        &mut self,
+        now: Time,
+        request: ChunkRequest,
+        chunk: Result<Chunk, SnapshotError>,
+    ) {
         let ChunkRequest { to, upto, offset, .. } = request;
         let Chunk { total, data } = chunk.unwrap_or_else(|error| {
             // A newer one may have taken its place: the peer asks for that.
@@ -273,36 +262,30 @@ impl Driver {
             Chunk::default()
         });
         self.shared.metrics.snapshot_sent_bytes.add(data.len() as u64);
-        let input = Input::ChunkLoaded { to, upto, total, offset, data };
-        self.step(now, input);
+        self.step(now, Input::ChunkLoaded { to, upto, total, offset, data });
     }
 
-    pub(super) fn store_chunk(&mut self, upto: Slot, total: u64, offset: u64, data: Bytes) {
-        self.shared.metrics.snapshot_received_bytes.add(data.len() as u64);
-        let chunk = Chunk { total, data };
+    pub(super) fn store_chunk(&mut self, upto: Slot, offset: u64, chunk: Chunk) {
+        self.shared.metrics.snapshot_received_bytes.add(chunk.data.len() as u64);
         self.snapshots.to_store.push_back(Piece { upto, offset, chunk });
         self.store_next_chunk();
     }
 
     fn store_next_chunk(&mut self) {
-        let Some(snapshots) = &self.environment.snapshots else {
-            return;
-        };
-        if self.snapshots.storing {
-            return;
+        if !self.snapshots.storing
+            && let Some(snapshots) = &self.environment.snapshots
+            && let Some(Piece { upto, offset, chunk }) = self.snapshots.to_store.pop_front()
+        {
+            self.snapshots.storing = true;
+            let (store, group) = (snapshots.store.clone(), self.shared.id);
+            self.spawn_blocking(move || {
+                let stored = snapshots::call(|| store.store_chunk(group, upto, offset, chunk));
+                Event::ChunkStored { upto, stored }
+            });
         }
-        let Some(Piece { upto, offset, chunk }) = self.snapshots.to_store.pop_front() else {
-            return;
-        };
-        self.snapshots.storing = true;
-        let (store, shared) = (snapshots.store.clone(), self.shared.clone());
-        snapshots.blocking().spawn(&mut self.snapshots.jobs, move || {
-            let stored = snapshots::call(|| store.store_chunk(shared.id, upto, offset, chunk));
-            shared.tell(Event::Snapshot(SnapshotEvent::ChunkStored { upto, stored }));
-        });
     }
 
-    fn chunk_stored(&mut self, now: Time, upto: Slot, stored: Result<Received, SnapshotError>) {
+    pub(super) fn chunk_stored(&mut self, now: Time, upto: Slot, stored: Result<Received, SnapshotError>) {
         self.snapshots.storing = false;
         if !matches!(stored, Ok(Received::UpTo(_))) {
             // What is still to be stored of it is of no use.
@@ -335,24 +318,21 @@ impl Driver {
         if self.machine.applied() >= upto {
             return;
         }
-        let Some((snapshots, machine)) = self.environment.snapshots.as_ref().zip(self.machine.send_away())
-        else {
-            return;
-        };
+        let Some(snapshots) = &self.environment.snapshots else { return };
+        let Some(machine) = self.machine.send_away() else { return };
         tracing::info!(
             group = %self.shared.id, node = %self.shared.node, %upto, "restoring the state machine from a snapshot"
         );
         self.snapshots.restoring = Some((upto, Instant::now()));
-        let (store, shared) = (snapshots.store.clone(), self.shared.clone());
-        let cancel = self.snapshots.cancel.clone();
-        snapshots.blocking().spawn(&mut self.snapshots.jobs, move || {
-            let machine = snapshots::restore(&*store, shared.id, upto, machine, &cancel);
-            shared.tell(Event::Snapshot(SnapshotEvent::Restored { upto, machine }));
+        let (store, group, cancel) = (snapshots.store.clone(), self.shared.id, self.snapshots.cancel.clone());
+        self.spawn_blocking(move || {
+            let machine = snapshots::restore(&*store, group, upto, machine, &cancel);
+            Event::Restored { upto, machine }
         });
     }
 
     /// The machine is back.
-    fn restored(
+    pub(super) fn restored(
         &mut self,
         now: Time,
         upto: Slot,
@@ -363,7 +343,7 @@ impl Driver {
                 "the state machine could not be restored from the snapshot as of slot {upto}: {why}"
             ))
         })?;
-        self.machine.come_back(machine);
+        self.machine.come_back(machine, upto);
         if let Some((_, began)) = self.snapshots.restoring.take() {
             let took = began.elapsed();
             self.shared.metrics.snapshot_install_duration.record(took);

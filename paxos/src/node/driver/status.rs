@@ -1,20 +1,15 @@
 //! What a group tells of itself: leader, status, gauges.
 
-use std::vec::Vec;
-
-use super::{
-    super::{shared::Shared, status::GroupStatus},
-    Driver, REFRESH,
-};
+use super::{Driver, REFRESH};
 use crate::{
-    core::{Alarm, Input},
-    types::{Ballot, Slot, Time},
+    core::Input,
+    node::{load::Loaded, shared::Shared, status::GroupStatus},
+    types::{Ballot, Time},
 };
 
 impl Driver {
     pub(super) fn note_leader(&mut self, leader: Option<Ballot>) {
-        let before = *self.shared.leader.borrow();
-        if before == leader {
+        if *self.shared.leader.borrow() == leader {
             return;
         }
         self.refreshed = None;
@@ -28,29 +23,21 @@ impl Driver {
         }
     }
 
-    pub(super) fn note_alarm(&self, alarm: &Alarm) {
-        self.shared.metrics.alarms.increment();
-        if matches!(alarm, Alarm::Quarantined(_)) {
-            self.shared.metrics.quarantined.set(1);
-        }
-        tracing::error!(group = %self.shared.id, node = %self.shared.node, ?alarm, "alarm");
-    }
-
     pub(super) fn status(&self, now: Time) -> GroupStatus {
         GroupStatus { digest: self.machine.digest(), ..self.status_without_digest(now) }
     }
 
-    /// The store could not give these slots back: they are to be repaired.
-    pub(super) fn note_damage(&mut self, now: Time, slots: Vec<Slot>, why: &str) {
-        let (Some(first), Some(last)) = (slots.first(), slots.last()) else {
+    /// Slots that the store could not give back are to be repaired.
+    pub(super) fn note_damage(&mut self, now: Time, loaded: &Loaded) {
+        let (Some(first), Some(last)) = (loaded.damaged.first(), loaded.damaged.last()) else {
             return;
         };
         self.shared.metrics.damaged_reads.increment();
         tracing::error!(
-            group = %self.shared.id, node = %self.shared.node, %first, %last, why,
+            group = %self.shared.id, node = %self.shared.node, %first, %last, why = loaded.why.as_str(),
             "the log is damaged; the peers are asked for what it held"
         );
-        self.step(now, Input::Damaged { slots });
+        self.step(now, Input::Damaged { slots: loaded.damaged.clone() });
     }
 
     fn status_without_digest(&self, now: Time) -> GroupStatus {
@@ -65,7 +52,7 @@ impl Driver {
     }
 
     /// Lets gauges and the last known status follow the replica now.
-    pub(in super::super) fn refresh_now(&mut self) {
+    pub(in crate::node) fn refresh_now(&mut self) {
         self.refreshed = None;
         self.refresh(self.shared.clock.now());
     }
