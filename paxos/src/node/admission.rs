@@ -115,46 +115,36 @@ impl Admission {
             return (wanted.count, None);
         }
         let (admitted, refusal) = self.first_that_fit(requests, before, limit);
-        let (_, refused) = requests.split_at(admitted);
-        self.ended(Weight::of(refused));
-        (admitted, (!refused.is_empty()).then_some(refusal))
+        self.ended(Weight::of(&requests[admitted..]));
+        (admitted, refusal)
     }
 
-    fn first_that_fit(&self, requests: &[Bytes], before: Weight, limit: usize) -> (usize, Refusal) {
-        let mut open = before;
+    /// How many of the requests fit beside those that are open, and why the next one does not.
+    fn first_that_fit(&self, requests: &[Bytes], mut open: Weight, limit: usize) -> (usize, Option<Refusal>) {
         for (index, request) in requests.iter().enumerate() {
-            let refusal = if open.count >= limit {
-                if limit < self.max.count { Refusal::Delay } else { Refusal::Full }
-            } else if open.bytes + request.len() > self.max.bytes {
-                Refusal::Bytes
-            } else {
-                open.count += 1;
-                open.bytes += request.len();
-                continue;
-            };
-            if open.count > 0 {
-                return (index, refusal);
+            open.bytes += request.len();
+            if open.count > 0 && open.count >= limit {
+                return (index, Some(if limit < self.max.count { Refusal::Delay } else { Refusal::Full }));
+            }
+            if open.count > 0 && open.bytes > self.max.bytes {
+                return (index, Some(Refusal::Bytes));
             }
             open.count += 1;
-            open.bytes += request.len();
         }
-        (requests.len(), Refusal::Full)
+        (requests.len(), None)
     }
 
-    /// As [`admit`](Self::admit), all of them or none.
+    /// As [`admit`](Self::admit), all of them or none. When nothing is open all are let in.
     pub(super) fn admit_all(&self, requests: &[Bytes], timeout: Option<Duration>) -> Result<(), Refusal> {
         let was_empty = self.open().count == 0;
-        match self.admit(requests, timeout) {
-            (_, None) => Ok(()),
-            (admitted, Some(_)) if was_empty => {
-                self.open.fetch_add(Weight::of(requests.split_at(admitted).1).packed(), Relaxed);
-                Ok(())
-            }
-            (admitted, Some(refusal)) => {
-                self.ended(Weight::of(requests.split_at(admitted).0));
-                Err(refusal)
-            }
+        let (admitted, Some(refusal)) = self.admit(requests, timeout) else { return Ok(()) };
+        let (taken, refused) = requests.split_at(admitted);
+        if was_empty {
+            self.resumed(Weight::of(refused));
+            return Ok(());
         }
+        self.ended(Weight::of(taken));
+        Err(refusal)
     }
 
     /// Requests of this weight, which had ended, are open again: they were admitted once.

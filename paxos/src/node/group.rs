@@ -135,7 +135,7 @@ impl Group {
         let burst = Burst::new(count, reply, Trace::of(self.id(), self.node(), &commands));
         let (admitted, refusal) = self.0.admissions.commands.admit(&commands, timeout);
         if let Some(refusal) = refusal {
-            burst.set_from(admitted, &Err(self.0.refused(refusal, count - admitted)));
+            burst.set_from(admitted, Err(self.0.refused(refusal, count - admitted)));
             commands.truncate(admitted);
         }
         if !commands.is_empty() {
@@ -225,12 +225,8 @@ impl Group {
         let asked = self.ask_group(|reply| Event::Transfer { to, reply });
         let shared = self.0.clone();
         async move {
-            match asked {
-                Ok(result) => {
-                    result.await.unwrap_or_else(|_| Err(TransferError::Stopped(shared.stop_reason())))
-                }
-                Err(retry_after) => Err(TransferError::Overloaded { retry_after }),
-            }
+            let answer = asked.map_err(|retry_after| TransferError::Overloaded { retry_after })?;
+            answer.await.map_err(|_| TransferError::Stopped(shared.stop_reason()))?
         }
     }
 
@@ -240,10 +236,9 @@ impl Group {
         &self,
         event: impl FnOnce(Responder<T>) -> Event,
     ) -> Result<oneshot::Receiver<T>, Duration> {
-        let Some((ask, answer)) = self.0.responders.take() else {
-            return Err(self.0.admissions.commands.retry_after());
-        };
-        self.0.tell(event(ask));
+        let (reply, answer) =
+            self.0.responders.take().ok_or_else(|| self.0.admissions.commands.retry_after())?;
+        self.0.tell(event(reply));
         Ok(answer)
     }
 
@@ -282,12 +277,8 @@ impl Group {
         });
         let shared = self.0.clone();
         async move {
-            match asked {
-                Ok(outcome) => {
-                    outcome.await.unwrap_or_else(|_| Err(ChangeError::Stopped(shared.stop_reason())))
-                }
-                Err(retry_after) => Err(ChangeError::Overloaded { retry_after }),
-            }
+            let answer = asked.map_err(|retry_after| ChangeError::Overloaded { retry_after })?;
+            answer.await.map_err(|_| ChangeError::Stopped(shared.stop_reason()))?
         }
     }
 

@@ -69,7 +69,7 @@ impl UserRequest {
         match self {
             Self::Propose { .. } => 1,
             Self::ProposeAll { commands, .. } => commands.len(),
-            Self::Read(request) => request.queries.weight().count,
+            Self::Read(request) => request.queries.all().len(),
         }
     }
 }
@@ -93,12 +93,10 @@ impl Reply {
 
     pub(super) fn send(self, outcome: Outcome) {
         match self {
-            Self::One(reply, _) => {
-                // Nobody listens any more: fine.
-                let _ = reply.send(outcome);
-            }
-            Self::Callback(callback, _) => callback.call(outcome),
-            Self::Burst { burst, position } => burst.set(position, outcome),
+            // Nobody listens any more: fine.
+            Self::One(reply, _) => drop(reply.send(outcome)),
+            Self::Callback(mut callback, _) => callback.call(outcome),
+            Self::Burst { burst, position } => lock(&burst.outcomes)[position] = outcome,
         }
     }
 }
@@ -111,11 +109,7 @@ impl Callback {
         Self(Some(done))
     }
 
-    fn call(mut self, outcome: Outcome) {
-        self.call_once(outcome);
-    }
-
-    fn call_once(&mut self, outcome: Outcome) {
+    fn call(&mut self, outcome: Outcome) {
         if let Some(done) = self.0.take()
             && let Err(why) = caught("the callback of a proposal panicked", || done(outcome))
         {
@@ -126,7 +120,7 @@ impl Callback {
 
 impl Drop for Callback {
     fn drop(&mut self) {
-        self.call_once(Err(ProposeError::Unknown));
+        self.call(Err(ProposeError::Unknown));
     }
 }
 
@@ -146,23 +140,9 @@ impl Burst {
         })
     }
 
-    fn set(&self, position: usize, outcome: Outcome) {
-        let mut outcomes = lock(&self.outcomes);
-        if let Some(place) = outcomes.get_mut(position) {
-            *place = outcome;
-        }
-    }
-
-    pub(super) fn set_all(&self, outcome: &Outcome) {
-        self.set_from(0, outcome);
-    }
-
     /// Sets the outcome of the command at this position and of all behind it.
-    pub(super) fn set_from(&self, position: usize, outcome: &Outcome) {
-        let mut outcomes = lock(&self.outcomes);
-        if let Some(places) = outcomes.get_mut(position..) {
-            places.fill(outcome.clone());
-        }
+    pub(super) fn set_from(&self, position: usize, outcome: Outcome) {
+        lock(&self.outcomes)[position..].fill(outcome);
     }
 }
 

@@ -77,8 +77,7 @@ impl Shared {
         if refusal == Refusal::Stopped {
             ProposeError::Stopped(self.stop_reason())
         } else {
-            let retry_after = self.admissions.commands.retry_after();
-            ProposeError::Overloaded { retry_after }
+            ProposeError::Overloaded { retry_after: self.admissions.commands.retry_after() }
         }
     }
 
@@ -101,7 +100,7 @@ impl Shared {
             }
             UserRequest::ProposeAll { commands, burst, .. } => {
                 self.admissions.commands.ended(Weight::of(&commands));
-                burst.set_all(&Err(self.refused(Refusal::Stopped, commands.len())));
+                burst.set_from(0, Err(self.refused(Refusal::Stopped, commands.len())));
             }
             UserRequest::Read(read) => {
                 self.admissions.reads.ended(read.queries.weight());
