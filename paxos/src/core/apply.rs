@@ -16,32 +16,29 @@ use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, ProposalId, Slo
 /// How far the state machine is.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Applying {
-    /// The last entry handed to the state machine.
-    applied: Slot,
     /// Which command of each node comes next; others are copies.
     origins: Origins,
     /// The running hash over all that was handed out.
     pub(super) history: History,
     /// The store does not give back what it must hold, or it holds what cannot be: nothing more is applied.
     is_stuck: bool,
-    /// The machine is away.
-    is_held: bool,
+    /// The state machine is being restored.
+    pub(super) is_held: bool,
     /// Other nodes whose users' commands this leader has applied: they are waited for there.
-    awaited_at: Vec<NodeId>,
+    pub(super) awaited_at: Vec<NodeId>,
 }
 
 impl Applying {
     /// Of a replica that goes on from this snapshot, or from the beginning.
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
-        let history = match upto {
-            Slot::ZERO => History::new(group),
-            slot => History::after(Checkpoint { slot, hash }),
-        };
-        Self { applied: upto, origins, history, is_stuck: false, is_held: false, awaited_at: Vec::new() }
+        let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
+        let history = History::after(Checkpoint { slot: upto, hash });
+        Self { origins, history, is_stuck: false, is_held: false, awaited_at: Vec::new() }
     }
 
+    /// The last entry handed to the state machine.
     pub(super) const fn applied(&self) -> Slot {
-        self.applied
+        self.history.latest().slot
     }
 
     /// Which command of each node comes next.
@@ -53,26 +50,10 @@ impl Applying {
         !self.is_stuck && !self.is_held
     }
 
-    /// The machine is away, or back.
-    pub(super) const fn hold(&mut self, is_held: bool) {
-        self.is_held = is_held;
-    }
-
-    /// Nothing can be applied any more.
-    pub(super) const fn give_up(&mut self) {
-        self.is_stuck = true;
-    }
-
     /// Goes on from a snapshot.
     pub(super) fn install(&mut self, upto: Slot, origins: Origins, hash: u64) {
-        self.applied = upto;
         self.origins = origins;
         self.history = History::after(Checkpoint { slot: upto, hash });
-    }
-
-    /// Other nodes where users wait for what was applied since this was asked last.
-    pub(super) fn take_awaited(&mut self) -> impl Iterator<Item = NodeId> {
-        self.awaited_at.drain(..)
     }
 }
 
@@ -80,33 +61,28 @@ impl Base {
     /// Hands out the entry of the next slot, which is chosen. False if it cannot be.
     pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) -> bool {
         let mut chosen = ChosenEntry { slot, ballot: Ballot::ZERO, commands: Vec::new() };
+        let without_token = |command| ChosenCommand { command, token: None };
         match accepted.entry.kind {
             EntryKind::Noop => {}
             EntryKind::Membership => self.log.forget_memberships_below(slot),
-            EntryKind::Commands => match batch::decode_as(&accepted.entry.payload, ChosenCommand::unanswered)
-            {
+            EntryKind::Commands => match batch::decode_as(&accepted.entry.payload, without_token) {
                 Ok((ballot, mut commands)) => {
                     if commands.iter().any(|chosen| self.is_forged(chosen.command.id)) {
-                        self.applying.give_up();
-                        self.alarm(Alarm::LifeReused { slot });
+                        self.stop_applying(Alarm::LifeReused { slot });
                         return false;
                     }
                     commands.retain_mut(|chosen| {
                         let counts = self.applying.origins.admit(chosen.command.id);
                         if counts {
-                            chosen.token = self.whose(chosen.command.id);
+                            chosen.token = self.waiting_user(chosen.command.id);
                         }
                         counts
                     });
                     (chosen.ballot, chosen.commands) = (ballot, commands);
                 }
-                Err(error) => {
-                    let detail = error.to_string();
-                    self.alarm(Alarm::Malformed { slot, detail });
-                }
+                Err(error) => self.alarm(Alarm::Malformed { slot, detail: error.to_string() }),
             },
         }
-        self.applying.applied = slot;
         // Own commands that are done make room for others on the way to the leader, and a node that leaves waits for the
         // last of them.
         let makes_room = !self.leads() && self.requests.proposals.has_unforwarded();
@@ -116,6 +92,12 @@ impl Base {
         true
     }
 
+    /// Nothing can be applied any more, for this reason.
+    pub(super) fn stop_applying(&mut self, why: Alarm) {
+        self.applying.is_stuck = true;
+        self.alarm(why);
+    }
+
     /// Whether this is a command of this node's present life that it never proposed.
     fn is_forged(&self, id: ProposalId) -> bool {
         let own = id.node == self.identity.node && id.incarnation == self.incarnation;
@@ -123,7 +105,7 @@ impl Base {
     }
 
     /// The user of this node who waits for this command, if any.
-    fn whose(&mut self, id: ProposalId) -> Option<Token> {
+    fn waiting_user(&mut self, id: ProposalId) -> Option<Token> {
         if id.node != self.identity.node {
             if self.leads() && !self.applying.awaited_at.contains(&id.node) {
                 self.applying.awaited_at.push(id.node);
@@ -136,7 +118,7 @@ impl Base {
     /// Which command of each node comes next when everything up to `upto` is applied; `None` while part of that is not in
     /// memory.
     pub(super) fn origins_upto(&self, upto: Slot) -> Option<Origins> {
-        let from = self.applying.applied.next();
+        let from = self.applying.applied().next();
         if from < self.log.first_in_memory() {
             return None;
         }

@@ -28,7 +28,7 @@ use super::{
     next::Next,
     report::{Checkpoint, Holding},
 };
-use crate::types::{Ballot, Entry, GroupId, Incarnation, Quarantine, Slot};
+use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
 
 /// Every so many slots the hash is remembered, and so many of them.
 const CHECKPOINT_SLOTS: u64 = 32;
@@ -45,12 +45,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Of a replica that has everything from the first slot on.
-    pub(super) const fn new(group: GroupId) -> Self {
-        Self::after(Checkpoint { slot: Slot::ZERO, hash: hash::begin(group) })
-    }
-
-    /// Of a replica that goes on from a snapshot.
+    /// Of a replica that goes on from a snapshot, or from the beginning.
     pub(super) const fn after(latest: Checkpoint) -> Self {
         Self { latest, earlier: VecDeque::new(), differed_from: None }
     }
@@ -76,9 +71,7 @@ impl History {
 
     /// The hash at a slot; unknown if it is not remembered.
     pub(super) fn at(&self, slot: Slot) -> Checkpoint {
-        let mut known = self.earlier.iter().chain([&self.latest]);
-        let found = known.find(|checkpoint| checkpoint.slot == slot);
-        found.copied().unwrap_or_default()
+        self.newest_upto(slot).filter(|checkpoint| checkpoint.slot == slot).unwrap_or_default()
     }
 
     /// The newest slot that is remembered and not above this one.

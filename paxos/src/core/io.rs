@@ -358,10 +358,3 @@ pub struct ChosenCommand {
     /// The proposal of this node's user that this command is, if any still waits: its reply goes there.
     pub token: Option<Token>,
 }
-
-impl ChosenCommand {
-    /// A command that nobody here waits for, as far as is known.
-    pub(super) const fn unanswered(command: Command) -> Self {
-        Self { command, token: None }
-    }
-}

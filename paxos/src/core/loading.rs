@@ -33,21 +33,10 @@ impl Loading {
         self.open.is_none() && self.waiting.is_empty()
     }
 
-    pub(super) const fn is_for_apply(&self) -> bool {
-        matches!(self.open, Some((_, Purpose::Apply)))
-    }
-
     /// What is being read is of no use any more: the state machine goes on from a snapshot.
     pub(super) const fn forget(&mut self) {
         if let Some((_, purpose)) = &mut self.open {
             *purpose = Purpose::Nothing;
-        }
-    }
-
-    fn wait_for(&mut self, peer: NodeId, first: Slot, upto: Slot) {
-        let is_known = self.waiting.iter().any(|(known, ..)| *known == peer);
-        if !is_known && self.waiting.len() < MAX_SERVED_PEERS {
-            self.waiting.push_back((peer, first, upto));
         }
     }
 }
@@ -62,8 +51,10 @@ impl Base {
         }
         self.note_reader(from, first.previous(), false);
         if first < self.log.first_in_memory() {
-            if self.can_teach(from, first) {
-                self.loading.wait_for(from, first, upto);
+            let waiting = &self.loading.waiting;
+            let may_wait = waiting.len() < MAX_SERVED_PEERS && waiting.iter().all(|(peer, ..)| *peer != from);
+            if self.can_teach(from, first) && may_wait {
+                self.loading.waiting.push_back((from, first, upto));
             }
             return;
         }
@@ -80,8 +71,7 @@ impl Base {
 
     /// Whether the store holds this slot. If not, the peer is told: that there is a snapshot, or that it has to ask another.
     fn can_teach(&mut self, peer: NodeId, first: Slot) -> bool {
-        let is_trimmed = first <= self.log.trimmed();
-        if is_trimmed {
+        if first <= self.log.trimmed() {
             self.offer_snapshot(peer, first);
         } else if self.log.damage.has(first) {
             self.teach_nothing(peer, first);
@@ -125,7 +115,7 @@ impl Base {
 
     /// Whether the state machine is away, or old entries are still on their way to it from the store, or will never come.
     pub(super) const fn is_replaying(&self) -> bool {
-        !self.applying.may_apply() || self.loading.is_for_apply()
+        !self.applying.may_apply() || matches!(self.loading.open, Some((_, Purpose::Apply)))
     }
 
     /// Hands out the next chosen entry. Perhaps a snapshot is due after it.
@@ -193,8 +183,7 @@ impl Base {
                     }
                 }
                 if is_empty && !self.waits_for_repair() {
-                    self.applying.give_up();
-                    self.alarm(Alarm::Missing { slot: first });
+                    self.stop_applying(Alarm::Missing { slot: first });
                 }
             }
         }

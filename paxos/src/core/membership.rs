@@ -49,14 +49,10 @@ impl Base {
     /// Whether this node would be a leader of use. One that still replays its log could not take commands; one that
     /// cannot read it must never lead.
     pub(super) fn could_lead(&self) -> bool {
-        self.is_voter() && !self.is_replaying() && !self.lacks_what_others_may_need()
-    }
-
-    /// Whether this node has lost chosen entries, or the state that they led to, that others may have to learn from it before
-    /// they can go on: then one of them shall lead. Nobody else has use for the entries of a node that is alone.
-    fn lacks_what_others_may_need(&self) -> bool {
-        (self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot())
-            && self.other_members().next().is_some()
+        // Others may have to learn what this node has lost, chosen entries or the state that they led to, before they can go
+        // on: then one of them shall lead. Nobody has use for the entries of a node that is alone.
+        let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
+        self.is_voter() && !self.is_replaying() && (!has_lost || self.other_members().next().is_none())
     }
 
     /// Has the driver reach the members of the latest chosen membership that this node was told of, because one that was only

@@ -84,7 +84,7 @@ impl From<Change> for Input {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Peer {
     alive: Option<bool>,
     /// The last beat, and when it came.
@@ -140,17 +140,6 @@ impl WallClock {
 }
 
 impl Peer {
-    const fn new(now: Time) -> Self {
-        Self {
-            alive: None,
-            last: None,
-            quiet_since: now,
-            round_trip: None,
-            takes_announcements: false,
-            announced: None,
-        }
-    }
-
     /// Its life is over, as far as anybody can tell: the next one may be of another release.
     fn fell_silent(&mut self) {
         self.alive = Some(false);
@@ -179,10 +168,10 @@ impl Peers {
     /// Watches these nodes from now on, and no others.
     pub fn watch(&mut self, nodes: impl IntoIterator<Item = NodeId>, now: Time) {
         let mut before = core::mem::take(&mut self.watched);
-        self.watched = nodes
-            .into_iter()
-            .map(|node| (node, before.remove(&node).unwrap_or_else(|| Peer::new(now))))
-            .collect();
+        for node in nodes {
+            let peer = before.remove(&node).unwrap_or(Peer { quiet_since: now, ..Peer::default() });
+            self.watched.insert(node, peer);
+        }
     }
 
     /// A beat has come in. Old ones and those of nodes that are not watched say nothing.

@@ -22,7 +22,7 @@ const MAX_DOUBLINGS: u32 = 7;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetching {
     /// Peers that have trimmed what is missing here, and as of which slot they have a snapshot.
-    offers: BTreeMap<NodeId, Slot>,
+    pub(super) offers: BTreeMap<NodeId, Slot>,
     open: Option<Fetch>,
     /// Who was asked last for a snapshot in the place of the own ones that are lost.
     sought: Option<NodeId>,
@@ -40,21 +40,6 @@ pub(super) struct Fetching {
 impl Fetching {
     pub(super) const fn is_open(&self) -> bool {
         self.open.is_some()
-    }
-
-    pub(super) fn has_offer_of(&self, peer: NodeId) -> bool {
-        self.offers.contains_key(&peer)
-    }
-
-    pub(super) fn forget_offers(&mut self) {
-        if !self.offers.is_empty() {
-            self.offers.clear();
-        }
-    }
-
-    /// Whether the snapshot as of this slot is being fetched.
-    pub(super) fn fetches(&self, upto: Slot) -> bool {
-        self.open.as_ref().is_some_and(|fetch| fetch.upto == upto)
     }
 }
 
@@ -100,21 +85,18 @@ impl Fetch {
 impl Base {
     /// A peer has trimmed what this node asked it for.
     pub(crate) fn on_trimmed(&mut self, from: NodeId, snapshot: Slot) {
+        let is_ahead = snapshot > self.log.chosen();
         if self.config.snapshots {
             self.on_damaged_trimmed(from, snapshot);
-        }
-        if snapshot <= self.log.chosen() {
-            return;
-        }
-        if self.config.snapshots {
-            self.catch_up.fetching.offers.insert(from, snapshot);
-            self.catch_up.missing.pass_over(from);
-        } else {
-            let is_known = self.stranded().is_some();
-            self.catch_up.fetching.stranded = snapshot;
-            if !is_known {
+            if is_ahead {
+                self.catch_up.fetching.offers.insert(from, snapshot);
+                self.catch_up.missing.pass_over(from);
+            }
+        } else if is_ahead {
+            if self.stranded().is_none() {
                 self.alarm(Alarm::Stranded { peer: from, snapshot });
             }
+            self.catch_up.fetching.stranded = snapshot;
         }
     }
 
@@ -131,12 +113,13 @@ impl Base {
     }
 
     /// All peers that were asked for entries have trimmed them or are silent: fetches one's snapshot. False if none was
-    /// offered that is of use, or it is too early.
-    pub(crate) fn begin_fetch(&mut self) -> bool {
+    /// offered that is of use, or it is too early. `for_damage` are further offers, of peers that were asked for repairs.
+    pub(super) fn begin_fetch(&mut self, for_damage: BTreeMap<NodeId, Slot>) -> bool {
         if self.now < self.catch_up.fetching.not_before {
             return false;
         }
         let mut offers = core::mem::take(&mut self.catch_up.fetching.offers);
+        offers.extend(for_damage);
         offers.retain(|_, upto| self.is_wanted(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
         let Fetching { failed, partial, .. } = &self.catch_up.fetching;
@@ -153,15 +136,6 @@ impl Base {
         self.catch_up.fetching.open = Some(Fetch::new(peer, upto, bytes));
         self.ask_for_chunk();
         true
-    }
-
-    /// As [`begin_fetch`](Self::begin_fetch), of these offers, too.
-    pub(crate) fn fetch_one_of(&mut self, offers: BTreeMap<NodeId, Slot>) -> bool {
-        if self.now < self.catch_up.fetching.not_before {
-            return false;
-        }
-        self.catch_up.fetching.offers.extend(offers);
-        self.begin_fetch()
     }
 
     /// Asks the peers, one after the other, for a snapshot that reaches the log, if none of the own ones does any more.
@@ -278,7 +252,7 @@ impl Base {
 
     /// There will be no such snapshot here, of this node's own or of a peer's.
     pub(crate) fn on_snapshot_failed(&mut self, upto: Slot) {
-        if self.catch_up.fetching.fetches(upto) {
+        if self.catch_up.fetching.open.as_ref().is_some_and(|fetch| fetch.upto == upto) {
             self.fail_fetch();
         }
         self.end_saving(upto);
@@ -368,11 +342,8 @@ impl Base {
     fn end_covered_proposals(&mut self, slot: Slot) {
         let next = self.applying.origins().next(self.identity.node, self.incarnation);
         if next == 0 || next > self.requests.proposals.end() {
-            self.applying.give_up();
-            return self.alarm(Alarm::LifeReused { slot });
+            return self.stop_applying(Alarm::LifeReused { slot });
         }
-        for token in self.requests.proposals.covered(next) {
-            self.outputs.push_back(Output::Unknown { token });
-        }
+        self.outputs.extend(self.requests.proposals.covered(next).map(|token| Output::Unknown { token }));
     }
 }

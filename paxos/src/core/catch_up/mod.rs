@@ -93,7 +93,7 @@ impl CatchUp {
     }
 }
 
-/// Asking.
+/// Missing entries.
 impl Base {
     /// Asks peers, or the store, for what is missing.
     pub(super) fn catch_up(&mut self) -> Next {
@@ -104,10 +104,7 @@ impl Base {
         self.load_from_store();
         next
     }
-}
 
-/// Learning.
-impl Base {
     /// A peer teaches a run of chosen entries. Returns the slots that are chosen now, and whether an entry differed from
     /// what was held here: then somebody leads at a higher ballot.
     pub(super) fn on_learned(
@@ -164,7 +161,7 @@ impl Base {
         let mut peer = self.next_to_ask();
         if peer.is_none() {
             self.catch_up.missing.begin_anew();
-            if self.begin_fetch() {
+            if self.begin_fetch(BTreeMap::new()) {
                 return;
             }
             peer = self.next_to_ask();
@@ -179,7 +176,9 @@ impl Base {
     /// What is missing has come: for more, all peers are asked again.
     fn seek_anew(&mut self) {
         self.catch_up.missing.begin_anew();
-        self.catch_up.fetching.forget_offers();
+        if !self.catch_up.fetching.offers.is_empty() {
+            self.catch_up.fetching.offers.clear();
+        }
     }
 
     /// The next peer that may hold what is missing: whoever announced it, the leader, then all others in turn.
@@ -189,7 +188,7 @@ impl Base {
         let leader = self.leader().map(|ballot| ballot.node);
         let first = [source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
-            members.contains(peer) && !missing.tried.contains(peer) && !fetching.has_offer_of(*peer)
+            members.contains(peer) && !missing.tried.contains(peer) && !fetching.offers.contains_key(peer)
         };
         first.chain(members.iter().copied()).find(untried)
     }
@@ -243,7 +242,7 @@ impl Base {
         if untried.is_none() {
             self.catch_up.damaged.tried.clear();
             let offers = core::mem::take(&mut self.catch_up.offers);
-            if !offers.is_empty() && self.fetch_one_of(offers) {
+            if !offers.is_empty() && self.begin_fetch(offers) {
                 self.catch_up.damaged.open = Some((peer, again_at));
                 return Next::Stay;
             }

@@ -115,7 +115,7 @@ impl Leader {
     pub(super) fn end(mut self, base: &mut Base) {
         self.give_up_change(base);
         self.give_up_reads(base);
-        drop(base.applying.take_awaited());
+        base.applying.awaited_at.clear();
     }
 
     pub(super) const fn ballot(&self) -> Ballot {

@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use self::taking::Taking;
+use self::taking::AppliedBytes;
 use super::{Base, io::Output, message::Message};
 use crate::types::{NodeId, Slot, Time};
 
@@ -23,7 +23,16 @@ const MAX_READERS: usize = 64;
 pub(super) struct Snapshots {
     /// As of which slot the newest durable one of this node is.
     newest: Slot,
-    taking: Taking,
+    /// The one that the driver is saving.
+    saving: Option<Slot>,
+    /// As of which slot the last one was begun, successfully or not, and how many bytes had been applied then.
+    begun: Slot,
+    begun_bytes: u64,
+    /// So many bytes are applied before the next one, at least.
+    pub(super) gap: u64,
+    /// A user asked for one.
+    is_wanted: bool,
+    applied: AppliedBytes,
     is_trim_paused: bool,
     /// Something has happened after which there may be more to trim.
     is_trim_due: bool,
@@ -52,15 +61,20 @@ pub(super) struct Laggard {
 
 impl Snapshots {
     pub(super) fn new(newest: Slot, is_trim_due: bool) -> Self {
-        let mut snapshots = Self { is_trim_due, ..Self::default() };
-        snapshots.begin_after(newest);
-        snapshots
+        Self { newest, begun: newest, is_trim_due, ..Self::default() }
     }
 
     /// This node goes on from a snapshot.
     pub(super) fn begin_after(&mut self, newest: Slot) {
         self.newest = newest;
-        self.taking.begin_after(newest);
+        self.count_from(newest);
+    }
+
+    /// Entries and bytes count towards the next snapshot from this slot on.
+    fn count_from(&mut self, slot: Slot) {
+        self.begun = slot;
+        self.begun_bytes = self.applied.total;
+        self.is_wanted = false;
     }
 
     pub(super) const fn newest(&self) -> Slot {
@@ -76,10 +90,6 @@ impl Snapshots {
     /// There may be more to trim.
     pub(super) const fn trim_soon(&mut self) {
         self.is_trim_due = true;
-    }
-
-    pub(super) const fn leave_gap(&mut self, bytes: u64) {
-        self.taking.gap = bytes;
     }
 
     pub(super) const fn pause_trimming(&mut self, is_paused: bool) {
@@ -116,7 +126,7 @@ impl Base {
     fn trim_limit(&self, peers: &[Laggard]) -> Slot {
         let newest = self.snapshots.newest;
         let by_entries = Slot(newest.0.saturating_sub(self.config.keep_entries));
-        let by_bytes = self.snapshots.taking.applied.behind(newest, self.config.keep_bytes);
+        let by_bytes = self.snapshots.applied.behind(newest, self.config.keep_bytes);
         let limit = by_entries.max(by_bytes).min(newest);
         let mut needed = limit;
         let mut wait_for = |has: Slot| {
@@ -157,14 +167,12 @@ impl Base {
             }
         }
         let reader = readers.entry(peer).or_default();
-        reader.has = has;
-        reader.heard_at = now;
-        reader.fetches = fetches;
+        *reader = Reader { has, heard_at: now, fetches, ..*reader };
     }
 
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
         let newest = self.snapshots.newest;
-        if newest < upto && upto <= self.applying.applied() && !self.snapshots.taking.is_saving() {
+        if newest < upto && upto <= self.applying.applied() && self.snapshots.saving.is_none() {
             // The peer has lost all that would do. It asks again, and then there is one.
             return self.on_take_snapshot();
         }

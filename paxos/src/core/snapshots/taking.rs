@@ -10,38 +10,10 @@ use crate::types::{ChosenMembership, Slot};
 /// How many points of the log are remembered for keeping a tail of so many bytes; the tail is that exact.
 const TAIL_POINTS: usize = 32;
 
-/// The snapshots that this node takes of its own state.
-#[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Taking {
-    /// The one that the driver is saving.
-    saving: Option<Slot>,
-    /// As of which slot the last one was begun, well or not, and how many bytes had been applied then.
-    begun: Slot,
-    begun_bytes: u64,
-    /// So many bytes are applied before the next one, at least.
-    pub(super) gap: u64,
-    /// A user asked for one.
-    is_wanted: bool,
-    pub(super) applied: AppliedBytes,
-}
-
-impl Taking {
-    /// Of a node that has a snapshot as of this slot, its own or a peer's.
-    pub(super) fn begin_after(&mut self, newest: Slot) {
-        self.begun = newest;
-        self.begun_bytes = self.applied.total;
-        self.is_wanted = false;
-    }
-
-    pub(super) const fn is_saving(&self) -> bool {
-        self.saving.is_some()
-    }
-}
-
 /// How many bytes of entries were applied up to which slot, at some points of the log.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct AppliedBytes {
-    total: u64,
+    pub(super) total: u64,
     points: VecDeque<(Slot, u64)>,
 }
 
@@ -59,44 +31,41 @@ impl AppliedBytes {
 
     /// A slot with at least so many bytes between it and `upto`; [`Slot::ZERO`] if none is known.
     pub(super) fn behind(&self, upto: Slot, bytes: u64) -> Slot {
-        let at = |limit: &dyn Fn(&(Slot, u64)) -> bool| {
-            self.points.iter().rev().find(|point| limit(point)).copied()
-        };
-        let Some((_, total)) = at(&|(slot, _)| *slot <= upto) else {
+        let Some((_, total)) = self.points.iter().rfind(|(slot, _)| *slot <= upto) else {
             return Slot::ZERO;
         };
-        at(&|(_, before)| before + bytes <= total).map_or(Slot::ZERO, |(slot, _)| slot)
+        self.points.iter().rfind(|(_, before)| before + bytes <= *total).map_or(Slot::ZERO, |(slot, _)| *slot)
     }
 }
 
 impl Base {
     /// An entry of this size was applied.
     pub(crate) fn count_applied(&mut self, slot: Slot, bytes: usize) {
-        self.snapshots.taking.applied.add(slot, bytes, self.config.keep_bytes);
+        self.snapshots.applied.add(slot, bytes, self.config.keep_bytes);
         self.take_snapshot_if_due();
     }
 
     pub(crate) fn on_take_snapshot(&mut self) {
-        self.snapshots.taking.is_wanted = true;
+        self.snapshots.is_wanted = true;
         self.take_snapshot_if_due();
     }
 
     fn take_snapshot_if_due(&mut self) {
         let applied = self.applying.applied();
-        let taking = &mut self.snapshots.taking;
-        if !self.config.snapshots || taking.is_saving() {
+        let own = &mut self.snapshots;
+        if !self.config.snapshots || own.saving.is_some() {
             return;
         }
-        if applied <= self.snapshots.newest {
-            taking.is_wanted = false;
+        if applied <= own.newest {
+            own.is_wanted = false;
             return;
         }
-        let entries = applied.since(taking.begun);
-        let bytes = taking.applied.total - taking.begun_bytes;
+        let entries = applied.since(own.begun);
+        let bytes = own.applied.total - own.begun_bytes;
         let reached = |count: u64, limit: u64| limit > 0 && count >= limit;
-        let due = bytes >= taking.gap
+        let due = bytes >= own.gap
             && (reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes));
-        if !taking.is_wanted && (!due || self.is_newest_fetched()) {
+        if !own.is_wanted && (!due || self.is_newest_fetched()) {
             return;
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
@@ -112,9 +81,8 @@ impl Base {
             origins: if forgets { Origins::default() } else { self.applying.origins().clone() },
             hash: self.applying.history.latest().hash,
         };
-        let taking = &mut self.snapshots.taking;
-        taking.saving = Some(applied);
-        taking.begin_after(applied);
+        self.snapshots.saving = Some(applied);
+        self.snapshots.count_from(applied);
         self.outputs.push_back(Output::TakeSnapshot(header));
         if planted::is("trim_before_snapshot") {
             self.snapshots.note_newest(applied);
@@ -123,9 +91,8 @@ impl Base {
 
     /// Whether a snapshot that has everything up to `slot` is about to be taken here.
     pub(crate) fn is_about_to_cover(&self, slot: Slot) -> bool {
-        let taking = &self.snapshots.taking;
-        let is_wanted = taking.is_wanted && slot <= self.applying.applied();
-        self.config.snapshots && (is_wanted || taking.saving.is_some_and(|saving| slot <= saving))
+        let is_wanted = self.snapshots.is_wanted && slot <= self.applying.applied();
+        self.config.snapshots && (is_wanted || self.snapshots.saving.is_some_and(|saving| slot <= saving))
     }
 
     /// Whether a peer is about to have the newest snapshot. Then another one waits, for a bounded stretch of the log: the
@@ -146,7 +113,7 @@ impl Base {
 
     /// The snapshot that was being saved is done, or will never be: the next one may be.
     pub(crate) fn end_saving(&mut self, upto: Slot) {
-        self.snapshots.taking.saving.take_if(|saving| *saving == upto);
+        self.snapshots.saving.take_if(|saving| *saving == upto);
         self.take_snapshot_if_due();
     }
 }
