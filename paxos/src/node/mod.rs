@@ -375,13 +375,14 @@ impl Node {
     /// return another node may use the store.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.hand_groups_over().await;
-        self.is_down = true;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
         for served in groups.into_values() {
             let _ = served.ended.await;
         }
         self.workers.close().await;
+        // If this future is dropped before, dropping the node closes the transport.
+        self.is_down = true;
         self.environment.transport.close().await;
         let closed = self.environment.storage.close().await;
         tracing::info!(node = %self.environment.identity.node, "node stopped");

@@ -196,9 +196,7 @@ impl Worker {
         self.turn.looked = Instant::now();
         self.turn.now = self.environment.clock.time_of(self.turn.looked);
         // Before the first mail for them.
-        while let Some(newcomer) = next_of(&mut self.newcomers) {
-            self.admit(Some(newcomer));
-        }
+        self.admit_newcomers();
         if let Some(mail) = first_mail {
             self.take_mail(mail);
         }
@@ -217,6 +215,12 @@ impl Worker {
             busy.rotate_left(1);
         }
         self.busy = busy;
+    }
+
+    fn admit_newcomers(&mut self) {
+        while let Some(newcomer) = next_of(&mut self.newcomers) {
+            self.admit(Some(newcomer));
+        }
     }
 
     /// A group has its turns here from now on; or no more will come.
@@ -260,7 +264,12 @@ impl Worker {
             && let Some((group, request)) = self.taken_request.take().or_else(|| next_of(&mut self.requests))
         {
             room = room.saturating_sub(request.count());
-            match self.seat_of(&group) {
+            let seat = self.seat_of(&group).or_else(|| {
+                // Another thread may have added the group since this turn began.
+                self.admit_newcomers();
+                self.seat_of(&group)
+            });
+            match seat {
                 Some(seat) => self.include(seat, |driver, turn| {
                     driver.take_request(turn, request);
                     Ok(())

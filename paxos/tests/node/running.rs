@@ -58,6 +58,20 @@ async fn shutdown_answers_everything_and_closes_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cancelled_shutdown_still_closes_the_transport() {
+    let (network, config) = (Network::default(), Config { max_hand_over: Duration::ZERO, ..config() });
+    let node = Node::spawn(config, Disk::new(1), network.transport()).await.unwrap();
+    node.add_group(GROUP, members([1]), List::default()).await.unwrap();
+    tokio::select! {
+        biased;
+        _ = node.shutdown() => panic!("it waits for its group"),
+        () = async {} => assert!(network.is_open(1)),
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!network.is_open(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn groups_may_be_added_in_any_order_and_before_their_peers_know_them() {
     let cluster = Cluster::start().await;
     let late = GroupId(7);

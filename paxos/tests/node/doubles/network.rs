@@ -63,6 +63,11 @@ impl Network {
         lock(&self.0).particular.insert(pair, address.into());
     }
 
+    /// Whether a node's transport has been started and not closed.
+    pub(crate) fn is_open(&self, node: u64) -> bool {
+        lock(&self.0).inboxes.contains_key(&NodeId(node))
+    }
+
     /// How many messages of replicas have been sent.
     pub(crate) fn messages(&self) -> u64 {
         lock(&self.0).messages
