@@ -222,7 +222,7 @@ impl Base {
     pub(super) fn rest_with_leader(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
         let is_in_step = self.log.chosen() >= chosen && self.has_nothing_to_do();
         if self.leader() == Some(ballot) && is_in_step && self.nodes.is_alive(ballot.node) {
-            self.following.election_at = None;
+            self.wait_until(None);
             self.send(ballot.node, Message::Rests { ballot, round });
         }
     }

@@ -23,9 +23,9 @@ pub(super) struct Applying {
     /// The store does not give back what it must hold, or it holds what cannot be: nothing more is applied.
     is_stuck: bool,
     /// The state machine is being restored.
-    pub(super) is_held: bool,
+    is_held: bool,
     /// Other nodes whose users' commands this leader has applied: they are waited for there.
-    pub(super) awaited_at: Vec<NodeId>,
+    awaited_at: Vec<NodeId>,
 }
 
 impl Applying {
@@ -34,6 +34,16 @@ impl Applying {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
         let history = History::after(Checkpoint { slot: upto, hash });
         Self { origins, history, is_stuck: false, is_held: false, awaited_at: Vec::new() }
+    }
+
+    /// The state machine is being restored, or is back.
+    pub(super) const fn hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
+    }
+
+    /// Other nodes where users wait for what was applied since the last call.
+    pub(super) fn take_awaited(&mut self) -> impl Iterator<Item = NodeId> {
+        self.awaited_at.drain(..)
     }
 
     /// The last entry handed to the state machine.

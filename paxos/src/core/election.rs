@@ -125,7 +125,7 @@ impl Candidate {
     ) -> Next {
         if self.promises.take(from, chosen, base.log.chosen(), reported) {
             self.ask_again_at = base.ask_again_at();
-            base.following.election_at = Some(patience);
+            base.wait_until(Some(patience));
         }
         base.log.note_watermark(from.0, chosen);
         self.conclude(base)
@@ -165,7 +165,7 @@ impl Candidate {
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let waits = self.promises.has(base.identity.node);
-        let election_at = base.following.election_at.unwrap_or(self.ask_again_at);
+        let election_at = base.election_at().unwrap_or(self.ask_again_at);
         waits.then_some(self.ask_again_at.min(election_at))
     }
 }

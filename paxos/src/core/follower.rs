@@ -17,7 +17,7 @@ pub(super) struct Following {
     leader: Option<Ballot>,
     heard_at: Time,
     /// When this node asks for votes if it hears of no leader; `None` while it rests.
-    pub(super) election_at: Option<Time>,
+    election_at: Option<Time>,
     pub(super) granted: Granted,
     rng: Rng,
 }
@@ -86,6 +86,16 @@ impl Base {
     /// Gives the present leader, or a candidate that asks, time.
     pub(super) fn postpone_election(&mut self) {
         self.following.election_at = Some(self.draw_patience());
+    }
+
+    /// When this node asks for votes; never while it rests.
+    pub(super) const fn election_at(&self) -> Option<Time> {
+        self.following.election_at
+    }
+
+    /// Waits for a leader until then; without a time, for as long as it rests.
+    pub(super) const fn wait_until(&mut self, election_at: Option<Time>) {
+        self.following.election_at = election_at;
     }
 
     /// Whether this node has waited long enough for a leader.

@@ -240,7 +240,7 @@ impl Replica {
             Input::SnapshotTaken { upto } => base.on_snapshot_taken(upto),
             Input::SnapshotFailed { upto } => base.on_snapshot_failed(upto),
             Input::SnapshotGap(bytes) => base.snapshots.gap = bytes,
-            Input::HoldApply(is_held) => base.applying.is_held = is_held,
+            Input::HoldApply(is_held) => base.applying.hold(is_held),
             Input::PauseTrimming(is_paused) => base.snapshots.pause_trimming(is_paused),
             Input::HurryTo(nodes) => base.nodes.hurried = nodes,
             Input::SnapshotsOff => base.on_snapshots_off(),

@@ -164,7 +164,7 @@ impl Replica {
         match &self.role {
             Role::Leader(leader) => leader.deadline(&self.base),
             Role::Candidate(candidate) => candidate.deadline(&self.base),
-            Role::Follower | Role::PreVote(_) => self.base.following.election_at,
+            Role::Follower | Role::PreVote(_) => self.base.election_at(),
         }
     }
 }

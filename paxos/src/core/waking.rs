@@ -10,7 +10,7 @@ impl Replica {
     pub const fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_resting(),
-            _ => self.base.following.election_at.is_none(),
+            _ => self.base.election_at().is_none(),
         }
     }
 

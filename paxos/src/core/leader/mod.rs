@@ -115,7 +115,7 @@ impl Leader {
     pub(super) fn end(mut self, base: &mut Base) {
         self.give_up_change(base);
         self.give_up_reads(base);
-        base.applying.awaited_at.clear();
+        base.applying.take_awaited().for_each(drop);
     }
 
     pub(super) const fn ballot(&self) -> Ballot {

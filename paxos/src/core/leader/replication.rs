@@ -220,7 +220,7 @@ impl Leader {
 
     /// Tells the watermark to the peers whose users wait for it, and to all when it has waited long enough.
     pub(crate) fn tell_watermark(&mut self, base: &mut Base) {
-        for node in base.applying.awaited_at.drain(..) {
+        for node in base.applying.take_awaited() {
             self.tell_soon(node);
         }
         if self.delays.tell_at.is_some() {
