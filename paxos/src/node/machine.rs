@@ -78,7 +78,8 @@ impl Run {
         let chosen = Chosen { upto: self.upto, commands: &self.commands };
         let replies = &mut self.replies;
         replies.reserve(chosen.commands.len());
-        caught("apply panicked", || machine.apply(chosen, replies)).map_err(MachineError)??;
+        let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
+        let applied = caught("apply panicked", apply).map_err(MachineError)??;
         if replies.len() != self.commands.len() {
             return Err(MachineError(format!(
                 "apply pushed {} replies for {} commands; it must push exactly one for each",
@@ -86,7 +87,6 @@ impl Run {
                 self.commands.len()
             )));
         }
-        let applied = machine.applied();
         if applied != self.upto {
             return Err(MachineError(format!(
                 "applied() is {applied} after a run up to slot {}; it must be that slot",

@@ -165,13 +165,17 @@ pub(super) fn restore(
     mut machine: Box<dyn StateMachine>,
     cancel: &Cancel,
 ) -> Result<Box<dyn StateMachine>, String> {
-    let inner = store.open(group, upto).map_err(|error| error.to_string())?;
-    let mut from = Cancellable { inner, cancel: cancel.clone() };
-    caught("restore panicked", || machine.restore(upto, &mut from))?.map_err(|error| error.to_string())?;
-    let applied = machine.applied();
-    if applied != upto {
-        return Err(format!("applied() is {applied} after restoring slot {upto}; it must be that slot"));
-    }
+    caught("restore panicked", || {
+        let inner = store.open(group, upto).map_err(|error| error.to_string())?;
+        let mut from = Cancellable { inner, cancel: cancel.clone() };
+        machine.restore(upto, &mut from).map_err(|error| error.to_string())?;
+        match machine.applied() {
+            applied if applied == upto => Ok(()),
+            applied => {
+                Err(format!("applied() is {applied} after restoring slot {upto}; it must be that slot"))
+            }
+        }
+    })??;
     Ok(machine)
 }
 
