@@ -188,6 +188,17 @@ fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
     client.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(client.read(&mut [0]).unwrap(), 0);
     assert_eq!(ask(&mut other, "GET k"), Ok(1));
+
+    // Nor is anything taken for one that has left before its turn.
+    ask::<()>(&mut other, "RPUSH q f").unwrap();
+    ask::<()>(&mut other, "CLIENT PAUSE 600000 WRITE").unwrap();
+    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    assert_eq!(answer(&mut client, "PING", 7), "+PONG\r\n");
+    client.write_all(b"SET k 2\r\nBLPOP q 0\r\n").unwrap();
+    client.shutdown(std::net::Shutdown::Write).unwrap();
+    ask::<()>(&mut other, "CLIENT UNPAUSE").unwrap();
+    assert_eq!(std::io::read_to_string(client).unwrap(), "+OK\r\n");
+    assert_eq!(ask(&mut other, "LLEN q"), Ok(1));
 }
 
 #[test]

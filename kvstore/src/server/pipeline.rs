@@ -43,7 +43,7 @@ enum Kind {
 #[derive(Debug)]
 enum Answer {
     Group(Asked),
-    /// The same, but if that is a null the client waits for more. Always the last of its burst.
+    /// The same, but if it has taken nothing the client waits. Always the last of its burst.
     Attempt(Asked),
     /// It waits for `EXEC`.
     Queued,
@@ -186,7 +186,8 @@ impl Pipeline {
         }
         if row.flags.has(Flags::BLOCKING)
             && self.burst.has_writes()
-            && let Some(operation) = blocking::early_attempt(turn.shared, turn.session.database, args)
+            && let Some(operation) =
+                blocking::early_attempt(turn.shared, turn.session, turn.client.socket(), args)
         {
             return self.take_for_group(operation, index, at, Answer::Attempt, turn).await;
         }
@@ -376,7 +377,7 @@ impl Pipeline {
         let mut alike = Alike::default();
         while self.answered < self.asked.len() && turn.answers.have_room() {
             let asked = match &mut self.asked[self.answered] {
-                &mut Answer::Attempt(Asked { group, index, at }) if self.burst.skip_null(group) => {
+                &mut Answer::Attempt(Asked { group, index, at }) if self.burst.skip_miss(group) => {
                     // The commands before it count now, not when the wait is over.
                     alike.count(shared, elapsed);
                     let (row, args) = (&COMMANDS[index], turn.command(at));
@@ -430,7 +431,7 @@ impl Pipeline {
                 turn.answer(&reply);
                 return reply.first() == Some(&b'-');
             }
-            Err(Failure::Told(error)) => error,
+            Err(Failure::Told(error) | Failure::NotNow(error)) => error,
             Err(Failure::Leaving) => {
                 let mut keys = COMMANDS[asked.index].keys.of(turn.command(asked.at));
                 turn.shared.leaving(asked.group, keys.next().unwrap_or_default(), turn.session.door)

@@ -29,8 +29,12 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes};
+use futures_util::FutureExt as _;
 use paxos::{ProposeError, ReadError, Slot, node::Read};
-use tokio::time::{sleep, sleep_until};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, sleep_until},
+};
 
 use super::{Context, Run, Told};
 use crate::{
@@ -40,7 +44,7 @@ use crate::{
     },
     resp::{Args, Value, is, write},
     server::{
-        Shared,
+        Session, Shared,
         events::{Interest, Watch},
         groups::value,
         waits::{Unblock, gone},
@@ -58,17 +62,21 @@ pub(super) fn run(_: &Shared, args: Args<'_>) -> Run {
 }
 
 /// The operation of a command that takes something, if it may be tried along with the writes before it in a pipeline, which saves it a
-/// commit of its own. It must not overtake clients that wait already.
+/// commit of its own. It must not overtake clients that wait already, nor wait for a leader there: nobody would see its client leave.
 pub(in crate::server) fn early_attempt(
     shared: &Shared,
-    database: u8,
+    session: &Session,
+    client: &TcpStream,
     args: Args<'_>,
 ) -> Option<&'static Operation> {
     // `XREADGROUP` would be proposed twice before it waits.
     let operation =
         op::named(args.get(0)).filter(|found| found.is_write() && found.code != op::XREADGROUP.code)?;
     let mut keys = awaited(operation.command.keys, args.len(), |at| args.get(at));
-    keys.all(|at| !shared.watches.is_awaited(database, args.get(at))).then_some(operation)
+    let is_first = keys.all(|at| !shared.watches.is_awaited(session.database, args.get(at)));
+    let group = shared.group_for(operation.command.keys, args, session, false).ok()?;
+    let has_leader = shared.groups[group].leader().borrow().is_some();
+    (is_first && has_leader && gone(client).now_or_never().is_none()).then_some(operation)
 }
 
 async fn carry_out(cx: &mut Context<'_>) -> Told {

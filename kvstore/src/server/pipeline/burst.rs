@@ -44,10 +44,13 @@ impl Burst {
         self.drafts.iter().any(|drafts| !drafts.is_empty())
     }
 
-    /// Drops a group's next reply if it is a null; whether it was.
-    pub(super) fn skip_null(&mut self, group: usize) -> bool {
-        let replies = &mut self.replies[group];
-        matches!(replies.as_slice(), [Ok(reply), ..] if is_null(reply)) && replies.next().is_some()
+    /// Drops a group's next reply if it says that nothing was taken; whether it does.
+    pub(super) fn skip_miss(&mut self, group: usize) -> bool {
+        let is_miss = match self.replies[group].as_slice().first() {
+            Some(Ok(reply)) => is_null(reply),
+            reply => matches!(reply, Some(Err(Failure::NotNow(_)))),
+        };
+        is_miss && self.replies[group].next().is_some()
     }
 
     /// A group's next reply.
@@ -133,6 +136,9 @@ fn settled(shared: &Shared, progress: &mut Progress, written: Result<Bytes, Writ
     }
     written.map_err(|error| match error {
         WriteError::Proposal(ProposeError::Leaving) => Failure::Leaving,
+        WriteError::Proposal(ProposeError::Expired | ProposeError::Overloaded { .. }) => {
+            Failure::NotNow(shared.write_error(&error))
+        }
         error => Failure::Told(shared.write_error(&error)),
     })
 }
@@ -152,6 +158,8 @@ pub(super) type Reply = Result<Bytes, Failure>;
 pub(super) enum Failure {
     /// The client is told so.
     Told(String),
+    /// The same of a write that has not happened, and may succeed later.
+    NotNow(String),
     /// This node leaves the group, and has done nothing.
     Leaving,
 }
