@@ -22,7 +22,7 @@ mod values;
 use std::cell::{Cell, RefCell};
 
 use bytes::{Bytes, BytesMut};
-use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine, sessions::Limits};
+use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine, sessions::Limits};
 
 use self::{codec::Malformed, events::Feed, keyspace::KEYS_FETCHED_AT_ONCE, operations::Action};
 pub(crate) use self::{copies::Kept, expiry::MAX_REMOVED_AT_ONCE, glob::matches_within};
@@ -137,6 +137,16 @@ impl Machine {
     }
 }
 
+/// A key that a command will probably use. A wrong guess only costs time.
+fn likely_key(command: &[u8]) -> Option<&[u8]> {
+    let (mut code, mut operands) = codec::decode(command).ok()?;
+    if code == operations::EXEC.code {
+        (code, operands) = codec::decode(operands.last()?).ok()?;
+    }
+    let is_script = [operations::EVAL.code, operations::EVALSHA.code].contains(&code);
+    operands.nth(if is_script { 2 } else { 0 })
+}
+
 /// Has the buffer empty, whatever a failure left in it, and with room for some replies.
 fn make_room(buffer: &mut BytesMut) {
     buffer.clear();
@@ -171,15 +181,13 @@ impl StateMachine for Machine {
         self.applied
     }
 
-    fn apply<'a>(&mut self, chosen: Chosen<'a>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.listen();
         let buffer = self.scratch.get_mut();
         make_room(buffer);
-        // The first operand is a key, as a rule.
-        let first = |command: &'a ApplyCommand| codec::decode(&command.payload).ok()?.1.next();
         for commands in chosen.commands.chunks(KEYS_FETCHED_AT_ONCE) {
             if commands.len() > 1 {
-                self.state.space.fetch(commands.iter().filter_map(first));
+                self.state.space.fetch(commands.iter().filter_map(|command| likely_key(&command.payload)));
             }
             for command in commands {
                 Self::execute(&mut self.state, &command.payload, buffer)?;

@@ -4,7 +4,7 @@ mod databases;
 mod scans;
 
 use bytes::Bytes;
-use paxos::{Ballot, ProposalId};
+use paxos::{ApplyCommand, Ballot, ProposalId};
 use proptest::prelude::*;
 
 use super::{

@@ -153,9 +153,10 @@ impl Tables {
 
     /// Writes all tables one behind the other, each behind the numbers of its rows and bytes, if they are small.
     pub(super) fn pack(&self, to: &mut Vec<u8>) -> bool {
-        let Some(runs) = self.tables.iter().map(Table::run).collect::<Option<Vec<_>>>() else {
+        let runs = self.tables.iter().filter_map(Table::run);
+        if runs.clone().count() < self.tables.len() {
             return false;
-        };
+        }
         for (table, run) in self.tables.iter().zip(runs) {
             put_number(to, table.len() as u64);
             put_number(to, run.len() as u64);
