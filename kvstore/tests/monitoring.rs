@@ -155,5 +155,5 @@ fn the_page_shows_the_whole_cluster_from_any_node_and_puts_nothing_in_as_markup(
         assert!(page.contains(text), "{text}: {page}");
     }
     // What stands before each fact on a phone.
-    assert!(page.contains("data-title=\"Clients reach it at\""), "{page}");
+    assert!(page.contains("data-title=\"Client address\""), "{page}");
 }
