@@ -249,6 +249,34 @@ fn clients_are_sent_where_they_can_come_in_the_same_way() {
 }
 
 #[test]
+fn a_password_that_a_browser_gives_goes_to_the_other_nodes_over_tls() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    certificates(&set);
+    let (mut cluster, ports) = (Cluster::start(2, &[]), free_ports(3));
+    redis::cmd("CONFIG")
+        .arg(&["SET", "requirepass", "secret"])
+        .exec(&mut cluster.connect(1))
+        .expect("a password");
+    for node in 1..=2 {
+        cluster.kill(node);
+        cluster.flags = flags(&set, "node-1");
+        // Nobody listens where the nodes say that they serve clients in the clear.
+        let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("127.0.0.1:{port}"));
+        cluster.flags.extend(["--tls-resp".into(), with_tls, "--advertise-resp".into(), nobody]);
+        cluster.start_node(node);
+    }
+    eventually("the other node's report", || {
+        let mut page = String::new();
+        let mut browser = TcpStream::connect(("127.0.0.1", cluster.http[0]))?;
+        // default:secret
+        browser.write_all(b"GET /cluster HTTP/1.0\r\nAuthorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n\r\n")?;
+        browser.read_to_string(&mut page)?;
+        if page.contains(r#"{"id":2,"report":"#) { Ok(()) } else { Err(std::io::Error::other(page)) }
+    });
+}
+
+#[test]
 fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
     let served = Served::start(&[]);
     let set = served.set();
