@@ -238,12 +238,11 @@ impl Keyspace {
         let slot = slot_mut(&mut self.pages, key);
         let (sums, before) = slot.put(&mut self.scratch, &Name::of(key), value, revision, deadline);
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
-        self.count(sums, before);
-        self.due.change(key, before.and_then(|before| before.due), sums.due);
+        self.count(key, sums, before);
     }
 
-    /// What a record adds to the sums, and what the one that was there did.
-    fn count(&mut self, sums: Sums, before: Option<Sums>) {
+    /// Updates the sums and the order of deadlines for a record that has taken the place of another one, or of none.
+    fn count(&mut self, key: &[u8], sums: Sums, before: Option<Sums>) {
         self.keys += u64::from(before.is_none());
         self.found = match &before {
             None => Found::Nothing,
@@ -255,21 +254,15 @@ impl Keyspace {
         self.bytes = self.bytes + sums.bytes - before.bytes;
         self.with_deadline = self.with_deadline + sums.with_deadline - before.with_deadline;
         self.deadlines = self.deadlines + u128::from(sums.deadline) - u128::from(before.deadline);
+        self.due.change(key, before.due, sums.due);
     }
 
     /// Stores a record as it was, or as it is under another key.
     fn put_record(&mut self, key: &[u8], record: Record) {
-        let (before, now) = self.push(key, record);
-        self.due.change(key, before, now);
-    }
-
-    /// Stores a record, but not its next deadline; returns that, behind the one that was there.
-    fn push(&mut self, key: &[u8], record: Record) -> (Option<u64>, Option<u64>) {
         self.note(key);
         let sums = record.sums();
         let before = slot_mut(&mut self.pages, key).replace(record).map(|before| before.sums());
-        self.count(sums, before);
-        (before.and_then(|before| before.due), sums.due)
+        self.count(key, sums, before);
     }
 
     /// Stores a collection.
@@ -281,56 +274,47 @@ impl Keyspace {
         revision: u64,
         deadline: Option<u64>,
     ) {
-        let record = self.record_of(key, kind, tables, revision, deadline);
-        self.put_record(key, record);
-    }
-
-    fn record_of(
-        &mut self,
-        key: &[u8],
-        kind: Kind,
-        tables: Tables,
-        revision: u64,
-        deadline: Option<u64>,
-    ) -> Record {
         let record = Record::of_tables(&mut self.scratch, &Name::of(key), kind, tables, revision, deadline);
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
-        record
+        self.put_record(key, record);
     }
 
     /// Stores the value of a record under a key at the current revision.
     pub(super) fn put_value_of(&mut self, record: &Record, key: &[u8], deadline: Option<u64>) {
         match record.kind() {
             Kind::String => self.set_until(key, record.value(), deadline),
-            kind => self.put_tables(key, kind, record.clone().into_tables(), self.revision, deadline),
+            kind => self.put_tables(key, kind, record.to_tables(), self.revision, deadline),
         }
     }
 
-    /// Changes a collection of this kind, an empty one if the key is missing, at the current revision; whether it has
-    /// changed. What is empty then is gone. Who refuses must have changed nothing.
+    /// Changes a collection of this kind, an empty one if the key is missing, at the current revision. A collection that ends up
+    /// empty is removed. If `work` refuses, it must have changed nothing.
     pub(super) fn change<T>(
         &mut self,
         key: &[u8],
         kind: Kind,
         work: impl FnOnce(&mut Tables) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        let present =
-            self.get(key).map(|record| (record.revision(), record.deadline(), next_deadline(record)));
-        let mut tables = match present {
-            // No copy of a large one may be left here, or each write would copy a part of it.
-            Some(_) => self.pull(key).map_or_else(|| Tables::new(kind), Record::into_tables),
-            None => Tables::new(kind),
+        let (name, clock, revision) = (Name::of(key), self.clock, self.revision);
+        self.note(key);
+        let record = slot_mut(&mut self.pages, key).get_mut(&name).filter(|record| !record.is_gone(clock));
+        let Some(record) = record else {
+            let mut tables = Tables::new(kind);
+            let done = work(&mut tables);
+            if tables.is_changed() && !tables.is_gone(kind) {
+                self.put_tables(key, kind, tables, revision, None);
+            }
+            return done;
         };
-        let done = work(&mut tables);
-        let (revision, deadline, mut before) = present.unwrap_or((self.revision, None, None));
-        let revision = if tables.is_changed() { self.revision } else { revision };
-        let mut now = None;
-        if (present.is_some() || tables.is_changed()) && !tables.is_gone(kind) {
-            let record = self.record_of(key, kind, tables, revision, deadline);
-            let (expired, next) = self.push(key, record);
-            (before, now) = (before.or(expired), next);
+        let before = record.sums();
+        let (done, is_gone) =
+            record.change(&mut self.scratch, revision, |tables| (work(tables), tables.is_gone(kind)));
+        let sums = record.sums();
+        self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
+        self.count(key, sums, Some(before));
+        if is_gone {
+            self.take(key);
         }
-        self.due.change(key, before, now);
         done
     }
 

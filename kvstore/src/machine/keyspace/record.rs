@@ -56,12 +56,13 @@ struct Large {
     tables: Vec<Table>,
 }
 
-/// To give back the memory of more rows than this takes a while: another thread does it.
-const MAX_ROWS_DROPPED_AT_ONCE: usize = 100_000;
+/// To give back the memory of more rows than this takes a while: another thread does it. Shared rows do not count, since
+/// every script and transaction that writes to a collection drops the version before it.
+const MAX_ROWS_DROPPED_AT_ONCE: usize = 50_000;
 
 impl Drop for Large {
     fn drop(&mut self) {
-        if self.tables.iter().map(Table::len).sum::<usize>() > MAX_ROWS_DROPPED_AT_ONCE {
+        if self.tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_AT_ONCE)) {
             let tables = std::mem::take(&mut self.tables);
             // Without a thread the closure, and with it what it holds, is dropped here.
             let _ = std::thread::Builder::new().name("removed".into()).spawn(move || drop(tables));
@@ -99,10 +100,9 @@ impl Record {
         deadline: Option<u64>,
     ) -> Self {
         begin(scratch, name, kind, deadline);
-        let (_, content) = tables.sums();
-        let named = named(name.hash, deadline) ^ mix(kind.number().into());
-        set_head(scratch, revision, record_digest(named, &content.to_le_bytes(), revision));
-        let stored = if tables.pack(scratch) {
+        set_head(scratch, revision, tables_digest(named(name.hash, deadline), kind, &tables, revision));
+        let stored = if tables.are_small() {
+            tables.pack(scratch);
             Stored::Whole(Arc::from(&scratch[..]))
         } else {
             Stored::Large(Arc::new(Large { head: scratch[..].into(), tables: tables.into_tables() }))
@@ -111,15 +111,51 @@ impl Record {
         Self { hash: name.hash, stored }
     }
 
-    /// The tables of a collection, to be written to. Those of a large one are copied if somebody else has them.
-    pub(super) fn into_tables(self) -> Tables {
-        match self.stored {
+    /// A copy of the tables of a collection. Those of a large one share their nodes with it.
+    pub(super) fn to_tables(&self) -> Tables {
+        match &self.stored {
             Stored::Whole(_) => Tables::unpack(self.kind(), self.key_and_rest().1),
-            Stored::Large(large) => Tables::of(match Arc::try_unwrap(large) {
-                Ok(mut large) => std::mem::take(&mut large.tables),
-                Err(shared) => shared.tables.clone(),
-            }),
+            Stored::Large(large) => Tables::of(large.tables.clone()),
         }
+    }
+
+    /// Lets `work` write to the tables of a collection; if it does, the record gets this revision.
+    pub(super) fn change<T>(
+        &mut self,
+        scratch: &mut Vec<u8>,
+        revision: u64,
+        work: impl FnOnce(&mut Tables) -> T,
+    ) -> T {
+        let (hash, kind, deadline) = (self.hash, self.kind(), self.deadline());
+        let mut tables = match &mut self.stored {
+            Stored::Whole(_) => self.to_tables(),
+            // No copy may be left here, or each write would copy the nodes on its way.
+            Stored::Large(large) => Tables::of(std::mem::take(&mut Arc::make_mut(large).tables)),
+        };
+        let done = work(&mut tables);
+        let revision = if tables.is_changed() { revision } else { self.revision() };
+        match &mut self.stored {
+            Stored::Large(large) if !tables.are_small() => {
+                let large = Arc::make_mut(large);
+                set_head(
+                    &mut large.head,
+                    revision,
+                    tables_digest(named(hash, deadline), kind, &tables, revision),
+                );
+                large.tables = tables.into_tables();
+            }
+            _ => {
+                *self = Self::of_tables(
+                    scratch,
+                    &Name { hash, key: self.key() },
+                    kind,
+                    tables,
+                    revision,
+                    deadline,
+                )
+            }
+        }
+        done
     }
 
     /// Stores another value in the same memory, if it takes as much as the present one and no frozen copy has that too.
@@ -274,6 +310,12 @@ fn begin(scratch: &mut Vec<u8>, name: &Name<'_>, kind: Kind, deadline: Option<u6
 fn seal(bytes: &mut [u8], value_at: usize, key_hash: u64, revision: u64, deadline: Option<u64>) {
     let digest = record_digest(named(key_hash, deadline), &bytes[value_at..], revision);
     set_head(bytes, revision, digest);
+}
+
+/// The digest of a record whose value is a collection.
+fn tables_digest(named: u64, kind: Kind, tables: &Tables, revision: u64) -> u64 {
+    let (_, content) = tables.sums();
+    record_digest(named ^ mix(kind.number().into()), &content.to_le_bytes(), revision)
 }
 
 /// The part of a digest that comes from the key and its deadline.

@@ -55,7 +55,7 @@ impl HashSlot {
         }
     }
 
-    fn get_mut(&mut self, name: &Name<'_>) -> Option<&mut Record> {
+    pub(super) fn get_mut(&mut self, name: &Name<'_>) -> Option<&mut Record> {
         match self {
             Self::Few(few) => {
                 let at = find(few, name).ok()?;

@@ -144,13 +144,19 @@ impl Tables {
     pub(in crate::machine) fn set_member(&mut self, name: &[u8], value: &[u8]) -> bool {
         let members = self.members();
         let (key, were_few) = (members.key(name), members.are_few);
-        let found = members.find(&key);
-        match found {
-            Ok(at) => self[MEMBERS].replace(at, &key, value),
-            Err(at) => self[MEMBERS].insert(at, &key, value),
-        }
+        let is_new = match were_few.then(|| members.find(&key)) {
+            None => self[MEMBERS].set(&key, value),
+            Some(Ok(at)) => {
+                self[MEMBERS].replace(at, &key, value);
+                false
+            }
+            Some(Err(at)) => {
+                self[MEMBERS].insert(at, &key, value);
+                true
+            }
+        };
         self.settle(were_few);
-        found.is_err()
+        is_new
     }
 
     /// Removes a member; whether there was one. Without one nothing is written.

@@ -151,18 +151,19 @@ impl Tables {
         sums(&self.tables)
     }
 
-    /// Writes all tables one behind the other, each behind the numbers of its rows and bytes, if they are small.
-    pub(super) fn pack(&self, to: &mut Vec<u8>) -> bool {
-        let runs = self.tables.iter().filter_map(Table::run);
-        if runs.clone().count() < self.tables.len() {
-            return false;
-        }
-        for (table, run) in self.tables.iter().zip(runs) {
+    /// Whether each is a single leaf, so that they can be packed.
+    pub(super) fn are_small(&self) -> bool {
+        self.tables.iter().all(|table| table.run().is_some())
+    }
+
+    /// Writes small tables one after the other, each after the numbers of its rows and bytes.
+    pub(super) fn pack(&self, to: &mut Vec<u8>) {
+        for table in &self.tables {
+            let run = table.run().unwrap_or_default();
             put_number(to, table.len() as u64);
             put_number(to, run.len() as u64);
             to.extend_from_slice(run);
         }
-        true
     }
 }
 

@@ -1,10 +1,10 @@
 //! Looking at the rows of a [`Table`](super::Table), or of a small one that is packed into its record.
 
-use std::{cmp::Ordering, iter, ops::Range, slice};
+use std::{iter, ops::Range, slice};
 
 use super::{
-    run::{Row, Run, compare},
-    tree::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node},
+    run::{Row, Run},
+    tree::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, place_of, search},
 };
 
 /// Where rows are.
@@ -138,18 +138,11 @@ impl<'a> Rows<'a> {
         loop {
             match rows.place {
                 Place::Run(run) => {
-                    for (at, row) in Run(run).enumerate() {
-                        match compare(row.key, key) {
-                            Ordering::Less => {}
-                            Ordering::Equal => return Ok(before + at),
-                            Ordering::Greater => return Err(before + at),
-                        }
-                    }
-                    return Err(before + rows.rows);
+                    let (at, _, row) = search(run, key);
+                    return row.map(|_| before + at).ok_or(before + at);
                 }
                 Place::Branch(children) => {
-                    let behind = children.partition_point(|child| child.first.is_at_most(key));
-                    let (passed, rest) = children.split_at(behind.saturating_sub(1));
+                    let (passed, rest) = children.split_at(place_of(children, key));
                     before += passed.iter().map(|child| child.sums.rows).sum::<usize>();
                     let Some(child) = rest.first() else {
                         return Err(before);
@@ -165,14 +158,8 @@ impl<'a> Rows<'a> {
         let mut rows = self;
         loop {
             match rows.place {
-                Place::Run(run) => {
-                    let row = Run(run).find(|row| compare(row.key, key).is_ge())?;
-                    return (row.key == key).then_some(row.value);
-                }
-                Place::Branch(children) => {
-                    let behind = children.partition_point(|child| child.first.is_at_most(key));
-                    rows = Self::of(children.get(behind.checked_sub(1)?)?);
-                }
+                Place::Run(run) => return search(run, key).2.map(|row| row.value),
+                Place::Branch(children) => rows = Self::of(children.get(place_of(children, key))?),
             }
         }
     }

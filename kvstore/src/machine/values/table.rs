@@ -1,6 +1,8 @@
 //! Rows in order, any number of them.
 
-use std::{ops::Range, sync::Arc};
+use std::ops::Range;
+
+use triomphe::Arc;
 
 use super::{
     rows::{Place, Rows},
@@ -71,6 +73,11 @@ impl Table {
 
     pub(super) const fn sums(&self) -> Sums {
         self.sums
+    }
+
+    /// Whether more than so many rows are shared with no clone, and would be freed with it.
+    pub(in crate::machine) fn owns_more_rows_than(&self, most: usize) -> bool {
+        self.len() > most && self.root.deduct_own_rows(self.len(), most).is_none()
     }
 
     /// The rows in one piece, if they are few.

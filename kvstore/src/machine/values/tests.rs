@@ -49,6 +49,17 @@ fn the_first_write_to_a_frozen_table_copies_a_few_nodes_and_nothing_for_each_chi
     assert_eq!((frozen.len(), table.len()), (50_000, 50_001));
 }
 
+#[test]
+fn an_earlier_version_of_a_table_owns_only_the_rows_that_were_copied() {
+    let mut table = Table::default();
+    (0..5_000_u32).for_each(|key| _ = table.set(&key.to_be_bytes(), b"value"));
+    let earlier = table.clone();
+    table.set(&[0; 4], b"new");
+    assert!(earlier.owns_more_rows_than(0) && !earlier.owns_more_rows_than(tree::MAX_LEAF_ROWS));
+    drop(table);
+    assert!(earlier.owns_more_rows_than(4_999) && !earlier.owns_more_rows_than(5_000));
+}
+
 proptest! {
     /// Whatever was written, a table holds what a vector would; frozen copies stay; sums do not depend on how it came to be.
     #[test]

@@ -3,7 +3,9 @@
 //! A clone shares all nodes until one side writes to them; then that side copies the few on the way to the row. So a write
 //! costs the same while a snapshot is taken.
 
-use std::{ops::Range, sync::Arc};
+use std::{cmp::Ordering, ops::Range};
+
+use triomphe::Arc;
 
 use super::{
     key::Key,
@@ -34,18 +36,14 @@ pub(super) enum Which<'a> {
 impl Which<'_> {
     /// Where it is in a run: the position, the offset, and the row itself if it is there.
     fn within(self, run: &[u8]) -> (usize, usize, Option<Row<'_>>) {
-        let (mut rows, mut at) = (Run(run), 0);
-        loop {
-            let from = run.len() - rows.0.len();
-            let row = rows.next();
-            match self {
-                Self::At(position) | Self::Before(position) if at < position && row.is_some() => {}
-                Self::At(_) => return (at, from, row),
-                Self::Before(_) => return (at, from, None),
-                Self::Keyed(key) if row.is_some_and(|row| compare(row.key, key).is_lt()) => {}
-                Self::Keyed(key) => return (at, from, row.filter(|row| row.key == key)),
+        match self {
+            Self::At(at) | Self::Before(at) => {
+                let mut rows = Run(run);
+                let at = rows.by_ref().take(at).count();
+                let from = run.len() - rows.0.len();
+                (at, from, rows.next().filter(|_| matches!(self, Self::At(_))))
             }
-            at += 1;
+            Self::Keyed(key) => search(run, key),
         }
     }
 
@@ -54,10 +52,7 @@ impl Which<'_> {
         let (mut at, is_gap) = match self {
             Self::At(at) => (at, false),
             Self::Before(at) => (at, true),
-            Self::Keyed(key) => {
-                let behind = children.partition_point(|child| child.first.is_at_most(key));
-                return (behind.saturating_sub(1), self);
-            }
+            Self::Keyed(key) => return (place_of(children, key), self),
         };
         let mut place = 0;
         // What comes between two children becomes the last row of the first one.
@@ -126,6 +121,17 @@ impl Node {
         match self {
             Self::Leaf(run) => Run(run).map(Sums::of).fold(Sums::NONE, Sums::then),
             Self::Branch(children) => children.iter().map(|child| child.sums).fold(Sums::NONE, Sums::then),
+        }
+    }
+
+    /// What is left of `budget` without those of its `rows` that no clone shares; `None` if they are more.
+    pub(super) fn deduct_own_rows(&self, rows: usize, budget: usize) -> Option<usize> {
+        match self {
+            Self::Leaf(run) if run.is_unique() => budget.checked_sub(rows),
+            Self::Branch(children) if children.is_unique() => children
+                .iter()
+                .try_fold(budget, |budget, child| child.node.deduct_own_rows(child.sums.rows, budget)),
+            _ => Some(budget),
         }
     }
 
@@ -295,6 +301,24 @@ impl Node {
         };
         parts.flat_map(whole).collect()
     }
+}
+
+/// Which child has the row with this key, or would have it.
+pub(super) fn place_of(children: &[Child], key: &[u8]) -> usize {
+    children.partition_point(|child| child.first.is_at_most(key)).saturating_sub(1)
+}
+
+/// Where the row with this key is in a run, or would be: the position, the offset, and the row itself if it is there.
+pub(super) fn search<'a>(run: &'a [u8], key: &[u8]) -> (usize, usize, Option<Row<'a>>) {
+    let (mut rows, mut at, mut from) = (Run(run), 0, 0);
+    while let Some(row) = rows.next() {
+        match compare(row.key, key) {
+            Ordering::Less => (at, from) = (at + 1, run.len() - rows.0.len()),
+            Ordering::Equal => return (at, from, Some(row)),
+            Ordering::Greater => break,
+        }
+    }
+    (at, from, None)
 }
 
 /// Where the row at a position begins.
