@@ -212,6 +212,13 @@ impl State {
 
     #[cold]
     fn note_event(&mut self, class: Class, event: &'static str, key: &[u8]) {
+        self.tell_if_new(key);
+        self.noted.add_if_wanted(class, event, self.selected(), key);
+    }
+
+    /// Tells whether the last write has created this key. [`happened`](Self::happened) does so by itself: this is for a command whose
+    /// first event is about another key.
+    pub(in crate::machine) fn tell_if_new(&mut self, key: &[u8]) {
         let database = self.selected();
         let found = std::mem::take(&mut self.space.found);
         if found == Found::Expired {
@@ -220,7 +227,6 @@ impl State {
         if found != Found::Something {
             self.noted.add_if_wanted(Class::New, "new", database, key);
         }
-        self.noted.add_if_wanted(class, event, database, key);
     }
 
     /// The time of a key was over, and it is removed.

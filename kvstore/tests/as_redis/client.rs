@@ -125,4 +125,9 @@ impl Client {
         self.send(&[command]);
         self.reply()
     }
+
+    /// Whether the server has a command.
+    pub(crate) fn knows(&mut self, name: &str) -> bool {
+        self.ask(command(&format!("COMMAND INFO {name}"))).items.iter().any(|info| !info.is_null())
+    }
 }

@@ -12,6 +12,15 @@ use crate::{
 /// Commands are sent in pipelines of up to so many.
 const MAX_PIPELINE: usize = 40;
 
+/// How commands get to the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// As they are.
+    Direct,
+    /// Each is called by a script, which sees the reply in the client's version of the protocol and returns it.
+    Scripted,
+}
+
 /// An answer that differs.
 struct Difference {
     command: Command,
@@ -74,6 +83,9 @@ struct Comparison {
     theirs: Client,
     ours: Client,
     version: &'static str,
+    way: Way,
+    /// Whether Redis has version 7.4 or later: then fields have deadlines, and the lag of a group leaves out trimmed entries.
+    is_recent: bool,
     /// What waits for `EXEC`.
     queued: Vec<Command>,
     /// Whether a key was watched that was not there. If it comes and goes, that is no change here.
@@ -82,11 +94,20 @@ struct Comparison {
 }
 
 /// Compares the answers to so many commands.
-pub(crate) fn run(theirs: Client, ours: Client, version: &'static str, seed: u64, count: u64) -> Differences {
+pub(crate) fn run(
+    [mut theirs, ours]: [Client; 2],
+    version: &'static str,
+    way: Way,
+    seed: u64,
+    count: u64,
+) -> Differences {
+    let is_recent = theirs.knows("HEXPIRE");
     let mut comparison = Comparison {
         theirs,
         ours,
         version,
+        way,
+        is_recent,
         queued: Vec::new(),
         watches_missing: false,
         found: Differences::default(),
@@ -97,7 +118,11 @@ pub(crate) fn run(theirs: Client, ours: Client, version: &'static str, seed: u64
     while sent < count {
         let mut pipeline = Vec::new();
         for _ in 0..=random.below(MAX_PIPELINE) {
-            pipeline.extend(commands::next(&mut random));
+            match way {
+                _ if is_recent && random.one_in(12) => pipeline.push(commands::field_deadline(&mut random)),
+                Way::Direct => pipeline.extend(commands::next(&mut random)),
+                Way::Scripted => pipeline.push(commands::ordinary(&mut random)),
+            }
         }
         sent += pipeline.len() as u64;
         let are_equal =
@@ -123,13 +148,25 @@ impl Comparison {
         }
     }
 
+    fn as_sent(&self, command: &Command) -> Command {
+        let script = format!("redis.setresp({}) return redis.pcall(unpack(ARGV))", self.version);
+        match self.way {
+            Way::Direct => command.clone(),
+            Way::Scripted => [&["EVAL", &script, "0"].map(Vec::from)[..], command].concat(),
+        }
+    }
+
     /// Whether all replies are alike. What comes behind the first difference may follow from it, and does not count.
     fn send(&mut self, pipeline: &[Command]) -> bool {
-        self.theirs.send(pipeline);
-        self.ours.send(pipeline);
+        let sent: Vec<_> = pipeline.iter().map(|command| self.as_sent(command)).collect();
+        self.theirs.send(&sent);
+        self.ours.send(&sent);
         let mut are_equal = true;
         for (at, command) in pipeline.iter().enumerate() {
-            let (theirs, ours) = (self.theirs.reply(), self.ours.reply());
+            let (mut theirs, mut ours) = (self.theirs.reply(), self.ours.reply());
+            if self.is_recent {
+                [&mut theirs, &mut ours].into_iter().for_each(same::forget_lag);
+            }
             if are_equal && !same::are(command, &self.queued, &theirs, &ours) {
                 are_equal = false;
                 let has_missed =

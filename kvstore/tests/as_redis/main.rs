@@ -11,6 +11,7 @@ mod commands;
 mod common;
 mod compare;
 mod described;
+mod events;
 mod payloads;
 mod random;
 mod redis_server;
@@ -19,6 +20,8 @@ mod tracked;
 
 use client::Client;
 use common::Cluster;
+use compare::Way;
+use events::Watched;
 use redis_server::RedisServer;
 
 /// A setting from the environment.
@@ -26,16 +29,39 @@ fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("the setting is a number"))
 }
 
-#[test]
-fn random_commands_are_answered_as_redis_answers_them() {
+fn compare_replies(way: Way) {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let commands = setting("AS_REDIS_COMMANDS", 5_000);
     for version in ["2", "3"] {
-        let (theirs, ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
-        let found = compare::run(theirs, ours, version, setting("AS_REDIS_SEED", 1), commands);
+        let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
+        let found = compare::run(clients, version, way, setting("AS_REDIS_SEED", 1), commands);
         assert!(found.is_empty(), "version {version} of the protocol, {} differences:\n{found}", found.len());
     }
+}
+
+#[test]
+fn random_commands_are_answered_as_redis_answers_them() {
+    compare_replies(Way::Direct);
+}
+
+#[test]
+fn scripts_see_the_replies_that_they_see_in_redis() {
+    compare_replies(Way::Scripted);
+}
+
+#[test]
+fn random_commands_cause_the_events_that_they_cause_in_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let theirs = Watched::new(|| Client::of_redis(redis.connect()));
+    let ours = Watched::new(|| Client::of_node(cluster.resp[0]));
+    let found = events::differences(
+        [theirs, ours],
+        setting("AS_REDIS_SEED", 1),
+        setting("AS_REDIS_COMMANDS", 5_000) / 2,
+    );
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]

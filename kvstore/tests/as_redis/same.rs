@@ -19,6 +19,10 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
     let subcommand = command.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let are_both = |error: &[u8]| [theirs, ours].iter().all(|reply| reply.line.starts_with(error));
     match &name[..] {
+        // The texts are this project's own.
+        b"XGROUP" | b"XINFO" | b"OBJECT" if subcommand == b"HELP" && kinds == (b'*', b'*') => true,
+        // A script is told of a wrong subcommand what a client is told.
+        b"XGROUP" | b"XINFO" if are_errors && theirs.line.ends_with(b" from script\r\n") => true,
         // Version 7.0 tells more digits than it needs.
         name if (name.starts_with(b"Z") || name.starts_with(b"BZ")) && are_alike(theirs, ours) => true,
         b"EXEC" => {
@@ -61,13 +65,14 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         b"DBSIZE" => kinds == (b':', b':'),
         b"TTL" | b"EXPIRETIME" => are_near(theirs, ours, MOST_SECONDS),
         b"PTTL" | b"PEXPIRETIME" => are_near(theirs, ours, MOST_SECONDS * 1_000),
+        b"HTTL" | b"HEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS),
+        b"HPTTL" | b"HPEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS * 1_000),
         // One of many; the version of the format and the checksum, and strings that are packed: see `payloads`.
         b"RANDOMKEY" | b"DUMP" => are_strings,
         b"HRANDFIELD" | b"SRANDMEMBER" | b"SPOP" | b"ZRANDMEMBER" => {
             are_strings || kinds.0 == kinds.1 && !are_errors && theirs.items.len() == ours.items.len()
         }
         b"OBJECT" => match &subcommand[..] {
-            b"HELP" => kinds == (b'*', b'*'),
             // Redis remembers how a value was made.
             b"ENCODING" => are_strings,
             b"REFCOUNT" | b"IDLETIME" => kinds == (b':', b':'),
@@ -120,7 +125,8 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         b"LCS" => theirs.line.starts_with(b"-ERR Insufficient memory"),
         // Before version 7.2 they looked at the key first, and at the other arguments only if there was something to count.
         b"BITCOUNT" | b"BITPOS" => {
-            kinds == (b':', b'-') || are_errors && theirs.line.starts_with(b"-WRONGTYPE")
+            kinds == (b':', b'-')
+                || are_errors && [theirs, ours].iter().any(|reply| reply.line.starts_with(b"-WRONGTYPE"))
         }
         _ => false,
     }
@@ -145,6 +151,8 @@ pub(crate) fn must_differ(command: &Command, queued: &[Command], theirs: &Reply,
         }
         // Later versions refuse the one number that cannot be negated.
         b"LREM" | b"LPOS" => ours.line.starts_with(b"-ERR value is out of range"),
+        // Redis 7.4 cuts the position down to 32 bits.
+        b"LSET" => ours.is_error() && !theirs.is_error() && command[2].len() > 10,
         // Since version 7.2 there may be an option.
         b"ZRANK" | b"ZREVRANK" => command.len() > 3 && theirs.is_error(),
         _ => false,
@@ -183,6 +191,14 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
     lasting
 }
 
+/// Blanks the lag of each group of consumers that a reply tells of.
+pub(crate) fn forget_lag(reply: &mut Reply) {
+    if let Some(at) = reply.items.iter().position(|item| item.text == b"lag") {
+        reply.items[at + 1] = reply.items[at].clone();
+    }
+    reply.items.iter_mut().for_each(forget_lag);
+}
+
 /// One that may be missing in older versions.
 fn is_idle_consumer(reply: &Reply) -> bool {
     let value = |name: &[u8]| {
@@ -211,7 +227,7 @@ fn are_alike(theirs: &Reply, ours: &Reply) -> bool {
 /// Whether two arrays differ in no more than their nulls: in version 2 there are two, in a transaction that writes one.
 fn are_with_any_null(theirs: &Reply, ours: &Reply) -> bool {
     let are_alike = |(theirs, ours): (&Reply, &Reply)| theirs == ours || theirs.is_null() && ours.is_null();
-    theirs.items.len() == ours.items.len() && theirs.items.iter().zip(&ours.items).all(are_alike)
+    theirs.kind() == b'*' && theirs.line == ours.line && theirs.items.iter().zip(&ours.items).all(are_alike)
 }
 
 fn are_near(theirs: &Reply, ours: &Reply, most: u64) -> bool {
@@ -219,6 +235,11 @@ fn are_near(theirs: &Reply, ours: &Reply, most: u64) -> bool {
         (Some(theirs), Some(ours)) => theirs > 0 && ours > 0 && theirs.abs_diff(ours) < most,
         _ => false,
     }
+}
+
+fn are_all_near(theirs: &Reply, ours: &Reply, most: u64) -> bool {
+    let mut pairs = theirs.items.iter().zip(&ours.items);
+    theirs.line == ours.line && pairs.all(|(theirs, ours)| theirs == ours || are_near(theirs, ours, most))
 }
 
 /// Members and their scores, in the order of the members.

@@ -5,7 +5,7 @@ use crate::{Client, Cluster, RedisServer, client::Reply, common::eventually, lis
 /// A subscriber, and what it is told while another client sends these lines.
 fn told(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply> {
     let (mut listener, mut client) = (connect(), connect());
-    client.say("CONFIG SET notify-keyspace-events KEA");
+    client.say("CONFIG SET notify-keyspace-events KEAn");
     listener.say(listen);
     for line in lines {
         client.say(line);

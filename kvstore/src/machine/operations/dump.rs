@@ -6,7 +6,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{
-    super::{Kind, Refused, State, codec::Operands, events::Class},
+    super::{Kind, Refused, State, codec::Operands, events::Class, keyspace::Found},
     Keys, MAX_REPLY_BYTES, MAX_VALUE_BYTES, Operation, Outcome, not_an_integer, ok, reads,
     strings::expect_bytes,
     syntax_error, too_long, writes,
@@ -106,6 +106,8 @@ fn restore(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) 
         }
         Value::Other(_) => return ok(reply),
     }
+    // As in Redis, also where it replaces a key.
+    state.space.found = Found::Nothing;
     state.happened(Class::Generic, "restore", key);
     ok(reply)
 }

@@ -68,6 +68,13 @@ fn revision(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     Ok(())
 }
 
+/// Stores a record's value and deadline under a key, which counts as new even if it was there, as in Redis.
+fn store_as_new(state: &mut State, record: &Record, key: &[u8]) {
+    state.space.remove(key);
+    state.store_copy(record, key, record.deadline());
+    state.tell_if_new(key);
+}
+
 fn copy(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (from, to) = (operands.required()?, operands.required()?);
     let (mut replaces, mut target) = (false, state.selected());
@@ -88,7 +95,7 @@ fn copy(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         state.in_database(target, |state| {
             let may_write = replaces || state.space.get(to).is_none();
             if may_write {
-                state.store_copy(&record, to, record.deadline());
+                store_as_new(state, &record, to);
                 state.happened(Class::Generic, "copy_to", to);
             }
             may_write
@@ -109,7 +116,7 @@ fn moved(state: &mut State, mut operands: Operands<'_>, replaces: bool) -> Resul
         && (is_free || replaces)
         && let Some(record) = state.space.remove(from)
     {
-        state.store_copy(&record, to, record.deadline());
+        store_as_new(state, &record, to);
         state.happened(Class::Generic, "rename_from", from);
         state.happened(Class::Generic, "rename_to", to);
     }

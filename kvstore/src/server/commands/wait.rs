@@ -14,7 +14,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::new(
         "wait",
         3,
-        Flags::NOSCRIPT,
+        Flags::NOSCRIPT.and(Flags::BLOCKING),
         Run::Later(|cx| Box::pin(wait(cx))),
         "Waits until so many other nodes have what was written, and returns how many do",
     )
@@ -22,7 +22,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::new(
         "waitaof",
         4,
-        Flags::NOSCRIPT,
+        Flags::NOSCRIPT.and(Flags::BLOCKING),
         Run::Later(|cx| Box::pin(wait_for_disks(cx))),
         "As WAIT, with this node's disk in front",
     )

@@ -23,7 +23,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// One that does not wait long, whatever it is: nobody else is there to end it.
-pub(super) fn next(random: &mut Random) -> Command {
+pub(crate) fn next(random: &mut Random) -> Command {
     let template = random.pick(COMMANDS);
     let mut command = random.whole_command(template);
     if let Some(timeout) = command.iter_mut().find(|word| word[..] == b"TIMEOUT"[..]) {

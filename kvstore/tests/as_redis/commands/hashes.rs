@@ -1,4 +1,4 @@
-//! Hashes. Deadlines of fields are newer than the Redis that is compared with.
+//! Hashes.
 
 pub(super) const COMMANDS: &[&str] = &[
     "HDEL key [ name ]+",
@@ -22,4 +22,17 @@ pub(super) const COMMANDS: &[&str] = &[
     "HSETNX key name value",
     "HSTRLEN key name",
     "HVALS key",
+];
+
+/// Redis has these since version 7.4.
+pub(super) const DEADLINES: &[&str] = &[
+    "HEXPIRE key seconds [ NX | XX | GT | LT ] FIELDS 2 name name",
+    "HEXPIREAT key moment [ NX | XX | GT | LT ] FIELDS 1 name",
+    "HEXPIRETIME key FIELDS 3 name name name",
+    "HPERSIST key FIELDS 3 name name name",
+    "HPEXPIRE key millis FIELDS small [ name ]+",
+    "HPEXPIREAT key moment-ms [ NX | XX | GT | LT ]* FIELDS 3 name name name",
+    "HPEXPIRETIME key FIELDS 3 name name name",
+    "HPTTL key FIELDS 3 name name name",
+    "HTTL key FIELDS small [ name ]+",
 ];

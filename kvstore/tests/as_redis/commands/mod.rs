@@ -1,7 +1,7 @@
 //! What the commands look like, in the form that [`crate::random`] describes.
 
 mod bits;
-mod blocking;
+pub(crate) mod blocking;
 mod connection;
 mod expiry;
 mod geo;
@@ -57,5 +57,11 @@ pub(crate) fn next(random: &mut Random) -> Vec<Command> {
 pub(crate) fn ordinary(random: &mut Random) -> Command {
     let templates = random.pick(FILES);
     let template = random.pick(templates);
+    random.command(template)
+}
+
+/// One that sets or asks for deadlines of fields.
+pub(crate) fn field_deadline(random: &mut Random) -> Command {
+    let template = random.pick(hashes::DEADLINES);
     random.command(template)
 }
