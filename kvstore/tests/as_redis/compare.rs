@@ -164,6 +164,9 @@ impl Comparison {
         let mut are_equal = true;
         for (at, command) in pipeline.iter().enumerate() {
             let (mut theirs, mut ours) = (self.theirs.reply(), self.ours.reply());
+            if self.way == Way::Scripted {
+                [&mut theirs, &mut ours].into_iter().for_each(same::sort_maps);
+            }
             if self.is_recent {
                 [&mut theirs, &mut ours].into_iter().for_each(same::forget_lag);
             }

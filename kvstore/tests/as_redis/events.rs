@@ -59,7 +59,10 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
         let [(their_reply, theirs), (our_reply, ours)] = servers.each_mut().map(|server| server.ask(&sent));
         // Replies are compared elsewhere.
         let are_in_step = same::are(&sent, &[], &their_reply, &our_reply);
-        if are_in_step && theirs != ours {
+        // A write that overflows may still create or lengthen the string. Redis sends no `setbit` then.
+        let has_overflowed =
+            sent[0].eq_ignore_ascii_case(b"BITFIELD") && our_reply.items.iter().any(Reply::is_null);
+        if are_in_step && !has_overflowed && theirs != ours {
             let words: Vec<_> = sent.iter().take(12).map(|word| shown(word)).collect();
             let example =
                 format!("{}: {our_reply}\n    redis {theirs:?}\n    ours  {ours:?}", words.join(" "));

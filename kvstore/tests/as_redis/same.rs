@@ -41,6 +41,10 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         b"HSCAN" | b"SSCAN" | b"ZSCAN" if ours.line == b"-ERR invalid cursor\r\n" => {
             command.get(2).is_some_and(|cursor| cursor.contains(&0) || cursor.starts_with(b"-"))
         }
+        // And it could be empty, as here.
+        b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" if theirs.line == b"-ERR invalid cursor\r\n" => {
+            command.get(if name == b"SCAN" { 1 } else { 2 }).is_some_and(Vec::is_empty)
+        }
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
             let (theirs, ours) = (&theirs.items, &ours.items);
             // A cursor means nothing to another server.
@@ -191,10 +195,20 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
     lasting
 }
 
-/// Blanks the lag of each group of consumers that a reply tells of.
+/// Puts the entries of all maps in order: those that come from a script have none.
+pub(crate) fn sort_maps(reply: &mut Reply) {
+    if reply.kind() == b'%' {
+        *reply = by_member(reply);
+    }
+    reply.items.iter_mut().for_each(sort_maps);
+}
+
+/// Blanks the lag of each group of consumers that a reply tells of, and the count of entries that it follows from.
 pub(crate) fn forget_lag(reply: &mut Reply) {
-    if let Some(at) = reply.items.iter().position(|item| item.text == b"lag") {
-        reply.items[at + 1] = reply.items[at].clone();
+    for name in ["lag", "entries-read"] {
+        if let Some(at) = reply.items.iter().position(|item| item.text == name.as_bytes()) {
+            reply.items[at + 1] = reply.items[at].clone();
+        }
     }
     reply.items.iter_mut().for_each(forget_lag);
 }
@@ -205,7 +219,7 @@ fn is_idle_consumer(reply: &Reply) -> bool {
         let at = reply.items.iter().position(|item| item.text == name)?;
         reply.items.get(at + 1)?.number()
     };
-    let is_consumer = reply.items.first().is_some_and(|item| item.text == b"name")
+    let is_consumer = reply.items.iter().any(|item| item.text == b"name")
         && !reply.items.iter().any(|item| item.text == b"last-delivered-id");
     is_consumer && (value(b"pending") == Some(0) || value(b"pel-count") == Some(0))
 }

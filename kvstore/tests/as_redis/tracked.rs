@@ -14,6 +14,9 @@ type Contents = BTreeMap<Vec<u8>, [Vec<u8>; 2]>;
 /// A key that is written behind each command: what it changes has been told before.
 const END: &[u8] = b"the end";
 
+/// As in Redis, what consumers have read and acknowledged is no change of a stream.
+const SILENT: [&str; 4] = ["XACK", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"];
+
 /// Sends random commands to a node; the first change of which another client is not told, if any.
 pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize) -> Option<String> {
     let (mut client, mut listener, mut random) = (connect(), connect(), Random::new(seed));
@@ -29,6 +32,7 @@ pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize)
         let heard = earlier.as_ref().zip(told.as_ref());
         let is_untold = |key: &&Vec<u8>| {
             before.get(*key) != after.get(*key)
+                && !SILENT.iter().any(|name| sent[0].eq_ignore_ascii_case(name.as_bytes()))
                 && heard.is_some_and(|(earlier, told)| !earlier.contains(*key) && !told.contains(*key))
         };
         if let Some(key) = before.keys().chain(after.keys()).filter(|key| **key != END).find(is_untold) {

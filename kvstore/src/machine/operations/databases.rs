@@ -72,7 +72,7 @@ fn move_key(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut)
             let is_free = state.space.get(key).is_none();
             if is_free {
                 state.store_copy(record, key, record.deadline());
-                state.happened(Class::Generic, "move_to", key);
+                state.tell_if_new(key);
             }
             is_free
         })
@@ -80,6 +80,7 @@ fn move_key(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut)
     if moved.is_some() {
         state.space.remove(key);
         state.happened(Class::Generic, "move_from", key);
+        state.in_database(to, |state| state.happened(Class::Generic, "move_to", key));
     }
     write::integer(reply, i64::from(moved.is_some()));
     Ok(())
