@@ -58,45 +58,26 @@ impl Base {
             }
             return;
         }
-        let mut bytes = 0;
-        let max = self.config.max_message_bytes;
-        let entries = self.log.from(first).take_while(|(slot, accepted)| {
-            let fits = bytes == 0 || bytes + accepted.entry.size() <= max;
-            bytes += accepted.entry.size();
-            *slot <= upto && fits
-        });
-        let entries = entries.map(|(_, accepted)| accepted.clone()).collect();
+        let entries = self.log.run(first, upto.next(), self.config.max_message_bytes).cloned().collect();
         self.teach(from, first, entries);
     }
 
     /// Whether the store holds this slot. If not, the peer is told: that there is a snapshot, or that it has to ask another.
     fn can_teach(&mut self, peer: NodeId, first: Slot) -> bool {
-        if first <= self.log.trimmed() {
-            self.offer_snapshot(peer, first);
-        } else if self.log.damage.has(first) {
-            self.teach_nothing(peer, first);
+        let is_trimmed = first <= self.log.trimmed();
+        if is_trimmed && !self.lacks_snapshot() {
+            self.send(peer, Message::Trimmed { snapshot: self.snapshots.newest() });
+        } else if is_trimmed || self.log.damage.has(first) {
+            self.teach(peer, first, Vec::new());
         } else {
             return true;
         }
         false
     }
 
-    /// A peer asks for entries from `first` on, which are trimmed here.
-    fn offer_snapshot(&mut self, to: NodeId, first: Slot) {
-        if self.lacks_snapshot() {
-            return self.teach_nothing(to, first);
-        }
-        let snapshot = self.snapshots.newest();
-        self.send(to, Message::Trimmed { snapshot });
-    }
-
-    fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
+    /// Sends a peer chosen entries from `first` on. With none, it hears the watermark and asks another peer.
+    pub(super) fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
-    }
-
-    /// Tells a peer that asks for entries that it has to ask another one.
-    pub(super) fn teach_nothing(&mut self, peer: NodeId, first: Slot) {
-        self.teach(peer, first, Vec::new());
     }
 }
 
@@ -118,7 +99,7 @@ impl Base {
         !self.applying.may_apply() || matches!(self.loading.open, Some((_, Purpose::Apply)))
     }
 
-    /// Hands out the next chosen entry. Perhaps a snapshot is due after it.
+    /// Hands out the next chosen entry. A snapshot may be due after it.
     fn feed(&mut self, slot: Slot, accepted: &Accepted) {
         if self.apply(slot, accepted) {
             self.count_applied(slot, accepted.entry.size());
@@ -168,22 +149,20 @@ impl Base {
             return;
         };
         let run = (first.0..).zip(entries).take_while(|(expected, (slot, _))| *expected == slot.0);
-        let run = run.map(|(_, entry)| entry);
+        let mut run = run.map(|(_, entry)| entry).peekable();
         match purpose {
             Purpose::Nothing => {}
-            Purpose::Teach(peer) if first <= self.log.trimmed() => self.offer_snapshot(peer, first),
+            Purpose::Teach(peer) if first <= self.log.trimmed() => _ = self.can_teach(peer, first),
             Purpose::Teach(peer) => self.teach(peer, first, run.map(|(_, accepted)| accepted).collect()),
+            Purpose::Apply if run.peek().is_none() && !self.waits_for_repair() => {
+                self.stop_applying(Alarm::Missing { slot: first })
+            }
             Purpose::Apply => {
-                let mut is_empty = true;
                 for (slot, accepted) in run {
-                    is_empty = false;
                     let is_next = slot == self.applying.applied().next() && slot <= self.log.chosen();
                     if is_next && self.applying.may_apply() {
                         self.feed(slot, &accepted);
                     }
-                }
-                if is_empty && !self.waits_for_repair() {
-                    self.stop_applying(Alarm::Missing { slot: first });
                 }
             }
         }

@@ -182,7 +182,7 @@ impl Base {
 
     /// Tells a peer how much is chosen, so that it asks for it.
     pub(super) fn hint_watermark(&mut self, to: NodeId) {
-        self.teach_nothing(to, self.log.chosen().next());
+        self.teach(to, self.log.chosen().next(), Vec::new());
     }
 
     /// Whom to ask for entries: the members, and whoever else is known to have some. When all members are new, nobody else

@@ -21,9 +21,7 @@ const MAX_DOUBLINGS: u32 = 7;
 /// The snapshots of peers that this replica needs.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetching {
-    /// Peers that have trimmed what is missing here, and as of which slot they have a snapshot.
-    pub(super) offers: BTreeMap<NodeId, Slot>,
-    open: Option<Fetch>,
+    pub(super) open: Option<Fetch>,
     /// Who was asked last for a snapshot in the place of the own ones that are lost.
     sought: Option<NodeId>,
     /// Whose snapshot failed last.
@@ -37,12 +35,6 @@ pub(super) struct Fetching {
     stranded: Slot,
 }
 
-impl Fetching {
-    pub(super) const fn is_open(&self) -> bool {
-        self.open.is_some()
-    }
-}
-
 /// What the driver may hold of which snapshot, and who was asked for more of it last: a fetch that is begun again goes on
 /// there, and a chunk that comes when its receiver has given up is taken all the same.
 #[derive(Clone, Debug, Default, Hash)]
@@ -54,7 +46,7 @@ struct Partial {
 
 /// A snapshot on its way here.
 #[derive(Clone, Debug, Default, Hash)]
-struct Fetch {
+pub(super) struct Fetch {
     peer: NodeId,
     /// [`Slot::ZERO`]: whichever is the peer's newest.
     upto: Slot,
@@ -89,7 +81,7 @@ impl Base {
         if self.config.snapshots {
             self.on_damaged_trimmed(from, snapshot);
             if is_ahead {
-                self.catch_up.fetching.offers.insert(from, snapshot);
+                self.catch_up.missing.offers.insert(from, snapshot);
                 self.catch_up.missing.pass_over(from);
             }
         } else if is_ahead {
@@ -108,8 +100,7 @@ impl Base {
     pub(crate) fn on_snapshots_off(&mut self) {
         Arc::make_mut(&mut self.config).snapshots = false;
         self.catch_up.fetching.open = None;
-        self.catch_up.fetching.offers.clear();
-        self.catch_up.missing.begin_anew();
+        self.catch_up.missing.close();
     }
 
     /// All peers that were asked for entries have trimmed them or are silent: fetches one's snapshot. False if none was
@@ -118,7 +109,7 @@ impl Base {
         if self.now < self.catch_up.fetching.not_before {
             return false;
         }
-        let mut offers = core::mem::take(&mut self.catch_up.fetching.offers);
+        let mut offers = core::mem::take(&mut self.catch_up.missing.offers);
         offers.extend(for_damage);
         offers.retain(|_, upto| self.is_wanted(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
@@ -133,15 +124,14 @@ impl Base {
         // Not from the start: what the peer was asked for before may still come, and fits.
         let bytes = if partial.upto == upto { partial.bytes } else { 0 };
         self.catch_up.fetching.partial = Partial { peer, upto, bytes };
-        self.catch_up.fetching.open = Some(Fetch::new(peer, upto, bytes));
-        self.ask_for_chunk();
+        self.open_fetch(Fetch::new(peer, upto, bytes));
         true
     }
 
     /// Asks the peers, one after the other, for a snapshot that reaches the log, if none of the own ones does any more.
     pub(crate) fn seek_lost_snapshot(&mut self) {
         let fetching = &self.catch_up.fetching;
-        if !self.lacks_snapshot() || fetching.is_open() || self.now < fetching.not_before {
+        if !self.lacks_snapshot() || fetching.open.is_some() || self.now < fetching.not_before {
             return;
         }
         let teachers = self.teachers(None);
@@ -149,12 +139,14 @@ impl Base {
         let Some(peer) = later.or(teachers.first()).copied() else {
             return;
         };
+        self.catch_up.fetching.sought = Some(peer);
         // A peer with a newer one answers that it does not have this one, and is then asked for its newest.
-        let fetch = Fetch::new(peer, self.log.trimmed(), 0);
-        let fetching = &mut self.catch_up.fetching;
-        fetching.sought = Some(peer);
-        fetching.offers.clear();
-        fetching.open = Some(fetch);
+        self.open_fetch(Fetch::new(peer, self.log.trimmed(), 0));
+    }
+
+    fn open_fetch(&mut self, fetch: Fetch) {
+        self.catch_up.missing.offers.clear();
+        self.catch_up.fetching.open = Some(fetch);
         self.ask_for_chunk();
     }
 
@@ -207,13 +199,13 @@ impl Base {
         data: Bytes,
     ) {
         let is_wanted = self.is_wanted(upto);
-        let fetching = &mut self.catch_up.fetching;
-        let Partial { peer, upto: begun, bytes } = fetching.partial;
-        if fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted {
+        let Partial { peer, upto: begun, bytes } = self.catch_up.fetching.partial;
+        if self.catch_up.fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted
+        {
             // It was asked for, and given up too early.
-            fetching.offers.clear();
-            fetching.open = Some(Fetch { asked: true, ..Fetch::new(peer, upto, offset) });
+            self.open_fetch(Fetch { asked: true, ..Fetch::new(peer, upto, offset) });
         }
+        let fetching = &mut self.catch_up.fetching;
         let Some(fetch) = fetching.open.as_mut().filter(|fetch| fetch.peer == from) else {
             return;
         };
@@ -291,7 +283,7 @@ impl Base {
         if let Some(fetch) = &fetching.open {
             return fetch.asked.then_some(fetch.again_at);
         }
-        let is_wanted = || !fetching.offers.is_empty() || self.lacks_snapshot();
+        let is_wanted = || !self.catch_up.missing.offers.is_empty() || self.lacks_snapshot();
         Some(fetching.not_before).filter(|at| *at > self.now && is_wanted())
     }
 

@@ -39,8 +39,6 @@ pub(super) struct CatchUp {
     missing: Inquiry,
     /// For those up to the watermark whose records are damaged.
     damaged: Inquiry,
-    /// Peers that have trimmed damaged entries, and as of which slot they have a snapshot.
-    offers: BTreeMap<NodeId, Slot>,
     /// The last slot of which it was said that nobody can tell what is chosen there.
     undecidable: Option<Slot>,
     fetching: Fetching,
@@ -53,6 +51,8 @@ struct Inquiry {
     open: Option<(NodeId, Time)>,
     /// Who has been asked since something came of it last.
     tried: BTreeSet<NodeId>,
+    /// Peers that have trimmed the entries, and as of which slot they have a snapshot instead.
+    offers: BTreeMap<NodeId, Slot>,
 }
 
 impl Inquiry {
@@ -73,8 +73,13 @@ impl Inquiry {
     /// All peers are asked again.
     fn begin_anew(&mut self) {
         self.open = None;
-        if !self.tried.is_empty() {
-            self.tried.clear();
+        self.tried.clear();
+    }
+
+    /// The entries have come, or are not needed any more. Called in every pass, so it does as little as it can.
+    fn close(&mut self) {
+        if self.open.is_some() || !self.tried.is_empty() || !self.offers.is_empty() {
+            *self = Self::default();
         }
     }
 }
@@ -83,13 +88,6 @@ impl CatchUp {
     /// Nobody can tell what is chosen at this slot. Whether that is news.
     pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
         self.undecidable.replace(slot) != Some(slot)
-    }
-
-    fn forget_damage(&mut self) {
-        self.damaged.begin_anew();
-        if !self.offers.is_empty() {
-            self.offers.clear();
-        }
     }
 }
 
@@ -137,12 +135,12 @@ impl Base {
             self.log.write_hard_state();
         }
         if is_repaired {
-            self.catch_up.forget_damage();
+            self.catch_up.damaged.close();
         } else if answers_nothing {
             self.ask_repairs_of_another_than(from);
         }
         if !newly.is_empty() {
-            self.seek_anew();
+            self.catch_up.missing.close();
             self.log.note_source(from);
             self.acknowledge();
         }
@@ -153,7 +151,7 @@ impl Base {
     pub(super) fn ask_for_missing(&mut self) {
         self.go_on_fetching();
         if !self.log.lags() {
-            return self.seek_anew();
+            return self.catch_up.missing.close();
         }
         if self.catch_up.missing.waits(self.now) || self.is_busy() {
             return;
@@ -173,29 +171,21 @@ impl Base {
         }
     }
 
-    /// What is missing has come: for more, all peers are asked again.
-    fn seek_anew(&mut self) {
-        self.catch_up.missing.begin_anew();
-        if !self.catch_up.fetching.offers.is_empty() {
-            self.catch_up.fetching.offers.clear();
-        }
-    }
-
     /// The next peer that may hold what is missing: whoever announced it, the leader, then all others in turn.
     fn next_to_ask(&self) -> Option<NodeId> {
-        let (source, CatchUp { missing, fetching, .. }) = (self.log.source(), &self.catch_up);
+        let (source, missing) = (self.log.source(), &self.catch_up.missing);
         let members = self.teachers(source);
         let leader = self.leader().map(|ballot| ballot.node);
         let first = [source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
-            members.contains(peer) && !missing.tried.contains(peer) && !fetching.offers.contains_key(peer)
+            members.contains(peer) && !missing.tried.contains(peer) && !missing.offers.contains_key(peer)
         };
         first.chain(members.iter().copied()).find(untried)
     }
 
     /// Whether nothing more is to be taken in for now.
     fn is_busy(&self) -> bool {
-        self.disk_lags() || self.catch_up.fetching.is_open()
+        self.disk_lags() || self.catch_up.fetching.open.is_some()
     }
 
     pub(super) fn catch_up_deadline(&self) -> Option<Time> {
@@ -223,9 +213,9 @@ impl Base {
     }
 
     /// Asks the peers, one after the other, for chosen entries that are damaged here.
-    pub(super) fn ask_for_repairs(&mut self) -> Next {
+    fn ask_for_repairs(&mut self) -> Next {
         let Some((from, upto)) = self.log.damage.first_run(self.log.chosen()) else {
-            self.catch_up.forget_damage();
+            self.catch_up.damaged.close();
             return Next::Stay;
         };
         if self.catch_up.damaged.waits(self.now) || self.is_busy() {
@@ -237,23 +227,18 @@ impl Base {
             self.catch_up.damaged.open = None;
             return Next::Stay;
         };
-        let mut next = Next::Stay;
-        let again_at = self.ask_again_at();
         if untried.is_none() {
-            self.catch_up.damaged.tried.clear();
-            let offers = core::mem::take(&mut self.catch_up.offers);
+            let Inquiry { offers, .. } = core::mem::take(&mut self.catch_up.damaged);
             if !offers.is_empty() && self.begin_fetch(offers) {
-                self.catch_up.damaged.open = Some((peer, again_at));
+                self.catch_up.damaged.open = Some((peer, self.ask_again_at()));
                 return Next::Stay;
             }
-            if self.leads() && !self.is_about_to_cover(from) {
-                // They may hold it as accepted, and learn from the next leader that it is chosen.
-                next = Next::StepDown;
-            }
         }
-        self.catch_up.damaged.ask(peer, again_at);
+        self.catch_up.damaged.ask(peer, self.ask_again_at());
         self.send(peer, Message::Learn { from, upto });
-        next
+        // No peer could help. They may hold the entry as accepted, and learn from the next leader that it is chosen.
+        let must_yield = untried.is_none() && self.leads() && !self.is_about_to_cover(from);
+        if must_yield { Next::StepDown } else { Next::Stay }
     }
 
     /// A peer teaches the chosen entry of a slot at or below the watermark. Whether that was wanted.
@@ -275,7 +260,7 @@ impl Base {
     fn ask_repairs_of_another_than(&mut self, peer: NodeId) {
         let teachers = self.teachers(None);
         let all_tried = teachers.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
-        if !all_tried || !self.catch_up.offers.is_empty() {
+        if !all_tried || !self.catch_up.damaged.offers.is_empty() {
             self.catch_up.damaged.pass_over(peer);
         }
     }
@@ -286,7 +271,7 @@ impl Base {
             return;
         };
         if self.is_repaired_by(snapshot) {
-            self.catch_up.offers.insert(from, snapshot);
+            self.catch_up.damaged.offers.insert(from, snapshot);
         } else if lost <= self.applying.applied() {
             // Only peers have use for the entry: a snapshot of the own state serves them as well.
             self.on_take_snapshot();

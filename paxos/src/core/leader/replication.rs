@@ -18,7 +18,7 @@ use super::{
     progress::{Progress, quorum_order},
 };
 use crate::core::{Base, io::Output, message::Message, receivers::Receivers};
-use crate::types::{NodeId, Time};
+use crate::types::{Entry, NodeId, Time};
 
 /// Until when peers wait that were not told or sent something at once.
 #[derive(Clone, Debug, Default, Hash)]
@@ -163,18 +163,10 @@ impl Leader {
             let Some(first) = ready.map(|peer| peer.sending.next).min() else {
                 break;
             };
-            let mut entries = Vec::new();
-            let mut bytes = 0;
-            // What lies above is of earlier leaders, and waits for a membership to be chosen.
-            let proposed = base.log.from(first).take_while(|(slot, _)| *slot < end);
-            for (_, accepted) in proposed {
-                let size = accepted.entry.size();
-                if !entries.is_empty() && bytes + size > base.config.max_message_bytes {
-                    break;
-                }
-                bytes += size;
-                entries.push(accepted.entry.clone());
-            }
+            // What lies from `end` on is of earlier leaders, and waits for a membership to be chosen.
+            let run = base.log.run(first, end, base.config.max_message_bytes);
+            let entries: Vec<Entry> = run.map(|accepted| accepted.entry.clone()).collect();
+            let bytes = entries.iter().map(Entry::size).sum();
             let upto = first.plus(entries.len() as u64).previous();
             let mut to = Receivers::default();
             for (node, peer) in self.peers.iter_mut() {

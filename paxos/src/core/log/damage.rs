@@ -11,15 +11,11 @@ use crate::types::{Accepted, Slot};
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Damage {
     /// Each with the write that repairs it, once that is under way.
-    slots: BTreeMap<Slot, Option<PersistId>>,
+    pub(super) slots: BTreeMap<Slot, Option<PersistId>>,
     repaired: u64,
 }
 
 impl Damage {
-    pub(super) fn new(slots: impl Iterator<Item = Slot>) -> Self {
-        Self { slots: slots.map(|slot| (slot, None)).collect(), repaired: 0 }
-    }
-
     /// How many slots are damaged.
     pub(crate) fn count(&self) -> usize {
         self.slots.len()
@@ -63,10 +59,6 @@ impl Damage {
     /// Whether damaged slots are being written anew.
     pub(super) fn is_being_repaired(&self) -> bool {
         self.slots.values().any(Option::is_some)
-    }
-
-    pub(super) fn last(&self) -> Slot {
-        self.slots.last_key_value().map(|(slot, _)| *slot).unwrap_or_default()
     }
 
     /// This write puts an entry into the slot.

@@ -7,7 +7,7 @@ use crate::types::{Ballot, Slot};
 
 /// A mark such as `received` means: every slot from the leader's `start` (or this node's watermark, if that is higher) up to
 /// the mark has been accepted at `ballot`.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Followed {
     /// That of the leader that this node follows, or was the last to follow.
     pub(crate) ballot: Ballot,
@@ -16,15 +16,7 @@ pub(crate) struct Followed {
     pub(crate) received: Slot,
     pub(crate) durable: Slot,
     /// More has become durable than the leader has been told.
-    is_untold: bool,
-}
-
-impl Followed {
-    /// Of a log that has everything up to `chosen`, and no leader yet.
-    pub(super) const fn nobody(chosen: Slot) -> Self {
-        let (ballot, start) = (Ballot::ZERO, Slot::MAX);
-        Self { ballot, start, received: chosen, durable: chosen, is_untold: false }
-    }
+    pub(super) is_untold: bool,
 }
 
 impl Log {

@@ -56,8 +56,7 @@ pub(super) struct Pending {
 /// Collects the changes of one round into one write, and holds back what depends on writes. Only the log adds changes.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Gate {
-    ops: Vec<WriteOp>,
-    sync: bool,
+    pub(super) ops: Vec<WriteOp>,
     /// The number that the collected changes will get.
     pub(super) building: PersistId,
     /// The last write on which something may depend.
@@ -79,7 +78,6 @@ impl Gate {
 
     /// Adds a change to the write of this round; returns the number of that write.
     pub(super) fn write(&mut self, op: WriteOp) -> PersistId {
-        self.sync = true;
         self.needed = self.building;
         let (mut bytes, mut adds) = (0, Holding::default());
         match &op {
@@ -113,13 +111,9 @@ impl Gate {
         if self.needed <= self.durable {
             return Some(what);
         }
-        if let Some((write, last)) = self.held.back_mut()
-            && *write == self.needed
-            && last.takes_in(&what)
-        {
-            return None;
+        if !self.held.back_mut().is_some_and(|(write, last)| *write == self.needed && last.takes_in(&what)) {
+            self.held.push_back((self.needed, what));
         }
-        self.held.push_back((self.needed, what));
         None
     }
 
@@ -152,10 +146,6 @@ impl Gate {
         self.needed.0 <= self.durable.0
     }
 
-    pub(super) const fn has_ops(&self) -> bool {
-        !self.ops.is_empty()
-    }
-
     /// The write of this round, if there is anything to write.
     pub(crate) fn take_write(&mut self) -> Option<Output> {
         if self.ops.is_empty() {
@@ -163,7 +153,7 @@ impl Gate {
         }
         let id = self.building;
         self.building = PersistId(id.0 + 1);
-        Some(Output::Persist { id, ops: mem::take(&mut self.ops), sync: mem::take(&mut self.sync) })
+        Some(Output::Persist { id, ops: mem::take(&mut self.ops), sync: self.needed == id })
     }
 
     /// This write and all before it are durable.

@@ -150,6 +150,16 @@ impl Log {
         self.window.from(slot)
     }
 
+    /// The entries from `first` on and below `end` that one message has room for: at least one, however large.
+    pub(super) fn run(&self, first: Slot, end: Slot, max_bytes: usize) -> impl Iterator<Item = &Accepted> {
+        let mut bytes = 0;
+        self.from(first).map_while(move |(slot, accepted)| {
+            let is_first = bytes == 0;
+            bytes += accepted.entry.size();
+            (slot < end && (is_first || bytes <= max_bytes)).then_some(accepted)
+        })
+    }
+
     /// The first slot whose entry can be in memory: those below have to be read from the store.
     pub(super) const fn first_in_memory(&self) -> Slot {
         self.window.first()
@@ -184,7 +194,7 @@ impl Log {
         self.window.last() <= self.chosen
             && self.chosen_written == self.chosen
             && self.gate.is_idle()
-            && !self.gate.has_ops()
+            && self.gate.ops.is_empty()
             && !self.damage.reaches(self.chosen)
     }
 }
@@ -210,9 +220,11 @@ impl Log {
         for (slot, accepted) in tail {
             window.set(slot, accepted, PersistId(0));
         }
-        let damage = Damage::new(damaged.into_iter().filter(|slot| *slot > trimmed));
+        let mut damage = Damage::default();
+        damage.slots.extend(damaged.into_iter().filter(|slot| *slot > trimmed).map(|slot| (slot, None)));
         // A damaged record counts, too: the disk has not forgotten it.
-        let last = chosen.max(window.last()).max(damage.last());
+        let last =
+            chosen.max(window.last()).max(damage.lost_from(Slot::ZERO).next_back().unwrap_or_default());
         let mut log = Self {
             group,
             promised: hard_state.promised,
@@ -225,7 +237,7 @@ impl Log {
             began: Holding { slot: last, promised: hard_state.promised },
             memberships,
             window,
-            followed: Followed::nobody(chosen),
+            followed: Followed { start: Slot::MAX, received: chosen, durable: chosen, ..Followed::default() },
             damage,
             gate: Gate::new(),
             quarantine: hard_state.quarantine,
@@ -274,6 +286,7 @@ impl Log {
     /// Holds an entry at this slot, which is above the watermark, durably. The caller has checked that its ballot may be
     /// accepted there, or that it is chosen.
     pub(super) fn put(&mut self, slot: Slot, accepted: Accepted) {
+        debug_assert!(slot > self.chosen, "a chosen entry never changes");
         let persist = self.write_entry(slot, accepted.clone());
         self.window.set(slot, accepted, persist);
         if slot == self.followed.received.next() {
@@ -400,7 +413,7 @@ impl Log {
     /// alone when nothing is.
     pub(super) fn write_watermark(&mut self, now: Time, interval: Duration) {
         let due = now.since(self.chosen_written_at) >= interval;
-        if self.chosen > self.chosen_written && due && (self.gate.has_ops() || self.gate.is_idle()) {
+        if self.chosen > self.chosen_written && due && (!self.gate.ops.is_empty() || self.gate.is_idle()) {
             self.chosen_written_at = now;
             let op = self.hard_state_op();
             self.gate.write_lazily(op);

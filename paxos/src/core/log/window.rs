@@ -17,15 +17,14 @@ struct Held {
 pub(super) struct Window {
     first: Slot,
     entries: VecDeque<Option<Held>>,
-    /// Entries up to this slot are chosen, and count for the bound on what is kept.
-    chosen: Slot,
+    /// The bytes of the chosen entries, which come first: only they count for the bound on what is kept.
     chosen_bytes: usize,
 }
 
 impl Window {
     /// An empty window for the slots from `first` on.
     pub(super) const fn new(first: Slot) -> Self {
-        Self { first, entries: VecDeque::new(), chosen: first.previous(), chosen_bytes: 0 }
+        Self { first, entries: VecDeque::new(), chosen_bytes: 0 }
     }
 
     /// The first slot that the window can hold; below it the store must be asked.
@@ -49,7 +48,6 @@ impl Window {
     /// Sets what `slot` holds. The caller bounds how far `slot` may be above the rest.
     pub(super) fn set(&mut self, slot: Slot, accepted: Accepted, persist: PersistId) {
         let Some(index) = self.index(slot) else { return };
-        debug_assert!(slot > self.chosen, "a chosen entry never changes");
         let held = Some(Held { accepted, persist });
         if let Some(place) = self.entries.get_mut(index) {
             *place = held;
@@ -62,7 +60,6 @@ impl Window {
     /// The entry at `slot`, the next one, is chosen.
     pub(super) fn mark_chosen(&mut self, slot: Slot) {
         self.chosen_bytes += self.get(slot).map_or(0, |accepted| accepted.entry.size());
-        self.chosen = slot;
     }
 
     /// Everything up to `upto` is chosen and of no use any more; what is held above stays.
@@ -70,7 +67,6 @@ impl Window {
         let count = usize::try_from(upto.next().since(self.first)).unwrap_or(usize::MAX);
         self.entries.drain(..count.min(self.entries.len()));
         self.first = upto.next();
-        self.chosen = upto;
         self.chosen_bytes = 0;
     }
 
@@ -96,7 +92,6 @@ impl Window {
     pub(super) fn evict(&mut self, durable: PersistId, max_bytes: usize) {
         let is_durable = |held: &mut Option<Held>| held.as_ref().is_some_and(|held| held.persist <= durable);
         while self.chosen_bytes > max_bytes
-            && self.first <= self.chosen
             && let Some(Some(held)) = self.entries.pop_front_if(is_durable)
         {
             self.chosen_bytes -= held.accepted.entry.size();
@@ -107,37 +102,35 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use alloc::{vec, vec::Vec};
 
     use super::*;
-    use crate::types::{Ballot, Entry, EntryKind};
 
-    fn entry(payload: &'static [u8]) -> Accepted {
-        Accepted {
-            ballot: Ballot::ZERO,
-            entry: Entry { kind: EntryKind::Commands, payload: Bytes::from_static(payload) },
+    /// A window from `first` on with entries at these slots, each written by the write of its slot's number.
+    fn window(first: u64, slots: &[u64]) -> Window {
+        let mut window = Window::new(Slot(first));
+        for slot in slots {
+            window.set(Slot(*slot), Accepted::default(), PersistId(*slot));
         }
+        window
+    }
+
+    fn slots(window: &Window) -> Vec<u64> {
+        window.from(Slot(1)).map(|(slot, _)| slot.0).collect()
     }
 
     #[test]
     fn gaps_are_kept_and_skipped() {
-        let mut window = Window::new(Slot(5));
-        assert_eq!(window.last(), Slot(4));
-        window.set(Slot(8), entry(b"h"), PersistId(1));
-        window.set(Slot(6), entry(b"f"), PersistId(1));
-        window.set(Slot(4), entry(b"too old"), PersistId(1));
+        assert_eq!(window(5, &[]).last(), Slot(4));
+        let window = window(5, &[8, 6, 4]);
         assert_eq!(window.last(), Slot(8));
         assert!(window.get(Slot(7)).is_none() && window.get(Slot(4)).is_none());
-        let slots: alloc::vec::Vec<Slot> = window.from(Slot(1)).map(|(slot, _)| slot).collect();
-        assert_eq!(slots, [Slot(6), Slot(8)]);
+        assert_eq!(slots(&window), [6, 8]);
     }
 
     #[test]
     fn only_chosen_and_durable_entries_are_evicted() {
-        let mut window = Window::new(Slot(1));
-        for slot in 1..=4 {
-            window.set(Slot(slot), entry(b"x"), PersistId(slot));
-        }
+        let mut window = window(1, &[1, 2, 3, 4]);
         window.evict(PersistId(9), 0);
         assert_eq!(window.first(), Slot(1), "nothing is chosen");
         for slot in 1..=3 {
@@ -151,18 +144,12 @@ mod tests {
 
     #[test]
     fn what_stands_above_a_skipped_part_stays() {
-        for (upto, left) in
-            [(2, alloc::vec![Slot(3), Slot(7)]), (5, alloc::vec![Slot(7)]), (9, alloc::vec![])]
-        {
-            let mut window = Window::new(Slot(1));
-            for slot in [1, 3, 7] {
-                window.set(Slot(slot), entry(b"x"), PersistId(1));
-            }
+        for (upto, left) in [(2, vec![3, 7]), (5, vec![7]), (9, vec![])] {
+            let mut window = window(1, &[1, 3, 7]);
             window.mark_chosen(Slot(1));
             window.skip_to(Slot(upto));
-            let slots: alloc::vec::Vec<Slot> = window.from(Slot(1)).map(|(slot, _)| slot).collect();
-            assert_eq!((window.first(), slots), (Slot(upto + 1), left));
-            window.set(Slot(upto + 1), entry(b"y"), PersistId(2));
+            assert_eq!((window.first(), slots(&window)), (Slot(upto + 1), left));
+            window.set(Slot(upto + 1), Accepted::default(), PersistId(2));
             assert!(window.get(Slot(upto + 1)).is_some());
         }
     }
