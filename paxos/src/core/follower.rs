@@ -2,11 +2,12 @@
 //!
 //! Every replica follows somebody, or waits for a leader to come. A leader follows itself: see [`acceptor`](super::acceptor).
 
+use core::time::Duration;
+
 use super::{
     Base,
     io::Output,
     lease::{Granted, Lease},
-    rng::Rng,
 };
 use crate::types::{Ballot, Slot, Time};
 
@@ -26,13 +27,13 @@ impl Following {
     /// Of a replica that starts now and follows nobody yet.
     pub(super) fn new(lease: Option<Lease>, seed: u64, now: Time) -> Self {
         let granted = Granted::new(lease, now);
-        Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng::new(seed) }
+        Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng(seed) }
     }
 
     /// Forgets what was drawn at random, and when something was heard.
     #[cfg(feature = "testing")]
     pub(super) fn forget_times(&mut self, now: Time, election_at: Time) {
-        self.rng = Rng::new(0);
+        self.rng = Rng(0);
         self.heard_at = now;
         self.election_at = Some(election_at);
     }
@@ -126,5 +127,26 @@ impl Base {
     pub(super) fn expect_leader(&mut self) {
         self.following.heard_at = self.now;
         self.postpone_election();
+    }
+}
+
+/// The replica's own randomness: seeded, so that the same inputs give the same outputs. It is SplitMix64 (Steele, Lea,
+/// Flood: *Fast Splittable Pseudorandom Number Generators*, 2014).
+#[derive(Clone, Debug, Hash)]
+struct Rng(u64);
+
+impl Rng {
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    }
+
+    /// A duration from zero up to, but not including, `limit`.
+    fn up_to(&mut self, limit: Duration) -> Duration {
+        let nanos = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(self.next() % nanos.max(1))
     }
 }

@@ -1,6 +1,7 @@
 //! What goes into a replica and what comes out of it.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{string::String, vec, vec::Vec};
+use core::ops::Deref;
 
 use bytes::Bytes;
 
@@ -8,7 +9,6 @@ use super::{
     alarm::Alarm,
     batch::Command,
     message::Message,
-    receivers::Receivers,
     rejection::{Rejection, TransferRejection},
 };
 use crate::snapshot::SnapshotHeader;
@@ -357,4 +357,59 @@ pub struct ChosenCommand {
     pub command: Command,
     /// The proposal of this node's user that this command is, if any still waits: its reply goes there.
     pub token: Option<Token>,
+}
+
+/// The nodes that a message is for: as a slice, in the order in which they were added. A single one, as it mostly is, takes
+/// no allocation.
+#[derive(Clone, Debug, Hash)]
+pub struct Receivers(OneOrMany);
+
+#[derive(Clone, Debug, Hash)]
+enum OneOrMany {
+    One([NodeId; 1]),
+    Many(Vec<NodeId>),
+}
+
+impl Receivers {
+    /// Adds a node.
+    pub fn push(&mut self, node: NodeId) {
+        match &mut self.0 {
+            OneOrMany::Many(nodes) if nodes.is_empty() => self.0 = OneOrMany::One([node]),
+            OneOrMany::Many(nodes) => nodes.push(node),
+            OneOrMany::One([first]) => self.0 = OneOrMany::Many(vec![*first, node]),
+        }
+    }
+}
+
+impl Default for Receivers {
+    fn default() -> Self {
+        Self(OneOrMany::Many(Vec::new()))
+    }
+}
+
+impl From<NodeId> for Receivers {
+    fn from(node: NodeId) -> Self {
+        Self(OneOrMany::One([node]))
+    }
+}
+
+impl FromIterator<NodeId> for Receivers {
+    fn from_iter<I: IntoIterator<Item = NodeId>>(nodes: I) -> Self {
+        let mut receivers = Self::default();
+        for node in nodes {
+            receivers.push(node);
+        }
+        receivers
+    }
+}
+
+impl Deref for Receivers {
+    type Target = [NodeId];
+
+    fn deref(&self) -> &[NodeId] {
+        match &self.0 {
+            OneOrMany::One(node) => node,
+            OneOrMany::Many(nodes) => nodes,
+        }
+    }
 }

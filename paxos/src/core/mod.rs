@@ -69,7 +69,6 @@ mod alarm;
 mod apply;
 mod audit;
 pub mod batch;
-mod by_node;
 mod catch_up;
 mod config;
 mod election;
@@ -89,11 +88,9 @@ mod next;
 mod nodes;
 pub mod peers;
 mod promises;
-mod receivers;
 mod rejection;
 mod report;
 mod requests;
-mod rng;
 mod role;
 mod routing;
 mod snapshots;
@@ -108,10 +105,9 @@ pub use self::{
     alarm::Alarm,
     batch::Command,
     config::{Config, ConfigError},
-    io::{ChosenCommand, ChosenEntry, Input, Output, PersistId, Start, Token},
+    io::{ChosenCommand, ChosenEntry, Input, Output, PersistId, Receivers, Start, Token},
     lease::Lease,
     message::Message,
-    receivers::Receivers,
     rejection::{Rejection, TransferRejection},
     report::{Checkpoint, Holding, Life, Pulse, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
@@ -306,7 +302,7 @@ impl Replica {
         let waits = |what: &After| match (what, &self.role) {
             (After::Accepted { is_told: true, .. }, _) => false,
             (After::Accepted { ballot, .. }, role) if ballot.node == self.base.identity.node => {
-                matches!(role, Role::Leader(leader) if leader.lacks_own_vote(&self.base))
+                matches!(role, Role::Leader(leader) if leader.is_next_chosen(&self.base, true))
             }
             _ => true,
         };

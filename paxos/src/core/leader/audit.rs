@@ -17,8 +17,7 @@ impl Leader {
     /// as far as the leader remembers so far back.
     pub(super) fn checkpoint_to_compare(&self, base: &Base) -> Checkpoint {
         let history = &base.applying.history;
-        let (now, timeout) = (base.now, base.config.election_timeout);
-        let peers = self.peers.values().filter(|peer| peer.contact.is_alive(now, timeout));
+        let peers = self.peers.iter().filter(|peer| peer.contact.is_alive(base));
         let reached = peers.filter_map(|peer| history.newest_upto(peer.known_chosen));
         let common = reached.min_by_key(|checkpoint| checkpoint.slot);
         common.filter(|common| common.is_known()).unwrap_or_default()
@@ -39,7 +38,7 @@ impl Leader {
             progress.differs = true;
             base.alarm(Alarm::HashesDiffer { slot: own.slot, peer });
         }
-        if self.peers.values().any(|peer| own.differs(peer.compared)) {
+        if self.peers.iter().any(|peer| own.differs(peer.compared)) {
             self.decide_who_is_right(base, own)
         } else {
             Next::Stay
@@ -51,20 +50,20 @@ impl Leader {
         let has_quorum = |hash: u64| {
             let wanted = Checkpoint { hash, ..own };
             let agrees = |voter: &Member| {
-                self.voter_satisfies(voter, base.own(), |peer| peer.compared == wanted, own == wanted)
+                self.voter_satisfies(base, voter, |peer| peer.compared == wanted, own == wanted)
             };
             base.log.members().is_quorum(agrees) != planted::is("majority_is_quarantined")
         };
         let is_right = |compared: &Checkpoint| compared.slot == own.slot && has_quorum(compared.hash);
-        let compared = self.peers.values().map(|peer| peer.compared);
+        let compared = self.peers.iter().map(|peer| peer.compared);
         let Some(right) = core::iter::once(own).chain(compared).find(is_right) else {
             return Next::Stay;
         };
         if right != own {
             return Next::Quarantine(Quarantine::Diverged { slot: own.slot });
         }
-        let wrong = self.peers.iter().filter(|(_, peer)| peer.compared.differs(own));
-        let wrong = wrong.map(|(node, _)| *node).collect();
+        let wrong =
+            self.peers.iter().filter(|peer| peer.compared.differs(own)).map(|peer| peer.node).collect();
         base.send_all(wrong, Message::Diverged { ballot: self.ballot, right });
         Next::Stay
     }
@@ -76,22 +75,21 @@ impl Progress {
     pub(super) fn has_rolled_back(
         &mut self,
         base: &mut Base,
-        peer: NodeId,
         ballot: Ballot,
         pulse: &Pulse,
         sent: u64,
     ) -> bool {
-        if !self.may_vote(peer, base.log.members()) {
+        if !self.may_vote(base.log.members()) {
             return false;
         }
-        let was_known = self.reported.lost().is_some();
+        let (peer, was_known) = (self.node, self.reported.lost.is_some());
         let Some(lost) = self.reported.take(pulse.life, pulse.round, sent) else {
             return false;
         };
         if !was_known {
             base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
         }
-        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.incarnation(), lost });
+        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.life.incarnation, lost });
         !planted::is("rolled_back_counts")
     }
 }

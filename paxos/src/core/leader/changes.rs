@@ -49,8 +49,8 @@ impl Leader {
 
     /// Refuses a change after which nothing could be chosen at once.
     fn check_voters(&self, base: &Base, next: &Membership) -> Result<(), ChangeRejection> {
-        let is_alive = |peer: &Progress| peer.contact.is_alive(base.now, base.config.election_timeout);
-        let is_reached = |voter: &&Member| self.voter_satisfies(voter, base.own(), is_alive, true);
+        let is_reached =
+            |voter: &&Member| self.voter_satisfies(base, voter, |peer| peer.contact.is_alive(base), true);
         let (reached, unreached): (Vec<&Member>, Vec<&Member>) = next.voting().partition(is_reached);
         let (ready, behind): (Vec<&Member>, Vec<&Member>) =
             reached.into_iter().partition(|voter| self.has_caught_up(base, voter.node));

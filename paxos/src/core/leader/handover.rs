@@ -143,8 +143,7 @@ impl Leader {
     fn may_succeed(&self, base: &Base, node: NodeId) -> Result<Slot, TransferRejection> {
         let voter = base.log.members().member(node).filter(|member| member.role == Role::Voter);
         let voter = voter.ok_or(TransferRejection::NotVoter { node })?;
-        let peer = self.peers.get(node).filter(|_| self.is_alive(base, node));
-        match peer.filter(|peer| peer.storage.is_some_and(|storage| voter.admits(storage))) {
+        match self.peers.get(node).filter(|peer| peer.contact.is_alive(base) && peer.is_admitted_as(voter)) {
             None => Err(TransferRejection::NotAlive { node }),
             Some(peer) if !peer.contact.is_ready => Err(TransferRejection::NotReady { node }),
             Some(peer) => Ok(peer.holds()),

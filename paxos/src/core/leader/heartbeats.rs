@@ -3,8 +3,8 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use super::{Leader, progress::Progress};
-use crate::core::{Base, message::Message, receivers::Receivers};
+use super::Leader;
+use crate::core::{Base, io::Receivers, message::Message};
 use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Slot, Time};
 
@@ -18,23 +18,21 @@ pub(super) struct Heartbeats {
     pub(super) round: u64,
     /// When the next regular one is due.
     pub(super) next_at: Time,
-    /// When the latest ones were sent, oldest first.
-    sent: VecDeque<(u64, Time)>,
+    /// When the latest ones were sent, the last one first.
+    sent: VecDeque<Time>,
 }
 
 impl Heartbeats {
     fn begin(&mut self, now: Time) -> u64 {
         self.round += 1;
-        if self.sent.len() == MAX_REMEMBERED {
-            self.sent.pop_front();
-        }
-        self.sent.push_back((self.round, now));
+        self.sent.truncate(MAX_REMEMBERED - 1);
+        self.sent.push_front(now);
         self.round
     }
 
     /// When a heartbeat was sent, if that is remembered.
     pub(super) fn sent_at(&self, round: u64) -> Option<Time> {
-        self.sent.iter().find(|(sent, _)| *sent == round).map(|(_, at)| *at)
+        self.sent.get(usize::try_from(self.round.checked_sub(round)?).ok()?).copied()
     }
 }
 
@@ -71,20 +69,19 @@ impl Leader {
 
     /// Sends whatever goes before a heartbeat. Returns to whom that goes, and its number.
     fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
-        self.hurry_copies(base, |node, _| to(node));
+        self.hurry_copies(base, |peer| to(peer.node));
         base.snapshots.trim_soon();
         let (now, chosen) = (base.now, base.log.chosen());
         let round = self.heartbeats.begin(now);
         let mut receivers = Receivers::default();
         let mut silent = Receivers::default();
-        let timeout = base.config.election_timeout;
-        for (node, peer) in self.peers.iter_mut().filter(|(node, _)| to(**node)) {
+        for peer in self.peers.iter_mut().filter(|peer| to(peer.node)) {
             peer.probe(round, now);
             peer.told = chosen;
-            receivers.push(*node);
-            let is_silent = now.since(peer.contact.at) >= timeout && !planted::is("members_told_once");
+            receivers.push(peer.node);
+            let is_silent = peer.contact.is_overdue(base) && !planted::is("members_told_once");
             if !peer.contact.is_heard || is_silent {
-                silent.push(*node);
+                silent.push(peer.node);
             }
         }
         if let Some(drain) = self.reconfiguration.drain() {
@@ -110,11 +107,11 @@ impl Leader {
             if voter.node == own {
                 return voter.admits(storage);
             }
-            let may_count =
-                |peer: &&Progress| peer.storage.is_none_or(|storage| voter.admits(storage)) && peer.counts();
-            let peer = self.peers.get(voter.node).filter(may_count);
-            // A peer that has not been heard has the time until then.
-            peer.is_some_and(|peer| base.now.since(peer.contact.at) < base.config.election_timeout)
+            // A peer that has not been heard yet has an election timeout to answer.
+            self.peers.get(voter.node).is_some_and(|peer| {
+                let is_admitted = peer.storage.is_none_or(|storage| voter.admits(storage));
+                is_admitted && peer.counts() && !peer.contact.is_overdue(base)
+            })
         })
     }
 }

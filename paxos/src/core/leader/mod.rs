@@ -7,7 +7,7 @@
 //! | [`replication`] | sends entries and the watermark: to whom, and when |
 //! | [`heartbeats`] | shows that it lives, and hears who follows it |
 //! | [`reads`] | proves that it still leads, for linearizable reads |
-//! | [`reconfigure`], by [`stage`]s, with [`changes`] and [`drain`] | changes the members |
+//! | [`reconfigure`], by [`stage`]s, with [`changes`] | changes the members |
 //! | [`handover`] | makes another node leader |
 //! | [`rest`] | falls silent when there is nothing to do |
 //! | [`audit`], [`rollback`] | finds peers that have applied something else, or whose disks were set back |
@@ -15,7 +15,6 @@
 
 mod audit;
 mod changes;
-mod drain;
 mod handover;
 mod heartbeats;
 mod progress;
@@ -31,12 +30,17 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 pub(super) use self::stage::ChangeRequest;
 use self::{
-    handover::Handover, heartbeats::Heartbeats, progress::Progress, proposing::Intake, reads::LeaderReads,
-    replication::Delays, rest::Rest, stage::Reconfiguration,
+    handover::Handover,
+    heartbeats::Heartbeats,
+    progress::{Progress, ProgressTable},
+    proposing::Intake,
+    reads::LeaderReads,
+    replication::Delays,
+    rest::Rest,
+    stage::Reconfiguration,
 };
 use super::{
     Base,
-    by_node::ByNode,
     log::NewlyChosen,
     next::Next,
     promises::Promises,
@@ -45,10 +49,10 @@ use super::{
     status::PeerStatus,
 };
 use crate::planted;
-use crate::types::{Accepted, Ballot, Entry, Member, NodeId, Slot, Time};
+use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
 
 /// What a leader holds beside what every replica holds.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Leader {
     ballot: Ballot,
     /// When this leadership began.
@@ -59,7 +63,7 @@ pub(super) struct Leader {
     next: Slot,
     /// The last slot that was adopted from earlier leaders: reads wait until it is chosen.
     inherited: Slot,
-    peers: ByNode<Progress>,
+    peers: ProgressTable,
     /// Up to where this node has accepted its own entries durably.
     own_matched: Slot,
     /// Bytes of entries above the watermark.
@@ -88,16 +92,9 @@ impl Leader {
             next: start,
             // Damaged slots are proposed for too: that repairs them.
             inherited: promises.last().max(chosen),
-            peers: ByNode::default(),
             own_matched: chosen,
-            in_flight_bytes: 0,
-            intake: Intake::default(),
-            delays: Delays::default(),
-            heartbeats: Heartbeats::default(),
-            reads: LeaderReads::default(),
             reconfiguration: Reconfiguration { promises, ..Reconfiguration::default() },
-            handover: Handover::default(),
-            rest: Rest::default(),
+            ..Self::default()
         };
         leader.add_peers(base, base.log.members());
         if by_hand {
@@ -149,57 +146,61 @@ impl Leader {
 
 /// What is known of the voters.
 impl Leader {
-    /// Whether something holds of a voter, which takes part with the disk that it was admitted with and has lost nothing
-    /// of what was on it: asked of what is known of it as a peer, or of this node itself.
+    /// Whether a voter counts and `of_peer` holds of it; if the voter is this node, whether it counts and `of_self` holds.
     fn voter_satisfies(
         &self,
+        base: &Base,
         voter: &Member,
-        own: AcceptorId,
         of_peer: impl Fn(&Progress) -> bool,
         of_self: bool,
     ) -> bool {
-        if voter.node == own.0 {
-            return voter.admits(own.1) && of_self;
+        if voter.node == base.identity.node {
+            return voter.admits(base.identity.storage) && of_self;
         }
         self.counting_voter(voter).is_some_and(of_peer)
     }
 
-    /// What is known of a voter as a peer, if it takes part with the disk that it was admitted with and has lost nothing of
-    /// what was on it.
+    /// Whether a quorum of these members, this node among them if it votes, satisfies a condition.
+    fn has_quorum(&self, base: &Base, members: &Membership, holds: impl Fn(&Progress) -> bool) -> bool {
+        members.is_quorum(|voter| self.voter_satisfies(base, voter, &holds, true))
+    }
+
+    /// What is known of a peer whose vote counts: it has the disk that it was admitted with, and has lost nothing of it.
     fn counting_voter(&self, voter: &Member) -> Option<&Progress> {
-        let admitted = |peer: &&Progress| peer.storage.is_some_and(|storage| voter.admits(storage));
-        let peer = self.peers.get(voter.node).filter(admitted);
-        peer.filter(|peer| peer.counts())
+        self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter) && peer.counts())
     }
 
     /// Whether this peer has been heard within an election timeout.
     fn is_alive(&self, base: &Base, peer: NodeId) -> bool {
-        let peer = self.peers.get(peer);
-        peer.is_some_and(|peer| peer.contact.is_alive(base.now, base.config.election_timeout))
+        self.peers.get(peer).is_some_and(|peer| peer.contact.is_alive(base))
     }
 
     /// What the peers have of the log.
     pub(super) fn laggards(&self, base: &Base) -> Vec<Laggard> {
-        let laggard = |(node, peer): (&NodeId, &Progress)| Laggard {
-            node: *node,
+        let laggard = |peer: &Progress| Laggard {
+            node: peer.node,
             has: peer.contact.is_heard.then_some(peer.known_chosen),
-            is_alive: base.now.since(peer.contact.at) < base.config.election_timeout,
+            is_alive: !peer.contact.is_overdue(base),
         };
         self.peers.iter().map(laggard).collect()
     }
 
     /// What people and tests are shown of the peers.
     pub(super) fn peers_status(&self, base: &Base, now: Time) -> BTreeMap<NodeId, PeerStatus> {
-        let status = |(node, peer): (&NodeId, &Progress)| {
-            let contact = &peer.contact;
+        let timeout = base.config.election_timeout;
+        let status = |peer: &Progress| {
+            let heard_before = peer.contact.is_heard.then(|| now.since(peer.contact.at));
             // While the group rests, only the peer's node is heard.
-            let alive = if self.is_resting() {
-                contact.is_heard && base.nodes.is_alive(*node)
-            } else {
-                contact.is_alive(now, base.config.election_timeout)
-            };
-            let heard_before = contact.is_heard.then(|| now.since(contact.at));
-            (*node, PeerStatus { matched: peer.holds(), alive, heard_before })
+            let is_recent =
+                |ago| if self.is_resting() { base.nodes.is_alive(peer.node) } else { ago < timeout };
+            (
+                peer.node,
+                PeerStatus {
+                    matched: peer.holds(),
+                    alive: heard_before.is_some_and(is_recent),
+                    heard_before,
+                },
+            )
         };
         self.peers.iter().map(status).collect()
     }
@@ -222,17 +223,10 @@ impl Leader {
 
     /// A peer has accepted everything up to `upto`.
     pub(super) fn on_accepted(&mut self, base: &mut Base, sender: AcceptorId, upto: Slot, chosen: Slot) {
-        let (from, storage) = sender;
-        let Some(peer) = self.peers.get_mut(from) else {
-            return;
-        };
-        if *peer.storage.get_or_insert(storage) != storage || !peer.counts() {
-            return;
-        }
+        let Some(peer) = self.peers.sender(sender).filter(|peer| peer.counts()) else { return };
         peer.acknowledged(upto, chosen, base.now);
-        peer.contact.heard(base.now);
         self.count_votes(base);
-        base.log.note_watermark(from, chosen);
+        base.log.note_watermark(sender.0, chosen);
     }
 
     /// A peer has answered a heartbeat.
@@ -246,9 +240,9 @@ impl Leader {
             if pulse.round <= peer.contact.answered {
                 return Next::Stay;
             }
-            *peer = Progress { storage: Some(storage), ..Progress::new(self.start, 0, base.now) };
+            *peer = Progress { storage: Some(storage), ..Progress::new(from, self.start, 0, base.now) };
         }
-        if peer.has_rolled_back(base, from, self.ballot, &pulse, self.heartbeats.round) {
+        if peer.has_rolled_back(base, self.ballot, &pulse, self.heartbeats.round) {
             // Nobody knows which of its lives made the promise.
             self.reconfiguration.promises.keep(|node| node != from);
             return Next::Stay;
@@ -259,7 +253,6 @@ impl Leader {
         peer.acknowledged(pulse.accepted, pulse.chosen, now);
         peer.heartbeat_answered(pulse.round, pulse.received, now);
         let contact = &mut peer.contact;
-        contact.heard(now);
         contact.granted = contact.granted.max(granted);
         if pulse.leased && planted::is("lease_from_arrival") {
             contact.granted = Some(now);
@@ -282,32 +275,25 @@ impl Leader {
 
     /// Moves the watermark over every next slot that a quorum of the voters in force there has accepted.
     fn count_votes(&mut self, base: &mut Base) {
-        loop {
-            let slot = base.log.chosen().next();
-            let own_voted = slot <= self.own_matched;
-            if slot >= self.next || !self.is_chosen(base, slot, own_voted) {
-                break;
-            }
+        while self.is_next_chosen(base, base.log.chosen() < self.own_matched) {
             let newly = base.advance_chosen();
             self.on_chosen(base, newly);
         }
     }
 
-    /// Whether the slot is chosen if this node has voted for it, or has not.
-    fn is_chosen(&self, base: &Base, slot: Slot, own_voted: bool) -> bool {
-        let (members, own) = (base.log.electorate(), base.own());
+    /// Whether the slot after the watermark is proposed and has a quorum of votes, with or without this node's own.
+    pub(super) fn is_next_chosen(&self, base: &Base, own_voted: bool) -> bool {
+        let slot = base.log.chosen().next();
+        if slot >= self.next {
+            return false;
+        }
+        let members = base.log.electorate();
         let mut votes = 0;
         members.is_quorum(|voter| {
-            let voted = self.voter_satisfies(voter, own, |peer| peer.voted(slot), own_voted);
+            let voted = self.voter_satisfies(base, voter, |peer| peer.voted(slot), own_voted);
             votes += usize::from(voted);
             voted
         }) || (planted::is("quorum_too_small") && votes + 1 == members.quorum())
-    }
-
-    /// Whether the next slot is chosen as soon as this node has voted itself.
-    pub(super) fn lacks_own_vote(&self, base: &Base) -> bool {
-        let slot = base.log.chosen().next();
-        slot < self.next && self.is_chosen(base, slot, true)
     }
 
     /// The watermark moved over an entry: the peers must hear of it.

@@ -1,12 +1,15 @@
 //! What a leader knows of each peer, and how much it sends to it: flow control.
 
-use alloc::collections::VecDeque;
-use core::time::Duration;
+use alloc::{collections::VecDeque, vec::Vec};
+use core::{slice, time::Duration};
 
 use super::rollback::ReportedState;
-use crate::core::report::Checkpoint;
+use crate::core::{
+    Base,
+    report::{AcceptorId, Checkpoint},
+};
 use crate::planted;
-use crate::types::{Membership, NodeId, Slot, StorageId, Time};
+use crate::types::{Member, Membership, NodeId, Slot, StorageId, Time};
 
 /// How many heartbeats are remembered for telling what was lost before them.
 const MAX_PROBES: usize = 16;
@@ -45,9 +48,50 @@ impl Latency {
     }
 }
 
+/// All peers, sorted by node. A leader goes through them at every turn, which is faster in a vector than in a tree.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct ProgressTable(Vec<Progress>);
+
+impl ProgressTable {
+    pub(super) fn get(&self, node: NodeId) -> Option<&Progress> {
+        self.iter().find(|peer| peer.node == node)
+    }
+
+    pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
+        self.iter_mut().find(|peer| peer.node == node)
+    }
+
+    /// The peer that sent a message, unless it is known with another disk. Its first message tells which disk it has.
+    pub(super) fn sender(&mut self, (node, storage): AcceptorId) -> Option<&mut Progress> {
+        let peer = self.get_mut(node)?;
+        (*peer.storage.get_or_insert(storage) == storage).then_some(peer)
+    }
+
+    /// Adds a peer, unless it is known already.
+    pub(super) fn add(&mut self, new: Progress) {
+        if let Err(place) = self.0.binary_search_by_key(&new.node, |peer| peer.node) {
+            self.0.insert(place, new);
+        }
+    }
+
+    /// Takes out the peers that are not among these members, and yields them.
+    pub(super) fn remove_others(&mut self, members: &Membership) -> impl Iterator<Item = NodeId> {
+        self.0.extract_if(.., |peer| members.member(peer.node).is_none()).map(|peer| peer.node)
+    }
+
+    pub(super) fn iter(&self) -> slice::Iter<'_, Progress> {
+        self.0.iter()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> slice::IterMut<'_, Progress> {
+        self.0.iter_mut()
+    }
+}
+
 /// One peer as the leader sees it.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Progress {
+pub(super) struct Progress {
+    pub(super) node: NodeId,
     /// The disk that all of the following is about, once the peer has been heard.
     pub(super) storage: Option<StorageId>,
     /// The peer has durably accepted everything from the leader's start up to here at the leader's ballot...
@@ -110,15 +154,13 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    /// Whether the peer was heard so recently that it counts as alive.
-    pub(super) fn is_alive(&self, now: Time, timeout: Duration) -> bool {
-        self.is_heard && now.since(self.at) < timeout
+    /// Whether the peer has been silent for an election timeout. One that was never heard has that long to answer.
+    pub(super) fn is_overdue(&self, base: &Base) -> bool {
+        base.now.since(self.at) >= base.config.election_timeout
     }
 
-    /// The peer has said something to this leader.
-    pub(super) const fn heard(&mut self, now: Time) {
-        self.at = now;
-        self.is_heard = true;
+    pub(super) fn is_alive(&self, base: &Base) -> bool {
+        self.is_heard && !self.is_overdue(base)
     }
 
     /// How long it takes to answer a heartbeat.
@@ -159,8 +201,9 @@ impl Sending {
 impl Progress {
     /// A peer of a leader that begins at `start` now: optimistic, it is sent everything at once. It has said nothing of its
     /// disk since the heartbeat of this round.
-    pub(super) fn new(start: Slot, round: u64, now: Time) -> Self {
+    pub(super) fn new(node: NodeId, start: Slot, round: u64, now: Time) -> Self {
         Self {
+            node,
             sending: Sending { next: start, ..Sending::default() },
             contact: Contact { at: now, ..Contact::default() },
             reported: ReportedState::since(round),
@@ -169,13 +212,18 @@ impl Progress {
     }
 
     /// Whether it votes, with the disk that it has.
-    pub(super) fn may_vote(&self, node: NodeId, members: &Membership) -> bool {
-        self.storage.is_some_and(|storage| members.may_vote(node, storage))
+    pub(super) fn may_vote(&self, members: &Membership) -> bool {
+        self.storage.is_some_and(|storage| members.may_vote(self.node, storage))
+    }
+
+    /// Whether it was heard with the disk that this member was admitted with.
+    pub(super) fn is_admitted_as(&self, member: &Member) -> bool {
+        self.storage.is_some_and(|storage| member.admits(storage))
     }
 
     /// Whether the peer has forgotten nothing that it had said to hold.
     pub(super) fn counts(&self) -> bool {
-        self.reported.lost().is_none() || planted::is("rolled_back_counts")
+        self.reported.lost.is_none() || planted::is("rolled_back_counts")
     }
 
     /// Whether the peer has accepted at the leader's ballot what that proposed for `slot`.
@@ -201,8 +249,9 @@ impl Progress {
         }
     }
 
-    /// The peer's cumulative acknowledgement: what it covers need not be sent.
+    /// The peer is heard, with a cumulative acknowledgement: what that covers need not be sent.
     pub(super) fn acknowledged(&mut self, upto: Slot, chosen: Slot, now: Time) {
+        (self.contact.at, self.contact.is_heard) = (now, true);
         self.matched = self.matched.max(upto);
         self.known_chosen = self.known_chosen.max(chosen);
         let (sending, arrived) = (&mut self.sending, upto.max(chosen));
@@ -244,13 +293,12 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
 
     use super::*;
 
     #[test]
     fn only_what_was_sent_before_the_heartbeat_counts_as_lost() {
-        let mut peer = Progress::new(Slot(1), 0, Time::default());
+        let mut peer = Progress::new(NodeId(2), Slot(1), 0, Time::default());
         peer.sending.sent(Slot(3), 10, Time::default());
         peer.probe(1, Time::default());
         peer.sending.sent(Slot(5), 10, Time::default());
@@ -263,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_paused_peer_is_sent_nothing_until_it_answers() {
-        let mut peer = Progress::new(Slot(1), 0, Time::default());
+        let mut peer = Progress::new(NodeId(2), Slot(1), 0, Time::default());
         peer.sending.sent(Slot(9), 10, Time::default());
         peer.sending.pause(6);
         assert!(!peer.sending.may_go_on(100));
@@ -277,7 +325,7 @@ mod tests {
 
     #[test]
     fn slots_that_a_peer_knew_chosen_are_no_votes() {
-        let mut peer = Progress::new(Slot(1), 0, Time::default());
+        let mut peer = Progress::new(NodeId(2), Slot(1), 0, Time::default());
         peer.acknowledged(Slot(9), Slot(4), Time::default());
         assert!(!peer.voted(Slot(4)) && peer.voted(Slot(5)) && peer.voted(Slot(9)) && !peer.voted(Slot(10)));
     }
@@ -285,7 +333,7 @@ mod tests {
     #[test]
     fn a_peer_is_as_quick_as_of_late_and_slower_while_an_answer_is_missing() {
         let at = |millis| Time::at(Duration::from_millis(millis));
-        let mut peer = Progress::new(Slot(1), 0, at(0));
+        let mut peer = Progress::new(NodeId(2), Slot(1), 0, at(0));
         assert_eq!(peer.contact.answers_after(at(0)), Duration::MAX, "it has not answered yet");
         peer.probe(1, at(10));
         peer.probe(2, at(20));

@@ -5,10 +5,13 @@
 
 use alloc::vec::Vec;
 
-use super::{Leader, progress::quorum_order};
+use super::{
+    Leader,
+    progress::{Progress, quorum_order},
+};
 use crate::core::{Base, requests::Asker};
 use crate::planted;
-use crate::types::{Member, NodeId, Slot, Time};
+use crate::types::{NodeId, Slot, Time};
 
 /// Reads that a leader confirms.
 #[derive(Clone, Debug, Default, Hash)]
@@ -81,46 +84,38 @@ impl Leader {
         }
         let (members, own, now) = (base.log.members(), base.own(), base.now);
         let needed = members.quorum() - usize::from(members.may_vote(own.0, own.1));
-        let prompt = members.voting().filter_map(|voter| {
-            let peer = self.counting_voter(voter)?;
-            peer.sending.is_possible().then_some((voter.node, peer))
-        });
-        let quickest = prompt.clone().map(|(_, peer)| peer.contact.answers_after(now)).min();
-        let quickest = quickest.unwrap_or_default();
-        let mut voters: Vec<_> = prompt
-            .map(|(node, peer)| {
-                // Others would first have to be sent the entries that they were left out of.
-                let lacks_entries = peer.sending.left_out && peer.sending.next < self.next;
-                let order = quorum_order(peer.contact.answers_after(now), quickest, node, own.0);
-                (lacks_entries, order, node)
-            })
-            .collect();
+        let counting = members.voting().filter_map(|voter| self.counting_voter(voter));
+        let prompt = counting.filter(|peer| peer.sending.is_possible());
+        let quickest = prompt.clone().map(|peer| peer.contact.answers_after(now)).min().unwrap_or_default();
+        let rank = |peer: &Progress| {
+            // Others would first have to be sent the entries that they were left out of.
+            let lacks_entries = peer.sending.left_out && peer.sending.next < self.next;
+            (
+                lacks_entries,
+                quorum_order(peer.contact.answers_after(now), quickest, peer.node, own.0),
+                peer.node,
+            )
+        };
+        let mut voters: Vec<_> = prompt.map(rank).collect();
         voters.sort_unstable();
         (voters.len() >= needed).then(|| voters.into_iter().take(needed).map(|(.., node)| node).collect())
     }
 
     /// Answers the reads of the open round if a quorum has answered its heartbeat.
     pub(super) fn confirm_reads(&mut self, base: &mut Base) {
-        let Some(open) = &self.reads.round else {
+        let Some(Round { heartbeat, .. }) = self.reads.round else { return };
+        let has_answered =
+            |members| self.has_quorum(base, members, |peer| peer.contact.answered >= heartbeat);
+        let is_confirmed = self.reconfiguration.electorates(base.log.members()).all(has_answered);
+        let Some(round) = self.reads.round.take_if(|_| is_confirmed || planted::is("read_without_quorum"))
+        else {
             return;
         };
-        let own = base.own();
-        let answered = |voter: &Member| {
-            self.voter_satisfies(voter, own, |peer| peer.contact.answered >= open.heartbeat, true)
-        };
-        let is_confirmed =
-            self.reconfiguration.electorates(base.log.members()).all(|members| members.is_quorum(answered));
-        if !is_confirmed && !planted::is("read_without_quorum") {
-            return;
-        }
-        let Some(Round { index, askers, .. }) = self.reads.round.take() else {
-            return;
-        };
-        for asker in askers {
+        for asker in round.askers {
             if let Asker::Peer { node, .. } = asker {
                 self.tell_soon(node);
             }
-            base.answer_read(asker, Some(index));
+            base.answer_read(asker, Some(round.index));
         }
     }
 

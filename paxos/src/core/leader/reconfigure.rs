@@ -12,10 +12,9 @@
 
 use super::{
     Leader,
-    drain::Drain,
     progress::Progress,
     rollback::ReportedState,
-    stage::{ChangeRequest, Reconfiguration, Stage},
+    stage::{ChangeRequest, Drain, Reconfiguration, Stage},
 };
 use crate::core::{
     Base,
@@ -27,7 +26,7 @@ use crate::core::{
     requests::Asker,
 };
 use crate::planted;
-use crate::types::{ChangeRejection, Entry, Member, Membership, NodeId, Slot};
+use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
 
 /// Changes that are asked for.
 impl Leader {
@@ -77,11 +76,6 @@ impl Leader {
         }
     }
 
-    /// The change under way is complete: whoever waits for it is told.
-    fn finish_change(&mut self, base: &mut Base) {
-        self.answer_change(base, Ok(base.log.members().clone()));
-    }
-
     /// This leadership ends, perhaps with a change under way: it is known to have happened once its membership is chosen,
     /// and not to have happened as long as it is not proposed.
     pub(super) fn give_up_change(&mut self, base: &mut Base) {
@@ -94,7 +88,7 @@ impl Leader {
                 // It may come to nothing, and with it where it says the members are.
                 base.reach_members_as_told();
             }
-            _ => self.finish_change(base),
+            _ => self.answer_change(base, Ok(base.log.members().clone())),
         }
     }
 
@@ -149,7 +143,7 @@ impl Leader {
         let (next, round) = (base.log.chosen().next(), self.heartbeats.round);
         for member in members.members.iter().filter(|member| member.node != base.identity.node) {
             // It may have been a member before, and have forgotten that.
-            self.peers.add(member.node, || Progress::new(next, round, base.now));
+            self.peers.add(Progress::new(member.node, next, round, base.now));
         }
     }
 }
@@ -165,15 +159,13 @@ impl Leader {
             node == own.0 || !current.has_moved(node, &before) || planted::is("moved_voter_has_promised")
         };
         self.reconfiguration.promises.keep(stays);
-        for (node, peer) in self.peers.iter_mut() {
-            if !peer.may_vote(*node, &before) || !peer.may_vote(*node, &current) {
+        for peer in self.peers.iter_mut() {
+            if !peer.may_vote(&before) || !peer.may_vote(&current) {
                 // What it said when it was no voter, or before, obliges it to nothing.
                 peer.reported = ReportedState::since(self.heartbeats.round);
             }
         }
-        let gone =
-            self.peers.iter().map(|(node, _)| *node).filter(|node| current.member(*node).is_none()).collect();
-        self.peers.retain(|node| current.member(*node).is_some());
+        let gone = self.peers.remove_others(&current).collect();
         let may_lead = current.may_vote(own.0, own.1);
         self.reconfiguration.stage = if planted::is("new_voters_not_asked") || planted::is("barrier_skipped")
         {
@@ -218,7 +210,7 @@ impl Leader {
         let has_changed = matches!(stage, Stage::Chosen { .. });
         self.reconfiguration.stage = Stage::Steady;
         if has_changed {
-            self.finish_change(base);
+            self.answer_change(base, Ok(base.log.members().clone()));
             // Whoever leads alone from now on hears no answer any more that would do it.
             self.confirm_reads(base);
         }
@@ -281,10 +273,9 @@ impl Leader {
 /// Leaving.
 impl Leader {
     /// A voter knows the present membership, by which this node may not lead.
-    pub(crate) fn on_removal_acknowledged(&mut self, base: &Base, (from, storage): AcceptorId) {
+    pub(crate) fn on_removal_acknowledged(&mut self, base: &Base, from: AcceptorId) {
         if matches!(self.reconfiguration.stage, Stage::Leaving { .. })
-            && let Some(peer) = self.peers.get_mut(from)
-            && *peer.storage.get_or_insert(storage) == storage
+            && let Some(peer) = self.peers.sender(from)
         {
             peer.known_chosen = peer.known_chosen.max(base.log.membership().at);
         }
@@ -292,15 +283,13 @@ impl Leader {
 
     /// Leads no longer, because this node is no voter any more, once a quorum of the voters knows that.
     fn leave_if_known(&mut self, base: &mut Base) -> Next {
-        let (latest, own) = (base.log.membership(), base.own());
-        let knows =
-            |voter: &Member| self.voter_satisfies(voter, own, |peer| peer.known_chosen >= latest.at, true);
-        if !latest.membership.is_quorum(knows) {
+        let latest = base.log.membership();
+        if !self.has_quorum(base, &latest.membership, |peer| peer.known_chosen >= latest.at) {
             return Next::Stay;
         }
         let told = Message::Chosen { ballot: self.ballot, start: self.start, chosen: base.log.chosen() };
         base.send_all(base.other_members().collect(), told);
-        self.finish_change(base);
+        self.answer_change(base, Ok(base.log.members().clone()));
         Next::StepDown
     }
 }

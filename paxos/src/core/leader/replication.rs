@@ -17,7 +17,7 @@ use super::{
     Leader,
     progress::{Progress, quorum_order},
 };
-use crate::core::{Base, io::Output, message::Message, receivers::Receivers};
+use crate::core::{Base, io::Receivers, message::Message};
 use crate::types::{Entry, NodeId, Time};
 
 /// Until when peers wait that were not told or sent something at once.
@@ -69,9 +69,9 @@ impl Leader {
     /// Leaves out all peers that entries need not be sent to at once; nobody while too few are near the end. Who has been sent
     /// everything is counted on already, or each look would pick others beside them.
     fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
-        let (members, own, now) = (base.log.members(), base.own(), base.now);
+        let (members, own, now) = (base.log.members(), base.identity.node, base.now);
         let (chosen, end) = (base.log.chosen(), self.next);
-        for (_, peer) in self.peers.iter_mut() {
+        for peer in self.peers.iter_mut() {
             peer.sending.left_out = !peer.sending.awaits && peer.sending.next < end;
         }
         let is_prompt = |peer: &Progress| peer.contact.is_heard && peer.sending.is_possible();
@@ -81,7 +81,7 @@ impl Leader {
                 let keeps_up = peer.sending.next >= end || peer.holds() >= chosen;
                 is_prompt(peer) && !peer.sending.left_out && keeps_up
             };
-            self.voter_satisfies(voter, own, of_peer, self.own_matched >= chosen)
+            self.voter_satisfies(base, voter, of_peer, self.own_matched >= chosen)
         };
         let asked = members.voting().filter(is_asked).count();
         let prompt = members.voting().filter_map(|voter| self.counting_voter(voter));
@@ -92,7 +92,7 @@ impl Leader {
                 let peer = self.counting_voter(voter)?;
                 let is_near = end.since(peer.sending.next) < max_copy_entries;
                 let is_free = is_prompt(peer) && peer.sending.left_out && is_near;
-                let order = quorum_order(peer.sending.accepts_after(now), quickest, voter.node, own.0);
+                let order = quorum_order(peer.sending.accepts_after(now), quickest, voter.node, own);
                 is_free.then_some((order, voter.node))
             });
             let best = others.min().map(|(_, node)| node);
@@ -104,7 +104,7 @@ impl Leader {
     }
 
     fn leave_out_nobody(&mut self) {
-        for (_, peer) in self.peers.iter_mut() {
+        for peer in self.peers.iter_mut() {
             peer.sending.left_out = false;
         }
     }
@@ -137,7 +137,7 @@ impl Leader {
         let max_copy_entries = base.config.max_window_entries as u64;
         let is_far_behind =
             |peer: &Progress| may_be_sent(peer) && end.since(peer.sending.next) >= max_copy_entries;
-        let is_full = self.delays.copy_bytes > max_copy_bytes || self.peers.values().any(is_far_behind);
+        let is_full = self.delays.copy_bytes > max_copy_bytes || self.peers.iter().any(is_far_behind);
         let is_over = |at: &mut Option<Time>| at.take_if(|at| *at <= now).is_some();
         let delays_over = [&mut self.delays.copy_at, &mut self.delays.ask_all_at].map(is_over);
         let is_due = is_full || delays_over.contains(&true);
@@ -145,7 +145,7 @@ impl Leader {
         let asks_everybody =
             is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.is_in_transition();
         let is_left_out = |peer: &Progress| peer.sending.left_out && !peer.sending.awaits && !asks_everybody;
-        if self.peers.values().all(|peer| peer.sending.next >= end || is_left_out(peer)) {
+        if self.peers.iter().all(|peer| peer.sending.next >= end || is_left_out(peer)) {
             return;
         }
         if is_due && chosen.next() == end {
@@ -159,7 +159,7 @@ impl Leader {
         }
         let is_ready = |peer: &Progress| !peer.sending.left_out && may_be_sent(peer);
         loop {
-            let ready = self.peers.values().filter(|peer| is_ready(peer));
+            let ready = self.peers.iter().filter(|peer| is_ready(peer));
             let Some(first) = ready.map(|peer| peer.sending.next).min() else {
                 break;
             };
@@ -169,19 +169,18 @@ impl Leader {
             let bytes = entries.iter().map(Entry::size).sum();
             let upto = first.plus(entries.len() as u64).previous();
             let mut to = Receivers::default();
-            for (node, peer) in self.peers.iter_mut() {
+            for peer in self.peers.iter_mut() {
                 if peer.sending.next == first && is_ready(peer) {
                     peer.sending.sent(upto, bytes, now);
                     peer.told = chosen;
                     peer.sending.awaits &= peer.sending.next < end;
-                    to.push(*node);
+                    to.push(peer.node);
                 }
             }
-            let message = Message::Accept { ballot, start, first, entries, chosen };
-            base.outputs.push_back(Output::Send { to, message });
+            base.send_all(to, Message::Accept { ballot, start, first, entries, chosen });
         }
         let mut waits = false;
-        for (_, peer) in self.peers.iter_mut() {
+        for peer in self.peers.iter_mut() {
             peer.sending.left_out &= may_be_sent(peer);
             waits |= peer.sending.left_out;
         }
@@ -196,11 +195,11 @@ impl Leader {
     }
 
     /// Sends these peers now what they were left out of: they are about to hear that it is chosen.
-    pub(super) fn hurry_copies(&mut self, base: &mut Base, to: impl Fn(NodeId, &Progress) -> bool) {
+    pub(super) fn hurry_copies(&mut self, base: &mut Base, to: impl Fn(&Progress) -> bool) {
         let chosen = base.log.chosen();
         let mut any = false;
-        for (node, peer) in self.peers.iter_mut() {
-            if peer.sending.left_out && peer.sending.next <= chosen && to(*node, peer) {
+        for peer in self.peers.iter_mut() {
+            if peer.sending.left_out && peer.sending.next <= chosen && to(peer) {
                 peer.sending.awaits = true;
                 any = true;
             }
@@ -218,17 +217,17 @@ impl Leader {
         if self.delays.tell_at.is_some() {
             base.nodes.hurried.iter().for_each(|node| self.tell_soon(*node));
         }
-        let users_wait = self.peers.values().any(|peer| peer.is_told_now);
+        let users_wait = self.peers.iter().any(|peer| peer.is_told_now);
         if !users_wait && self.delays.tell_at.is_none() {
             return;
         }
-        self.hurry_copies(base, |_, peer| peer.is_told_now);
+        self.hurry_copies(base, |peer| peer.is_told_now);
         let (now, chosen) = (base.now, base.log.chosen());
         let has_news = self.delays.tell_at.is_some();
         let due = self.delays.tell_at.is_some_and(|at| at <= now);
         let mut to = Receivers::default();
         let mut all_told = true;
-        for (node, peer) in self.peers.iter_mut() {
+        for peer in self.peers.iter_mut() {
             let is_told_now = mem::take(&mut peer.is_told_now) || due;
             // Copies that are on their way carry it.
             let is_carried = peer.sending.left_out && peer.sending.next <= chosen;
@@ -237,7 +236,7 @@ impl Leader {
             }
             if is_told_now {
                 peer.told = chosen;
-                to.push(*node);
+                to.push(peer.node);
             } else {
                 all_told = false;
             }

@@ -14,7 +14,7 @@
 use super::Leader;
 use crate::core::Base;
 use crate::planted;
-use crate::types::{Member, NodeId};
+use crate::types::NodeId;
 
 /// A leader on its way to rest.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -35,28 +35,22 @@ impl Leader {
     pub(crate) fn wake(&mut self, base: &Base) {
         if core::mem::take(&mut self.rest).is_resting {
             self.heartbeats.next_at = base.now;
-            for (node, peer) in self.peers.iter_mut() {
-                if base.nodes.is_alive(*node) {
-                    peer.contact.at = base.now;
-                }
+            for peer in self.peers.iter_mut().filter(|peer| base.nodes.is_alive(peer.node)) {
+                peer.contact.at = base.now;
             }
         }
     }
 
     /// Whether the nodes that are alive are enough to lead on.
     pub(crate) fn hears_quorum(&self, base: &Base) -> bool {
-        let is_alive = |voter: &Member| {
-            self.voter_satisfies(voter, base.own(), |_| base.nodes.is_alive(voter.node), true)
-        };
-        base.log.members().is_quorum(is_alive)
+        self.has_quorum(base, base.log.members(), |peer| base.nodes.is_alive(peer.node))
     }
 
     /// Whether every peer has everything that is chosen and knows it, but for those whose nodes are silent.
     fn all_in_step(&self, base: &Base) -> bool {
-        let chosen = base.log.chosen();
-        self.peers.iter().all(|(node, peer)| {
-            let in_step = base.nodes.is_alive(*node) && peer.is_in_step(chosen);
-            base.nodes.is_excused(*node) || in_step
+        self.peers.iter().all(|peer| {
+            let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
+            base.nodes.is_excused(peer.node) || in_step
         }) || planted::is("rests_before_its_peers_know")
     }
 
@@ -69,22 +63,21 @@ impl Leader {
         let enough = base.config.rest_after_heartbeats;
         if !is_idle || enough == 0 {
             self.rest = Rest::default();
-            return self.heartbeat(base);
-        }
-        if self.rest.heartbeats < enough {
+        } else if self.rest.heartbeats < enough {
             self.rest.heartbeats += 1;
-            return self.heartbeat(base);
+        } else {
+            self.rest.asked_in.get_or_insert(self.heartbeats.round + 1);
+            self.ask_to_rest(base);
+            return self.rest_if_all_do(base);
         }
-        self.rest.asked_in.get_or_insert(self.heartbeats.round + 1);
-        self.ask_to_rest(base);
-        self.rest_if_all_do(base);
+        self.heartbeat(base);
     }
 
     /// Falls silent if every peer whose node is alive has confirmed that it rests.
     fn rest_if_all_do(&mut self, base: &Base) {
         let Some(asked_in) = self.rest.asked_in else { return };
-        let mut awake = self.peers.iter().filter(|(_, peer)| peer.contact.rests_in < asked_in);
-        let all_rest = awake.all(|(node, _)| base.nodes.is_excused(*node));
+        let mut awake = self.peers.iter().filter(|peer| peer.contact.rests_in < asked_in);
+        let all_rest = awake.all(|peer| base.nodes.is_excused(peer.node));
         if self.is_idle(base) && (all_rest || planted::is("rests_before_its_peers_know")) {
             self.rest.is_resting = true;
         }

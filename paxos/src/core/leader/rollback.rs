@@ -20,7 +20,6 @@
 //! when it answers the next heartbeat, and what the node does until the leader hears of it.
 
 use crate::core::report::{Holding, Life};
-use crate::types::Incarnation;
 
 /// What a peer of the leader has said of its lives.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -28,26 +27,16 @@ pub(super) struct ReportedState {
     /// Answers to heartbeats up to this one say nothing: it was no voter then.
     since: u64,
     /// Its newest life, and all that any of its lives has said to hold.
-    life: Life,
+    pub(super) life: Life,
     /// The same when this heartbeat was the last one sent: whatever answers a later one is later than that.
     before: (u64, Life),
     /// What will be `before` when a later heartbeat than this one is answered.
     next: (u64, Life),
     /// What its disk has lost: it counts no more.
-    lost: Option<Holding>,
+    pub(super) lost: Option<Holding>,
 }
 
 impl ReportedState {
-    /// What its disk has lost, if anything: then it counts no more.
-    pub(super) const fn lost(&self) -> Option<Holding> {
-        self.lost
-    }
-
-    /// Its newest life.
-    pub(super) const fn incarnation(&self) -> Incarnation {
-        self.life.incarnation
-    }
-
     /// Of a peer that has said nothing since this heartbeat was sent.
     pub(super) fn since(round: u64) -> Self {
         let unknown = (round, Life::default());

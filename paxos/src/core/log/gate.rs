@@ -45,7 +45,7 @@ impl After {
 
 /// A write on its way to the disk.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     pub(super) id: PersistId,
     /// The bytes of its entries.
     bytes: usize,
@@ -63,7 +63,7 @@ pub(crate) struct Gate {
     pub(super) needed: PersistId,
     pub(super) durable: PersistId,
     /// The writes that are not durable yet.
-    pub(super) pending: VecDeque<Pending>,
+    pub(super) pending: VecDeque<PendingWrite>,
     /// The bytes of entries in them.
     pub(super) pending_bytes: usize,
     /// What the disk holds of this life's writes.
@@ -94,7 +94,7 @@ impl Gate {
                 write.bytes += bytes;
                 write.adds = write.adds.join(adds);
             }
-            _ => self.pending.push_back(Pending { id: self.building, bytes, adds }),
+            _ => self.pending.push_back(PendingWrite { id: self.building, bytes, adds }),
         }
         self.ops.push(op);
         self.building

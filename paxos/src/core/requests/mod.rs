@@ -5,16 +5,15 @@
 //! change of the members that the old one was asked for, nobody can tell.
 
 mod changes;
-mod draining;
 mod proposals;
 mod reads;
 mod transfers;
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 
-use self::{changes::Changes, draining::Draining, proposals::Proposals, reads::Reads, transfers::Transfer};
+use self::{changes::Draining, proposals::Proposals, reads::Reads, transfers::TransferRequest};
 use super::{Base, io::Token};
-use crate::types::{Incarnation, NodeId};
+use crate::types::{Ballot, Incarnation, NodeId};
 
 /// Who waits for an answer of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -30,8 +29,11 @@ pub(super) enum Asker {
 pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    changes: Changes,
-    transfers: Vec<Transfer>,
+    /// Changes asked of a leader elsewhere, by the number that names each to it: the user's token, and that leader.
+    changes: BTreeMap<u64, (Token, Ballot)>,
+    /// The last such number: larger than in every earlier life.
+    last_change: u64,
+    transfers: Vec<TransferRequest>,
     /// The leader is about to take this node out of the group.
     draining: Option<Draining>,
 }
@@ -41,7 +43,8 @@ impl Requests {
         Self {
             proposals: Proposals::new(),
             reads: Reads::new(incarnation),
-            changes: Changes::new(incarnation),
+            changes: BTreeMap::new(),
+            last_change: incarnation.0 << 20,
             transfers: Vec::new(),
             draining: None,
         }

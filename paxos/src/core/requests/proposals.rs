@@ -18,14 +18,14 @@ use crate::types::{Ballot, Entry, Incarnation, NodeId, ProposalId, Time};
 const MAX_FORWARDS: usize = 4;
 
 #[derive(Clone, Debug, Hash)]
-struct Pending {
+struct Proposal {
     token: Token,
     command: Bytes,
     /// The user waits no longer.
     cancelled: bool,
 }
 
-impl Pending {
+impl Proposal {
     /// What it counts for on its way to the leader.
     fn size(&self) -> usize {
         self.command.len() + Entry::OVERHEAD
@@ -35,8 +35,8 @@ impl Pending {
 /// All pending commands, oldest first: those that have a number may be on their way, those that wait have none.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Proposals {
-    numbered: VecDeque<Pending>,
-    waiting: VecDeque<Pending>,
+    numbered: VecDeque<Proposal>,
+    waiting: VecDeque<Proposal>,
     /// The sequence number of the first of `numbered`: the next one to be applied.
     first: u64,
     /// The next one that this node, as leader, puts into an entry.
@@ -80,7 +80,7 @@ impl Proposals {
         !self.waiting.is_empty()
     }
 
-    fn numbered(&self, sequence: u64) -> Option<&Pending> {
+    fn numbered(&self, sequence: u64) -> Option<&Proposal> {
         let index = sequence.checked_sub(self.first)?;
         self.numbered.get(usize::try_from(index).ok()?)
     }
@@ -94,9 +94,7 @@ impl Proposals {
     /// Gives the next waiting command its number.
     fn number_next(&mut self) {
         self.drop_cancelled();
-        if let Some(pending) = self.waiting.pop_front() {
-            self.numbered.push_back(pending);
-        }
+        self.numbered.extend(self.waiting.pop_front());
     }
 
     /// The log holds, or will hold, all own commands below `next`: a new leadership proposes from there.
@@ -133,7 +131,7 @@ impl Proposals {
     /// The leader has all commands below `expected`.
     fn forwarded_upto(&mut self, expected: u64) {
         while self.forward_acked < expected.min(self.forward_next) {
-            let bytes = self.numbered(self.forward_acked).map_or(0, Pending::size);
+            let bytes = self.numbered(self.forward_acked).map_or(0, Proposal::size);
             self.forwarding_bytes -= bytes;
             self.forward_acked += 1;
         }
@@ -228,7 +226,7 @@ impl Base {
             Rejection::Overloaded
         } else {
             proposals.bytes += command.len();
-            proposals.waiting.push_back(Pending { token, command, cancelled: false });
+            proposals.waiting.push_back(Proposal { token, command, cancelled: false });
             return;
         };
         self.outputs.push_back(Output::Rejected { token, reason });
@@ -236,7 +234,7 @@ impl Base {
 
     /// The user of a command, a change of the members or a read waits no longer.
     pub(crate) fn on_cancel(&mut self, token: Token) {
-        let cancel = |pending: &mut VecDeque<Pending>| {
+        let cancel = |pending: &mut VecDeque<Proposal>| {
             let found = pending.binary_search_by_key(&token, |pending| pending.token);
             found.is_ok_and(|index| !core::mem::replace(&mut pending[index].cancelled, true))
         };
@@ -244,7 +242,9 @@ impl Base {
         if cancel(&mut proposals.waiting) {
             proposals.drop_cancelled();
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
-        } else if cancel(&mut proposals.numbered) || changes.cancel(token) {
+        } else if cancel(&mut proposals.numbered)
+            || changes.extract_if(.., |_, (asked, _)| *asked == token).count() > 0
+        {
             self.outputs.push_back(Output::Unknown { token });
         } else if reads.cancel(token) {
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });

@@ -13,7 +13,7 @@ const MAX_OPEN: usize = 16;
 
 /// A request of a user of this node.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Transfer {
+pub(super) struct TransferRequest {
     token: Token,
     /// Who shall lead.
     to: NodeId,
@@ -54,7 +54,7 @@ impl Base {
         let ask_again_at = (to == of.node).then_some(self.ask_again_at());
         // The leader gives up after one election timeout; it has to hear of this first.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
-        self.requests.transfers.push(Transfer { token, to, of, ask_again_at, give_up_at });
+        self.requests.transfers.push(TransferRequest { token, to, of, ask_again_at, give_up_at });
     }
 
     pub(crate) fn end_transfer(&mut self, token: Token, result: Result<NodeId, TransferRejection>) {
@@ -63,7 +63,7 @@ impl Base {
 
     fn end_transfers(
         &mut self,
-        is_over: impl Fn(&Transfer) -> bool,
+        is_over: impl Fn(&TransferRequest) -> bool,
         result: Result<NodeId, TransferRejection>,
     ) {
         let over = self.requests.transfers.extract_if(.., |open| is_over(open));
@@ -73,7 +73,9 @@ impl Base {
     /// A new leader ends every request to an earlier one, one way or the other.
     pub(super) fn settle_transfers(&mut self, leader: Ballot) {
         let node = leader.node;
-        for Transfer { token, to, .. } in self.requests.transfers.extract_if(.., |open| open.of != leader) {
+        for TransferRequest { token, to, .. } in
+            self.requests.transfers.extract_if(.., |open| open.of != leader)
+        {
             let result = if to == node { Ok(node) } else { Err(TransferRejection::OtherLeader { node }) };
             self.outputs.push_back(Output::Transferred { token, result });
         }
@@ -81,7 +83,8 @@ impl Base {
 
     /// The leader that this node asked to lead on will do so.
     pub(crate) fn on_leads_on(&mut self, from: NodeId, request: u64) {
-        let is_meant = |open: &Transfer| open.token.0 == request && open.of.node == from && open.to == from;
+        let is_meant =
+            |open: &TransferRequest| open.token.0 == request && open.of.node == from && open.to == from;
         self.end_transfers(is_meant, Ok(from));
     }
 
