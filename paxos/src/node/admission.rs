@@ -65,17 +65,6 @@ pub(super) enum Refusal {
     Stopped,
 }
 
-/// What the limiter has found out, for those who let requests in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Forecast {
-    /// How many may be open.
-    pub(super) limit: usize,
-    /// The time between two completions.
-    pub(super) each: Duration,
-    /// What the fastest took of late.
-    pub(super) fastest: Duration,
-}
-
 /// The open requests of one kind, of one group. Requests are let in by any thread, and end in the group's turns.
 #[derive(Debug)]
 pub(super) struct Admission {
@@ -157,11 +146,11 @@ impl Admission {
         self.open.fetch_sub(weight.packed(), Relaxed);
     }
 
-    /// From now on admits at this pace.
-    pub(super) fn follow(&self, pace: Forecast) {
-        self.limit.store(pace.limit, Relaxed);
-        self.each_nanos.store(nanos(pace.each), Relaxed);
-        self.fastest_nanos.store(nanos(pace.fastest), Relaxed);
+    /// From now on `limit` requests may be open. One is completed every `each`; the fastest recent one took `fastest`.
+    fn follow(&self, limit: usize, each: Duration, fastest: Duration) {
+        self.limit.store(limit, Relaxed);
+        self.each_nanos.store(nanos(each), Relaxed);
+        self.fastest_nanos.store(nanos(fastest), Relaxed);
     }
 
     /// How long a request takes at the least if so many are before it: as the present pace has it, but not longer than
@@ -193,19 +182,6 @@ pub(super) struct Admissions {
     pub(super) reads: Admission,
 }
 
-impl Admissions {
-    /// Bounds both kinds.
-    pub(super) const fn new(commands: Weight, reads: Weight) -> Self {
-        Self { commands: Admission::new(commands), reads: Admission::new(reads) }
-    }
-}
-
-/// What bounds the open requests of a group beyond that.
-pub(super) struct Limiters {
-    pub(super) commands: Limiter,
-    pub(super) reads: Limiter,
-}
-
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -217,7 +193,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// So few requests are let in whatever the pace: each may be needed to notice that it has changed.
 const MIN_LIMIT: usize = 64;
 /// How long the least delay ever seen counts as what a request takes without a queue.
-const BASE_LASTS: Duration = Duration::from_secs(30);
+const BASELINE_LASTS: Duration = Duration::from_secs(30);
 
 /// Finds out how many requests may be open, from when they end.
 #[derive(Debug)]
@@ -234,23 +210,23 @@ pub(super) struct Limiter {
     was_slow: bool,
     /// The best of late, in completions per second.
     pace: f64,
-    base: Base,
+    baseline: Baseline,
 }
 
 /// What a request takes without a queue: the least delay of the last half to one minute.
 #[derive(Debug)]
-struct Base {
+struct Baseline {
     least: Duration,
     /// Since `began`: takes over when `least` is too old.
     next: Duration,
     began: Time,
 }
 
-impl Base {
+impl Baseline {
     fn note(&mut self, now: Time, delay: Duration, may_forget: bool) {
         self.least = self.least.min(delay);
         self.next = self.next.min(delay);
-        if may_forget && now.since(self.began) >= BASE_LASTS {
+        if may_forget && now.since(self.began) >= BASELINE_LASTS {
             *self = Self { least: self.next, next: delay, began: now };
         }
     }
@@ -269,21 +245,21 @@ impl Limiter {
             settled_at: now,
             was_slow: false,
             pace: 0.0,
-            base: Base { least: Duration::MAX, next: Duration::MAX, began: now },
+            baseline: Baseline { least: Duration::MAX, next: Duration::MAX, began: now },
         }
     }
 
-    /// Requests have been completed, the fastest of them in `fastest`; `open` still are open. Says so if an interval has
-    /// ended and with it the pace may have changed.
+    /// `count` requests were completed, the fastest of them in `took`. At the end of an interval `of` is told the new pace,
+    /// and its limit is returned.
     pub(super) fn completed(
         &mut self,
+        of: &Admission,
         now: Time,
         count: usize,
-        fastest: Duration,
-        open: usize,
-    ) -> Option<Forecast> {
+        took: Duration,
+    ) -> Option<usize> {
         self.completed += count;
-        self.fastest = self.fastest.min(fastest);
+        self.fastest = self.fastest.min(took);
         let elapsed = now.since(self.began);
         if elapsed < INTERVAL {
             return None;
@@ -293,18 +269,15 @@ impl Limiter {
         self.began = now;
         self.completed = 0;
         self.pace = rate.max(self.pace * 0.9);
-        self.adjust(now, fastest, open);
-        Some(Forecast {
-            limit: self.limit,
-            each: Duration::from_secs_f64(1.0 / self.pace.max(1e-3)),
-            fastest,
-        })
+        self.adjust(now, fastest, of.open().count);
+        of.follow(self.limit, Duration::from_secs_f64(1.0 / self.pace.max(1e-3)), fastest);
+        Some(self.limit)
     }
 
     fn adjust(&mut self, now: Time, fastest: Duration, open: usize) {
         // Under overload there is no telling a slower network from a queue.
-        self.base.note(now, fastest, self.limit == self.max);
-        let bearable = self.target.max(self.base.least.saturating_mul(2));
+        self.baseline.note(now, fastest, self.limit == self.max);
+        let bearable = self.target.max(self.baseline.least.saturating_mul(2));
         let is_slow = fastest > bearable && open >= MIN_LIMIT;
         if is_slow && self.was_slow {
             let in_good_time = (self.pace * bearable.as_secs_f64()) as usize;

@@ -5,7 +5,7 @@ use std::{boxed::Box, string::String, vec::Vec};
 use tokio::time::Instant;
 
 use super::{
-    load::Loaded, machine::Applied, responder::Responder, snapshots::ChunkRequest, status::GroupStatus,
+    load::Loaded, machine::Applied, request::Responder, snapshots::ChunkRequest, status::GroupStatus,
 };
 use crate::{
     core::{Message, peers::Change},

@@ -1,19 +1,16 @@
 //! The handle of a group: what users of a replicated service call.
 
-mod promote;
-
 use std::{boxed::Box, fmt, slice, string::String, sync::Arc, time::Duration, vec, vec::Vec};
 
 use bytes::Bytes;
 use tokio::{
     sync::{oneshot, watch},
-    time::Instant,
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
     event::Event,
-    request::{Answers, Burst, Callback, Outcome, Queries, Read, ReadRequest, Reply, UserRequest},
-    responder::Responder,
+    request::{Answers, Burst, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
     status::{GroupStatus, InSync},
     trace::Trace,
@@ -22,8 +19,11 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     metrics::GroupMetrics,
     snapshot::SnapshotError,
-    types::{Ballot, Change, GroupId, Membership, NodeId, Slot, Time},
+    types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot, Time},
 };
+
+/// The pause before [`Group::promote`] asks the leader again.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// A handle to one group of a node. Cloned freely; used from any task or thread.
 ///
@@ -70,13 +70,13 @@ impl Group {
         timeout: Option<Duration>,
     ) -> impl Future<Output = Outcome> + Send + use<> {
         let (reply, outcome) = oneshot::channel();
-        let trace = Trace::of(self.id(), self.node(), slice::from_ref(&command));
-        self.push_proposal(command, timeout, Reply::One(reply, trace));
+        self.push_proposal(command, timeout, |trace| Reply::One(reply, trace));
         // Without an outcome the group went away with its runtime.
         async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }
     }
 
-    fn push_proposal(&self, command: Bytes, timeout: Option<Duration>, reply: Reply) {
+    fn push_proposal(&self, command: Bytes, timeout: Option<Duration>, reply: impl FnOnce(Trace) -> Reply) {
+        let reply = reply(Trace::of(self.id(), self.node(), slice::from_ref(&command)));
         let since = Instant::now();
         let deadline = self.deadline(since, timeout);
         let admitted = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
@@ -98,8 +98,7 @@ impl Group {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Bytes, ProposeError>) + Send>,
     ) {
-        let trace = Trace::of(self.id(), self.node(), slice::from_ref(&command));
-        self.push_proposal(command, timeout, Reply::Callback(Callback::new(done), trace));
+        self.push_proposal(command, timeout, |trace| Reply::Callback(Callback::new(done), trace));
     }
 
     /// Proposes a burst of commands, in order, at the cost of little more than one; `timeout` counts for all of them.
@@ -237,7 +236,7 @@ impl Group {
         event: impl FnOnce(Responder<T>) -> Event,
     ) -> Result<oneshot::Receiver<T>, Duration> {
         let (reply, answer) =
-            self.0.responders.take().ok_or_else(|| self.0.admissions.commands.retry_after())?;
+            Responder::new(&self.0.responders).ok_or_else(|| self.0.admissions.commands.retry_after())?;
         self.0.tell(event(reply));
         Ok(answer)
     }
@@ -268,13 +267,9 @@ impl Group {
         force: bool,
     ) -> impl Future<Output = Result<Membership, ChangeError>> + Send + use<> {
         let deadline = self.0.clock.now().plus(self.0.change_timeout);
-        let asked = self.ask_group(|reply| Event::ChangeMembership {
-            expected: expected_version,
-            changes,
-            force,
-            reply,
-            deadline,
-        });
+        let expected = expected_version;
+        let asked =
+            self.ask_group(|reply| Event::ChangeMembership { expected, changes, force, reply, deadline });
         let shared = self.0.clone();
         async move {
             let answer = asked.map_err(|retry_after| ChangeError::Overloaded { retry_after })?;
@@ -347,6 +342,55 @@ impl Group {
     /// What the group has counted on this node.
     pub fn metrics(&self) -> &Arc<GroupMetrics> {
         &self.0.metrics
+    }
+
+    /// Lets a learner vote as soon as it has caught up; any member may be asked. A node that votes already is left as it
+    /// is. Returns the membership in which it votes.
+    ///
+    /// # Errors
+    ///
+    /// What was in the way after `timeout`: [`Behind`](ChangeRejection::Behind), as a rule. At once, if waiting cannot
+    /// help.
+    pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<Membership, ChangeError> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let now = self.membership().borrow().clone();
+            let error = match now.member(node).map(|member| member.role) {
+                Some(Role::Voter) => return Ok(now),
+                Some(Role::Learner) => {
+                    let change = self.change_membership(now.version, vec![Change::Promote { node }], false);
+                    match timeout_at(deadline, change).await {
+                        Ok(Ok(membership)) => return Ok(membership),
+                        Ok(Err(error)) => error,
+                        Err(_) => return Err(ChangeError::Unknown),
+                    }
+                }
+                // This node may not have heard of it yet.
+                None => ChangeError::Refused(ChangeRejection::NoSuchMember { node }),
+            };
+            if !is_transient(&error) || Instant::now() + PAUSE >= deadline {
+                return Err(error);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Whether the same change may succeed in a moment.
+const fn is_transient(error: &ChangeError) -> bool {
+    match error {
+        ChangeError::Unknown | ChangeError::Overloaded { .. } => true,
+        ChangeError::Stopped(_) => false,
+        ChangeError::Refused(why) => matches!(
+            why,
+            ChangeRejection::VersionMismatch { .. }
+                | ChangeRejection::UnderWay
+                | ChangeRejection::NotReady
+                | ChangeRejection::NoLeader
+                | ChangeRejection::NoSuchMember { .. }
+                | ChangeRejection::Unreachable { .. }
+                | ChangeRejection::Behind { .. }
+        ),
     }
 }
 

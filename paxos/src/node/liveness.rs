@@ -14,7 +14,12 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Clock, Config, Environment, event::Event, lock, routes::Routes, shared::Shared};
+use super::{
+    Clock, Config, Environment,
+    event::Event,
+    lock,
+    shared::{Routes, Shared},
+};
 use crate::{
     core::peers::{self, Announcement, Change, Peers},
     types::{Incarnation, NodeId},

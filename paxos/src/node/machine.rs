@@ -67,11 +67,14 @@ pub(super) struct Applied {
 impl Run {
     /// Applies it. A machine that fails is dropped: nothing must be asked of it any more.
     pub(super) fn apply(mut self, mut machine: Box<dyn StateMachine>, began: Instant) -> Applied {
-        if let Err(error) = self.apply_checked(&mut *machine) {
-            let _ = caught("dropping it panicked", || drop(machine));
-            return Applied { machine: Err(error), run: self, began };
-        }
-        Applied { machine: Ok(machine), run: self, began }
+        let machine = match self.apply_checked(&mut *machine) {
+            Ok(()) => Ok(machine),
+            Err(error) => {
+                let _ = caught("dropping it panicked", || drop(machine));
+                Err(error)
+            }
+        };
+        Applied { machine, run: self, began }
     }
 
     fn apply_checked(&mut self, machine: &mut dyn StateMachine) -> Result<(), MachineError> {
@@ -80,20 +83,17 @@ impl Run {
         replies.reserve(chosen.commands.len());
         let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
         let applied = caught("apply panicked", apply).map_err(MachineError)??;
-        if replies.len() != self.commands.len() {
-            return Err(MachineError(format!(
-                "apply pushed {} replies for {} commands; it must push exactly one for each",
-                replies.len(),
-                self.commands.len()
-            )));
-        }
-        if applied != self.upto {
-            return Err(MachineError(format!(
-                "applied() is {applied} after a run up to slot {}; it must be that slot",
-                self.upto
-            )));
-        }
-        Ok(())
+        let (replies, commands, upto) = (replies.len(), self.commands.len(), self.upto);
+        let breach = if replies != commands {
+            format!(
+                "apply pushed {replies} replies for {commands} commands; it must push exactly one for each"
+            )
+        } else if applied != upto {
+            format!("applied() is {applied} after a run up to slot {upto}; it must be that slot")
+        } else {
+            return Ok(());
+        };
+        Err(MachineError(breach))
     }
 }
 
@@ -146,14 +146,9 @@ impl Machine {
         self.steps.push_back(Step::Apply(run));
     }
 
-    /// Once all that was pushed is applied, the state is to be saved.
-    pub(super) fn freeze(&mut self, header: SnapshotHeader) {
-        self.steps.push_back(Step::Freeze(header));
-    }
-
-    /// Once all that was pushed is applied, and its proposers are answered, the state is to be replaced.
-    pub(super) fn restore(&mut self, upto: Slot) {
-        self.steps.push_back(Step::Restore(upto));
+    /// Adds a step, to be done once all that was pushed is applied and its proposers are answered.
+    pub(super) fn push_step(&mut self, step: Step) {
+        self.steps.push_back(step);
     }
 
     /// Whether there is anything to do now.
@@ -163,10 +158,7 @@ impl Machine {
 
     /// What is to be done next.
     pub(super) fn next_step(&mut self) -> Option<Step> {
-        if self.is_away() {
-            return None;
-        }
-        let step = self.steps.pop_front()?;
+        let step = self.steps.pop_front_if(|_| self.inner.is_some())?;
         if let Step::Apply(run) = &step {
             self.waiting_bytes -= run.bytes;
         }
@@ -360,7 +352,7 @@ mod tests {
     fn the_machine_is_frozen_where_it_was_asked_for_it() {
         let mut machine = machine(0);
         machine.push(entry(1, "a"));
-        machine.freeze(SnapshotHeader { upto: Slot(1), ..SnapshotHeader::default() });
+        machine.push_step(Step::Freeze(SnapshotHeader { upto: Slot(1), ..SnapshotHeader::default() }));
         machine.push(entry(2, "b"));
         assert_eq!(apply_next(&mut machine).unwrap().len(), 1);
         assert!(matches!(machine.next_step(), Some(Step::Freeze(header)) if machine.is_at(header.upto)));

@@ -43,9 +43,7 @@ mod outbox;
 mod prometheus;
 mod removing;
 mod request;
-mod responder;
 mod router;
-mod routes;
 mod scrub;
 mod shared;
 mod slow;
@@ -54,7 +52,6 @@ mod starting;
 mod status;
 mod storage;
 mod trace;
-mod turn;
 mod waiting;
 mod worker;
 
@@ -88,9 +85,9 @@ pub use self::{
 };
 use self::{
     liveness::Liveness,
-    removing::Changes,
+    removing::UnfinishedGroups,
     router::Router,
-    routes::Routes,
+    shared::Routes,
     worker::{Seat, Workers},
 };
 use crate::{
@@ -122,7 +119,7 @@ pub struct Node {
     groups: Mutex<BTreeMap<GroupId, Served>>,
     workers: Workers,
     /// Groups that are being added or removed.
-    changes: Changes,
+    changes: UnfinishedGroups,
     /// How often each group was served and removed in this life of the node.
     removals: Mutex<BTreeMap<GroupId, u64>>,
     is_down: bool,
@@ -171,7 +168,7 @@ struct Environment {
     transport: Arc<dyn Transport>,
     storage: storage::Handle,
     /// Without a store no snapshots are taken, and nothing is trimmed.
-    snapshots: Option<Arc<snapshots::Snapshots>>,
+    snapshots: Option<Arc<snapshots::NodeSnapshots>>,
     address_book: Mutex<AddressBook>,
     liveness: Arc<Liveness>,
     routes: Arc<Routes>,

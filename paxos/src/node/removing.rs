@@ -16,7 +16,7 @@ use super::{
 use crate::types::{GroupId, Incarnation, WriteOp};
 
 /// Groups to which something is being done, or was done by half.
-pub(super) type Changes = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
+pub(super) type UnfinishedGroups = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unfinished {
@@ -29,14 +29,18 @@ pub(super) enum Unfinished {
 
 /// Marks a group that is being added or removed, so that nobody else does either meanwhile.
 pub(super) struct Changing {
-    changes: Changes,
+    changes: UnfinishedGroups,
     group: GroupId,
     /// A removal has begun and not succeeded yet: if this is dropped now, the group is left half removed.
     removing: bool,
 }
 
 impl Changing {
-    pub(super) fn begin(changes: &Changes, group: GroupId, removing: bool) -> Result<Self, NodeError> {
+    pub(super) fn begin(
+        changes: &UnfinishedGroups,
+        group: GroupId,
+        removing: bool,
+    ) -> Result<Self, NodeError> {
         let mut all = lock(changes);
         match all.get(&group) {
             Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(

@@ -8,7 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    time::Instant,
+};
 
 use super::{admission::Weight, caught, lock, trace::Trace};
 use crate::{
@@ -186,6 +189,29 @@ pub(super) struct ReadRequest {
     pub(super) queries: Queries,
     pub(super) since: Instant,
     pub(super) deadline: Time,
+}
+
+/// Answers a request that is neither a command nor a read: for the status, another leader, other members or a snapshot. If
+/// it is dropped without an answer, because the group has ended, the user hears that too.
+pub(super) struct Responder<T> {
+    // Given back before the answer, which wakes somebody who may ask again at once.
+    permit: OwnedSemaphorePermit,
+    answer: oneshot::Sender<T>,
+}
+
+impl<T> Responder<T> {
+    /// Takes one of a group's permits; `None` if too many users wait already.
+    pub(super) fn new(permits: &Arc<Semaphore>) -> Option<(Self, oneshot::Receiver<T>)> {
+        let permit = permits.clone().try_acquire_owned().ok()?;
+        let (answer, answered) = oneshot::channel();
+        Some((Self { permit, answer }, answered))
+    }
+
+    pub(super) fn answer(self, answer: T) {
+        drop(self.permit);
+        // Nobody listens any more: fine.
+        let _ = self.answer.send(answer);
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,12 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{event::Event, inbox::Dropped, liveness::Liveness, routes::Routes, shared::Shared};
+use super::{
+    event::Event,
+    inbox::Dropped,
+    liveness::Liveness,
+    shared::{Routes, Shared},
+};
 use crate::{
     metrics::NodeMetrics,
     transport::{Deliver, InboxClosed, Incoming},

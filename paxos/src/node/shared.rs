@@ -2,14 +2,15 @@
 //! thread.
 
 use std::{
+    collections::BTreeMap,
     slice,
     string::String,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
     time::Duration,
     vec::Vec,
 };
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
     Clock,
@@ -19,7 +20,6 @@ use super::{
     inbox::InboxRoom,
     lock,
     request::{Queries, UserRequest},
-    responder::Responders,
     status::GroupStatus,
 };
 use crate::{
@@ -34,7 +34,8 @@ pub(super) struct Shared {
     pub(super) node: NodeId,
     pub(super) clock: Clock,
     pub(super) admissions: Admissions,
-    pub(super) responders: Responders,
+    /// Bounds the open requests that are neither commands nor reads.
+    pub(super) responders: Arc<Semaphore>,
     /// That of the worker in which the group has its turns.
     pub(super) mailbox: Mailbox,
     pub(super) inbox: InboxRoom,
@@ -149,4 +150,36 @@ pub(super) enum Mail {
 pub(super) struct Mailbox {
     pub(super) events: mpsc::UnboundedSender<Mail>,
     pub(super) requests: mpsc::UnboundedSender<(Arc<Shared>, UserRequest)>,
+}
+
+/// All groups that are served now, as the transport reaches them.
+#[derive(Default)]
+pub(super) struct Routes(RwLock<BTreeMap<GroupId, Arc<Shared>>>);
+
+impl Routes {
+    pub(super) fn add(&self, group: Arc<Shared>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group.id, group);
+    }
+
+    /// From now on nothing reaches this group but that it is to stop.
+    pub(super) fn remove(&self, group: GroupId) {
+        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        if let Some(group) = removed {
+            group.tell(Event::Stop("the group was removed"));
+        }
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<Shared>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Shared>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    pub(super) fn tell_all(&self, event: impl Fn() -> Event) {
+        for group in self.all() {
+            group.tell(event());
+        }
+    }
 }

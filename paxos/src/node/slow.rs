@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Config;
-
 /// How long nothing more is said of a kind.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -26,18 +24,8 @@ pub(super) struct SlowLogs {
     pub(super) reads: SlowLog,
 }
 
-impl SlowLogs {
-    pub(super) const fn new(config: &Config) -> Self {
-        Self {
-            proposals: SlowLog::new(config.slow_proposal),
-            applies: SlowLog::new(config.slow_apply),
-            reads: SlowLog::new(config.slow_read),
-        }
-    }
-}
-
 impl SlowLog {
-    const fn new(threshold: Duration) -> Self {
+    pub(super) const fn new(threshold: Duration) -> Self {
         Self { threshold, said: None, unsaid: 0 }
     }
 

@@ -22,14 +22,14 @@ use crate::{
 };
 
 /// A node's snapshot store.
-pub(super) struct Snapshots {
+pub(super) struct NodeSnapshots {
     pub(super) store: Arc<dyn SnapshotStore>,
     throttle: Throttle,
     /// Whether work goes to threads where it may block: not in tests whose clock is paused.
     threads: bool,
 }
 
-impl Snapshots {
+impl NodeSnapshots {
     pub(super) fn new(store: Arc<dyn SnapshotStore>, config: &Config) -> Self {
         let throttle = Throttle::new(config.max_snapshot_bytes_per_second);
         Self { store, throttle, threads: config.storage_thread }
@@ -260,7 +260,7 @@ mod tests {
     async fn whoever_is_cancelled_while_he_waits_gives_his_place_up() {
         let clock = Clock { origin: Instant::now() };
         let config = Config { max_snapshot_bytes_per_second: 1, ..Config::default() };
-        let snapshots = Snapshots::new(Arc::new(crate::MemorySnapshots::new()), &config);
+        let snapshots = NodeSnapshots::new(Arc::new(crate::MemorySnapshots::new()), &config);
         snapshots.throttle.permit(clock).await.used(clock, 1_000);
         let request = ChunkRequest { to: NodeId(2), upto: Slot(1), offset: 0, max_bytes: 1 };
         let cancel = Cancel::default();

@@ -13,13 +13,13 @@ use std::{
 };
 
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{Semaphore, oneshot, watch},
     time::Instant,
 };
 
 use super::{
     Clock, Environment, FRAME_HEADROOM, Group, GroupStatus, Halt, Node, NodeBuilder, NodeError, Served,
-    admission::{Admissions, Weight},
+    admission::{Admission, Admissions, Weight},
     caught, discovery,
     driver::Driver,
     durable::Durable,
@@ -29,13 +29,11 @@ use super::{
     load::{Loaded, Range},
     lock,
     machine::Machine,
-    removing::{Changes, Changing},
-    responder::Responders,
+    removing::{Changing, UnfinishedGroups},
     router::Router,
-    routes::Routes,
     scrub,
-    shared::Shared,
-    snapshots::{Cancel, Snapshots, restore},
+    shared::{Routes, Shared},
+    snapshots::{Cancel, NodeSnapshots, restore},
     storage::{self, Job},
     worker::Workers,
 };
@@ -48,6 +46,9 @@ use crate::{
     transport::{self, Transport},
     types::{Accepted, Ballot, ChosenMembership, GroupId, Membership, Slot},
 };
+
+/// How many users may wait for a group's answer to something other than a command or a read.
+const MAX_RESPONDERS: usize = 1_024;
 
 /// As of which slot the newest whole snapshot is; zero without one.
 fn newest_slot(found: &Found) -> Slot {
@@ -107,7 +108,7 @@ impl Node {
             incarnation = recovered.incarnation.0, "node started"
         );
         let environment = Arc::new(Environment {
-            snapshots: snapshots.map(|store| Arc::new(Snapshots::new(store, &config))),
+            snapshots: snapshots.map(|store| Arc::new(NodeSnapshots::new(store, &config))),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
@@ -138,7 +139,7 @@ impl Node {
             metrics,
             recovered: Mutex::new(recovered.groups.into_iter().map(|(id, held)| (id, held.into())).collect()),
             groups: Mutex::default(),
-            changes: Changes::default(),
+            changes: UnfinishedGroups::default(),
             removals: Mutex::default(),
             is_down: false,
         })
@@ -406,16 +407,17 @@ impl Node {
             halted: None,
         };
         let bounds = &config.replica;
+        let admission = |count, bytes| Admission::new(Weight { count, bytes });
         let worker = self.workers.for_group(&self.environment);
         let group = Arc::new(Shared {
             id,
             node: self.environment.identity.node,
             clock: self.environment.clock,
-            admissions: Admissions::new(
-                Weight { count: bounds.max_pending_commands, bytes: bounds.max_pending_bytes },
-                Weight { count: bounds.max_pending_reads, bytes: config.max_pending_read_bytes },
-            ),
-            responders: Responders::new(),
+            admissions: Admissions {
+                commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes),
+                reads: admission(bounds.max_pending_reads, config.max_pending_read_bytes),
+            },
+            responders: Arc::new(Semaphore::new(MAX_RESPONDERS)),
             mailbox: worker.mailbox.clone(),
             inbox: InboxRoom::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
@@ -428,9 +430,7 @@ impl Node {
             change_timeout: config.change_timeout,
         });
         let (has_ended, ended) = oneshot::channel();
-        let newest = newest_slot(snapshots);
-        let driver =
-            Driver::new(self.environment.clone(), group.clone(), replica, machine, newest, has_ended);
+        let driver = Driver::new(self.environment.clone(), group.clone(), replica, machine, has_ended);
         let seat = worker.seat(group.clone(), driver);
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");

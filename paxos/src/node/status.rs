@@ -89,24 +89,16 @@ impl GroupStatus {
 
     fn obstacle(&self, lag_slots: u64, max_lag_slots: u64) -> Option<Obstacle> {
         let replica = &self.replica;
-        if let Some(why) = &self.halted {
-            return Some(Obstacle::Halted(why.clone()));
-        }
-        if let Some(slot) = replica.stranded {
-            return Some(Obstacle::Stranded(slot));
-        }
-        if let Some(fetch) = replica.fetch {
-            return Some(Obstacle::Fetching(fetch));
-        }
-        if let Some(upto) = self.restoring {
-            return Some(Obstacle::Restoring(upto));
-        }
-        if !matches!(replica.standing, Standing::Voter | Standing::Learner) {
-            return Some(Obstacle::Standing(replica.standing));
-        }
-        if replica.leader.is_none() {
-            return Some(Obstacle::NoLeader);
-        }
-        (lag_slots > max_lag_slots).then_some(Obstacle::Behind { lag_slots })
+        let takes_part = matches!(replica.standing, Standing::Voter | Standing::Learner);
+        let gravest_first = [
+            self.halted.clone().map(Obstacle::Halted),
+            replica.stranded.map(Obstacle::Stranded),
+            replica.fetch.map(Obstacle::Fetching),
+            self.restoring.map(Obstacle::Restoring),
+            (!takes_part).then_some(Obstacle::Standing(replica.standing)),
+            replica.leader.is_none().then_some(Obstacle::NoLeader),
+            (lag_slots > max_lag_slots).then_some(Obstacle::Behind { lag_slots }),
+        ];
+        gravest_first.into_iter().flatten().next()
     }
 }

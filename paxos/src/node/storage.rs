@@ -181,7 +181,7 @@ struct Server<S> {
 }
 
 /// Why no more jobs are served.
-enum End {
+enum Exit {
     /// Nobody can ask any more.
     Deserted,
     /// The store is to be closed; whom to tell.
@@ -189,7 +189,7 @@ enum End {
     Failed(StorageError),
 }
 
-impl From<StorageError> for End {
+impl From<StorageError> for Exit {
     fn from(error: StorageError) -> Self {
         Self::Failed(error)
     }
@@ -208,20 +208,20 @@ impl<S: Storage> Server<S> {
         }
         let Err(end) = self.serve().await;
         match end {
-            End::Deserted => {}
-            End::Closed(reply) => {
+            Exit::Deserted => {}
+            Exit::Closed(reply) => {
                 let result = self.storage.close().await;
                 // Whoever hears that the store is closed may open it again.
                 drop(self.storage);
                 let _ = reply.send(result);
             }
             // Already begins with "disk full".
-            End::Failed(error @ StorageError::Full { .. }) => self.halt.halt(&error.to_string()),
-            End::Failed(error) => self.halt.halt(&format!("the store failed: {error}")),
+            Exit::Failed(error @ StorageError::Full { .. }) => self.halt.halt(&error.to_string()),
+            Exit::Failed(error) => self.halt.halt(&format!("the store failed: {error}")),
         }
     }
 
-    async fn serve(&mut self) -> Result<Infallible, End> {
+    async fn serve(&mut self) -> Result<Infallible, Exit> {
         let mut received = Vec::new();
         let mut merged = Merged::default();
         loop {
@@ -234,7 +234,7 @@ impl<S: Storage> Server<S> {
                     continue;
                 }
                 if received.is_empty() {
-                    return Err(End::Deserted);
+                    return Err(Exit::Deserted);
                 }
                 if let Some(policy) = &mut self.yielding {
                     policy.yield_now();
@@ -271,7 +271,7 @@ impl<S: Storage> Server<S> {
                     Job::Scrub(load) => scrub = Some(load),
                     Job::Close(reply) => {
                         self.write(&mut merged).await?;
-                        return Err(End::Closed(reply));
+                        return Err(Exit::Closed(reply));
                     }
                 }
             }
@@ -320,7 +320,7 @@ impl<S: Storage> Server<S> {
         Ok(found)
     }
 
-    async fn write(&mut self, merged: &mut Merged) -> Result<(), End> {
+    async fn write(&mut self, merged: &mut Merged) -> Result<(), Exit> {
         if merged.writes.is_empty() {
             return Ok(());
         }
@@ -339,7 +339,7 @@ impl<S: Storage> Server<S> {
     }
 
     /// Writes a batch, once there is room for it; returns how long the store took.
-    async fn store(&mut self, mut batch: WriteBatch) -> Result<Duration, End> {
+    async fn store(&mut self, mut batch: WriteBatch) -> Result<Duration, Exit> {
         let mut waits_since = None;
         loop {
             let began = Instant::now();
@@ -371,7 +371,7 @@ impl<S: Storage> Server<S> {
 
     /// Until then, answers reads that have nothing to do with what is not written yet; all else waits. When the store is
     /// closed that is dropped: nobody was told that it is durable.
-    async fn serve_reads(&mut self, unwritten: &WriteBatch, until: Instant) -> Result<(), End> {
+    async fn serve_reads(&mut self, unwritten: &WriteBatch, until: Instant) -> Result<(), Exit> {
         let mut received = Vec::new();
         loop {
             for _ in 0..self.waiting.len() {
@@ -381,12 +381,12 @@ impl<S: Storage> Server<S> {
                     {
                         self.answer(load).await?;
                     }
-                    Some(Job::Close(reply)) => return Err(End::Closed(reply)),
+                    Some(Job::Close(reply)) => return Err(Exit::Closed(reply)),
                     other => self.waiting.extend(other),
                 }
             }
             match timeout_at(until, self.jobs.recv_many(&mut received, MAX_JOBS_AT_ONCE)).await {
-                Ok(0) => return Err(End::Deserted),
+                Ok(0) => return Err(Exit::Deserted),
                 Ok(_) => self.waiting.extend(received.drain(..)),
                 Err(_) => return Ok(()),
             }

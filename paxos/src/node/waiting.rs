@@ -11,8 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     admission::{Admissions, Weight},
-    request::{ReadRequest, Reply},
-    responder::Responder,
+    request::{ReadRequest, Reply, Responder},
     trace::Trace,
 };
 use crate::{
@@ -175,17 +174,15 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::node::request::Outcome;
+    use crate::node::admission::Admission;
 
-    fn proposal() -> (Waiter, oneshot::Receiver<Outcome>) {
-        let (reply, outcome) = oneshot::channel();
-        let waiter =
-            Waiter::Proposal { reply: Reply::One(reply, Trace::default()), since: Instant::now(), bytes: 0 };
-        (waiter, outcome)
+    fn proposal() -> Waiter {
+        let reply = Reply::One(oneshot::channel().0, Trace::default());
+        Waiter::Proposal { reply, since: Instant::now(), bytes: 0 }
     }
 
     const fn admissions() -> Admissions {
-        Admissions::new(Weight::MAX, Weight::MAX)
+        Admissions { commands: Admission::new(Weight::MAX), reads: Admission::new(Weight::MAX) }
     }
 
     const fn at(millis: u64) -> Time {
@@ -195,10 +192,10 @@ mod tests {
     #[test]
     fn a_token_means_one_waiter_for_ever_and_tokens_ascend() {
         let (mut waiting, admissions) = (Waiting::default(), admissions());
-        let first = waiting.add(proposal().0, None);
+        let first = waiting.add(proposal(), None);
         assert!(waiting.remove(first, &admissions).is_some());
         assert!(waiting.remove(first, &admissions).is_none());
-        let second = waiting.add(proposal().0, None);
+        let second = waiting.add(proposal(), None);
         assert!(second > first);
         assert!(waiting.trace(first).is_none());
         assert_eq!(waiting.tokens(), [second]);
@@ -207,9 +204,9 @@ mod tests {
     #[test]
     fn only_those_who_still_wait_expire() {
         let (mut waiting, admissions) = (Waiting::default(), admissions());
-        let late = waiting.add(proposal().0, Some(at(20)));
-        let early = waiting.add(proposal().0, Some(at(10)));
-        let answered = waiting.add(proposal().0, Some(at(5)));
+        let late = waiting.add(proposal(), Some(at(20)));
+        let early = waiting.add(proposal(), Some(at(10)));
+        let answered = waiting.add(proposal(), Some(at(5)));
         waiting.remove(answered, &admissions);
         assert_eq!(waiting.pop_expired(at(10)), Some(early));
         assert_eq!(waiting.pop_expired(at(10)), None);
@@ -221,7 +218,7 @@ mod tests {
     fn deadlines_of_answered_proposals_do_not_pile_up() {
         let (mut waiting, admissions) = (Waiting::default(), admissions());
         for _ in 0..100_000 {
-            let token = waiting.add(proposal().0, Some(at(1_000_000)));
+            let token = waiting.add(proposal(), Some(at(1_000_000)));
             waiting.remove(token, &admissions);
         }
         assert!(waiting.deadlines.len() <= 1_026, "{}", waiting.deadlines.len());

@@ -27,13 +27,12 @@ use tokio::{
 use super::{
     Environment, caught,
     deadlines::Deadlines,
-    driver::{Driver, End},
+    driver::{Driver, End, Turn},
     event::Event,
     lock,
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
     storage::Job,
-    turn::Turn,
 };
 use crate::{
     core::Input,

@@ -42,11 +42,7 @@ fn reads_of_one_burst_are_let_in_together_or_not_at_all() {
 #[test]
 fn what_cannot_be_in_time_is_refused_at_once_unless_nothing_is_open() {
     let admission = admission(1_000, 1_000);
-    admission.follow(Forecast {
-        limit: 1_000,
-        each: Duration::from_millis(10),
-        fastest: Duration::from_millis(300),
-    });
+    admission.follow(1_000, Duration::from_millis(10), Duration::from_millis(300));
     let in_time = |millis| admission.admit(&requests(&[0]), Some(Duration::from_millis(millis)));
     assert_eq!(in_time(1), (1, None));
     assert_eq!(in_time(1), (0, Some(Refusal::Deadline)));
@@ -108,11 +104,8 @@ impl World {
             done += 1;
         }
         self.admission.ended(Weight { count: done, bytes: 0 });
-        let open = self.admission.open().count;
-        if done > 0
-            && let Some(pace) = self.limiter.completed(Time::at(self.now), done, fastest, open)
-        {
-            self.admission.follow(pace);
+        if done > 0 {
+            self.limiter.completed(&self.admission, Time::at(self.now), done, fastest);
         }
         self.completed += done;
         done

@@ -1,19 +1,20 @@
-//! Answers whoever waits.
+//! Answers the users who wait: when their reads are ready, when their requests fail, and when the group ends.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Driver, READS_PER_TURN};
+use super::{Driver, End, READS_PER_TURN, Turn};
 use crate::{
-    core::{Input, Rejection, Token},
+    core::{Input, Output, Rejection, Token},
     error::{ChangeError, ProposeError, ReadError, TransferError},
     node::{
         admission::Refusal,
+        caught,
         request::{Answers, Queries, Read, ReadRequest},
-        turn::Turn,
         waiting::Waiter,
     },
+    snapshot::SnapshotError,
     types::{Ballot, Membership, Time},
 };
 
@@ -45,12 +46,8 @@ impl Driver {
             }
         }
         if answered > 0 {
-            let admission = &self.shared.admissions.reads;
-            let open = admission.open().count;
             let time = self.shared.clock.time_of(turn.looked);
-            if let Some(forecast) = self.limiters.reads.completed(time, answered, fastest, open) {
-                admission.follow(forecast);
-            }
+            self.read_limiter.completed(&self.shared.admissions.reads, time, answered, fastest);
         }
     }
 
@@ -59,7 +56,7 @@ impl Driver {
         let metrics = &self.shared.metrics;
         let failed = |why| {
             metrics.rejected.failed.increment();
-            tracing::error!(group = %self.shared.id, node = %self.shared.node, %why, "a query failed");
+            log!(error, self, %why, "a query failed");
             ReadError::Failed(why)
         };
         match request.queries {
@@ -101,10 +98,7 @@ impl Driver {
         let took = now.saturating_duration_since(since);
         self.shared.metrics.read_index_duration.record(took);
         if let Some(unsaid) = self.slow.reads.note(took, now) {
-            tracing::warn!(
-                group = %self.shared.id, node = %self.shared.node,
-                millis = took.as_millis() as u64, unsaid, "slow read"
-            );
+            log!(warn, self, millis = took.as_millis() as u64, unsaid, "slow read");
         }
     }
 
@@ -185,16 +179,70 @@ impl Driver {
 
     /// Another membership is in force.
     pub(super) fn note_membership(&mut self, now: Time, membership: Membership) {
-        tracing::info!(
-            group = %self.shared.id, node = %self.shared.node, version = membership.version,
-            members = ?membership.members, "the membership changed"
-        );
+        log!(info, self, version = membership.version, members = ?membership.members, "the membership changed");
         self.shared.membership.send_replace(membership.clone());
         self.environment.update_peers(|book| book.put_in_force(self.shared.id, membership));
         if self.has_left() {
             // No leader would ever answer them.
             for token in self.waiting.reads_without_slot() {
                 self.step(now, Input::Cancel { token });
+            }
+        }
+    }
+
+    /// Answers everything that is open, as truly as can be known, and lets nothing in any more. What is still being
+    /// written or restored may take its time to notice: that is what the future waits for.
+    pub(in crate::node) fn end(mut self, end: End) -> impl Future<Output = ()> + Send + 'static {
+        let replica_is_sane = !matches!(end, End::Broken(_));
+        let why = match end {
+            End::Stopped(why) => {
+                log!(info, self, "group stopped");
+                why
+            }
+            End::Halted(why) | End::Broken(why) => {
+                log!(error, self, why, "group halted");
+                self.shared.metrics.halted.set(1);
+                why
+            }
+        };
+        let _ = self.shared.stopped.set(why);
+        self.shared.inbox.close();
+        self.shared.leader.send_replace(None);
+        let now = self.shared.clock.now();
+        if replica_is_sane && caught("cancelling", || self.cancel_all(now)).is_ok() {
+            self.shared.keep_status(self.status(now));
+        }
+        self.shared.metrics.has_leader.set(0);
+        self.shared.metrics.is_leader.set(0);
+        for token in self.waiting.tokens() {
+            self.fail(token);
+        }
+        self.snapshots.refuse_wanted(&SnapshotError::Stopped(self.shared.stop_reason()));
+        let Self { mut snapshots, ended, .. } = self;
+        async move {
+            snapshots.end().await;
+            drop(ended);
+        }
+    }
+
+    /// Asks the replica which open proposals certainly did not happen. Nothing else that it says is carried out.
+    fn cancel_all(&mut self, now: Time) {
+        for token in self.waiting.tokens() {
+            self.replica.step(now, Input::Cancel { token });
+        }
+        while let Some(output) = self.replica.poll() {
+            if let Output::Rejected { token, .. } = output
+                && let Some(waiter) = self.waiting.remove(token, &self.shared.admissions)
+            {
+                self.shared.metrics.rejected.stopped.increment();
+                let why = self.shared.stop_reason();
+                match waiter {
+                    Waiter::Proposal { reply, .. } => reply.send(Err(ProposeError::Stopped(why))),
+                    Waiter::Change(reply) => reply.answer(Err(ChangeError::Stopped(why))),
+                    Waiter::Read { request, .. } => request.queries.refuse(ReadError::Stopped(why)),
+                    // Cannot be cancelled.
+                    Waiter::Transfer(_) => {}
+                }
             }
         }
     }

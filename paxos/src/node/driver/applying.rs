@@ -4,14 +4,13 @@ use std::{boxed::Box, string::ToString, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{APPLIES_PER_TURN, Driver, End};
+use super::{APPLIES_PER_TURN, Driver, End, Turn};
 use crate::{
     core::Input,
     node::{
         event::Event,
         machine::{Applied, Run, Step},
         trace,
-        turn::Turn,
         waiting::Waiter,
     },
     types::Time,
@@ -73,10 +72,7 @@ impl Driver {
         let commands = run.commands.len();
         metrics.apply_duration.record(took);
         if let Some(unsaid) = self.slow.applies.note(took, now) {
-            tracing::warn!(
-                group = %self.shared.id, node = %self.shared.node, commands,
-                millis = took.as_millis() as u64, unsaid, "slow apply"
-            );
+            log!(warn, self, commands, millis = took.as_millis() as u64, unsaid, "slow apply");
         }
         metrics.proposals_applied.add(commands as u64);
         let mut fastest = Duration::MAX;
@@ -88,10 +84,7 @@ impl Driver {
                 metrics.commit_duration.record(took);
                 fastest = fastest.min(took);
                 if let Some(unsaid) = self.slow.proposals.note(took, now) {
-                    tracing::warn!(
-                        group = %self.shared.id, node = %self.shared.node, proposal = ?command.id,
-                        millis = took.as_millis() as u64, unsaid, "slow proposal"
-                    );
+                    log!(warn, self, proposal = ?command.id, millis = took.as_millis() as u64, unsaid, "slow proposal");
                 }
                 committed += 1;
                 reply.send(Ok(answer));
@@ -100,12 +93,9 @@ impl Driver {
         self.machine.recycle(run);
         if committed > 0 {
             metrics.proposals_committed.add(committed as u64);
-            let admission = &self.shared.admissions.commands;
-            let open = admission.open().count;
-            let time = self.shared.clock.time_of(now);
-            if let Some(forecast) = self.limiters.commands.completed(time, committed, fastest, open) {
-                admission.follow(forecast);
-                metrics.proposals_limit.set(forecast.limit as u64);
+            let (admission, time) = (&self.shared.admissions.commands, self.shared.clock.time_of(now));
+            if let Some(limit) = self.command_limiter.completed(admission, time, committed, fastest) {
+                metrics.proposals_limit.set(limit as u64);
             }
         }
         metrics.applied_index.set(self.machine.applied().0);

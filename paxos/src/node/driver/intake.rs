@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 
-use super::{Driver, End};
+use super::{Driver, End, Turn};
 use crate::{
     core::{Input, Rejection, Token},
     error::ReadError,
     node::{
         event::Event,
         request::{Read, ReadRequest, Reply, UserRequest},
-        turn::Turn,
         waiting::Waiter,
     },
     types::Time,

@@ -1,32 +1,39 @@
 //! Drives a group on this node: gives its replica what arrives, carries out what the replica wants, and looks after the
 //! state machine and the users who wait. A [worker](super::worker) calls it, in turns.
 
+/// Logs an event with the group and the node of a driver.
+macro_rules! log {
+    ($level:ident, $driver:expr, $($event:tt)*) => {
+        tracing::$level!(group = %$driver.shared.id, node = %$driver.shared.node, $($event)*)
+    };
+}
+
 mod answers;
 mod applying;
-mod ending;
 mod intake;
 mod outputs;
 mod snapshots;
 mod status;
 
-use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc, time::Duration, vec::Vec};
 
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use self::snapshots::SnapshotWork;
 use super::{
     Environment,
-    admission::{Limiter, Limiters},
+    admission::Limiter,
     event::Event,
     machine::Machine,
+    outbox::Outbox,
     shared::Shared,
-    slow::SlowLogs,
-    turn::Turn,
+    slow::{SlowLog, SlowLogs},
+    storage,
     waiting::Waiting,
 };
 use crate::{
     core::{Input, PersistId, Replica},
-    types::{NodeId, Slot, Time},
+    types::{NodeId, Time},
 };
 
 /// For how long a turn answers reads, of all its groups, before it looks at everything else again.
@@ -49,6 +56,33 @@ pub(super) enum End {
     Broken(String),
 }
 
+/// A turn is one round of work of the groups that share a worker. This is what they have in common during it.
+pub(super) struct Turn {
+    /// When it began: after everything that it takes in had arrived.
+    pub(super) now: Time,
+    /// The last look at the clock.
+    pub(super) looked: Instant,
+    /// Since when chosen commands are applied in this turn, or reads answered.
+    pub(super) applying_since: Option<Instant>,
+    pub(super) answering_since: Option<Instant>,
+    /// The senders are numbered as the busy groups.
+    pub(super) outbox: Outbox<usize>,
+    pub(super) writes: Vec<storage::Write>,
+}
+
+impl Turn {
+    pub(super) fn new(now: Time) -> Self {
+        Self {
+            now,
+            looked: Instant::now(),
+            applying_since: None,
+            answering_since: None,
+            outbox: Outbox::default(),
+            writes: Vec::new(),
+        }
+    }
+}
+
 pub(super) struct Driver {
     environment: Arc<Environment>,
     shared: Arc<Shared>,
@@ -59,7 +93,8 @@ pub(super) struct Driver {
     /// The replica keeps to itself what is to be applied.
     holds_apply: bool,
     waiting: Waiting,
-    limiters: Limiters,
+    command_limiter: Limiter,
+    read_limiter: Limiter,
     snapshots: SnapshotWork,
     /// The group has a part in the present turn, or left something for the next one.
     pub(super) is_busy: bool,
@@ -78,21 +113,23 @@ impl Driver {
         shared: Arc<Shared>,
         replica: Replica,
         machine: Machine,
-        newest_snapshot: Slot,
         ended: oneshot::Sender<Infallible>,
     ) -> Self {
         let config = &environment.config;
         let now = shared.clock.now();
         let limiter = |max| Limiter::new(config.target_delay, max, now);
-        if replica.status(now).damaged > 0 {
+        let status = replica.status(now);
+        if status.damaged > 0 {
             shared.metrics.damaged_reads.increment();
         }
         Self {
-            limiters: Limiters {
-                commands: limiter(config.replica.max_pending_commands),
-                reads: limiter(config.replica.max_pending_reads),
+            command_limiter: limiter(config.replica.max_pending_commands),
+            read_limiter: limiter(config.replica.max_pending_reads),
+            slow: SlowLogs {
+                proposals: SlowLog::new(config.slow_proposal),
+                applies: SlowLog::new(config.slow_apply),
+                reads: SlowLog::new(config.slow_read),
             },
-            slow: SlowLogs::new(config),
             environment,
             shared,
             replica,
@@ -100,7 +137,7 @@ impl Driver {
             machine,
             holds_apply: false,
             waiting: Waiting::default(),
-            snapshots: SnapshotWork::new(newest_snapshot),
+            snapshots: SnapshotWork::new(status.snapshot),
             is_busy: false,
             refused: BTreeSet::new(),
             refreshed: None,

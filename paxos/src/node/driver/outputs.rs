@@ -2,16 +2,16 @@
 
 use std::{boxed::Box, format, string::ToString};
 
-use super::{Driver, End};
+use super::{Driver, End, Turn};
 use crate::{
     core::{Alarm, Message, Output},
     error::{ChangeError, TransferError},
     node::{
         event::Event,
         load::{Load, Range},
+        machine::Step,
         snapshots::ChunkRequest,
         storage::{Done, Job, Write},
-        turn::Turn,
         waiting::Waiter,
     },
     snapshot::Chunk,
@@ -52,8 +52,8 @@ impl Driver {
                 let done = Box::new(move |loaded| group.tell(Event::Loaded { from, loaded }));
                 self.environment.storage.send(Job::Load(Load { range, done }));
             }
-            Output::TakeSnapshot(header) => self.machine.freeze(header),
-            Output::InstallSnapshot { upto } => self.machine.restore(upto),
+            Output::TakeSnapshot(header) => self.machine.push_step(Step::Freeze(header)),
+            Output::InstallSnapshot { upto } => self.machine.push_step(Step::Restore(upto)),
             Output::LoadChunk { to, upto, offset, max_bytes } => {
                 self.load_chunk(ChunkRequest { to, upto, offset, max_bytes });
             }
@@ -81,7 +81,7 @@ impl Driver {
             }
             Output::Alarm(alarm) => {
                 self.shared.metrics.alarms.increment();
-                tracing::error!(group = %self.shared.id, node = %self.shared.node, ?alarm, "alarm");
+                log!(error, self, ?alarm, "alarm");
                 let why = match alarm {
                     Alarm::Missing { slot } => {
                         format!("the store does not give back the chosen entry at slot {slot}")
@@ -110,10 +110,9 @@ impl Driver {
     fn encode(&self, message: Message) -> Option<Outgoing> {
         let (Identity { cluster, node, storage }, group) = (self.environment.identity, self.shared.id);
         let envelope = Envelope { cluster, from: node, storage, group, message };
-        let encoded = Outgoing::encode(&envelope);
-        if let Err(error) = &encoded {
-            tracing::error!(%group, %node, %error, message = envelope.message.name(), "cannot encode a message");
-        }
-        encoded.ok()
+        let message = envelope.message.name();
+        Outgoing::encode(&envelope)
+            .inspect_err(|error| log!(error, self, %error, message, "cannot encode a message"))
+            .ok()
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     core::Input,
     node::{
         event::Event,
-        responder::Responder,
+        request::Responder,
         snapshots::{self, Cancel, ChunkRequest},
     },
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
@@ -38,6 +38,7 @@ const fn gap_behind(bytes: u64) -> u64 {
 type SaveReply = Responder<Result<Slot, SnapshotError>>;
 
 /// What a group is doing about snapshots.
+#[derive(Default)]
 pub(super) struct SnapshotWork {
     /// Why the group takes none.
     off: Option<String>,
@@ -49,33 +50,19 @@ pub(super) struct SnapshotWork {
     wanted: Vec<(Slot, SaveReply)>,
     /// The one that the machine is being restored from, and since when.
     pub(super) restoring: Option<(Slot, Instant)>,
-    /// Pieces are stored one after the other.
-    to_store: VecDeque<Piece>,
+    /// Chunks are stored one after the other: each with the slot of its snapshot and its offset in that.
+    to_store: VecDeque<(Slot, u64, Chunk)>,
     storing: bool,
     /// All that is done elsewhere for the group.
     jobs: JoinSet<()>,
     cancel: Cancel,
 }
 
-struct Piece {
-    upto: Slot,
-    offset: u64,
-    chunk: Chunk,
-}
-
 impl SnapshotWork {
     pub(super) fn new(newest: Slot) -> Self {
-        Self {
-            off: None,
-            unreadable: None,
-            newest,
-            wanted: Vec::new(),
-            restoring: None,
-            to_store: VecDeque::new(),
-            storing: false,
-            jobs: JoinSet::new(),
-            cancel: Cancel::default(),
-        }
+        let mut work = Self::default();
+        work.newest = newest;
+        work
     }
 
     /// The jobs under way. Those that are done are forgotten, or they would pile up.
@@ -142,17 +129,16 @@ impl Driver {
     /// The machine has applied what the header says.
     pub(super) fn take_snapshot(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
-        match (self.environment.snapshots.clone(), self.freeze(upto)) {
-            (Some(snapshots), Ok(source)) => {
-                let (cancel, began) = (self.snapshots.cancel.clone(), Instant::now());
-                self.spawn_blocking(move || {
-                    let result = snapshots::save(&*snapshots.store, &header, source, cancel);
-                    Event::SnapshotSaved { upto, began, result }
-                });
-            }
-            (_, Err(error)) => self.snapshot_failed(upto, &error),
-            (None, _) => self.snapshot_failed(upto, &SnapshotError::Off("there is no store".into())),
-        }
+        let (snapshots, source) = match (self.environment.snapshots.clone(), self.freeze(upto)) {
+            (Some(snapshots), Ok(source)) => (snapshots, source),
+            (_, Err(error)) => return self.snapshot_failed(upto, &error),
+            (None, _) => return self.snapshot_failed(upto, &SnapshotError::Off("there is no store".into())),
+        };
+        let (cancel, began) = (self.snapshots.cancel.clone(), Instant::now());
+        self.spawn_blocking(move || {
+            let result = snapshots::save(&*snapshots.store, &header, source, cancel);
+            Event::SnapshotSaved { upto, began, result }
+        });
     }
 
     fn freeze(&mut self, upto: Slot) -> Result<Box<dyn SnapshotSource>, SnapshotError> {
@@ -164,8 +150,10 @@ impl Driver {
             return Err(SnapshotError::Unready { upto });
         }
         self.machine.snapshot().map_err(|why| {
-            tracing::warn!(
-                group = %self.shared.id, node = %self.shared.node, why,
+            log!(
+                warn,
+                self,
+                why,
                 "the state machine gives no snapshot: the group takes none any more, and its log grows"
             );
             self.shared.metrics.snapshot_failures.increment();
@@ -185,10 +173,7 @@ impl Driver {
             Ok(bytes) => {
                 let took = began.elapsed();
                 self.shared.metrics.snapshot_save_duration.record(took);
-                tracing::info!(
-                    group = %self.shared.id, node = %self.shared.node, %upto,
-                    bytes, millis = took.as_millis() as u64, "snapshot saved"
-                );
+                log!(info, self, %upto, bytes, millis = took.as_millis() as u64, "snapshot saved");
                 self.snapshots.newest = self.snapshots.newest.max(upto);
                 self.snapshots.unreadable = None;
                 self.step(now, Input::SnapshotGap(gap_behind(bytes)));
@@ -198,7 +183,10 @@ impl Driver {
             Err(error) => {
                 self.note_snapshot_failure(now, upto, &error, "a snapshot could not be saved");
                 if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
-                    self.note_unreadable(upto, &error);
+                    // The state would be lost with the log. The next one is tried all the same: it may be another state.
+                    self.shared.metrics.alarms.increment();
+                    log!(error, self, %upto, %error, "alarm: the state machine's snapshot is of no use, so the log is kept, and grows");
+                    self.snapshots.unreadable = Some(error.to_string());
                 }
                 self.snapshot_failed(upto, &error);
             }
@@ -210,19 +198,9 @@ impl Driver {
         self.snapshots.refuse_wanted(error);
     }
 
-    /// The state would be lost with the log. The next one is tried all the same: it may be another state.
-    fn note_unreadable(&mut self, upto: Slot, error: &SnapshotError) {
-        self.shared.metrics.alarms.increment();
-        tracing::error!(
-            group = %self.shared.id, node = %self.shared.node, %upto, %error,
-            "alarm: the state machine's snapshot is of no use, so the log is kept, and grows"
-        );
-        self.snapshots.unreadable = Some(error.to_string());
-    }
-
     fn note_snapshot_failure(&mut self, now: Time, upto: Slot, error: &SnapshotError, what: &str) {
         self.shared.metrics.snapshot_failures.increment();
-        tracing::warn!(group = %self.shared.id, node = %self.shared.node, %upto, %error, "{what}");
+        log!(warn, self, %upto, %error, "{what}");
         if matches!(error, SnapshotError::Poisoned(_)) && self.snapshots.off.is_none() {
             // It would refuse every further one.
             let why = format!("{error}; restart the node");
@@ -267,14 +245,14 @@ impl Driver {
 
     pub(super) fn store_chunk(&mut self, upto: Slot, offset: u64, chunk: Chunk) {
         self.shared.metrics.snapshot_received_bytes.add(chunk.data.len() as u64);
-        self.snapshots.to_store.push_back(Piece { upto, offset, chunk });
+        self.snapshots.to_store.push_back((upto, offset, chunk));
         self.store_next_chunk();
     }
 
     fn store_next_chunk(&mut self) {
         if !self.snapshots.storing
             && let Some(snapshots) = &self.environment.snapshots
-            && let Some(Piece { upto, offset, chunk }) = self.snapshots.to_store.pop_front()
+            && let Some((upto, offset, chunk)) = self.snapshots.to_store.pop_front()
         {
             self.snapshots.storing = true;
             let (store, group) = (snapshots.store.clone(), self.shared.id);
@@ -289,14 +267,12 @@ impl Driver {
         self.snapshots.storing = false;
         if !matches!(stored, Ok(Received::UpTo(_))) {
             // What is still to be stored of it is of no use.
-            self.snapshots.to_store.retain(|piece| piece.upto != upto);
+            self.snapshots.to_store.retain(|(of, ..)| *of != upto);
         }
         let input = match stored {
             Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
             Ok(Received::Whole(header)) => {
-                tracing::info!(
-                    group = %self.shared.id, node = %self.shared.node, %upto, "a peer's snapshot is complete"
-                );
+                log!(info, self, %upto, "a peer's snapshot is complete");
                 self.snapshots.newest = self.snapshots.newest.max(upto);
                 Input::SnapshotReceived(*header)
             }
@@ -320,9 +296,7 @@ impl Driver {
         }
         let Some(snapshots) = &self.environment.snapshots else { return };
         let Some(machine) = self.machine.send_away() else { return };
-        tracing::info!(
-            group = %self.shared.id, node = %self.shared.node, %upto, "restoring the state machine from a snapshot"
-        );
+        log!(info, self, %upto, "restoring the state machine from a snapshot");
         self.snapshots.restoring = Some((upto, Instant::now()));
         let (store, group, cancel) = (snapshots.store.clone(), self.shared.id, self.snapshots.cancel.clone());
         self.spawn_blocking(move || {
@@ -347,10 +321,7 @@ impl Driver {
         if let Some((_, began)) = self.snapshots.restoring.take() {
             let took = began.elapsed();
             self.shared.metrics.snapshot_install_duration.record(took);
-            tracing::info!(
-                group = %self.shared.id, node = %self.shared.node, %upto,
-                millis = took.as_millis() as u64, "the state machine is restored"
-            );
+            log!(info, self, %upto, millis = took.as_millis() as u64, "the state machine is restored");
         }
         self.shared.metrics.applied_index.set(self.machine.applied().0);
         self.answer_wanted(now);

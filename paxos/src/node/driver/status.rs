@@ -14,12 +14,11 @@ impl Driver {
         }
         self.refreshed = None;
         self.shared.leader.send_replace(leader);
-        let (group, node) = (self.shared.id, self.shared.node);
         if let Some(ballot) = leader {
             self.shared.metrics.leader_changes.increment();
-            tracing::info!(%group, %node, leader = %ballot.node, %ballot, "leader changed");
+            log!(info, self, leader = %ballot.node, %ballot, "leader changed");
         } else {
-            tracing::info!(%group, %node, "no leader");
+            log!(info, self, "no leader");
         }
     }
 
@@ -33,8 +32,8 @@ impl Driver {
             return;
         };
         self.shared.metrics.damaged_reads.increment();
-        tracing::error!(
-            group = %self.shared.id, node = %self.shared.node, %first, %last, why = loaded.why.as_str(),
+        log!(
+            error, self, %first, %last, why = loaded.why.as_str(),
             "the log is damaged; the peers are asked for what it held"
         );
         self.step(now, Input::Damaged { slots: loaded.damaged.clone() });
