@@ -320,6 +320,11 @@ pub enum WriteOp {
 }
 
 impl WriteOp {
+    /// What the change counts for in the bounds on writes: only entries count.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        if let Self::Accept { entry, .. } = self { entry.size() } else { 0 }
+    }
+
     /// The group that the change belongs to.
     pub const fn group(&self) -> GroupId {
         match self {

@@ -163,25 +163,14 @@ impl Config {
         if let Some((field, _)) = bounds.into_iter().find(|(_, bound)| *bound == 0) {
             return Err(ConfigError { field, expected: "at least 1" });
         }
-        if self.heartbeat_interval.is_zero() {
-            return Err(ConfigError { field: "heartbeat_interval", expected: "longer than nothing" });
-        }
-        if self.election_timeout < self.heartbeat_interval * 2 {
-            return Err(ConfigError {
-                field: "election_timeout",
-                expected: "at least twice heartbeat_interval",
-            });
-        }
+        let require =
+            |holds: bool, field, expected| if holds { Ok(()) } else { Err(ConfigError { field, expected }) };
+        let (two_beats, timeout) = (self.heartbeat_interval * 2, self.election_timeout);
+        require(!two_beats.is_zero(), "heartbeat_interval", "longer than nothing")?;
+        require(timeout >= two_beats, "election_timeout", "at least twice heartbeat_interval")?;
         let Some(lease) = self.lease else { return Ok(()) };
-        if lease.duration < self.heartbeat_interval * 2 || lease.duration > self.election_timeout {
-            return Err(ConfigError {
-                field: "lease.duration",
-                expected: "at least twice heartbeat_interval and at most election_timeout",
-            });
-        }
-        if lease.max_drift_permille >= 1_000 {
-            return Err(ConfigError { field: "lease.max_drift_permille", expected: "less than 1000" });
-        }
-        Ok(())
+        let range = "at least twice heartbeat_interval and at most election_timeout";
+        require((two_beats..=timeout).contains(&lease.duration), "lease.duration", range)?;
+        require(lease.max_drift_permille < 1_000, "lease.max_drift_permille", "less than 1000")
     }
 }

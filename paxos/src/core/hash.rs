@@ -112,11 +112,8 @@ mod tests {
     #[test]
     fn the_order_of_the_entries_counts() {
         let after = |payloads: [u8; 2]| {
-            let mut slots = (1..).map(Slot);
-            payloads.into_iter().fold(begin(GroupId(1)), |hash, byte| {
-                let slot = slots.next().unwrap_or_default();
-                extend(hash, slot, &entry(vec![byte]), 1)
-            })
+            let add = |hash, (slot, byte)| extend(hash, Slot(slot), &entry(vec![byte]), 1);
+            (1..).zip(payloads).fold(begin(GroupId(1)), add)
         };
         assert_ne!(after([1, 2]), after([2, 1]));
     }

@@ -307,7 +307,6 @@ fn whole_micros(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec;
 
     use super::*;
 
@@ -326,6 +325,17 @@ mod tests {
         let mut peers = Peers::new(Incarnation(7), interval, interval * 5, at(0));
         peers.watch([PEER], at(0));
         peers
+    }
+
+    /// A beat of the peer's first life that was sent at once in answer to one that left here at `left`.
+    fn answer(left: u64, sent_millis: u64) -> Beat {
+        let echo = Echo { incarnation: Incarnation(7), sent_micros: left * 1_000, held_micros: 0 };
+        Beat { echo: Some(echo), ..beat(1, sent_millis) }
+    }
+
+    fn hear_announce(peers: &mut Peers, beat: Beat, clock_millis: u64, facts: &'static str, now: Time) {
+        peers.heard(PEER, beat, now);
+        peers.announced(PEER, beat, Some(Announcement { clock_millis, facts: facts.into() }), now);
     }
 
     fn changes_until(peers: &mut Peers, from: u64, to: u64) -> Vec<Change> {
@@ -372,15 +382,12 @@ mod tests {
         let mut peers = watching();
         peers.heard(PEER, beat(1, 50), at(100));
         peers.tick(at(100));
-        assert_eq!(peers.tick(at(9_000)).1, vec![]);
+        assert_eq!(peers.tick(at(9_000)).1, []);
         assert_eq!(changes_until(&mut peers, 9_100, 9_600), [Change::Silent(PEER)]);
     }
 
     #[test]
     fn what_a_peer_announces_holds_for_its_present_life() {
-        let said = |facts: &'static str| {
-            Some(Announcement { clock_millis: 5_000, facts: Bytes::from_static(facts.as_bytes()) })
-        };
         let facts = |peers: &Peers| {
             let mut announced = peers.announcements(at(1_000));
             announced.remove(&PEER).map(|announcement| announcement.facts)
@@ -391,10 +398,8 @@ mod tests {
         assert!(!peers.takes_announcements(PEER), "it has not shown that it does");
         peers.announced(PEER, first, None, at(100));
         assert!(peers.takes_announcements(PEER) && facts(&peers).is_none());
-        let second = beat(1, 150);
-        peers.heard(PEER, second, at(200));
-        peers.announced(PEER, second, said("a"), at(200));
-        peers.announced(PEER, first, said("late"), at(210));
+        hear_announce(&mut peers, beat(1, 150), 5_000, "a", at(200));
+        hear_announce(&mut peers, first, 5_000, "late", at(210));
         assert_eq!(facts(&peers).unwrap(), "a");
         assert_eq!(peers.announcements(at(700))[&PEER].clock_millis, 5_500, "its clock goes on");
         peers.disconnected(PEER);
@@ -403,9 +408,7 @@ mod tests {
 
         peers.heard(PEER, beat(2, 10), at(300));
         assert!(facts(&peers).is_none() && !peers.takes_announcements(PEER), "it was started anew");
-        let third = beat(2, 20);
-        peers.heard(PEER, third, at(400));
-        peers.announced(PEER, third, said("b"), at(400));
+        hear_announce(&mut peers, beat(2, 20), 5_000, "b", at(400));
         assert_eq!(facts(&peers).unwrap(), "b");
         changes_until(&mut peers, 500, 1_500);
         assert!(facts(&peers).is_none() && !peers.takes_announcements(PEER), "it fell silent");
@@ -417,11 +420,7 @@ mod tests {
         // A beat leaves here, takes so long, is answered at once, and the answer takes so long; the peer's clock is ahead.
         let mut hear = |left: u64, there: u64, back: u64, ahead: u64| {
             let (answered, now) = (left + there, left + there + back);
-            let echo = Echo { incarnation: Incarnation(7), sent_micros: left * 1_000, held_micros: 0 };
-            let beat = Beat { echo: Some(echo), ..beat(1, answered) };
-            let said = Announcement { clock_millis: ahead + answered, facts: Bytes::new() };
-            peers.heard(PEER, beat, at(now));
-            peers.announced(PEER, beat, Some(said), at(now));
+            hear_announce(&mut peers, answer(left, answered), ahead + answered, "", at(now));
             peers.announcements(at(10_000))[&PEER].clock_millis - 10_000
         };
         let ahead = 1_000_000_000;
@@ -439,13 +438,8 @@ mod tests {
         // 100 ms there and 100 ms back, ten times a second, for three hours; it gains 50 us in a second.
         let shows = |now: u64| 1_000_000_000 + now + now / 20_000;
         for answered in (200..10_800_000).step_by(100) {
-            let echo =
-                Echo { incarnation: Incarnation(7), sent_micros: (answered - 100) * 1_000, held_micros: 0 };
-            let beat = Beat { echo: Some(echo), ..beat(1, answered) };
             let now = at(answered + 100);
-            peers.heard(PEER, beat, now);
-            let said = Announcement { clock_millis: shows(answered), facts: Bytes::new() };
-            peers.announced(PEER, beat, Some(said), now);
+            hear_announce(&mut peers, answer(answered - 100, answered), shows(answered), "", now);
             let taken_for = peers.announcements(now)[&PEER].clock_millis;
             assert!(taken_for.abs_diff(shows(answered + 100)) <= 2, "{taken_for} at {answered}");
         }

@@ -95,7 +95,9 @@ impl Admission {
     pub(super) fn admit(&self, requests: &[Bytes], timeout: Option<Duration>) -> (usize, Option<Refusal>) {
         let wanted = Weight::of(requests);
         let before = Weight::unpacked(self.open.fetch_add(wanted.packed(), Relaxed));
-        if timeout.is_some_and(|timeout| self.expected_wait(before.count) > timeout) {
+        // The least that it will take: what the present pace says, but no longer than the fastest recent request took.
+        let wait = || self.time_for(before.count).min(Duration::from_nanos(self.fastest_nanos.load(Relaxed)));
+        if timeout.is_some_and(|timeout| wait() > timeout) {
             self.ended(wanted);
             return (0, Some(Refusal::Deadline));
         }
@@ -151,13 +153,6 @@ impl Admission {
         self.limit.store(limit, Relaxed);
         self.each_nanos.store(nanos(each), Relaxed);
         self.fastest_nanos.store(nanos(fastest), Relaxed);
-    }
-
-    /// How long a request takes at the least if so many are before it: as the present pace has it, but not longer than
-    /// the fastest took of late.
-    fn expected_wait(&self, before: usize) -> Duration {
-        let fastest = Duration::from_nanos(self.fastest_nanos.load(Relaxed));
-        self.time_for(before).min(fastest)
     }
 
     /// At the pace of late.

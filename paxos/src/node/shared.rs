@@ -60,10 +60,6 @@ impl Shared {
         GroupStatus { halted: self.stopped.get().cloned(), ..lock(&self.last_status).clone() }
     }
 
-    pub(super) fn keep_status(&self, status: GroupStatus) {
-        *lock(&self.last_status) = status;
-    }
-
     /// Counts refused requests, and says what their user is told.
     pub(super) fn refused(&self, refusal: Refusal, count: usize) -> ProposeError {
         let rejected = &self.metrics.rejected;

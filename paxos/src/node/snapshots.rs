@@ -68,7 +68,7 @@ impl NodeSnapshots {
         };
         let ChunkRequest { upto, offset, max_bytes, .. } = request;
         let chunk = self.run(move |store| call(|| store.read_chunk(group, upto, offset, max_bytes))).await?;
-        permit.used(clock, chunk.as_ref().map_or(0, |chunk| chunk.data.len()));
+        self.throttle.used(permit, clock, chunk.as_ref().map_or(0, |chunk| chunk.data.len()));
         Some(chunk)
     }
 }
@@ -188,35 +188,26 @@ struct Throttle {
     free_at: Mutex<Time>,
 }
 
-/// The right to read a piece.
-struct Permit<'a> {
-    bytes_per_second: u64,
-    free_at: Option<MutexGuard<'a, Time>>,
-}
-
 impl Throttle {
     fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, free_at: Mutex::default() }
     }
 
-    async fn permit(&self, clock: Clock) -> Permit<'_> {
-        let mut free_at = None;
-        if self.bytes_per_second > 0 {
-            let locked = self.free_at.lock().await;
-            sleep_until(clock.instant_of(*locked)).await;
-            free_at = Some(locked);
+    /// Waits for the right to read a chunk. Without a bound nobody waits, so nothing is held.
+    async fn permit(&self, clock: Clock) -> Option<MutexGuard<'_, Time>> {
+        if self.bytes_per_second == 0 {
+            return None;
         }
-        Permit { bytes_per_second: self.bytes_per_second, free_at }
+        let free_at = self.free_at.lock().await;
+        sleep_until(clock.instant_of(*free_at)).await;
+        Some(free_at)
     }
-}
 
-impl Permit<'_> {
-    /// So many bytes are on their way now.
-    fn used(self, clock: Clock, bytes: usize) {
-        if let Some(mut free_at) = self.free_at {
-            // A piece is not larger than what goes in a second: `Config::check` sees to it.
-            let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            *free_at = clock.now().plus(takes);
+    /// Gives a permit back, after it was used to send so many bytes.
+    fn used(&self, permit: Option<MutexGuard<'_, Time>>, clock: Clock, bytes: usize) {
+        if let Some(mut free_at) = permit {
+            // A chunk is not larger than what goes in a second: `Config::check` sees to it.
+            *free_at = clock.now().plus(Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
         }
     }
 }
@@ -235,13 +226,13 @@ mod tests {
         for (bytes, begins_at) in [(100, 0), (500, 100), (0, 600), (100, 600), (1, 700)] {
             let permit = throttle.permit(clock).await;
             assert_eq!(began.elapsed(), Duration::from_millis(begins_at));
-            permit.used(clock, bytes);
+            throttle.used(permit, clock, bytes);
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
         let idle = began.elapsed();
-        throttle.permit(clock).await.used(clock, 100);
+        throttle.used(throttle.permit(clock).await, clock, 100);
         assert_eq!(began.elapsed(), idle);
-        throttle.permit(clock).await.used(clock, 100);
+        throttle.used(throttle.permit(clock).await, clock, 100);
         assert_eq!(began.elapsed(), idle + Duration::from_millis(100));
     }
 
@@ -251,17 +242,17 @@ mod tests {
         let throttle = Throttle::new(0);
         let one = throttle.permit(clock).await;
         let other = throttle.permit(clock).await;
-        one.used(clock, usize::MAX);
-        other.used(clock, usize::MAX);
+        throttle.used(one, clock, usize::MAX);
+        throttle.used(other, clock, usize::MAX);
         assert_eq!(clock.now(), Time::default());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_is_cancelled_while_he_waits_gives_his_place_up() {
+    async fn whoever_is_cancelled_while_waiting_gives_up_its_place() {
         let clock = Clock { origin: Instant::now() };
         let config = Config { max_snapshot_bytes_per_second: 1, ..Config::default() };
         let snapshots = NodeSnapshots::new(Arc::new(crate::MemorySnapshots::new()), &config);
-        snapshots.throttle.permit(clock).await.used(clock, 1_000);
+        snapshots.throttle.used(snapshots.throttle.permit(clock).await, clock, 1_000);
         let request = ChunkRequest { to: NodeId(2), upto: Slot(1), offset: 0, max_bytes: 1 };
         let cancel = Cancel::default();
         let waits = snapshots.read_chunk(clock, GroupId(1), request, cancel.clone());

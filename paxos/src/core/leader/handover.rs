@@ -151,7 +151,7 @@ impl Leader {
     }
 
     /// Of the voters that could lead, and of these the ones of the highest priority, the one that has most of the log.
-    fn best_successor(&self, base: &Base) -> Option<NodeId> {
+    pub(super) fn best_successor(&self, base: &Base) -> Option<NodeId> {
         let members = base.log.members().members.iter();
         let fit = members.filter_map(|member| {
             let holds = self.may_succeed(base, member.node).ok()?;
@@ -163,14 +163,7 @@ impl Leader {
 
 /// Handing over.
 impl Leader {
-    /// This leader is no voter any more: whoever is best fit takes over at once, also from its lease.
-    pub(super) fn hand_over_and_leave(&mut self, base: &mut Base) {
-        if let Some(to) = self.best_successor(base) {
-            self.tell_to_take_over(base, to, false);
-        }
-    }
-
-    fn tell_to_take_over(&mut self, base: &mut Base, to: NodeId, by_hand: bool) {
+    pub(super) fn tell_to_take_over(&mut self, base: &mut Base, to: NodeId, by_hand: bool) {
         self.handover.is_released = true;
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
         base.send(to, Message::TakeOver { ballot, start, chosen, by_hand });
@@ -248,11 +241,6 @@ impl Leader {
         }
     }
 
-    /// Whether nobody should lead in place of this leader, as far as it knows.
-    pub(super) fn is_preferred(&self, base: &Base) -> bool {
-        self.preferred_leader(base).is_none_or(|node| node == base.identity.node)
-    }
-
     /// A user wants this node to lead, which does.
     pub(super) fn keep_leading(&mut self, base: &Base) {
         self.handover.kept_among = Some(priorities(base.log.members()));
@@ -261,7 +249,7 @@ impl Leader {
     /// The voter that should lead: this one if a user wants it, as far as that matters still; else of those that could, the
     /// ones of the highest priority; of these this node, or with balanced leaders the one that the group's id draws. Whoever
     /// cannot lead now is drawn and passed over, so that the groups of the others stay where they are.
-    fn preferred_leader(&self, base: &Base) -> Option<NodeId> {
+    pub(super) fn preferred_leader(&self, base: &Base) -> Option<NodeId> {
         let (own, members) = (base.identity.node, base.log.members());
         if self.handover.kept_among.as_ref().is_some_and(|voters| *voters == priorities(members)) {
             return Some(own);

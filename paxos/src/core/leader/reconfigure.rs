@@ -177,8 +177,10 @@ impl Leader {
         };
         base.send_all(gone, Message::NotAdmitted { at, membership: current });
         if !may_lead {
-            // The sooner the others know, the sooner one of them leads.
-            self.hand_over_and_leave(base);
+            // The sooner the others know, the sooner one of them leads: the best fit takes over at once, despite the lease.
+            if let Some(successor) = self.best_successor(base) {
+                self.tell_to_take_over(base, successor, false);
+            }
             self.heartbeat(base);
         }
     }

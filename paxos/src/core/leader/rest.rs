@@ -58,7 +58,7 @@ impl Leader {
     pub(super) fn heartbeat_or_rest(&mut self, base: &mut Base) {
         let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
-            && self.is_preferred(base)
+            && self.preferred_leader(base).is_none_or(|node| node == base.identity.node)
             && self.all_in_step(base);
         let enough = base.config.rest_after_heartbeats;
         if !is_idle || enough == 0 {

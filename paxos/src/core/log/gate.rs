@@ -65,7 +65,7 @@ pub(crate) struct Gate {
     /// The writes that are not durable yet.
     pub(super) pending: VecDeque<PendingWrite>,
     /// The bytes of entries in them.
-    pub(super) pending_bytes: usize,
+    pub(crate) pending_bytes: usize,
     /// What the disk holds of this life's writes.
     pub(super) holds: Holding,
     pub(super) held: VecDeque<(PersistId, After)>,
@@ -79,12 +79,9 @@ impl Gate {
     /// Adds a change to the write of this round; returns the number of that write.
     pub(super) fn write(&mut self, op: WriteOp) -> PersistId {
         self.needed = self.building;
-        let (mut bytes, mut adds) = (0, Holding::default());
+        let (bytes, mut adds) = (op.entry_bytes(), Holding::default());
         match &op {
-            WriteOp::Accept { slot, entry, .. } => {
-                bytes = entry.size();
-                adds.slot = *slot;
-            }
+            WriteOp::Accept { slot, .. } => adds.slot = *slot,
             WriteOp::HardState { state, .. } => adds.promised = state.promised,
             WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => {}
         }

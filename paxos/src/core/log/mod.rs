@@ -184,11 +184,6 @@ impl Log {
         self.began.join(self.gate.holds)
     }
 
-    /// Bytes of entries that are not durable yet.
-    pub(super) const fn pending_bytes(&self) -> usize {
-        self.gate.pending_bytes
-    }
-
     /// Whether everything that is known is durable, and nothing stands above the watermark.
     pub(super) fn is_at_rest(&self) -> bool {
         self.window.last() <= self.chosen

@@ -10,7 +10,7 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     node::{
         admission::Refusal,
-        caught,
+        caught, lock,
         request::{Answers, Queries, Read, ReadRequest},
         waiting::Waiter,
     },
@@ -210,7 +210,7 @@ impl Driver {
         self.shared.leader.send_replace(None);
         let now = self.shared.clock.now();
         if replica_is_sane && caught("cancelling", || self.cancel_all(now)).is_ok() {
-            self.shared.keep_status(self.status(now));
+            *lock(&self.shared.last_status) = self.status(now);
         }
         self.shared.metrics.has_leader.set(0);
         self.shared.metrics.is_leader.set(0);

@@ -3,7 +3,7 @@
 use super::{Driver, REFRESH};
 use crate::{
     core::Input,
-    node::{load::Loaded, shared::Shared, status::GroupStatus},
+    node::{load::Loaded, lock, shared::Shared, status::GroupStatus},
     types::{Ballot, Time},
 };
 
@@ -66,7 +66,7 @@ impl Driver {
         // A digest may be costly: it is for those who ask for the status.
         let status = self.status_without_digest(now);
         set_gauges(&self.shared, &status);
-        self.shared.keep_status(status);
+        *lock(&self.shared.last_status) = status;
     }
 }
 

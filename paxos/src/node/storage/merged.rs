@@ -15,7 +15,7 @@ pub(super) struct Merged {
 
 impl Merged {
     pub(super) fn add(&mut self, write: Write) {
-        self.bytes += write.ops.iter().map(size).sum::<usize>();
+        self.bytes += write.ops.iter().map(WriteOp::entry_bytes).sum::<usize>();
         self.sync |= write.sync;
         self.writes.push(write);
     }
@@ -33,13 +33,6 @@ impl Merged {
         }
         self.bytes = 0;
         WriteBatch { sync: mem::take(&mut self.sync), ops }
-    }
-}
-
-fn size(op: &WriteOp) -> usize {
-    match op {
-        WriteOp::Accept { entry, .. } => entry.size(),
-        WriteOp::HardState { .. } | WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => 0,
     }
 }
 
