@@ -352,7 +352,7 @@ impl Group {
     /// What was in the way after `timeout`: [`Behind`](ChangeRejection::Behind), as a rule. At once, if waiting cannot
     /// help.
     pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<Membership, ChangeError> {
-        let deadline = Instant::now() + timeout;
+        let deadline = self.0.clock.after(timeout);
         loop {
             let now = self.membership().borrow().clone();
             let error = match now.member(node).map(|member| member.role) {

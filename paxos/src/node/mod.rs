@@ -212,6 +212,11 @@ impl Clock {
         Time::at(instant.saturating_duration_since(self.origin))
     }
 
+    /// The instant `wait` from now, however long that is: adding to an [`Instant`] could overflow.
+    fn after(self, wait: Duration) -> Instant {
+        self.instant_of(self.now().plus(wait))
+    }
+
     fn instant_of(self, time: Time) -> Instant {
         // A day is as good as never, and no clock overflows.
         self.origin

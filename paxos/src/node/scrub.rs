@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{sleep, sleep_until};
 
 use super::{Environment, event::Event, load::Range, shared::Shared, storage::Job};
 use crate::{metrics::NodeMetrics, types::Slot};
@@ -19,10 +19,10 @@ const MIN_COST_BYTES: usize = 4 << 10;
 /// the start: the store has just verified everything.
 pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>) {
     let interval = environment.config.scrub_interval;
-    let mut due = Instant::now() + interval;
+    let mut due = environment.clock.after(interval);
     loop {
         sleep_until(due).await;
-        due = Instant::now() + interval;
+        due = environment.clock.after(interval);
         for group in environment.routes.all() {
             read_log(&environment, &metrics, &group).await;
         }

@@ -140,6 +140,15 @@ async fn a_learner_is_promoted_when_it_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_promotion_may_wait_for_ever() {
+    let mut cluster = Cluster::start().await;
+    cluster.join(4).await;
+    cluster.change(1, Change::AddLearner { node: NodeId(4), address: "node-4".into() }).await;
+    let membership = cluster.group(2).promote(NodeId(4), Duration::MAX).await.unwrap();
+    assert_eq!(membership.member(NodeId(4)).map(|member| member.role), Some(Role::Voter));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_says_so_to_readers() {
     let cluster = Cluster::start().await;
     cluster.group(3).propose(text("x")).await.unwrap();
