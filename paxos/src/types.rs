@@ -387,7 +387,8 @@ impl Time {
     }
 }
 
-const fn nanos(duration: Duration) -> u64 {
+/// A duration in nanoseconds, or as many as there is room for.
+pub(crate) const fn nanos(duration: Duration) -> u64 {
     let seconds = duration.as_secs().saturating_mul(1_000_000_000);
     seconds.saturating_add(duration.subsec_nanos() as u64)
 }

@@ -20,12 +20,12 @@ use crate::types::{Accepted, Ballot, Entry, NodeId, Slot};
 /// About what a damaged slot takes in a message.
 const DAMAGED_SLOT_BYTES: usize = 9;
 
-/// How many chosen slots a promise may leave untold; a candidate that is further behind learns of others.
+/// How many chosen slots a promise may report as damaged; a candidate that is further behind learns from others.
 const MAX_UNTOLD_SLOTS: u64 = 1 << 16;
 
-/// Promising.
+/// Phase 1: the acceptor promises, and reports what it has accepted.
 impl Base {
-    /// The highest ballot that this node will still act on: below it everything is refused.
+    /// The lowest ballot that this node still acts on: everything below it is refused.
     pub(super) fn floor(&self) -> Ballot {
         self.log.promised().max(self.leader().unwrap_or(Ballot::ZERO))
     }
@@ -39,7 +39,6 @@ impl Base {
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
     }
 
-    /// Another node asks for a promise.
     pub(super) fn on_prepare(&mut self, ballot: Ballot, first: Slot, released: Option<Ballot>) -> Next {
         if ballot < self.floor() {
             self.send(ballot.node, Message::Refuse { ballot, promised: self.floor() });
@@ -99,9 +98,9 @@ impl Base {
         }
     }
 
-    /// The watermark that a promise to a candidate claims, which needs everything from `first` on. What this node knows
-    /// chosen but could not teach, it claims to know nothing of, lest the candidate wait for it in vain: the other voters
-    /// may hold it as accepted, and not know that it is chosen.
+    /// The watermark to claim in a promise to a candidate that needs everything from `first` on. If this node knows a slot
+    /// to be chosen but cannot supply its entry, it claims less, so that the candidate does not wait for it in vain: the
+    /// other voters may hold the entry as accepted without knowing that it is chosen.
     fn claimed_watermark(&self, first: Slot) -> Slot {
         let chosen = self.log.chosen();
         let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
@@ -113,9 +112,8 @@ impl Base {
     }
 }
 
-/// Accepting.
+/// Phase 2: the acceptor accepts entries, and acknowledges them.
 impl Base {
-    /// The leader that this node follows proposes entries.
     pub(super) fn on_accept(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, chosen: Slot) {
         if ballot > self.log.promised() && !planted::is("accept_keeps_promise") {
             self.log.promise(ballot);
@@ -172,7 +170,7 @@ impl Base {
     }
 }
 
-/// Heartbeats.
+/// The acceptor answers its leader's heartbeats.
 impl Base {
     /// The leader that this node follows lives, and says how much is chosen.
     pub(super) fn on_heartbeat(&mut self, ballot: Ballot, chosen: Slot) {
@@ -185,7 +183,7 @@ impl Base {
         }
     }
 
-    /// Says to a leader, if this node follows it, what it wants to hear.
+    /// Answers a heartbeat with this replica's state, if it follows the sender.
     pub(super) fn answer_heartbeat(
         &mut self,
         ballot: Ballot,
@@ -196,7 +194,7 @@ impl Base {
         let from = ballot.node;
         if self.leader() != Some(ballot) {
             if !self.log.members().voters().any(|voter| voter == from) {
-                // It leads until it hears that the voters know that it is none.
+                // A leader that is no longer a voter leads until it hears that the voters know so.
                 self.tell_membership(from);
             }
             return;

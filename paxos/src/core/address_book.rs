@@ -9,7 +9,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use crate::types::{GroupId, Member, Membership, NodeId};
 
-/// So many nodes that are no members any more are still reached.
+/// How many former members are still reached.
 const MAX_DEPARTED: usize = 16;
 
 /// The members of a node's groups, and where they are.
@@ -21,8 +21,8 @@ pub struct AddressBook {
     in_force: BTreeMap<GroupId, Membership>,
     /// Later ones, which may come into force.
     heard_of: BTreeMap<GroupId, Membership>,
-    /// Members that have left, or asked although they had, in this life of the node, the latest last, and where they were:
-    /// they ask, and are told.
+    /// Former members and their last addresses, the latest last: those that have left, or have asked after leaving, in this
+    /// life of the node. They stay reachable so that they can be told.
     departed: Vec<(NodeId, String)>,
     /// Where nodes may be, whatever the memberships say.
     hints: BTreeMap<NodeId, String>,
@@ -120,8 +120,8 @@ impl AddressBook {
         &self.reached
     }
 
-    /// Whether everybody in it is a member already, or reached if he has left, and just there: then it changes nothing,
-    /// whichever of the groups has the last word on where a node is.
+    /// Whether all of its members, present and former, are known already at the same addresses: then it changes nothing,
+    /// whichever group has the last word on where a node is.
     fn has_all_of(&self, membership: &Membership) -> bool {
         let is_in = |all: &BTreeMap<NodeId, String>, member: &Member| {
             all.get(&member.node).is_some_and(|address| *address == member.address)
@@ -131,7 +131,7 @@ impl AddressBook {
         members.all(|member| is_in(&self.members, member)) && left.all(|member| is_in(&self.reached, member))
     }
 
-    /// Draws the conclusions; says whether they are other ones now.
+    /// Recomputes `members` and `reached`; returns whether they have changed.
     fn refresh(&mut self) -> bool {
         let all = || self.in_force.values().chain(self.heard_of.values());
         let places = |member: &Member| (member.node, member.address.clone());

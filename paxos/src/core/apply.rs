@@ -20,23 +20,22 @@ pub(super) struct Applying {
     origins: Origins,
     /// The running hash over all that was handed out.
     pub(super) history: History,
-    /// The store does not give back what it must hold, or it holds what cannot be: nothing more is applied.
+    /// The store has lost an entry, or holds an impossible one: nothing more is applied.
     is_stuck: bool,
     /// The state machine is being restored.
     is_held: bool,
-    /// Other nodes whose users' commands this leader has applied: they are waited for there.
+    /// The other nodes whose users wait for commands that this leader has applied.
     awaited_at: Vec<NodeId>,
 }
 
 impl Applying {
-    /// Of a replica that goes on from this snapshot, or from the beginning.
+    /// Starts from this snapshot, or from the beginning of the log.
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
         let history = History::after(Checkpoint { slot: upto, hash });
         Self { origins, history, is_stuck: false, is_held: false, awaited_at: Vec::new() }
     }
 
-    /// The state machine is being restored, or is back.
     pub(super) const fn hold(&mut self, is_held: bool) {
         self.is_held = is_held;
     }
@@ -51,7 +50,6 @@ impl Applying {
         self.history.latest().slot
     }
 
-    /// Which command of each node comes next.
     pub(super) const fn origins(&self) -> &Origins {
         &self.origins
     }

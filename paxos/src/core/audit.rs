@@ -4,7 +4,7 @@
 //! A leader's heartbeats name a slot that all living peers should have applied, with the leader's hash after it, and each
 //! peer answers with its own. Then the voters decide, with the leader counted like any other:
 //!
-//! - A quorum has one hash and a peer has another: the leader tells that peer, which looks itself and quarantines itself.
+//! - A quorum has one hash and a peer has another: the leader tells that peer, which checks that and quarantines itself.
 //! - A quorum has one hash and the leader another: the leader quarantines itself, and another one is elected.
 //! - No hash has a quorum: nobody can tell who is right, so nobody is quarantined. The leader and everybody who differs from
 //!   it raise an alarm, and the group goes on; it decides as soon as enough voters answer.
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
 
-/// Every so many slots the hash is remembered, and so many of them.
+/// The hash is remembered every `CHECKPOINT_SLOTS` slots, for the last `MAX_CHECKPOINTS` of them.
 const CHECKPOINT_SLOTS: u64 = 32;
 const MAX_CHECKPOINTS: usize = 128;
 
@@ -45,7 +45,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Of a replica that goes on from a snapshot, or from the beginning.
+    /// Starts from a snapshot, or from the beginning of the log.
     pub(super) const fn after(latest: Checkpoint) -> Self {
         Self { latest, earlier: VecDeque::new(), differed_from: None }
     }
@@ -93,7 +93,7 @@ impl Base {
         if theirs.is_known() { own } else { Checkpoint::default() }
     }
 
-    /// A leader says that a quorum has this hash. This replica looks itself.
+    /// A leader says that a quorum has this hash. This replica checks that before it obeys.
     pub(super) fn on_diverged(&self, ballot: Ballot, right: Checkpoint) -> Next {
         let own = self.applying.history.at(right.slot);
         if self.leader() == Some(ballot) && own.differs(right) {
@@ -103,7 +103,7 @@ impl Base {
         }
     }
 
-    /// A leader says that an earlier life of this disk held what this life began without. This replica looks itself.
+    /// A leader says that an earlier life of this disk held what this life began without. This replica checks that before it obeys.
     pub(super) fn on_rolled_back(&self, ballot: Ballot, incarnation: Incarnation, lost: Holding) -> Next {
         let is_meant = self.leader() == Some(ballot) && incarnation == self.incarnation;
         if is_meant && self.log.began().lacks(lost) {

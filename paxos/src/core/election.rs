@@ -18,8 +18,8 @@ use super::{
 };
 use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
 
-/// How far above its watermark a replica may plausibly hold entries, beside its window: the watermark on a disk lags
-/// behind after a crash.
+/// How far above its watermark a replica may plausibly hold entries, in addition to its window: after a crash the stored
+/// watermark lags behind.
 const MAX_PLAUSIBLE_TAIL: u64 = 1 << 20;
 
 /// A question to all voters whether a candidacy has a chance.
@@ -31,7 +31,7 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Asks, if this node may lead and could. `in_vain` tells that it has asked before, and nobody leads yet.
+    /// Asks the voters, if this node may and can lead. `in_vain` means that it has asked before and still nobody leads.
     pub(super) fn begin(base: &mut Base, in_vain: bool) -> Option<Self> {
         if !base.is_voter() {
             base.nudge_voters();
@@ -54,7 +54,6 @@ impl PreVote {
         Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
     }
 
-    /// A voter has said yes.
     pub(super) fn on_granted(&mut self, base: &Base, (from, storage): AcceptorId) -> Next {
         self.granted.insert(from, storage);
         self.conclude(base)
@@ -81,7 +80,8 @@ pub(super) struct Candidate {
     released: Option<Ballot>,
     /// A user wants this node to lead.
     pub(super) by_hand: bool,
-    /// Voters are looked for where an accepted membership says that they are, though it may come to nothing.
+    /// The driver was told to reach the voters at the addresses of a membership that is only accepted, and may never be
+    /// chosen.
     pub(super) reaches_accepted: bool,
 }
 
@@ -170,7 +170,6 @@ impl Candidate {
     }
 }
 
-/// Ballots and questions.
 impl Base {
     /// The ballot to stand with: above every ballot seen.
     fn next_ballot(&mut self) -> Option<Ballot> {
@@ -201,7 +200,7 @@ impl Base {
         }
     }
 
-    /// Whether an acceptor may hold what it reports.
+    /// Whether an acceptor can hold the slots that it reports; raises an alarm if not.
     pub(super) fn is_plausible(&mut self, from: NodeId, chosen: Slot, reported: &Reported) -> bool {
         let last = chosen.plus(MAX_PLAUSIBLE_TAIL + 4 * self.config.max_window_entries as u64);
         let beyond = reported.slots().find(|slot| *slot > last);
@@ -210,10 +209,7 @@ impl Base {
         }
         beyond.is_none()
     }
-}
 
-/// Taking over.
-impl Base {
     /// The leader that this node follows wants to be succeeded by it.
     pub(super) fn on_take_over(&mut self, ballot: Ballot, start: Slot, chosen: Slot, by_hand: bool) -> Next {
         // It may have left already, by a membership that this node knows.

@@ -9,7 +9,7 @@ use super::{
     io::Output,
     lease::{Granted, Lease},
 };
-use crate::types::{Ballot, Slot, Time};
+use crate::types::{Ballot, Slot, Time, nanos};
 
 /// Whom this replica follows, and until when it waits for others.
 #[derive(Clone, Debug, Hash)]
@@ -24,7 +24,6 @@ pub(super) struct Following {
 }
 
 impl Following {
-    /// Of a replica that starts now and follows nobody yet.
     pub(super) fn new(lease: Option<Lease>, seed: u64, now: Time) -> Self {
         let granted = Granted::new(lease, now);
         Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng(seed) }
@@ -46,14 +45,13 @@ impl Following {
     }
 }
 
-/// Whom it follows.
 impl Base {
-    /// Whom this node follows, itself included.
     pub(super) const fn leader(&self) -> Option<Ballot> {
         self.following.leader
     }
 
-    /// Who leads is known anew, or not any more. Whoever gives up a role for it says so by [`Next`](super::next::Next).
+    /// Records who leads, or that nobody is known to. A role that has to end for it says so through
+    /// [`Next`](super::next::Next).
     pub(super) fn set_leader(&mut self, leader: Option<Ballot>) {
         self.unsettled = true;
         if self.leader() == leader {
@@ -80,10 +78,7 @@ impl Base {
         let recently = || self.now.since(self.following.heard_at) < self.config.election_timeout;
         self.leads() || (self.leader().is_some() && (rests || recently()))
     }
-}
 
-/// Timers.
-impl Base {
     /// Gives the present leader, or a candidate that asks, time.
     pub(super) fn postpone_election(&mut self) {
         self.following.election_at = Some(self.draw_patience());
@@ -94,17 +89,16 @@ impl Base {
         self.following.election_at
     }
 
-    /// Waits for a leader until then; without a time, for as long as it rests.
+    /// Sets when to ask for votes; `None` while the replica rests.
     pub(super) const fn wait_until(&mut self, election_at: Option<Time>) {
         self.following.election_at = election_at;
     }
 
-    /// Whether this node has waited long enough for a leader.
     pub(super) fn is_election_due(&self) -> bool {
         self.following.election_at.is_some_and(|at| self.now >= at)
     }
 
-    /// Until when to wait for a leader.
+    /// Draws the time until which to wait for a leader: between one and two election timeouts from now.
     pub(super) fn draw_patience(&mut self) -> Time {
         let timeout = self.config.election_timeout;
         self.now.plus(timeout + self.following.rng.up_to(timeout))
@@ -146,7 +140,6 @@ impl Rng {
 
     /// A duration from zero up to, but not including, `limit`.
     fn up_to(&mut self, limit: Duration) -> Duration {
-        let nanos = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.next() % nanos.max(1))
+        Duration::from_nanos(self.next() % nanos(limit).max(1))
     }
 }

@@ -55,7 +55,6 @@ pub(super) struct Granted {
 }
 
 impl Granted {
-    /// Of a node that starts now.
     pub(super) fn new(lease: Option<Lease>, now: Time) -> Self {
         let silent_until = lease.map_or(now, |lease| now.plus(lease.duration));
         Self { to: Ballot::ZERO, until: now, silent_until }

@@ -41,9 +41,7 @@ impl Loading {
     }
 }
 
-/// Teaching peers.
 impl Base {
-    /// A peer asks for chosen entries.
     pub(super) fn on_learn(&mut self, from: NodeId, first: Slot, upto: Slot) {
         let upto = upto.min(self.log.chosen());
         if first > upto || first == Slot::ZERO {
@@ -79,10 +77,7 @@ impl Base {
     pub(super) fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }
-}
 
-/// For the state machine.
-impl Base {
     /// Gives the state machine what is chosen, as far as it is in memory.
     pub(super) fn apply_chosen(&mut self) {
         while self.applying.applied() < self.log.chosen() && self.applying.may_apply() {
@@ -113,10 +108,7 @@ impl Base {
         let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
         self.lacks_snapshot() || (is_in_store && self.log.damage.has(next))
     }
-}
 
-/// Reading.
-impl Base {
     /// Reads the next run of entries that somebody waits for.
     pub(super) fn load_from_store(&mut self) {
         if self.loading.open.is_some() {

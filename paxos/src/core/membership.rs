@@ -19,7 +19,6 @@ pub(super) struct Told {
     informed: BTreeSet<NodeId>,
 }
 
-/// What an acceptor is in a membership.
 fn standing_in(members: &Membership, (node, storage): AcceptorId) -> Standing {
     match members.member(node) {
         Some(member) if !member.admits(storage) => Standing::NotAdmitted,
@@ -41,13 +40,12 @@ impl Base {
         }
     }
 
-    /// Whether this node, with its disk, is a voter.
     pub(super) fn is_voter(&self) -> bool {
         self.standing() == Standing::Voter
     }
 
-    /// Whether this node would be a leader of use. One that still replays its log could not take commands; one that
-    /// cannot read it must never lead.
+    /// Whether this node would be a useful leader. One that still replays its log could not take commands; one that cannot
+    /// read it must never lead.
     pub(super) fn could_lead(&self) -> bool {
         // Others may have to learn what this node has lost, chosen entries or the state that they led to, before they can go
         // on: then one of them shall lead. Nobody has use for the entries of a node that is alone.
@@ -106,9 +104,9 @@ impl Base {
 
 /// Others who do not belong to the group, or not yet.
 impl Base {
-    /// Whether this node knows that the sender belongs to the group no more or does not yet, or speaks as leader and is no
-    /// voter: such a node may not lead. Of nodes that were never members nothing is known, and of a leader that knows more is
-    /// chosen than this node neither: they may belong to a later membership.
+    /// Whether the sender is known not to be allowed to lead: it was removed, has another disk than it was admitted with,
+    /// or speaks as leader without being a voter. Nothing is known of nodes that were never members, nor of a leader that
+    /// knows more to be chosen than this node does: they may belong to a later membership.
     pub(super) fn is_barred(&self, from: AcceptorId, message: &Message) -> bool {
         let members = self.log.members();
         let is_behind = |watermark| watermark <= self.log.chosen();
@@ -157,7 +155,7 @@ impl Base {
 
 /// What others know of the members.
 impl Base {
-    /// A later membership than this node knows says what this node may do. Whether it may vote.
+    /// Takes note of what a membership that this node has not learned yet says of it. Returns whether it may vote there.
     pub(super) fn on_later_membership(&mut self, from: NodeId, at: Slot, membership: &Membership) -> bool {
         self.log.note_watermark(from, at);
         let standing = standing_in(membership, self.own());

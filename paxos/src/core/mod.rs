@@ -258,7 +258,7 @@ impl Replica {
         }
     }
 
-    /// What the log held back is durable now.
+    /// Acts on something that the log held back until its write was durable.
     fn release(&mut self, released: After) {
         match released {
             After::Send(message) => self.base.send(message.0, message.1),
@@ -387,7 +387,6 @@ impl Base {
         }
     }
 
-    /// This node and its disk.
     const fn own(&self) -> AcceptorId {
         (self.identity.node, self.identity.storage)
     }
@@ -398,7 +397,6 @@ impl Base {
         members.map(|member| member.node).filter(move |node| *node != own)
     }
 
-    /// Whether this node leads.
     fn leads(&self) -> bool {
         self.leader().is_some_and(|ballot| ballot.node == self.identity.node)
     }

@@ -18,7 +18,7 @@ pub(super) struct Nodes {
     /// How many hand-overs to each member have come to nothing since it led: over several leaderships, because a
     /// hand-over that fails may end one.
     pub(super) failed_handovers: BTreeMap<NodeId, u32>,
-    /// Where somebody waits for whatever is chosen.
+    /// The nodes on which somebody waits for everything that is chosen.
     pub(super) hurried: Vec<NodeId>,
 }
 

@@ -108,7 +108,7 @@ struct WallClock {
     latest: Option<i128>,
 }
 
-/// A clock gains or loses at most one second in so many: half a thousandth, which is what a system corrects it by, too.
+/// A clock gains or loses at most one second in this many: 500 ppm, which is also the most that a system slews it by.
 const DRIFT: u32 = 2_000;
 
 impl WallClock {
@@ -120,8 +120,8 @@ impl WallClock {
         Self { at: now, earliest, latest }
     }
 
-    /// What both say, so that the quickest message counts; the newer one alone if the clock was set in between. The two nodes'
-    /// clocks do not run alike, so what was known before says less with time.
+    /// Intersects this estimate with a newer one, so that the quickest message counts; takes the newer one alone if the
+    /// clock was set in between. The two nodes' clocks drift apart, so the older estimate widens with time.
     fn and_then(self, newer: Self) -> Self {
         let drift = i128::from(whole_micros(newer.at.since(self.at) / DRIFT));
         let earliest = newer.earliest.max(self.earliest - drift);

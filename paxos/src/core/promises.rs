@@ -12,7 +12,6 @@ use crate::types::{Accepted, Member, Membership, NodeId, Slot, StorageId};
 /// The promises at one ballot.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Promises {
-    /// By whom.
     reports: BTreeMap<NodeId, Report>,
     /// For each slot the entry of the highest ballot reported, as long as it has not been adopted.
     found: BTreeMap<Slot, Accepted>,
@@ -31,14 +30,13 @@ struct Report {
     damaged: BTreeSet<Slot>,
 }
 
-/// Whether a quorum of the voters takes part: `with` tells with which disk a node does, if it does.
+/// Whether a quorum of the voters takes part, each with its admitted disk. `with` gives the disk of a node that takes part.
 pub(super) fn is_quorum(members: &Membership, with: impl Fn(NodeId) -> Option<StorageId>) -> bool {
     members.is_quorum(|member| with(member.node).is_some_and(|storage| member.admits(storage)))
 }
 
-/// Reporting.
 impl Promises {
-    /// Takes in a part of what somebody reports; `known` is where reports begin. Whether it told anything new.
+    /// Takes in one chunk of a promise; `known` is where reports begin. Returns whether it told anything new.
     pub(super) fn take(
         &mut self,
         (from, storage): AcceptorId,
@@ -77,7 +75,7 @@ impl Promises {
         self.reports.insert(own, Report { storage, covered: Slot::MAX, chosen, damaged });
     }
 
-    /// What the own log holds above the watermark.
+    /// Adds what the candidate's own log holds above the watermark.
     pub(super) fn add_own<'a>(&mut self, held: impl Iterator<Item = (Slot, &'a Accepted)>) {
         for (slot, accepted) in held {
             self.find(slot, accepted.clone(), false);
@@ -93,14 +91,11 @@ impl Promises {
         }
     }
 
-    /// Only what these nodes have promised still counts.
+    /// Keeps the promises of these nodes only.
     pub(super) fn keep(&mut self, of: impl Fn(NodeId) -> bool) {
         self.reports.retain(|node, _| of(*node));
     }
-}
 
-/// What is known.
-impl Promises {
     pub(super) fn has(&self, node: NodeId) -> bool {
         self.reports.contains_key(&node)
     }

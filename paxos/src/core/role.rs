@@ -36,7 +36,6 @@ impl Role {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    /// The role as [`Status`](super::Status) shows it.
     pub(super) const fn phase(&self) -> Phase {
         match self {
             Self::Follower => Phase::Follower,
@@ -47,9 +46,8 @@ impl Role {
     }
 }
 
-/// Changing it.
 impl Replica {
-    /// Takes another role, if `next` says so. Nearly always it does not, or says once more who leads.
+    /// Takes another role, if `next` says so. Nearly always it does not, or only repeats who leads.
     #[inline]
     pub(super) fn turn(&mut self, next: Next) {
         match next {
@@ -122,7 +120,7 @@ impl Replica {
         }
     }
 
-    /// Whether a leader that speaks is to be followed: from now on this replica follows it.
+    /// Follows the leader that has spoken, or refuses it if its ballot is too low. Returns whether it is followed.
     pub(super) fn follow(&mut self, ballot: Ballot, start: Slot) -> bool {
         if ballot < self.base.floor() && !planted::is("accept_below_promise") {
             self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.floor() });
@@ -146,7 +144,6 @@ impl Replica {
         }
     }
 
-    /// All that is due by the clock.
     pub(super) fn on_time(&mut self) {
         let base = &mut self.base;
         base.tend_transfers();
@@ -159,7 +156,6 @@ impl Replica {
         self.turn(next);
     }
 
-    /// When something of this role's is due.
     pub(super) fn role_deadline(&self) -> Option<Time> {
         match &self.role {
             Role::Leader(leader) => leader.deadline(&self.base),
@@ -167,10 +163,7 @@ impl Replica {
             Role::Follower | Role::PreVote(_) => self.base.election_at(),
         }
     }
-}
 
-/// What candidates hear.
-impl Replica {
     pub(super) fn on_promise(&mut self, from: AcceptorId, ballot: Ballot, chosen: Slot, reported: Reported) {
         let base = &mut self.base;
         if !base.is_plausible(from.0, chosen, &reported) {
@@ -201,11 +194,7 @@ impl Replica {
             self.turn(Next::StepDown);
         }
     }
-}
 
-/// What may end a role.
-impl Replica {
-    /// A peer teaches chosen entries.
     pub(super) fn on_learned(&mut self, from: NodeId, first: Slot, entries: Vec<Accepted>, chosen: Slot) {
         let members_of = self.base.log.membership().at;
         let (newly, is_other) = self.base.on_learned(from, first, entries, chosen);

@@ -86,7 +86,6 @@ impl Snapshots {
         self.is_trim_due = true;
     }
 
-    /// There may be more to trim.
     pub(super) const fn trim_soon(&mut self) {
         self.is_trim_due = true;
     }
@@ -96,13 +95,12 @@ impl Snapshots {
         self.is_trim_due = true;
     }
 
-    /// Whether to look what can be trimmed: once after each reason to.
+    /// Whether to check what can be trimmed: true once after each event that may allow more.
     pub(super) fn take_trim_due(&mut self) -> bool {
         core::mem::take(&mut self.is_trim_due) && !self.is_trim_paused
     }
 }
 
-/// Trimming.
 impl Base {
     /// Whether the log is trimmed and no snapshot of this node reaches it: the state below it is lost here.
     pub(super) fn lacks_snapshot(&self) -> bool {
@@ -146,10 +144,7 @@ impl Base {
         }
         needed
     }
-}
 
-/// Helping peers.
-impl Base {
     fn is_recent(&self, reader: &Reader) -> bool {
         self.now.since(reader.heard_at) < self.config.election_timeout * 4
     }
@@ -229,7 +224,6 @@ impl AppliedBytes {
 }
 
 impl Base {
-    /// An entry of this size was applied.
     pub(super) fn count_applied(&mut self, slot: Slot, bytes: usize) {
         self.snapshots.applied.add(slot, bytes, self.config.keep_bytes);
         self.take_snapshot_if_due();

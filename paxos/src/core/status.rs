@@ -119,6 +119,6 @@ pub struct PeerStatus {
     pub matched: Slot,
     /// Whether it answered a heartbeat within the election timeout; while the group rests, whether its node is heard.
     pub alive: bool,
-    /// How long ago the last answered heartbeat was sent, at the time of the status.
+    /// How long ago the leader last heard it, at the time of the status.
     pub heard_before: Option<Duration>,
 }

@@ -26,7 +26,6 @@ impl Replica {
         }
     }
 
-    /// The group has something to do.
     fn wake(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.wake(&self.base);

@@ -6,7 +6,7 @@
 //!
 //! The limit needs no rate set by hand. As in `CoDel` (Nichols and Jacobson, RFC 8289) the signal is the *least* delay
 //! over an interval: many requests at once, or one slow write of the disk, leave some of them fast; a standing queue
-//! leaves none. How many may be open then follows from Little's law: as many as are completed, at the best pace of late,
+//! leaves none. How many may be open then follows from Little's law: as many as are completed, at the best recent pace,
 //! in the time that a request may take.
 
 use std::{
@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::types::Time;
+use crate::types::{Time, nanos};
 
 /// Requests and their bytes, packed so that one atomic operation counts both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) struct Weight {
 
 impl Weight {
     const BYTES_BITS: u32 = 40;
-    /// Of those, so many can be in use.
+    /// How many of those bits a `usize` has room for.
     const HELD_BITS: u32 = if usize::BITS < Self::BYTES_BITS { usize::BITS } else { Self::BYTES_BITS };
 
     /// The most that may ever be open: half of what can be counted, for what is about to be refused is counted first.
@@ -155,7 +155,7 @@ impl Admission {
         self.fastest_nanos.store(nanos(fastest), Relaxed);
     }
 
-    /// At the pace of late.
+    /// How long this many requests take at the recent pace.
     fn time_for(&self, requests: usize) -> Duration {
         let each = self.each_nanos.load(Relaxed);
         Duration::from_nanos(each.saturating_mul(requests as u64))
@@ -177,15 +177,11 @@ pub(super) struct Admissions {
     pub(super) reads: Admission,
 }
 
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// When to try again if nothing has ever been completed.
+/// When to try again if no request has been completed yet.
 const UNKNOWN_PACE: Duration = Duration::from_millis(100);
 /// The shortest interval over which delays are looked at.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// So few requests are let in whatever the pace: each may be needed to notice that it has changed.
+/// This many requests are let in whatever the pace: they are needed to notice that it has changed.
 const MIN_LIMIT: usize = 64;
 /// How long the least delay ever seen counts as what a request takes without a queue.
 const BASELINE_LASTS: Duration = Duration::from_secs(30);
@@ -203,7 +199,7 @@ pub(super) struct Limiter {
     settled_at: Time,
     /// Even the fastest of the interval before took too long: the pace since then is all that the group can do.
     was_slow: bool,
-    /// The best of late, in completions per second.
+    /// The best recent rate, in completions per second.
     pace: f64,
     baseline: Baseline,
 }

@@ -13,7 +13,6 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// The first one.
     pub(super) fn next(&self) -> Option<Time> {
         self.in_order.first().map(|(due, _)| *due)
     }

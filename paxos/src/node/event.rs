@@ -16,7 +16,6 @@ use crate::{
 };
 
 pub(super) enum Event {
-    /// A peer has sent a message.
     Message {
         from: NodeId,
         storage: StorageId,
@@ -37,14 +36,18 @@ pub(super) enum Event {
     /// The state machine is back from a run of commands.
     Applied(Box<Applied>),
     /// The entries that the replica has asked for, from this slot on.
-    Loaded { from: Slot, loaded: Loaded },
+    Loaded {
+        from: Slot,
+        loaded: Loaded,
+    },
     /// The scrub has found damage in the log.
     Damaged(Loaded),
-    /// A user asks for the status.
     Status(Responder<GroupStatus>),
     /// A user asks for another leader; `None` for any.
-    Transfer { to: Option<NodeId>, reply: Responder<Result<NodeId, TransferError>> },
-    /// A user asks for a snapshot of what is applied now.
+    Transfer {
+        to: Option<NodeId>,
+        reply: Responder<Result<NodeId, TransferError>>,
+    },
     SaveSnapshot(Responder<Result<Slot, SnapshotError>>),
     /// A user asks for the log to be trimmed no more, or again.
     PauseTrimming(bool),
@@ -59,13 +62,26 @@ pub(super) enum Event {
         deadline: Time,
     },
     /// A snapshot of the group is durable, with so many bytes, or not.
-    SnapshotSaved { upto: Slot, began: Instant, result: Result<u64, SnapshotError> },
+    SnapshotSaved {
+        upto: Slot,
+        began: Instant,
+        result: Result<u64, SnapshotError>,
+    },
     /// A piece of a snapshot for a peer.
-    ChunkLoaded { request: ChunkRequest, chunk: Result<Chunk, SnapshotError> },
+    ChunkLoaded {
+        request: ChunkRequest,
+        chunk: Result<Chunk, SnapshotError>,
+    },
     /// What became of a peer's piece.
-    ChunkStored { upto: Slot, stored: Result<Received, SnapshotError> },
+    ChunkStored {
+        upto: Slot,
+        stored: Result<Received, SnapshotError>,
+    },
     /// The machine is back from being restored, or why not.
-    Restored { upto: Slot, machine: Result<Box<dyn StateMachine>, String> },
+    Restored {
+        upto: Slot,
+        machine: Result<Box<dyn StateMachine>, String>,
+    },
     /// The group is to end, for this reason.
     Stop(&'static str),
 }

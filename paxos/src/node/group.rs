@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Group(pub(super) Arc<Shared>);
 
 impl Group {
-    /// Which group.
+    /// The id of the group.
     pub fn id(&self) -> GroupId {
         self.0.id
     }

@@ -96,7 +96,6 @@ impl Liveness {
         }
     }
 
-    /// Watches these nodes from now on.
     pub(super) fn watch(&self, addresses: BTreeMap<NodeId, String>) {
         lock(&self.peers).watch(addresses.keys().copied(), self.clock.now());
         *lock(&self.addresses) = addresses;
@@ -114,7 +113,6 @@ impl Liveness {
         Ok(())
     }
 
-    /// The transport can send to a peer.
     pub(super) fn connected(&self, peer: NodeId) {
         let _in_order = lock(&self.peers);
         lock(&self.connected).insert(peer);
@@ -122,7 +120,6 @@ impl Liveness {
         let _ = self.events.send(PeerEvent::Connected(peer));
     }
 
-    /// The connection to a peer broke.
     pub(super) fn disconnected(&self, peer: NodeId) {
         let mut in_order = lock(&self.peers);
         in_order.disconnected(peer);
@@ -155,7 +152,6 @@ impl Liveness {
         }
     }
 
-    /// All that are watched.
     pub(super) fn peers(&self) -> Vec<NodeId> {
         lock(&self.addresses).keys().copied().collect()
     }

@@ -26,18 +26,18 @@ pub(super) struct Machine {
     pub(super) may_block: bool,
     /// What is to be done, oldest first.
     steps: VecDeque<Step>,
-    /// What the runs among them hold.
+    /// How many bytes the commands of the waiting runs take.
     waiting_bytes: usize,
-    /// An empty one, kept for its allocations.
+    /// An empty run, kept for its allocations.
     spare: Run,
 }
 
 /// Something that is done with the machine when all before it is done.
 pub(super) enum Step {
     Apply(Run),
-    /// To be saved with this header.
+    /// The state is saved as a snapshot with this header.
     Freeze(SnapshotHeader),
-    /// To be restored from the snapshot as of this slot.
+    /// The state is replaced by the snapshot as of this slot.
     Restore(Slot),
 }
 
@@ -109,7 +109,6 @@ impl Machine {
         }
     }
 
-    /// The last slot that the machine has applied.
     pub(super) const fn applied(&self) -> Slot {
         self.applied
     }
@@ -151,12 +150,10 @@ impl Machine {
         self.steps.push_back(step);
     }
 
-    /// Whether there is anything to do now.
     pub(super) fn has_step(&self) -> bool {
         !self.steps.is_empty() && !self.is_away()
     }
 
-    /// What is to be done next.
     pub(super) fn next_step(&mut self) -> Option<Step> {
         let step = self.steps.pop_front_if(|_| self.inner.is_some())?;
         if let Step::Apply(run) = &step {
@@ -165,7 +162,6 @@ impl Machine {
         Some(step)
     }
 
-    /// What the commands that are to be applied take, in bytes.
     pub(super) const fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
@@ -220,7 +216,7 @@ impl Machine {
         Ok(answers)
     }
 
-    /// `None` also while it is away, or there is more to be applied.
+    /// The machine's digest; `None` if it has none, is away, or has more to apply.
     pub(super) fn digest(&self) -> Option<u64> {
         if self.has_step() {
             return None;

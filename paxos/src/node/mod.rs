@@ -20,7 +20,7 @@
 //!    acknowledgement leaves from there; a leader is [woken](durable::Durable) if its own vote decides.
 //! 6. The followers' acknowledgements come in through the [`router`], and are [events](event::Event) of another turn. When
 //!    the replica counts a quorum, the command is chosen, and goes to the [state machine](machine::Machine::push).
-//! 7. At the [end of the turn](driver::Driver::end_turn) the machine applies it, and the user has his
+//! 7. At the [end of the turn](driver::Driver::end_turn) the machine applies it, and the user gets the
 //!    [reply](request::Reply::send).
 
 // The way of a write leads through private parts. That the links exist is checked all the same.

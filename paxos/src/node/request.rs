@@ -51,7 +51,6 @@ pub struct Answers {
     pub unanswered: Vec<Bytes>,
 }
 
-/// What users ask of a group.
 pub(super) enum UserRequest {
     Propose { command: Bytes, reply: Reply, since: Instant, deadline: Option<Time> },
     ProposeAll { commands: Vec<Bytes>, burst: Arc<Burst>, since: Instant, deadline: Option<Time> },
@@ -59,7 +58,6 @@ pub(super) enum UserRequest {
 }
 
 impl UserRequest {
-    /// When the user asked.
     pub(super) const fn since(&self) -> Instant {
         match self {
             Self::Propose { since, .. } | Self::ProposeAll { since, .. } => *since,

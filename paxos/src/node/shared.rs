@@ -1,5 +1,4 @@
-//! What a group is to all on its node who have to do with it: its users' handles, its worker, the router and the store's
-//! thread.
+//! The state of a group that its users' handles, its worker, the router and the store's thread share.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +27,6 @@ use crate::{
     types::{Ballot, GroupId, Membership, NodeId},
 };
 
-/// A group on this node, for all who have to do with it.
 pub(super) struct Shared {
     pub(super) id: GroupId,
     pub(super) node: NodeId,
@@ -36,7 +34,7 @@ pub(super) struct Shared {
     pub(super) admissions: Admissions,
     /// Bounds the open requests that are neither commands nor reads.
     pub(super) responders: Arc<Semaphore>,
-    /// That of the worker in which the group has its turns.
+    /// The mailbox of the worker in which the group has its turns.
     pub(super) mailbox: Mailbox,
     pub(super) inbox: InboxRoom,
     pub(super) durable: Durable,
@@ -45,7 +43,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
-    /// As of a moment ago.
+    /// A recent status, for when the group cannot be asked.
     pub(super) last_status: Mutex<GroupStatus>,
     pub(super) read_timeout: Duration,
     pub(super) change_timeout: Duration,
@@ -141,7 +139,7 @@ pub(super) enum Mail {
     Many(Vec<(Arc<Shared>, Event)>),
 }
 
-/// The others' end of a worker. Nothing here ever waits; what bounds each use is said there.
+/// The sending ends of a worker's channels. Sending never waits; each sender says what bounds it.
 #[derive(Clone)]
 pub(super) struct Mailbox {
     pub(super) events: mpsc::UnboundedSender<Mail>,

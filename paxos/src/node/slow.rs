@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// How long nothing more is said of a kind.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// One kind of operations.
+/// The log of one kind of operation.
 #[derive(Debug)]
 pub(super) struct SlowLog {
     threshold: Duration,
@@ -16,7 +16,6 @@ pub(super) struct SlowLog {
     unsaid: u64,
 }
 
-/// The kinds of operations of a group.
 #[derive(Debug)]
 pub(super) struct SlowLogs {
     pub(super) proposals: SlowLog,
@@ -29,7 +28,7 @@ impl SlowLog {
         Self { threshold, said: None, unsaid: 0 }
     }
 
-    /// An operation took so long. If that is to be said: how many other slow ones went unsaid before it.
+    /// Notes how long an operation took. If it is to be logged, returns how many slow ones went unlogged before it.
     pub(super) fn note(&mut self, took: Duration, now: Instant) -> Option<u64> {
         if took < self.threshold {
             return None;

@@ -130,7 +130,7 @@ impl SnapshotSource for Cancellable<Box<dyn SnapshotSource>> {
     }
 }
 
-/// What a call of the store has come to; a panic is an error of its own.
+/// Calls the store, and turns a panic into an error.
 pub(super) fn call<T>(call: impl FnOnce() -> Result<T, SnapshotError>) -> Result<T, SnapshotError> {
     caught("the snapshot store, or what it called, panicked", call)
         .unwrap_or_else(|why| Err(SnapshotError::Panicked(why)))

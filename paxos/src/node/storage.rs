@@ -75,7 +75,6 @@ pub(super) enum Done {
 }
 
 impl Write {
-    /// Without messages as yet.
     pub(super) const fn new(group: GroupId, ops: Vec<WriteOp>, sync: bool, done: Done) -> Self {
         Self { group, ops, sync, messages: Vec::new(), acknowledgement: None, done }
     }

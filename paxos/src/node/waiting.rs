@@ -20,9 +20,7 @@ use crate::{
     types::{Ballot, Membership, NodeId, Slot, Time},
 };
 
-/// Somebody who waits.
 pub(super) enum Waiter {
-    /// A membership change.
     Change(Responder<Result<Membership, ChangeError>>),
     Proposal {
         reply: Reply,
@@ -36,7 +34,6 @@ pub(super) enum Waiter {
         /// Whose lease must last until the query has run.
         lease: Option<Ballot>,
     },
-    /// A transfer of leadership.
     Transfer(Responder<Result<NodeId, TransferError>>),
 }
 
@@ -82,7 +79,7 @@ impl Waiting {
         token
     }
 
-    /// That of a proposal.
+    /// The span of a proposal that waits.
     pub(super) fn trace(&self, token: Token) -> Option<&Trace> {
         match self.waiters.get(&token) {
             Some(Waiter::Proposal { reply, .. }) => Some(reply.trace()),
@@ -126,7 +123,7 @@ impl Waiting {
         Some(waiter)
     }
 
-    /// In the order in which they came.
+    /// All tokens, in the order in which their users came.
     pub(super) fn tokens(&self) -> Vec<Token> {
         let mut tokens: Vec<_> = self.waiters.keys().copied().collect();
         tokens.sort_unstable();

@@ -39,7 +39,7 @@ use crate::{
     types::{GroupId, Time},
 };
 
-/// When nothing is due.
+/// How far ahead the timer is set when nothing is due.
 const FAR: Duration = Duration::from_hours(1);
 
 /// A group's place in a worker.
@@ -60,7 +60,7 @@ impl Seat {
     }
 }
 
-/// The way to a worker.
+/// A handle for giving a worker groups, events and requests.
 #[derive(Clone)]
 pub(super) struct WorkerHandle {
     pub(super) mailbox: Mailbox,
@@ -233,7 +233,6 @@ impl Worker {
         }
     }
 
-    /// Tells the groups what has come for them.
     fn take_mail(&mut self, mail: Mail) {
         match mail {
             Mail::One(group, event) => self.take_event(&group, event),
@@ -340,7 +339,7 @@ impl Worker {
         self.turn.looked = Instant::now();
     }
 
-    /// Does what others wait for less urgently than peers for messages. True if something is left for the next turn.
+    /// Ends a group's turn. Returns whether it has left something for the next one.
     fn finish(&mut self, group: &Seat) -> bool {
         let done = self.drive(group, |driver, turn| {
             driver.end_turn(turn)?;
@@ -379,7 +378,7 @@ impl Drop for Worker {
     }
 }
 
-/// What waits in a channel. It is empty mostly, and to see that costs less than to receive nothing.
+/// Takes what waits in a channel. It is usually empty, and checking that costs less than a failed receive.
 fn next_of<T>(channel: &mut mpsc::UnboundedReceiver<T>) -> Option<T> {
     if channel.is_empty() {
         return None;

@@ -15,7 +15,7 @@ const MAX_UNSTORED_CHUNKS: u8 = 2;
 /// After so many questions without an answer the rest of a snapshot is sought elsewhere.
 const MAX_UNANSWERED: u8 = 4;
 
-/// The pause after a failed fetch, an election timeout, doubles so many times at the most.
+/// The pause after a failed fetch starts at an election timeout, and doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
 
 /// The snapshots of peers that this replica needs.
@@ -27,16 +27,16 @@ pub(super) struct Fetching {
     /// Whose snapshot failed last.
     failed: Option<NodeId>,
     partial: Partial,
-    /// After a failure: no sooner than this.
+    /// After a failure, no fetch begins before this time.
     not_before: Time,
-    /// How many in a row.
+    /// How many fetches in a row have failed.
     failures: u32,
-    /// What the last peer has that could not serve this replica, which has no place for snapshots.
+    /// The slot of the last snapshot that a peer offered while this replica has no snapshot store.
     stranded: Slot,
 }
 
-/// What the driver may hold of which snapshot, and who was asked for more of it last: a fetch that is begun again goes on
-/// there, and a chunk that comes when its receiver has given up is taken all the same.
+/// How much of which snapshot the driver may hold, and who was last asked for more. A new fetch resumes there, and a chunk
+/// that arrives after its fetch was given up is still taken.
 #[derive(Clone, Debug, Default, Hash)]
 struct Partial {
     peer: NodeId,
@@ -44,7 +44,6 @@ struct Partial {
     bytes: u64,
 }
 
-/// A snapshot on its way here.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetch {
     peer: NodeId,
@@ -59,7 +58,7 @@ pub(super) struct Fetch {
     done: u64,
     unanswered: u8,
     again_at: Time,
-    /// A snapshot that the peer has not, as it said in this fetch.
+    /// A snapshot that the peer no longer has, as it said during this fetch.
     gone: Slot,
 }
 
@@ -92,7 +91,7 @@ impl Base {
         }
     }
 
-    /// As of which slot a snapshot would have to be taken from a peer, by a replica without a place for it.
+    /// The slot of a peer's snapshot that this replica needs but has no store for.
     pub(crate) fn stranded(&self) -> Option<Slot> {
         Some(self.catch_up.fetching.stranded).filter(|snapshot| *snapshot > self.log.chosen())
     }
@@ -150,7 +149,7 @@ impl Base {
         self.ask_for_chunk();
     }
 
-    /// Whether a peer's snapshot brings this replica on.
+    /// Whether a peer's snapshot as of this slot would be of use here.
     fn is_wanted(&self, upto: Slot) -> bool {
         let in_place_of_lost = self.lacks_snapshot() && upto >= self.log.trimmed();
         upto > self.log.chosen() || in_place_of_lost || self.is_repaired_by(upto)

@@ -85,13 +85,13 @@ impl Inquiry {
 }
 
 impl CatchUp {
-    /// Nobody can tell what is chosen at this slot. Whether that is news.
+    /// Notes that nobody can tell what is chosen at this slot. Returns whether that is news.
     pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
         self.undecidable.replace(slot) != Some(slot)
     }
 }
 
-/// Missing entries.
+/// Entries above the watermark that are chosen and missing here.
 impl Base {
     /// Asks peers, or the store, for what is missing.
     pub(super) fn catch_up(&mut self) -> Next {
@@ -195,14 +195,14 @@ impl Base {
     }
 }
 
-/// Whether a chosen entry is the one that is held, also as far as the ballot counts: a membership's tells from which ballot
-/// on it is known to be chosen.
+/// Whether the held entry is the chosen one. For a membership the ballot counts too: it tells from which ballot on the
+/// membership is known to be chosen.
 fn is_known(held: &Accepted, taught: &Accepted) -> bool {
     let is_older = held.entry.kind == EntryKind::Membership && held.ballot < taught.ballot;
     held.entry == taught.entry && !is_older
 }
 
-/// Damaged records.
+/// Entries whose records are damaged here.
 impl Base {
     /// The store cannot give these slots back.
     pub(super) fn on_damaged(&mut self, slots: Vec<Slot>) {
@@ -241,7 +241,7 @@ impl Base {
         if must_yield { Next::StepDown } else { Next::Stay }
     }
 
-    /// A peer teaches the chosen entry of a slot at or below the watermark. Whether that was wanted.
+    /// Takes a peer's copy of a chosen entry at or below the watermark. Returns whether it was needed.
     fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
         let names_members = self.log.lacks_membership() && self.log.membership().at == slot;
         let membership = if names_members { Membership::from_entry(&accepted.entry) } else { None };
@@ -256,7 +256,7 @@ impl Base {
         is_wanted
     }
 
-    /// This peer cannot help: the next one is asked without waiting, if there is one.
+    /// This peer cannot repair the damage: if there is another one, that is asked without waiting.
     fn ask_repairs_of_another_than(&mut self, peer: NodeId) {
         let teachers = self.teachers(None);
         let all_tried = teachers.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));

@@ -1,5 +1,5 @@
-//! The leader looks whether its peers are sound: whether they have applied the same ([`audit`](crate::core::audit)), and
-//! still have what they said to have ([`rollback`](super::rollback)).
+//! The leader checks that its peers are sound: whether they have applied the same ([`audit`](crate::core::audit)), and
+//! still hold what they reported ([`rollback`](super::rollback)).
 
 use super::{Leader, progress::Progress};
 use crate::core::{
@@ -13,8 +13,8 @@ use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Quarantine};
 
 impl Leader {
-    /// What a heartbeat asks to be compared: as new as may be, but such that every living peer has applied it,
-    /// as far as the leader remembers so far back.
+    /// The checkpoint that a heartbeat asks the peers to compare: the newest one that every live peer has reached, among
+    /// those that the leader remembers.
     pub(super) fn checkpoint_to_compare(&self, base: &Base) -> Checkpoint {
         let history = &base.applying.history;
         let peers = self.peers.iter().filter(|peer| peer.contact.is_alive(base));

@@ -7,11 +7,10 @@ use crate::core::Base;
 use crate::planted;
 use crate::types::{ChangeRejection, Member, Membership, NodeId, Role, StorageId};
 
-/// How far above all known rounds the rounds of a member begin that has lost its disk: that may have used some that
-/// nobody has seen. Each took it a pre-vote that a quorum granted and an election that failed.
+/// How far above all known rounds a member that has lost its disk starts. It may have used rounds that nobody has seen, but
+/// each of those took a successful pre-vote and a failed election.
 const ROUND_GAP: u64 = 1 << 20;
 
-/// Changes that users ask for.
 impl Leader {
     /// The members that the next membership lacks and that can be told: this node, and those that it hears.
     pub(super) fn leaving(&self, base: &Base, next: &Membership) -> Vec<NodeId> {
@@ -67,7 +66,7 @@ impl Leader {
         }
     }
 
-    /// Whether this member has about all that is chosen.
+    /// Whether this member has nearly all that is chosen.
     fn has_caught_up(&self, base: &Base, node: NodeId) -> bool {
         // What a peer has accepted of this leader says nothing of the slots before.
         let has = |peer: &Progress| match peer.known_chosen {
@@ -77,11 +76,9 @@ impl Leader {
         let lag = |peer: &Progress| base.log.chosen().since(has(peer));
         node == base.identity.node || self.peers.get(node).is_some_and(|peer| lag(peer) <= base.max_ahead())
     }
-}
 
-/// Changes that need nobody's word.
-impl Leader {
-    /// Records disks, admits members with new ones, promotes learners: the membership after that, if it is another one.
+    /// The membership that the leader proposes unasked, if any: it records disks, readmits members with new ones, and
+    /// promotes learners.
     pub(super) fn own_change(&self, base: &Base) -> Option<Membership> {
         if self.is_in_transition() || !self.is_established(base) {
             return None;
@@ -125,7 +122,7 @@ impl Leader {
         self.peers.get(node)?.storage.filter(|_| self.is_alive(base, node))
     }
 
-    /// Records the disks of members that were admitted with any.
+    /// Records the disk of each member whose disk is not recorded yet.
     fn pin(&self, base: &Base, membership: &mut Membership) {
         if base.config.pin_storages {
             for member in &mut membership.members {

@@ -23,20 +23,19 @@ const PATIENCE: u32 = 4;
 /// How often that is doubled when hand-overs come to nothing.
 const MAX_DOUBLINGS: u32 = 6;
 
-/// Who shall lead next, or shall not.
+/// The state of handing leadership over, and of deciding who should lead.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Handover {
     open: Option<Transfer>,
     /// Another node was told to take over: this ballot holds no lease any more.
     is_released: bool,
-    /// A user wants this node to lead, and the voters and their priorities were these.
+    /// Set when a user has asked for this node to lead: the voters and their priorities at that time.
     kept_among: Option<Vec<(NodeId, u8)>>,
     /// The node that this leader would rather see in its place, and since when.
     preferred: Option<NodeId>,
     preferred_since: Time,
 }
 
-/// A transfer of leadership.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Transfer {
     to: NodeId,
@@ -56,7 +55,6 @@ impl Handover {
         self.open.is_some()
     }
 
-    /// Whether commands wait for the end of the transfer.
     pub(super) fn commands_wait(&self) -> bool {
         self.open.is_some_and(|transfer| transfer.commands_wait)
     }
@@ -72,12 +70,10 @@ impl Handover {
     }
 }
 
-/// The voters, each with its priority.
 fn priorities(members: &Membership) -> Vec<(NodeId, u8)> {
     members.voting().map(|member| (member.node, member.priority)).collect()
 }
 
-/// Beginning.
 impl Leader {
     /// A user of this node wants another node to lead, or this one to lead on.
     pub(crate) fn transfer_for_user(&mut self, base: &mut Base, token: Token, to: Option<NodeId>) {
@@ -95,7 +91,7 @@ impl Leader {
         }
     }
 
-    /// Another node's user asks.
+    /// A user of another node asks for `to` to lead.
     pub(crate) fn on_transfer_request(&mut self, base: &mut Base, from: NodeId, request: u64, to: NodeId) {
         match self.begin_transfer(base, Some(to), true) {
             Err(reason) => base.send(from, Message::TransferRefused { request, reason }),
@@ -150,7 +146,7 @@ impl Leader {
         }
     }
 
-    /// Of the voters that could lead, and of these the ones of the highest priority, the one that has most of the log.
+    /// Among the voters that could lead, the one of the highest priority that has most of the log.
     pub(super) fn best_successor(&self, base: &Base) -> Option<NodeId> {
         let members = base.log.members().members.iter();
         let fit = members.filter_map(|member| {
@@ -159,10 +155,7 @@ impl Leader {
         });
         fit.max().map(|(.., node)| node)
     }
-}
 
-/// Handing over.
-impl Leader {
     pub(super) fn tell_to_take_over(&mut self, base: &mut Base, to: NodeId, by_hand: bool) {
         self.handover.is_released = true;
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
@@ -214,10 +207,7 @@ impl Leader {
             Next::StepDown
         }
     }
-}
 
-/// Who should lead.
-impl Leader {
     /// Called with every heartbeat: hands over to a node that should lead instead, if that has been so for a while.
     pub(super) fn follow_preference(&mut self, base: &Base) {
         if self.reconfiguration.drain().is_some() {
@@ -241,14 +231,15 @@ impl Leader {
         }
     }
 
-    /// A user wants this node to lead, which does.
+    /// A user wants this leader to stay.
     pub(super) fn keep_leading(&mut self, base: &Base) {
         self.handover.kept_among = Some(priorities(base.log.members()));
     }
 
-    /// The voter that should lead: this one if a user wants it, as far as that matters still; else of those that could, the
-    /// ones of the highest priority; of these this node, or with balanced leaders the one that the group's id draws. Whoever
-    /// cannot lead now is drawn and passed over, so that the groups of the others stay where they are.
+    /// The voter that should lead. That is this node if a user asked for it and the voters have not changed since.
+    /// Otherwise it is one of the highest priority among those that could lead: this node if possible or, with balanced
+    /// leaders, the one that the group's id draws. Voters that cannot lead now take part in the draw and are skipped, so
+    /// that the other voters' groups stay where they are.
     pub(super) fn preferred_leader(&self, base: &Base) -> Option<NodeId> {
         let (own, members) = (base.identity.node, base.log.members());
         if self.handover.kept_among.as_ref().is_some_and(|voters| *voters == priorities(members)) {

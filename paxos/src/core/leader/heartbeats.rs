@@ -11,7 +11,6 @@ use crate::types::{Ballot, Member, NodeId, Slot, Time};
 /// How many heartbeats are remembered by their time.
 const MAX_REMEMBERED: usize = 64;
 
-/// The heartbeats of one leader.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Heartbeats {
     /// The number of the last one.
@@ -36,15 +35,13 @@ impl Heartbeats {
     }
 }
 
-/// Sending.
 impl Leader {
-    /// Says to every peer that this node leads.
     pub(super) fn heartbeat(&mut self, base: &mut Base) {
         self.heartbeat_to(base, |_| true);
         self.beat_later(base);
     }
 
-    /// As [`heartbeat`](Self::heartbeat), to some only: it takes no regular one's place.
+    /// Sends a heartbeat to some peers only. It does not replace the next regular one.
     pub(super) fn heartbeat_to(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) {
         let (to, round) = self.begin_round(base, to);
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
@@ -62,12 +59,12 @@ impl Leader {
         self.beat_later(base);
     }
 
-    /// Every peer has been told just now. The next time is the same for all groups of a node.
+    /// Schedules the next heartbeat, for the same moment in all groups of a node.
     fn beat_later(&mut self, base: &Base) {
         self.heartbeats.next_at = base.now.next_multiple_of(base.config.heartbeat_interval);
     }
 
-    /// Sends whatever goes before a heartbeat. Returns to whom that goes, and its number.
+    /// Sends what has to precede a heartbeat. Returns the heartbeat's receivers and its round.
     fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
         self.hurry_copies(base, |peer| to(peer.node));
         base.snapshots.trim_soon();
@@ -96,10 +93,7 @@ impl Leader {
         }
         (receivers, round)
     }
-}
 
-/// Whether it is followed.
-impl Leader {
     /// Whether a quorum has followed this leader within an election timeout, as far as is known.
     pub(super) fn was_followed(&self, base: &Base) -> bool {
         let (own, storage) = base.own();
@@ -114,10 +108,7 @@ impl Leader {
             })
         })
     }
-}
 
-/// Leases.
-impl Leader {
     /// The ballot at which this node leads under a lease, and until when.
     pub(crate) fn lease(&self, base: &Base) -> Option<(Ballot, Time)> {
         let lease = base.config.lease?;
@@ -140,7 +131,6 @@ impl Leader {
 /// What a model checker needs.
 #[cfg(feature = "testing")]
 impl Leader {
-    /// Forgets when heartbeats were sent.
     pub(crate) fn forget_times(&mut self) {
         self.heartbeats.sent.clear();
     }

@@ -77,7 +77,7 @@ pub(super) struct Leader {
     rest: Rest,
 }
 
-/// Beginning and ending.
+/// A leadership begins, acts on the clock, and ends.
 impl Leader {
     /// Phase 1 is complete: this node leads, adopts what was found, and says so to everybody. `by_hand` tells that a user
     /// wants it.
@@ -119,7 +119,6 @@ impl Leader {
         self.ballot
     }
 
-    /// What is due by the clock.
     pub(super) fn on_time(&mut self, base: &mut Base) -> Next {
         if self.is_resting() || base.now < self.heartbeats.next_at {
             return Next::Stay;
@@ -135,7 +134,6 @@ impl Leader {
         Next::Stay
     }
 
-    /// When something of this leader's is due.
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let heartbeat_at = (!self.is_resting()).then_some(self.heartbeats.next_at);
         let times = [heartbeat_at, self.reconfiguration.deadline(), self.reads.deadline()];
@@ -144,7 +142,7 @@ impl Leader {
     }
 }
 
-/// What is known of the voters.
+/// The leader's view of its peers.
 impl Leader {
     /// Whether a voter counts and `of_peer` holds of it; if the voter is this node, whether it counts and `of_self` holds.
     fn voter_satisfies(
@@ -170,7 +168,6 @@ impl Leader {
         self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter) && peer.counts())
     }
 
-    /// Whether this peer has been heard within an election timeout.
     fn is_alive(&self, base: &Base, peer: NodeId) -> bool {
         self.peers.get(peer).is_some_and(|peer| peer.contact.is_alive(base))
     }
@@ -185,7 +182,6 @@ impl Leader {
         self.peers.iter().map(laggard).collect()
     }
 
-    /// What people and tests are shown of the peers.
     pub(super) fn peers_status(&self, base: &Base, now: Time) -> BTreeMap<NodeId, PeerStatus> {
         let timeout = base.config.election_timeout;
         let status = |peer: &Progress| {
@@ -205,13 +201,12 @@ impl Leader {
         self.peers.iter().map(status).collect()
     }
 
-    /// How many slots are in flight.
     pub(super) fn window_entries(&self, base: &Base) -> usize {
         self.next.previous().since(base.log.chosen()) as usize
     }
 }
 
-/// Counting votes.
+/// The leader assigns slots and counts the votes for them.
 impl Leader {
     /// Gives an entry the next slot. The own vote for it comes through the disk like everybody's.
     fn assign(&mut self, base: &mut Base, entry: Entry) {
@@ -229,7 +224,6 @@ impl Leader {
         base.log.note_watermark(sender.0, chosen);
     }
 
-    /// A peer has answered a heartbeat.
     pub(super) fn on_heartbeat_reply(&mut self, base: &mut Base, sender: AcceptorId, pulse: Pulse) -> Next {
         let (from, storage) = sender;
         let Some(peer) = self.peers.get_mut(from) else {

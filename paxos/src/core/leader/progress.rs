@@ -23,16 +23,16 @@ struct Sent {
     at: Time,
 }
 
-/// In which order a leader counts on its voters, given how long each of them takes and the quickest one does: those that take
-/// half as long again come last. Of the others it is the next ones after the leader, by their ids. So all groups that a node
-/// leads count on the same voters, which then get much at once, and each node is counted on by its share of the leaders.
+/// The order in which a leader relies on its voters, given how long a voter takes and how long the quickest does. Voters
+/// more than half again as slow come last; the others follow the leader in the order of their ids. So all groups that a
+/// node leads rely on the same voters, which then get large batches, and the load is spread evenly over the nodes.
 pub(super) fn quorum_order(takes: Duration, quickest: Duration, voter: NodeId, leader: NodeId) -> impl Ord {
     let is_quick = takes <= quickest.saturating_add(quickest / 2);
     let lateness = if is_quick { Duration::ZERO } else { takes };
     (lateness, voter < leader, voter)
 }
 
-/// How long something has taken of late, an eighth of it the last time; unknown at first.
+/// A moving average of a delay, in which the last sample weighs an eighth; `None` before the first.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Latency(Option<Duration>);
 
@@ -41,7 +41,7 @@ impl Latency {
         self.0 = Some(self.0.map_or(took, |before| (before * 7 + took) / 8));
     }
 
-    /// As long as of late, or as what has not ended; forever if nothing is known.
+    /// The average, or the age of the oldest open request if that is more; forever if nothing is known.
     fn takes(self, oldest_open: Option<Time>, now: Time) -> Duration {
         let open = oldest_open.map_or(Duration::ZERO, |at| now.since(at));
         self.0.unwrap_or(Duration::MAX).max(open)
@@ -170,12 +170,11 @@ impl Contact {
 }
 
 impl Sending {
-    /// Whether the transport takes messages to it, as far as is known.
+    /// Whether the transport takes messages to the peer, as far as is known.
     pub(super) const fn is_possible(&self) -> bool {
         self.paused.is_none()
     }
 
-    /// Whether more may be sent.
     pub(super) const fn may_go_on(&self, max_in_flight_bytes: usize) -> bool {
         self.paused.is_none() && self.in_flight_bytes < max_in_flight_bytes
     }
@@ -199,8 +198,8 @@ impl Sending {
 }
 
 impl Progress {
-    /// A peer of a leader that begins at `start` now: optimistic, it is sent everything at once. It has said nothing of its
-    /// disk since the heartbeat of this round.
+    /// A peer that is optimistically sent everything from `start` on. Its reports of its disk count from after heartbeat
+    /// `round`.
     pub(super) fn new(node: NodeId, start: Slot, round: u64, now: Time) -> Self {
         Self {
             node,
@@ -221,7 +220,7 @@ impl Progress {
         self.storage.is_some_and(|storage| member.admits(storage))
     }
 
-    /// Whether the peer has forgotten nothing that it had said to hold.
+    /// Whether the peer's word counts: its disk has lost nothing that it had reported.
     pub(super) fn counts(&self) -> bool {
         self.reported.lost.is_none() || planted::is("rolled_back_counts")
     }

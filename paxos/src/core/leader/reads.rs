@@ -13,7 +13,6 @@ use crate::core::{Base, requests::Asker};
 use crate::planted;
 use crate::types::{NodeId, Slot, Time};
 
-/// Reads that a leader confirms.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct LeaderReads {
     /// Questions of other nodes; this node's own reads wait elsewhere.
@@ -43,7 +42,6 @@ impl LeaderReads {
 }
 
 impl Leader {
-    /// Another node asks for its users' reads.
     pub(crate) fn on_read_index(&mut self, base: &mut Base, asker: Asker) {
         if self.reads.waiting.len() < base.config.max_pending_reads {
             self.reads.waiting.push(asker);
@@ -76,8 +74,8 @@ impl Leader {
         self.confirm_reads(base);
     }
 
-    /// So many voters that their answers prove that this node leads, quick ones; `None` if there are not so many, or
-    /// if the voters are about to change.
+    /// The quickest voters whose answers are enough to prove that this node leads; `None` if there are too few, or if the
+    /// voters are about to change.
     fn quick_quorum(&self, base: &Base) -> Option<Vec<NodeId>> {
         if self.reconfiguration.bars_proposals() {
             return None;

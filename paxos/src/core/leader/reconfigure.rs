@@ -28,10 +28,9 @@ use crate::core::{
 use crate::planted;
 use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
 
-/// Changes that are asked for.
+/// A user's change of the membership is checked, drained for, and answered.
 impl Leader {
-    /// Makes a change that was asked for, unless there is something against it; the nodes that it takes out are
-    /// drained before.
+    /// Makes a change that was asked for, unless it has to be refused. The nodes that it takes out are drained first.
     pub(crate) fn on_change(&mut self, base: &mut Base, asker: Asker, change: ChangeRequest) {
         let next = match self.check_change(base, &change) {
             Ok(next) => next,
@@ -48,14 +47,13 @@ impl Leader {
         }
     }
 
-    /// A node that this leader takes out has nothing open.
     pub(crate) fn on_drained(&mut self, from: NodeId, number: u64) {
         if let Stage::Draining(drain, _) = &mut self.reconfiguration.stage {
             drain.note_drained(from, number);
         }
     }
 
-    /// The nodes that a change takes out have been drained: makes it, unless there is something against it by now.
+    /// The nodes that a change takes out have been drained: proposes it, unless it has to be refused by now.
     fn end_drain(&mut self, base: &mut Base) {
         let Stage::Draining(drain, change) = core::mem::take(&mut self.reconfiguration.stage) else {
             return;
@@ -92,13 +90,13 @@ impl Leader {
         }
     }
 
-    /// A user of this node waits for its change no longer. Whether it was this one.
+    /// A user of this node has cancelled a request. Returns whether it was the change under way.
     pub(crate) fn forget_asker(&mut self, token: Token) -> bool {
         self.reconfiguration.asker.take_if(|asker| *asker == Asker::Own(token)).is_some()
     }
 }
 
-/// Proposing.
+/// The leader proposes inherited entries and memberships.
 impl Leader {
     /// Proposes what earlier leaders may have got chosen, and no-ops in the holes, up to the next membership.
     pub(super) fn adopt(&mut self, base: &mut Base) {
@@ -148,7 +146,7 @@ impl Leader {
     }
 }
 
-/// Going on.
+/// The leader collects the promises that it needs in order to go on.
 impl Leader {
     /// The membership that this leader has proposed is chosen.
     pub(super) fn on_change_chosen(&mut self, base: &mut Base) {
@@ -272,7 +270,7 @@ impl Leader {
     }
 }
 
-/// Leaving.
+/// A leader that is no longer a voter steps down.
 impl Leader {
     /// A voter knows the present membership, by which this node may not lead.
     pub(crate) fn on_removal_acknowledged(&mut self, base: &Base, from: AcceptorId) {

@@ -20,7 +20,7 @@ use super::{
 use crate::core::{Base, io::Receivers, message::Message};
 use crate::types::{Entry, NodeId, Time};
 
-/// Until when peers wait that were not told or sent something at once.
+/// The deadlines of what the leader holds back from some peers: entries and the watermark.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Delays {
     /// When those that have not been told the watermark are told, if nothing carries it before.
@@ -38,7 +38,6 @@ impl Delays {
         [self.tell_at, self.copy_at, self.ask_all_at]
     }
 
-    /// Whether nobody waits.
     pub(super) const fn are_over(&self) -> bool {
         self.tell_at.is_none() && self.copy_at.is_none()
     }
@@ -64,10 +63,9 @@ impl Delays {
     }
 }
 
-/// Who is left out.
 impl Leader {
-    /// Leaves out all peers that entries need not be sent to at once; nobody while too few are near the end. Who has been sent
-    /// everything is counted on already, or each look would pick others beside them.
+    /// Leaves out the peers that need not be sent entries at once; nobody if too few voters are nearly up to date. Peers
+    /// that have been sent everything count as asked, or each call would pick further ones.
     fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
         let (members, own, now) = (base.log.members(), base.identity.node, base.now);
         let (chosen, end) = (base.log.chosen(), self.next);
@@ -108,10 +106,7 @@ impl Leader {
             peer.sending.left_out = false;
         }
     }
-}
 
-/// Sending.
-impl Leader {
     /// Sends the peers what they lack and may be sent now. Those that are in step share one message.
     pub(crate) fn replicate(&mut self, base: &mut Base) {
         for node in &base.nodes.hurried {

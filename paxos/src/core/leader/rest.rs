@@ -31,7 +31,6 @@ impl Leader {
         self.rest.is_resting
     }
 
-    /// There is something to do.
     pub(crate) fn wake(&mut self, base: &Base) {
         if core::mem::take(&mut self.rest).is_resting {
             self.heartbeats.next_at = base.now;
@@ -83,7 +82,6 @@ impl Leader {
         }
     }
 
-    /// A peer rests.
     pub(crate) fn on_rests(&mut self, base: &Base, from: NodeId, round: u64) {
         if let Some(peer) = self.peers.get_mut(from) {
             peer.contact.rests_in = peer.contact.rests_in.max(round);

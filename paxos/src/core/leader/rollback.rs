@@ -4,7 +4,7 @@
 //! The backends notice what they can by themselves; a directory that was replaced as a whole they cannot. So every
 //! answer to a heartbeat tells the sender's life, what its disk held when that life began, and what it holds durably
 //! now. Whatever a life has said to hold, every later life of the same disk must begin with: the leader remembers it
-//! for as long as it leads, and does not count a peer any more that lacks some of it. The peer is told, looks itself,
+//! for as long as it leads, and does not count a peer any more that lacks some of it. The peer is told, checks that,
 //! and quarantines itself.
 //!
 //! How the leader knows what came first: lives have numbers that grow, as long as nothing goes wrong. They come from the
@@ -37,7 +37,7 @@ pub(super) struct ReportedState {
 }
 
 impl ReportedState {
-    /// Of a peer that has said nothing since this heartbeat was sent.
+    /// Starts a record in which answers to heartbeats up to this round do not count.
     pub(super) fn since(round: u64) -> Self {
         let unknown = (round, Life::default());
         Self { since: round, before: unknown, next: unknown, ..Self::default() }

@@ -1,4 +1,4 @@
-//! How far a leader is with what stops it: a change of the members, or a slot that too few voters can tell of. What it does
+//! The stages of a leader that changes the members, or waits at a slot that too few voters can report on. What it does
 //! at each stage: [`reconfigure`](super::reconfigure).
 //!
 //! ```text
@@ -27,7 +27,6 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use crate::core::{Base, message::Message, promises::Promises, requests::Asker};
 use crate::types::{Ballot, Change, Membership, NodeId, Time};
 
-/// A change that was asked for.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct ChangeRequest {
     /// The version of the membership that it is for.
@@ -36,10 +35,10 @@ pub(crate) struct ChangeRequest {
     pub(crate) force: bool,
 }
 
-/// How far the leader is with what stops it.
+/// Where the leader stands in a change of the members, or at a slot that it cannot decide yet.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) enum Stage {
-    /// Nothing does: it proposes whatever comes.
+    /// Nothing is under way: it proposes whatever comes.
     #[default]
     Steady,
     /// The nodes that a change takes out end what their users have under way. Then it is proposed; until then the leader goes
@@ -58,7 +57,7 @@ pub(super) enum Stage {
     Leaving { before: Membership },
 }
 
-/// The members as this leader changes them.
+/// The leader's state for changing the members and for adopting inherited entries.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Reconfiguration {
     pub(super) stage: Stage,
@@ -71,12 +70,10 @@ pub(super) struct Reconfiguration {
 }
 
 impl Reconfiguration {
-    /// Whether nothing is under way.
     pub(super) const fn is_steady(&self) -> bool {
         matches!(self.stage, Stage::Steady)
     }
 
-    /// Whether nothing may be proposed.
     pub(super) const fn bars_proposals(&self) -> bool {
         !matches!(self.stage, Stage::Steady | Stage::Draining(..))
     }
@@ -138,7 +135,6 @@ impl Drain {
         base.send_all(to, Message::Drain { ballot, number: self.number });
     }
 
-    /// This node has nothing open.
     pub(super) fn note_drained(&mut self, node: NodeId, number: u64) {
         if self.number == number
             && let Some(is_drained) = self.told.get_mut(&node)

@@ -16,7 +16,6 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    /// How many slots are damaged.
     pub(crate) fn count(&self) -> usize {
         self.slots.len()
     }
@@ -26,18 +25,18 @@ impl Damage {
         self.repaired
     }
 
-    /// Whether the disk does not hold the slot as yet.
+    /// Whether the slot is damaged, even if a write that repairs it is under way.
     pub(crate) fn has(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
     }
 
-    /// The slots from `first` on that nothing is under way to.
+    /// The damaged slots from `first` on for which no repair is under way.
     pub(crate) fn lost_from(&self, first: Slot) -> impl DoubleEndedIterator<Item = Slot> + '_ {
         let lost = self.slots.range(first..).filter(|(_, persist)| persist.is_none());
         lost.map(|(slot, _)| *slot)
     }
 
-    /// The first run of slots up to `last` that nothing is under way to.
+    /// The first run of such slots up to `last`.
     pub(crate) fn first_run(&self, last: Slot) -> Option<(Slot, Slot)> {
         let mut lost = self.lost_from(Slot(1)).take_while(|slot| *slot <= last);
         let from = lost.next()?;
@@ -46,7 +45,7 @@ impl Damage {
         Some((from, upto))
     }
 
-    /// The first slot from `first` on that the disk does not hold as yet.
+    /// The first damaged slot from `first` on, whether or not a repair is under way.
     pub(crate) fn first_from(&self, first: Slot) -> Option<Slot> {
         self.slots.range(first..).next().map(|(slot, _)| *slot)
     }
@@ -56,7 +55,6 @@ impl Damage {
         self.slots.first_key_value().is_some_and(|(first, _)| *first <= slot)
     }
 
-    /// Whether damaged slots are being written anew.
     pub(super) fn is_being_repaired(&self) -> bool {
         self.slots.values().any(Option::is_some)
     }
@@ -68,7 +66,6 @@ impl Damage {
         }
     }
 
-    /// This write and all before it are durable.
     pub(super) fn persisted(&mut self, durable: PersistId) {
         if self.slots.is_empty() {
             return;
@@ -78,7 +75,6 @@ impl Damage {
         self.repaired += (before - self.slots.len()) as u64;
     }
 
-    /// The log is trimmed up to here.
     pub(super) fn trimmed(&mut self, upto: Slot) {
         let kept = self.slots.split_off(&upto.next());
         self.repaired += self.slots.len() as u64;
@@ -97,7 +93,7 @@ impl Log {
         }
     }
 
-    /// Writes the chosen entry of a slot at or below the watermark again. Whether it was damaged.
+    /// Writes the chosen entry of a slot at or below the watermark again, if it is damaged. Returns whether it was.
     pub(crate) fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
         let is_lost = self.damage.slots.get(&slot) == Some(&None);
         if is_lost {

@@ -9,7 +9,7 @@ use crate::types::{Ballot, Slot};
 /// the mark has been accepted at `ballot`.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Followed {
-    /// That of the leader that this node follows, or was the last to follow.
+    /// The ballot of the leader that this node follows, or followed last.
     pub(crate) ballot: Ballot,
     /// The first slot that the leader proposed for; of those below, this node may hold anything or nothing.
     pub(crate) start: Slot,
@@ -43,8 +43,8 @@ impl Log {
         self.followed.received = upto;
     }
 
-    /// What has been accepted at `ballot` up to `upto` is durable. `is_told` says that the leader has been told. Whether it is
-    /// the leader that is followed.
+    /// Notes that the entries accepted at `ballot` up to `upto` are durable; `is_told` if the leader has been told already.
+    /// Returns whether that is the leader that this node follows.
     pub(crate) fn accepted_durably(&mut self, ballot: Ballot, upto: Slot, is_told: bool) -> bool {
         let followed = &mut self.followed;
         let counts = followed.ballot == ballot;

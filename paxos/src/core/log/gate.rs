@@ -29,7 +29,7 @@ pub(crate) enum After {
 }
 
 impl After {
-    /// Whether this says all that `later` would say, or does from now on: acceptances at one ballot are told as one.
+    /// Merges `later` into this one if one message can say both, as for acceptances at one ballot. Returns whether it did.
     fn takes_in(&mut self, later: &Self) -> bool {
         match (self, later) {
             (Self::Accepted { ballot, upto, is_told }, Self::Accepted { ballot: other, upto: later, .. })
@@ -163,7 +163,7 @@ impl Gate {
         }
     }
 
-    /// The next thing that waits no longer.
+    /// Takes the next item whose write has become durable.
     pub(crate) fn released(&mut self) -> Option<After> {
         self.held.pop_front_if(|(id, _)| *id <= self.durable).map(|(_, what)| what)
     }

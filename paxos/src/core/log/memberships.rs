@@ -40,7 +40,6 @@ impl Memberships {
         }
     }
 
-    /// The next membership is chosen.
     pub(super) fn add(&mut self, chosen: ChosenMembership) {
         self.0.push(chosen);
     }

@@ -36,7 +36,7 @@ pub(super) struct Log {
     group: GroupId,
     /// The highest ballot promised; its write may still be under way.
     promised: Ballot,
-    /// The highest ballot seen anywhere.
+    /// The highest ballot seen anywhere: this node's next one is above it.
     highest: Ballot,
     /// Every slot up to this one is chosen, and known to be.
     chosen: Slot,
@@ -66,7 +66,7 @@ pub(super) struct NewlyChosen {
     pub(super) changes_members: bool,
 }
 
-/// What is known.
+/// These methods only read.
 impl Log {
     pub(super) const fn group(&self) -> GroupId {
         self.group
@@ -76,7 +76,6 @@ impl Log {
         self.promised
     }
 
-    /// The highest ballot seen anywhere: the next own one is above it.
     pub(super) const fn highest_ballot(&self) -> Ballot {
         self.highest
     }
@@ -85,7 +84,6 @@ impl Log {
         self.chosen
     }
 
-    /// The highest watermark heard of.
     pub(super) const fn known(&self) -> Slot {
         self.known.0
     }
@@ -140,7 +138,6 @@ impl Log {
         present == 0 || membership.version == present + 1
     }
 
-    /// The entry at `slot`, if it is in memory.
     pub(super) fn get(&self, slot: Slot) -> Option<&Accepted> {
         self.window.get(slot)
     }
@@ -165,7 +162,6 @@ impl Log {
         self.window.first()
     }
 
-    /// The last slot that holds an entry.
     pub(super) fn last(&self) -> Slot {
         self.window.last()
     }
@@ -174,7 +170,6 @@ impl Log {
         self.quarantine
     }
 
-    /// What the disk held when this life began.
     pub(super) const fn began(&self) -> Holding {
         self.began
     }
@@ -184,7 +179,7 @@ impl Log {
         self.began.join(self.gate.holds)
     }
 
-    /// Whether everything that is known is durable, and nothing stands above the watermark.
+    /// Whether everything that is known is durable, and no entry is held above the watermark.
     pub(super) fn is_at_rest(&self) -> bool {
         self.window.last() <= self.chosen
             && self.chosen_written == self.chosen
@@ -194,7 +189,7 @@ impl Log {
     }
 }
 
-/// Promising, accepting, choosing.
+/// The log promises, accepts, and moves its watermark.
 impl Log {
     /// A log as its store remembers it; it goes on from the newest snapshot, if that is ahead.
     pub(super) fn recovered(start: Start, snapshot: &SnapshotHeader, now: Time) -> Self {
@@ -243,7 +238,6 @@ impl Log {
         log
     }
 
-    /// Remembers the highest ballot seen.
     pub(super) fn note_ballot(&mut self, ballot: Ballot) {
         self.highest = self.highest.max(ballot);
     }
@@ -323,7 +317,7 @@ impl Log {
         self.write_hard_state();
     }
 
-    /// A membership is in force from before the log that is left. Whether it was not known.
+    /// Takes a membership that is in force from before the remaining log. Returns whether it is news.
     pub(super) fn begin_with(&mut self, chosen: ChosenMembership) -> bool {
         let ChosenMembership { at, ballot, .. } = chosen;
         let before = self.memberships.latest().at;
@@ -348,9 +342,9 @@ impl Log {
     }
 }
 
-/// Snapshots and trimming.
+/// The log drops what snapshots cover.
 impl Log {
-    /// Goes on from a snapshot. Whether its membership was not known.
+    /// Goes on from a snapshot. Returns whether its membership is news.
     pub(super) fn install(&mut self, upto: Slot, membership: ChosenMembership) -> bool {
         // Where damage held the state machine up, more may be known chosen than the snapshot has.
         let is_ahead = upto > self.chosen;
@@ -389,7 +383,7 @@ impl Log {
     }
 }
 
-/// Writes.
+/// The log writes its hard state and follows its writes to the disk.
 impl Log {
     /// The change that stores the hard state, which the caller has to write: the watermark counts as written from now on.
     fn hard_state_op(&mut self) -> WriteOp {
@@ -415,7 +409,6 @@ impl Log {
         }
     }
 
-    /// This write and all before it are durable.
     pub(super) fn persisted(&mut self, id: PersistId) {
         self.gate.persisted(id);
         self.damage.persisted(id);

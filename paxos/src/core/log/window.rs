@@ -22,7 +22,6 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// An empty window for the slots from `first` on.
     pub(super) const fn new(first: Slot) -> Self {
         Self { first, entries: VecDeque::new(), chosen_bytes: 0 }
     }

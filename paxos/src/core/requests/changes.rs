@@ -40,7 +40,6 @@ impl Base {
         self.outputs.extend(lost.map(|(_, (token, _))| Output::Unknown { token }));
     }
 
-    /// The leader has answered.
     pub(crate) fn on_membership_changed(
         &mut self,
         from: NodeId,
@@ -91,12 +90,10 @@ impl Requests {
         self.draining = Some(Draining { number, untold_heartbeats: 0, is_answer_due: false });
     }
 
-    /// Nothing came of it: commands are taken again.
     pub(crate) fn stop_draining(&mut self) {
         self.draining = None;
     }
 
-    /// A heartbeat of the leader that this node follows has come.
     pub(crate) fn heartbeat_came(&mut self) {
         if let Some(draining) = &mut self.draining {
             draining.untold_heartbeats += 1;

@@ -20,7 +20,7 @@ use crate::types::{Ballot, Incarnation, NodeId};
 pub(super) enum Asker {
     /// A user of the leader's own node.
     Own(Token),
-    /// A user of another node, which names the request so.
+    /// A user of another node, and that node's number for the request.
     Peer { node: NodeId, number: u64 },
 }
 
@@ -50,7 +50,6 @@ impl Requests {
         }
     }
 
-    /// Whether nobody waits for a command or a read.
     pub(super) fn is_idle(&self) -> bool {
         self.proposals.count() == 0 && self.draining.is_none() && self.reads.is_idle()
     }

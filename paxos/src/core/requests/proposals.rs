@@ -26,7 +26,7 @@ struct Proposal {
 }
 
 impl Proposal {
-    /// What it counts for on its way to the leader.
+    /// Its size for the bounds on forwarding, in bytes.
     fn size(&self) -> usize {
         self.command.len() + Entry::OVERHEAD
     }
@@ -75,7 +75,6 @@ impl Proposals {
         !self.numbered.is_empty()
     }
 
-    /// Whether any command waits for its number.
     pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -128,7 +127,6 @@ impl Proposals {
         Some(Command { id: ProposalId { node, incarnation, sequence }, payload })
     }
 
-    /// The leader has all commands below `expected`.
     fn forwarded_upto(&mut self, expected: u64) {
         while self.forward_acked < expected.min(self.forward_next) {
             let bytes = self.numbered(self.forward_acked).map_or(0, Proposal::size);
@@ -142,7 +140,7 @@ impl Proposals {
         self.rewind_forwards(self.first);
     }
 
-    /// Nothing is on its way to a leader.
+    /// Forwards again from this command on.
     fn rewind_forwards(&mut self, to: u64) {
         self.forward_next = to;
         self.forward_acked = to;
@@ -201,7 +199,7 @@ impl Proposals {
         (self.first..next).filter_map(|sequence| self.applied(sequence))
     }
 
-    /// Nobody will tell what becomes of the commands that may be on their way.
+    /// Gives up on the commands that may be on their way, and yields those whose users still wait.
     pub(crate) fn give_up(&mut self) -> impl Iterator<Item = Token> {
         let numbered = self.numbered.iter_mut().filter(|pending| !pending.cancelled);
         numbered.map(|pending| {
@@ -211,7 +209,6 @@ impl Proposals {
     }
 }
 
-/// Proposing.
 impl Base {
     pub(crate) fn on_propose(&mut self, token: Token, command: Bytes) {
         let leader = self.leader().map(|ballot| ballot.node);
@@ -250,10 +247,7 @@ impl Base {
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
         }
     }
-}
 
-/// Forwarding.
-impl Base {
     /// Sends a leader elsewhere what it has not been sent, and again what it does not acknowledge.
     pub(crate) fn forward_waiting(&mut self) {
         let Some(ballot) = self.leader_elsewhere().filter(|_| self.requests.proposals.count() > 0) else {
@@ -280,7 +274,6 @@ impl Base {
         }
     }
 
-    /// The leader has all commands below `expected`.
     pub(crate) fn on_forwarded(&mut self, ballot: Ballot, incarnation: Incarnation, expected: u64) {
         let is_meant = incarnation == self.incarnation && self.leader() == Some(ballot);
         let again_at = self.ask_again_at();

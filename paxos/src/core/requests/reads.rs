@@ -47,7 +47,6 @@ impl Reads {
         self.open.is_empty() && self.questions.is_empty()
     }
 
-    /// Whether any read waits for the leader.
     pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty() || !self.questions.is_empty()
     }
@@ -70,7 +69,7 @@ impl Reads {
         self.waiting.drain(..).filter(|read| self.open.contains(read))
     }
 
-    /// The user waits no longer. Whether the read was open.
+    /// The user waits no longer. Returns whether the read was open.
     pub(super) fn cancel(&mut self, token: Token) -> bool {
         let was_open = self.open.remove(&token);
         // Nothing else drops cancelled reads while no round begins.
@@ -131,7 +130,7 @@ impl Base {
         }
     }
 
-    /// The leader names the slot that the reads of a question have to wait for; or it is none.
+    /// Takes the slot that the reads of a question have to wait for; `None` if the sender does not lead.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
         let questions = &mut self.requests.reads.questions;
         let Some(at) = questions.iter().position(|question| question.number == number) else {

@@ -11,7 +11,6 @@ use crate::types::{Ballot, NodeId, Time};
 /// How many requests of this node's users may be open.
 const MAX_OPEN: usize = 16;
 
-/// A request of a user of this node.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct TransferRequest {
     token: Token,

@@ -92,7 +92,6 @@ impl Driver {
         Ok(())
     }
 
-    /// A linearizable read was answered.
     fn note_read(&mut self, since: Instant) {
         let now = Instant::now();
         let took = now.saturating_duration_since(since);
@@ -177,7 +176,6 @@ impl Driver {
         membership.removed.contains(&self.shared.node) && membership.member(self.shared.node).is_none()
     }
 
-    /// Another membership is in force.
     pub(super) fn note_membership(&mut self, now: Time, membership: Membership) {
         log!(info, self, version = membership.version, members = ?membership.members, "the membership changed");
         self.shared.membership.send_replace(membership.clone());

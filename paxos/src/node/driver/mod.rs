@@ -188,7 +188,6 @@ impl Driver {
         self.replica.step(now, input);
     }
 
-    /// Lets the replica know which of its writes are durable.
     fn note_durable(&mut self, now: Time) {
         let durable = self.shared.durable.upto();
         if durable > self.durable {

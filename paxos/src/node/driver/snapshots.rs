@@ -95,7 +95,6 @@ impl Drop for SnapshotWork {
     }
 }
 
-/// Taking.
 impl Driver {
     /// A user wants a snapshot of at least what is applied now.
     pub(super) fn want_snapshot(&mut self, now: Time, reply: SaveReply) {
@@ -126,7 +125,7 @@ impl Driver {
         }
     }
 
-    /// The machine has applied what the header says.
+    /// Freezes the machine, which has applied up to the header's slot, and saves it elsewhere.
     pub(super) fn take_snapshot(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
         let (snapshots, source) = match (self.environment.snapshots.clone(), self.freeze(upto)) {
@@ -209,10 +208,7 @@ impl Driver {
             self.snapshots.refuse_wanted(&SnapshotError::Off(why));
         }
     }
-}
 
-/// Sending and receiving.
-impl Driver {
     pub(super) fn load_chunk(&mut self, request: ChunkRequest) {
         let Some(snapshots) = self.environment.snapshots.clone() else {
             return;
@@ -285,11 +281,8 @@ impl Driver {
         self.answer_wanted(now);
         self.store_next_chunk();
     }
-}
 
-/// Installing.
-impl Driver {
-    /// Whoever waited for what was handed out before has a reply.
+    /// Sends the machine away to be restored. The proposers of all that was handed out before have their replies by now.
     pub(super) fn install_snapshot(&mut self, upto: Slot) {
         if self.machine.applied() >= upto {
             return;
@@ -305,7 +298,6 @@ impl Driver {
         });
     }
 
-    /// The machine is back.
     pub(super) fn restored(
         &mut self,
         now: Time,

@@ -50,7 +50,6 @@ impl Driver {
         }
     }
 
-    /// Lets gauges and the last known status follow the replica now.
     pub(in crate::node) fn refresh_now(&mut self) {
         self.refreshed = None;
         self.refresh(self.shared.clock.now());

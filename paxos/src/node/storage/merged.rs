@@ -5,7 +5,6 @@ use std::{mem, vec::Vec};
 use super::{super::load::Range, Write};
 use crate::types::{WriteBatch, WriteOp};
 
-/// The writes of several groups on their way to one write of the store.
 #[derive(Default)]
 pub(super) struct Merged {
     pub(super) writes: Vec<Write>,

@@ -9,9 +9,9 @@ const QUICK_YIELD: Duration = Duration::from_millis(1);
 /// How many writes in a row go without a yield at the most, however slow the yields are.
 const MAX_PAUSE: u32 = 1_023;
 
-/// Lets the thread go on that the storage thread has interrupted by waking up: mostly that is the one that hands over the
-/// writes, and what it was about to hand over then has part in the next sync. Beside programs that keep the processor it
-/// hardly ever does.
+/// Yields to the thread that the storage thread displaced by waking up. That is usually the one that hands over writes, so
+/// what it was about to hand over shares the next sync. Next to programs that keep the processor busy, it hardly ever
+/// yields.
 #[derive(Debug, Default)]
 pub(super) struct YieldPolicy {
     /// Writes until the next yield.
