@@ -1,4 +1,4 @@
-//! Replicas compare what they have applied: the running [hash](super::hash) at equal slots. Whoever has applied something
+//! Replicas compare what they have applied: the running [`hash`] at equal slots. Whoever has applied something
 //! else than a quorum is *quarantined*: it says nothing any more, for good.
 //!
 //! A leader's heartbeats name a slot that all living peers should have applied, with the leader's hash after it, and each

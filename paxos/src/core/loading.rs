@@ -144,10 +144,11 @@ impl Base {
         let mut run = run.map(|(_, entry)| entry).peekable();
         match purpose {
             Purpose::Nothing => {}
+            // It was trimmed meanwhile: the peer is told so.
             Purpose::Teach(peer) if first <= self.log.trimmed() => _ = self.can_teach(peer, first),
             Purpose::Teach(peer) => self.teach(peer, first, run.map(|(_, accepted)| accepted).collect()),
             Purpose::Apply if run.peek().is_none() && !self.waits_for_repair() => {
-                self.stop_applying(Alarm::Missing { slot: first })
+                self.stop_applying(Alarm::Missing { slot: first });
             }
             Purpose::Apply => {
                 for (slot, accepted) in run {

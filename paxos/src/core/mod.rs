@@ -414,7 +414,7 @@ impl Base {
     /// Whether the disk is so far behind that this node takes no more entries: memory is bounded by that, too. A quorum
     /// of faster disks goes on without it.
     fn disk_lags(&self) -> bool {
-        self.log.gate.pending_bytes >= self.config.max_window_bytes
+        self.log.pending_bytes() >= self.config.max_window_bytes
     }
 
     /// When a question that is asked now is asked again, if nobody answers it.

@@ -183,20 +183,17 @@ impl Leader {
     }
 
     pub(super) fn peers_status(&self, base: &Base, now: Time) -> BTreeMap<NodeId, PeerStatus> {
-        let timeout = base.config.election_timeout;
         let status = |peer: &Progress| {
             let heard_before = peer.contact.is_heard.then(|| now.since(peer.contact.at));
             // While the group rests, only the peer's node is heard.
-            let is_recent =
-                |ago| if self.is_resting() { base.nodes.is_alive(peer.node) } else { ago < timeout };
-            (
-                peer.node,
-                PeerStatus {
-                    matched: peer.holds(),
-                    alive: heard_before.is_some_and(is_recent),
-                    heard_before,
-                },
-            )
+            let alive = heard_before.is_some_and(|ago| {
+                if self.is_resting() {
+                    base.nodes.is_alive(peer.node)
+                } else {
+                    ago < base.config.election_timeout
+                }
+            });
+            (peer.node, PeerStatus { matched: peer.holds(), alive, heard_before })
         };
         self.peers.iter().map(status).collect()
     }

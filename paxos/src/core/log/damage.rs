@@ -11,11 +11,15 @@ use crate::types::{Accepted, Slot};
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Damage {
     /// Each with the write that repairs it, once that is under way.
-    pub(super) slots: BTreeMap<Slot, Option<PersistId>>,
+    slots: BTreeMap<Slot, Option<PersistId>>,
     repaired: u64,
 }
 
 impl Damage {
+    pub(super) fn new(slots: impl Iterator<Item = Slot>) -> Self {
+        Self { slots: slots.map(|slot| (slot, None)).collect(), repaired: 0 }
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.slots.len()
     }

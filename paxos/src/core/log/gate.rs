@@ -65,7 +65,7 @@ pub(crate) struct Gate {
     /// The writes that are not durable yet.
     pub(super) pending: VecDeque<PendingWrite>,
     /// The bytes of entries in them.
-    pub(crate) pending_bytes: usize,
+    pub(super) pending_bytes: usize,
     /// What the disk holds of this life's writes.
     pub(super) holds: Holding,
     pub(super) held: VecDeque<(PersistId, After)>,

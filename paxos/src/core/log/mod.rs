@@ -179,6 +179,11 @@ impl Log {
         self.began.join(self.gate.holds)
     }
 
+    /// Bytes of entries that are not durable yet.
+    pub(super) const fn pending_bytes(&self) -> usize {
+        self.gate.pending_bytes
+    }
+
     /// Whether everything that is known is durable, and no entry is held above the watermark.
     pub(super) fn is_at_rest(&self) -> bool {
         self.window.last() <= self.chosen
@@ -210,8 +215,7 @@ impl Log {
         for (slot, accepted) in tail {
             window.set(slot, accepted, PersistId(0));
         }
-        let mut damage = Damage::default();
-        damage.slots.extend(damaged.into_iter().filter(|slot| *slot > trimmed).map(|slot| (slot, None)));
+        let damage = Damage::new(damaged.into_iter().filter(|slot| *slot > trimmed));
         // A damaged record counts, too: the disk has not forgotten it.
         let last =
             chosen.max(window.last()).max(damage.lost_from(Slot::ZERO).next_back().unwrap_or_default());
