@@ -136,23 +136,14 @@ impl Record {
         let revision = if tables.is_changed() { revision } else { self.revision() };
         match &mut self.stored {
             Stored::Large(large) if !tables.are_small() => {
+                let digest = tables_digest(named(hash, deadline), kind, &tables, revision);
                 let large = Arc::make_mut(large);
-                set_head(
-                    &mut large.head,
-                    revision,
-                    tables_digest(named(hash, deadline), kind, &tables, revision),
-                );
+                set_head(&mut large.head, revision, digest);
                 large.tables = tables.into_tables();
             }
             _ => {
-                *self = Self::of_tables(
-                    scratch,
-                    &Name { hash, key: self.key() },
-                    kind,
-                    tables,
-                    revision,
-                    deadline,
-                )
+                let name = Name { hash, key: self.key() };
+                *self = Self::of_tables(scratch, &name, kind, tables, revision, deadline);
             }
         }
         done
