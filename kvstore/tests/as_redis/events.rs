@@ -49,14 +49,19 @@ impl Watched {
 /// The shortest example for each command whose events differ.
 pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> Vec<String> {
     let (mut random, mut found) = (Random::new(seed), BTreeMap::new());
-    let has_field_deadlines = servers[0].client.knows("HEXPIRE");
+    let is_recent = servers[0].client.knows("HEXPIRE");
     for _ in 0..count {
         let sent = match random.below(20) {
-            0 if has_field_deadlines => commands::field_deadline(&mut random),
+            0 if is_recent => commands::field_deadline(&mut random),
             1 => commands::blocking::next(&mut random),
             _ => commands::ordinary(&mut random),
         };
         let [(their_reply, theirs), (our_reply, ours)] = servers.each_mut().map(|server| server.ask(&sent));
+        // Before version 7.2 a consumer that got nothing was not created.
+        let [theirs, ours] = [theirs, ours].map(|mut events| {
+            events.retain(|event| is_recent || !event.contains("consumer "));
+            events
+        });
         // Replies are compared elsewhere.
         let are_in_step = same::are(&sent, &[], &their_reply, &our_reply);
         // A write that overflows may still create or lengthen the string. Redis sends no `setbit` then.
