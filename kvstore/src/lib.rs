@@ -27,16 +27,16 @@ pub mod commands;
 pub mod docs;
 pub mod http;
 mod input;
-pub mod lua;
 pub mod machine;
 pub mod output;
-#[deprecated = "the page is `docs::performance`"]
-pub use docs::performance;
-pub mod rdb;
-pub mod resp;
 pub mod server;
 pub mod shards;
 pub mod tls;
+
+#[deprecated = "the page is `docs::performance`"]
+pub use docs::performance;
+#[doc(inline)]
+pub use {kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};
 
 /// Former paths.
 #[deprecated = "see `commands`, `machine::codec` and `server::commands`"]

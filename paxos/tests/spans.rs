@@ -21,7 +21,7 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-#[path = "common/list.rs"]
+#[path = "node/list.rs"]
 mod list;
 
 /// What happened to the spans of commands, one line each.

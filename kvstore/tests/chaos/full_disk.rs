@@ -150,13 +150,7 @@ fn a_disk_fills_up(storage: &str) {
         let disks = (1..=run::NODES).map(|node| SmallDisk::mount(&nodes::data_dir(directory.path(), node)));
         let disks = match disks.collect::<Result<Vec<_>, _>>() {
             Ok(disks) => disks,
-            Err(why) => {
-                // Past the test runner, which hides what tests print that pass.
-                let said =
-                    format!("SKIPPED, nothing was tested: a small disk cannot be mounted here: {why}\n");
-                let _ = std::io::stderr().write_all(said.as_bytes());
-                return;
-            }
+            Err(why) => return kvstore_testkit::skip(format_args!("cannot mount a small disk: {why}")),
         };
         block_on(async {
             let mut run = Run::start(storage, seed, directory).await;

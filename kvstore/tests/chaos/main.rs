@@ -9,9 +9,6 @@
 //! | `KVSTORE_CHAOS_SEED` | one for each storage | the first seed: which faults, and what clients ask for |
 //! | `KVSTORE_CHAOS_SEEDS` | 1 | how many seeds, one run after the other |
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod accounts;
 mod clients;
 mod full_disk;

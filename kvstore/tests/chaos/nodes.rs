@@ -5,15 +5,14 @@ use std::{
     net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Stdio},
+    sync::Once,
     time::{Duration, Instant},
 };
 
 use kvstore::{client::Client, server::Report};
+use kvstore_testkit::{kvstore, missing, signal};
 
-use crate::{
-    common::{kvstore, signal},
-    links::Links,
-};
+use crate::links::Links;
 
 /// How long a node may take to say how it is before it counts as unable to.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -159,7 +158,10 @@ impl Nodes {
                 .env("FAKETIME_CACHE_DURATION", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         } else {
-            eprintln!("CLOCKS DO NOT JUMP: faketime is not installed");
+            static REPORT: Once = Once::new();
+            REPORT.call_once(|| {
+                missing("faketime, which makes clocks jump,", "install the Debian package faketime")
+            });
         }
         self.running[node - 1] = Some(command.spawn().expect("the node starts"));
     }

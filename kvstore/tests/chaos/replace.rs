@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use kvstore_testkit::run;
 use tokio::time::sleep;
 
 use crate::{
-    alone, block_on,
-    common::run,
-    number,
+    alone, block_on, number,
     run::{NODES, PATIENCE, Run, directory},
 };
 

@@ -3,19 +3,28 @@
 //! All tests but those that need several threads run with a paused clock: timeouts take no time, and nothing depends on
 //! the speed of the machine.
 
+#[cfg(feature = "testing")]
+mod announcements;
 mod cluster;
 mod discovery;
+mod disk_full;
 mod doubles;
 mod failures;
 mod groups;
 mod leadership;
 mod letters;
-#[path = "../common/list.rs"]
 mod list;
 mod machines;
 mod membership;
 mod overload;
 mod proposals;
+mod router;
 mod running;
+#[cfg(unix)]
+mod service_example;
+#[cfg(feature = "testing")]
+mod session_client;
+#[cfg(feature = "testing")]
+mod snapshot_stores;
 mod snapshots;
 mod storm;

@@ -1,0 +1,232 @@
+//! Stores whose process is killed, whose machine loses power, whose disk fails, or is full: nothing acknowledged is lost, no
+//! batch is there in part.
+//!
+//! The writer is a process of its own: this test program again.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use bytes::Bytes;
+use paxos::{
+    GroupId, StorageError,
+    testing::storage::crashes::{act_as_writer, whole_batches, writer},
+};
+use paxos_backends::{Backend, LevelDb, Sqlite, Wal, WalOptions};
+use tempfile::TempDir;
+
+use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, recover, skip, write};
+
+paxos::storage_crash_conformance!(wal, |directory, owner| Wal::open(directory, owner));
+paxos::storage_crash_conformance!(leveldb, |directory, owner| LevelDb::open(directory, owner));
+paxos::storage_crash_conformance!(sqlite, |directory, owner| Sqlite::open(directory, owner));
+// Its log turns over all the time.
+paxos::storage_crash_conformance!(wal_of_small_segments, |directory, owner| {
+    Wal::open_with(directory, owner, WalOptions::default().segment_bytes(16 << 10))
+});
+
+const BACKEND: &str = "PAXOS_TEST_BACKEND";
+
+/// Not a test: the process that writes for the tests below.
+#[test]
+fn writer_process() {
+    if let Ok(backend) = std::env::var(BACKEND) {
+        let backend: Backend = backend.parse().expect("a known backend");
+        act_as_writer(|directory, owner| paxos_backends::open(backend, directory, owner));
+    }
+}
+
+/// How many batches of the writer are there, whole and unaltered.
+fn left(backend: Backend, directory: &Path) -> u64 {
+    let found = whole_batches(directory, |directory, owner| paxos_backends::open(backend, directory, owner));
+    found.unwrap_or_else(|failure| panic!("{backend}: {failure}"))
+}
+
+fn has_strace() -> bool {
+    let works = Command::new("strace")
+        .args(["-o", "/dev/null", "true"])
+        .status()
+        .is_ok_and(|status| status.success());
+    if !works {
+        missing("strace");
+    }
+    works
+}
+
+/// Runs a writer of so many batches under strace. Returns the number of the last acknowledged batch, the error that it
+/// ended with, and strace's log.
+fn traced(
+    backend: Backend,
+    directory: &Path,
+    options: &[&str],
+    batches: usize,
+) -> (u64, Option<String>, String) {
+    let log = tempfile::NamedTempFile::new().expect("a temporary file");
+    let mut command = Command::new("strace");
+    let this = std::env::current_exe().expect("this program has a path");
+    command.arg("-f").args(options).arg("-o").arg(log.path()).arg(this).env(BACKEND, backend.name());
+    let arguments = ["crash::writer_process", "--exact", "--nocapture", "--test-threads=1"];
+    let output = writer(command, &arguments, directory, Some(batches as u64)).output().expect("strace runs");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{backend}: the writer failed: {said}");
+    let acknowledged = said.lines().filter_map(|line| line.strip_prefix("batch ")?.parse().ok()).max();
+    let error = said.lines().find_map(|line| line.strip_prefix("error ")).map(str::to_owned);
+    (acknowledged.unwrap_or(0), error, fs::read_to_string(log.path()).expect("strace's log"))
+}
+
+#[test]
+fn every_acknowledged_batch_has_a_sync_of_its_own() {
+    const SYNCS: [&str; 2] = ["-e", "trace=fdatasync,fsync"];
+    if !has_strace() {
+        return;
+    }
+    for backend in DURABLE {
+        let count = |batches| {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let (acknowledged, error, log) = traced(backend, directory.path(), &SYNCS, batches);
+            assert_eq!((acknowledged, error), (batches as u64, None));
+            log.lines().filter(|line| line.contains("sync(") && !line.contains("= -1")).count()
+        };
+        let batches = amount("PAXOS_SYNC_BATCHES", 100);
+        let idle = count(0);
+        let syncs = count(batches) - idle;
+        assert!(syncs >= batches, "{backend}: {syncs} syncs for {batches} batches");
+        assert!(
+            syncs <= batches + batches / 10 + 2,
+            "{backend}: {syncs} syncs for {batches} batches, one is enough"
+        );
+    }
+}
+
+#[test]
+fn the_log_costs_one_write_and_one_sync_per_batch() {
+    // With the files' names.
+    const CALLS: [&str; 3] = ["-y", "-e", "trace=fdatasync,pwrite64,rename,ftruncate,openat"];
+    if !has_strace() {
+        return;
+    }
+    // Few enough for the first segment; the next one is prepared meanwhile, whenever it is.
+    let batches = 25;
+    let count = |batches: usize| {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (acknowledged, error, log) = traced(Backend::Wal, directory.path(), &CALLS, batches);
+        assert_eq!((acknowledged, error), (batches as u64, None));
+        let is_of_log = |line: &&str| {
+            !line.contains("/wal/spare") && (!line.contains("openat(") || line.contains("/wal/segment"))
+        };
+        let names = ["fdatasync(", "pwrite64(", "rename(", "ftruncate(", "openat("];
+        names.map(|name| {
+            let lines = log.lines().filter(is_of_log);
+            lines.filter(|line| line.contains(name)).count()
+        })
+    };
+    let (idle, busy) = (count(0), count(batches));
+    let cost: Vec<_> = idle.iter().zip(busy).map(|(idle, busy)| busy - idle).collect();
+    // The second write notes, in another file and without a sync, which commit is durable.
+    assert_eq!(cost, [batches, 2 * batches, 0, 0, 0]);
+}
+
+#[test]
+fn a_failed_sync_ends_the_store_and_loses_nothing_acknowledged() {
+    if !has_strace() {
+        return;
+    }
+    for backend in DURABLE {
+        for at in [30, 31, 47] {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let inject = format!("inject=fdatasync,fsync:error=EIO:when={at}");
+            let options = ["-e", "trace=fdatasync,fsync", "-e", &inject];
+            let (acknowledged, error, log) = traced(backend, directory.path(), &options, 200);
+            assert!(log.contains("(INJECTED)"), "{backend}: no sync was made to fail");
+            assert!(error.is_some(), "{backend}: a failed sync went unnoticed");
+            assert!(acknowledged > 0, "{backend}: the sync failed too early to tell anything");
+            let found = left(backend, directory.path());
+            assert!(
+                found >= acknowledged && found <= acknowledged + 1,
+                "{backend}: {acknowledged} acknowledged, {found} found"
+            );
+        }
+    }
+}
+
+/// A small filesystem, unmounted when dropped.
+struct SmallDisk(TempDir);
+
+impl SmallDisk {
+    fn mount(mebibytes: usize) -> Option<Self> {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
+            .arg(directory.path())
+            .stderr(Stdio::null())
+            .status();
+        if mounted.is_ok_and(|status| status.success()) {
+            return Some(Self(directory));
+        }
+        skip("no small filesystem can be mounted here");
+        None
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let unmounted = Command::new("umount").arg(self.0.path()).status();
+        assert!(unmounted.is_ok_and(|status| status.success()), "the small filesystem is still mounted");
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-r").arg(from).arg(to).status();
+    assert!(copied.is_ok_and(|status| status.success()), "a directory can be copied");
+}
+
+#[test]
+fn a_full_disk_is_told_apart_and_loses_nothing_acknowledged() {
+    for backend in DURABLE {
+        // With the larger one the disk fills up while the engine tidies up.
+        for mebibytes in [3, 28] {
+            let Some(disk) = SmallDisk::mount(mebibytes) else {
+                return;
+            };
+            let store = disk.0.path().join("store");
+            let acknowledged = block_on(fill(backend, &store));
+            let elsewhere = tempfile::tempdir().expect("a temporary directory");
+            copy(&store, elsewhere.path());
+            let (_, recovered) =
+                block_on(recover(backend, &elsewhere.path().join("store"))).expect("the store opens");
+            assert_eq!(recovered.findings, []);
+            let found = recovered.groups.get(&GroupId(0)).map_or(0, |group| group.index.len() as u64);
+            assert!(
+                found >= acknowledged && found <= acknowledged + 1,
+                "{backend}: {acknowledged} acknowledged, {found} found"
+            );
+        }
+    }
+}
+
+/// Writes until the disk is full; returns how many batches were acknowledged.
+async fn fill(backend: Backend, store: &Path) -> u64 {
+    let (mut storage, _) = recover(backend, store).await.expect("the store opens");
+    let payload = Bytes::from(vec![7; 50_000]);
+    for number in 1.. {
+        let ops = vec![accept(0, number, 1, payload.clone()), hard_state(0, 1, number)];
+        let Err(error) = write(&mut *storage, ops).await else {
+            assert!(number < 10_000, "{backend}: the disk never fills up");
+            continue;
+        };
+        if !matches!(error, StorageError::NoRoom { .. }) {
+            assert!(matches!(error, StorageError::Full { .. }), "{backend}: a full disk gave {error:?}");
+            let again = write(&mut *storage, vec![hard_state(1, 1, 1)]).await;
+            assert!(
+                matches!(again, Err(StorageError::Poisoned(_))),
+                "{backend}: after a full disk: {again:?}"
+            );
+        }
+        // Nobody is at work in its directory any more; whether it had room to tidy up does not matter.
+        drop(storage.close().await);
+        return number - 1;
+    }
+    unreachable!("the numbers do not end")
+}

@@ -1,0 +1,274 @@
+//! Disks without room: nothing is lost, nothing ends, and all goes on when there is some again. And whose files it is that
+//! take it up.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use paxos::{
+    FileSnapshots, GroupId, Slot, SnapshotSource, Storage, WriteOp,
+    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore as _},
+    storage::{StorageError, WriteBatch},
+    testing::storage::Model,
+};
+use paxos_backends::Backend;
+use tempfile::TempDir;
+
+use crate::support::{DURABLE, accept, block_on, hard_state, recover, skip, write};
+
+/// A small disk, unmounted when dropped.
+struct SmallDisk(TempDir);
+
+impl SmallDisk {
+    fn mount(mebibytes: usize) -> Option<Self> {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
+            .arg(directory.path())
+            .stderr(Stdio::null())
+            .status();
+        if mounted.is_ok_and(|status| status.success()) {
+            return Some(Self(directory));
+        }
+        skip("no small disk can be mounted here");
+        None
+    }
+
+    fn store(&self) -> PathBuf {
+        self.0.path().join("store")
+    }
+
+    fn others(&self) -> PathBuf {
+        self.0.path().join("others")
+    }
+
+    /// Somebody else takes all room that is left.
+    fn fill(&self) {
+        let file = File::options().create(true).append(true).open(self.others());
+        let mut file = file.expect("a file of somebody else");
+        for piece in [1 << 20, 4 << 10, 1] {
+            while file.write_all(&vec![1; piece]).is_ok() {}
+        }
+    }
+
+    fn free(&self) {
+        fs::remove_file(self.others()).expect("the file of somebody else");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Files may stay open for a moment: SQLite closes them in a thread of its own, and a process that another test starts holds
+        // them until it runs.
+        for _ in 0..100 {
+            if Command::new("umount").arg(self.0.path()).output().is_ok_and(|done| done.status.success()) {
+                return;
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+        panic!("the small disk is still mounted");
+    }
+}
+
+fn ops(number: u64) -> Vec<WriteOp> {
+    let payload = Bytes::from(vec![number as u8; 20_000]);
+    vec![accept(0, number, 1, payload), hard_state(0, 1, number)]
+}
+
+fn trim(upto: u64) -> Vec<WriteOp> {
+    vec![WriteOp::Trim { group: GroupId(0), upto: Slot(upto) }]
+}
+
+async fn holds(storage: &mut dyn Storage, model: &Model) {
+    let all = Slot(1)..Slot::MAX;
+    let read = storage.read(GroupId(0), all.clone(), usize::MAX).await.expect("reads go on");
+    assert!(read == model.read(GroupId(0), all, usize::MAX), "something else is read");
+}
+
+/// Writes until there is no room; returns what was given back.
+async fn write_until_full(storage: &mut dyn Storage, model: &mut Model, from: u64) -> (u64, WriteBatch) {
+    for number in from..from + 5_000 {
+        let ops = ops(number);
+        match write(storage, ops.clone()).await {
+            Ok(()) => model.apply(&ops),
+            Err(StorageError::NoRoom { batch, .. }) => {
+                assert_eq!(batch, WriteBatch { sync: true, ops }, "another batch is given back");
+                return (number, batch);
+            }
+            Err(error) => panic!("batch {number}: {error:?}"),
+        }
+    }
+    panic!("the disk never fills up");
+}
+
+#[test]
+fn a_full_disk_ends_nothing_and_loses_nothing() {
+    for backend in DURABLE {
+        let Some(disk) = SmallDisk::mount(24) else { return };
+        block_on(async {
+            let mut model = Model::default();
+            let (mut storage, _) = recover(backend, &disk.store()).await.expect("the store opens");
+            for number in 1..=10 {
+                write(&mut *storage, ops(number)).await.expect("there is room");
+                model.apply(&ops(number));
+            }
+            let mut next = 11;
+            for _ in 0..3 {
+                disk.fill();
+                let (number, batch) = write_until_full(&mut *storage, &mut model, next).await;
+                holds(&mut *storage, &model).await;
+                let again = storage.write(batch).await.expect_err("there is still no room");
+                let StorageError::NoRoom { batch, .. } = again else { panic!("{backend}: {again:?}") };
+                disk.free();
+                model.apply(&batch.ops);
+                storage.write(batch).await.expect("there is room again");
+                write(&mut *storage, trim(number - 5)).await.expect("there is room");
+                model.apply(&trim(number - 5));
+                holds(&mut *storage, &model).await;
+                next = number + 1;
+            }
+            drop(storage);
+            let (mut storage, recovered) = recover(backend, &disk.store()).await.expect("the store opens");
+            assert_eq!(model.difference(&recovered), None, "{backend}");
+            holds(&mut *storage, &model).await;
+        });
+    }
+}
+
+#[test]
+fn a_store_takes_all_that_it_can_use_of_a_disk_and_opens_again_when_that_is_full() {
+    for backend in DURABLE {
+        let Some(disk) = SmallDisk::mount(24) else { return };
+        block_on(async {
+            let mut model = Model::default();
+            let (mut storage, _) = recover(backend, &disk.store()).await.expect("the store opens");
+            // Nothing is trimmed.
+            let mut written = 0;
+            loop {
+                let ops = vec![accept(0, written / 20_000 + 1, 1, Bytes::from(vec![7; 20_000]))];
+                match write(&mut *storage, ops.clone()).await {
+                    Ok(()) => model.apply(&ops),
+                    Err(StorageError::NoRoom { .. }) => break,
+                    Err(error) => panic!("{backend}: {error:?}"),
+                }
+                written += 20_000;
+            }
+            // LevelDB needs as much again for a compaction.
+            assert!(written > 8 << 20, "{backend}: full with {written} bytes on 24 MiB");
+            disk.fill();
+            for life in 0..3 {
+                drop(storage);
+                let opened = recover(backend, &disk.store()).await;
+                let (opened, recovered) = opened.unwrap_or_else(|error| panic!("{backend}, {life}: {error}"));
+                assert_eq!(model.difference(&recovered), None, "{backend}");
+                storage = opened;
+                holds(&mut *storage, &model).await;
+            }
+        });
+    }
+}
+
+/// A state of so many mebibytes.
+struct State(usize);
+
+impl SnapshotSource for State {
+    fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
+        (0..self.0).try_for_each(|_| to.write_all(&vec![3; 1 << 20]))
+    }
+}
+
+fn save(snapshots: &FileSnapshots, upto: u64, mebibytes: usize) -> Result<(), SnapshotError> {
+    let header = SnapshotHeader { group: GroupId(1), upto: Slot(upto), ..SnapshotHeader::default() };
+    snapshots.save(&header, Box::new(State(mebibytes)))
+}
+
+#[test]
+fn snapshots_leave_room_to_the_log_and_older_ones_go_first() {
+    let Some(disk) = SmallDisk::mount(32) else { return };
+    let directory = disk.0.path().join("snapshots");
+    let snapshots = FileSnapshots::open(&directory).expect("a directory").keep(3);
+    let held = || {
+        let files = fs::read_dir(directory.join("group-1")).expect("the group's directory");
+        let names = files.map(|file| file.expect("a file").file_name().into_string().expect("a name"));
+        let mut names: Vec<u64> =
+            names.filter_map(|name| name.strip_suffix(".snapshot")?.parse().ok()).collect();
+        names.sort_unstable();
+        names
+    };
+    let newest = || snapshots.newest(GroupId(1)).expect("sound files").newest.map(|header| header.upto.0);
+    save(&snapshots, 1, 8).expect("there is room");
+    save(&snapshots, 2, 8).expect("there is room");
+    assert_eq!(held(), [1, 2]);
+    // No third one beside them, nor a fourth beside two.
+    save(&snapshots, 3, 8).expect("room is made");
+    assert_eq!(held().last(), Some(&3));
+    save(&snapshots, 4, 8).expect("room is made");
+    assert_eq!(newest(), Some(4));
+    let refused = save(&snapshots, 5, 28).expect_err("it is larger than all that can be free");
+    assert!(matches!(refused, SnapshotError::Full { .. }), "{refused:?}");
+    assert_eq!((held(), newest()), (vec![4], Some(4)), "the newest one stays");
+    disk.fill();
+    let refused = save(&snapshots, 6, 1).expect_err("somebody else has taken it all");
+    assert!(matches!(refused, SnapshotError::Full { .. }), "{refused:?}");
+    disk.free();
+    save(&snapshots, 7, 20).expect("there is room again");
+    let left = paxos::directory::room(&directory).expect("a disk").free;
+    assert!(left >= 2 << 20, "{left} bytes are left to the log");
+    assert_eq!(newest(), Some(7));
+    assert_private(&directory, Backend::Wal);
+}
+
+#[cfg(unix)]
+fn assert_private(path: &Path, backend: Backend) {
+    use std::os::unix::fs::PermissionsExt as _;
+    let found = fs::metadata(path).expect("a file or directory");
+    let expected = if found.is_dir() { 0o700 } else { 0o600 };
+    assert_eq!(found.permissions().mode() & 0o777, expected, "{backend}: {}", path.display());
+    if found.is_dir() {
+        for entry in fs::read_dir(path).expect("a directory") {
+            assert_private(&entry.expect("an entry").path(), backend);
+        }
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn nobody_else_may_read_what_is_stored() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    fn open_to_all(path: &Path) {
+        let is_directory = path.is_dir();
+        let mode = if is_directory { 0o755 } else { 0o644 };
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("files of this user");
+        if is_directory {
+            for entry in fs::read_dir(path).expect("a directory") {
+                open_to_all(&entry.expect("an entry").path());
+            }
+        }
+    }
+
+    for backend in DURABLE {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let store = directory.path().join("store");
+        block_on(async {
+            for _ in 0..2 {
+                let (mut storage, _) = recover(backend, &store).await.expect("the store opens");
+                for number in 1..=100 {
+                    write(&mut *storage, ops(number)).await.expect("there is room");
+                }
+                assert_private(&store, backend);
+                drop(storage);
+                // As an earlier version has left them.
+                open_to_all(&store);
+            }
+            let (_storage, _) = recover(backend, &store).await.expect("the store opens");
+            assert_private(&store, backend);
+        });
+    }
+}

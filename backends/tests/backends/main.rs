@@ -1,0 +1,10 @@
+//! All backends against the same tests: conformance, crashes, damage, and full disks.
+
+mod conformance;
+mod crash;
+mod damage;
+mod disk_full;
+mod faulty;
+mod opening;
+mod power;
+mod support;

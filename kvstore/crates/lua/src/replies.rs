@@ -1,0 +1,240 @@
+//! Replies of commands as values of a script, and a script's value as its reply. As bytes both are in version 3 of the
+//! protocol.
+
+use bytes::{BufMut, BytesMut};
+
+use super::{
+    budget::Fault,
+    heap::Known,
+    machine::Machine,
+    number,
+    options::Version,
+    value::{TableId, Text, Value},
+};
+use kvstore_resp::{number::integer, write};
+
+/// How deep replies may be nested.
+const MAX_DEPTH: usize = 64;
+
+/// A command's reply that is turned into a value.
+pub(super) struct Reader<'r> {
+    pub(super) bytes: &'r [u8],
+}
+
+impl<'r> Reader<'r> {
+    fn line(&mut self) -> &'r [u8] {
+        let end = self.bytes.windows(2).position(|pair| pair == b"\r\n").unwrap_or(self.bytes.len());
+        let line = &self.bytes[..end];
+        self.bytes = self.bytes.get(end + 2..).unwrap_or_default();
+        line
+    }
+
+    /// Reads one reply. Its form depends on the version that the script has chosen.
+    pub(super) fn value(&mut self, m: &mut Machine<'_>, depth: usize) -> Result<Value, Fault> {
+        m.heap.budget.steps(1)?;
+        let is_three = m.options.version == Version::Three;
+        let null = if is_three { Value::Nil } else { Value::Boolean(false) };
+        let Some((&kind, text)) = self.line().split_first() else { return Ok(null) };
+        match kind {
+            b'+' => wrapped(m, b"ok", text),
+            b'-' => wrapped(m, b"err", text),
+            b':' => Ok(Value::Number(integer(text).unwrap_or(0) as f64)),
+            b'#' if is_three => Ok(Value::Boolean(text == b"t")),
+            b'#' => Ok(Value::Number(f64::from(u8::from(text == b"t")))),
+            b',' if is_three => {
+                let number = Value::Number(number::parse(text).unwrap_or(0.0));
+                single(m, b"double", number)
+            }
+            b'(' if is_three => wrapped(m, b"big_number", text),
+            b',' | b'(' => m.heap.new_string(text),
+            b'$' | b'=' | b'*' | b'~' | b'%' | b'>' | write::PAIRS | write::LISTS => {
+                match integer(text).and_then(|len| usize::try_from(len).ok()) {
+                    Some(len) if matches!(kind, b'$' | b'=') => self.string(m, kind, len),
+                    Some(len) if depth < MAX_DEPTH => self.several(m, kind, len, depth),
+                    _ => Ok(null),
+                }
+            }
+            _ => Ok(null),
+        }
+    }
+
+    fn string(&mut self, m: &mut Machine<'_>, kind: u8, len: usize) -> Result<Value, Fault> {
+        let text = &self.bytes[..len.min(self.bytes.len())];
+        self.bytes = self.bytes.get(len + 2..).unwrap_or_default();
+        if kind == b'$' {
+            return m.heap.new_string(text);
+        }
+        // The text's format, a colon, the text.
+        let (format, text) = (text.get(..3).unwrap_or_default(), text.get(4..).unwrap_or_default());
+        let string = m.heap.new_string(text)?;
+        if m.options.version == Version::Two {
+            return Ok(string);
+        }
+        let format = m.heap.new_string(format)?;
+        let parts = m.heap.new_table(0, 2)?;
+        m.heap.set_named(parts, b"format", format)?;
+        m.heap.set_named(parts, b"string", string)?;
+        single(m, b"verbatim_string", Value::Table(parts))
+    }
+
+    fn several(&mut self, m: &mut Machine<'_>, kind: u8, len: usize, depth: usize) -> Result<Value, Fault> {
+        let has_kinds = m.options.version == Version::Three;
+        if kind == write::PAIRS && has_kinds || kind == write::LISTS && !has_kinds {
+            let mut list = Vec::with_capacity(len.min(self.bytes.len()));
+            for _ in 0..len {
+                list.push(self.several(m, b'*', 2, depth + 1)?);
+            }
+            return m.heap.new_list(list).map(Value::Table);
+        }
+        let kind = if kind == write::LISTS { b'%' } else { kind };
+        let values = if matches!(kind, b'%' | write::PAIRS) { len.saturating_mul(2) } else { len };
+        if !has_kinds || matches!(kind, b'*' | b'>') {
+            // Every value has some bytes.
+            let mut list = Vec::with_capacity(values.min(self.bytes.len()));
+            for _ in 0..values {
+                list.push(self.value(m, depth + 1)?);
+            }
+            return m.heap.new_list(list).map(Value::Table);
+        }
+        let table = m.heap.new_table(0, 0)?;
+        for _ in 0..len {
+            let key = self.value(m, depth + 1)?;
+            let value = if kind == b'%' { self.value(m, depth + 1)? } else { Value::Boolean(true) };
+            m.set_raw(table, key, value)?;
+        }
+        single(m, if kind == b'%' { b"map" } else { b"set" }, Value::Table(table))
+    }
+}
+
+/// A table with one string.
+pub(super) fn wrapped(m: &mut Machine<'_>, name: &[u8], text: &[u8]) -> Result<Value, Fault> {
+    let text = m.heap.new_string(text)?;
+    single(m, name, text)
+}
+
+fn single(m: &mut Machine<'_>, name: &[u8], value: Value) -> Result<Value, Fault> {
+    let table = m.heap.new_table(0, 1)?;
+    m.heap.set_named(table, name, value)?;
+    Ok(Value::Table(table))
+}
+
+/// Appends a script's value as its reply.
+pub(super) fn write_value(
+    m: &mut Machine<'_>,
+    out: &mut BytesMut,
+    value: Value,
+    depth: usize,
+) -> Result<(), Fault> {
+    m.heap.budget.steps(1)?;
+    m.heap.budget.bytes(24)?;
+    match value {
+        Value::String(text) => {
+            m.heap.budget.bytes(text.len())?;
+            write::bulk(out, m.heap.strings.get(text));
+        }
+        Value::Number(number) => write::integer(out, number::to_integer(number)),
+        Value::Boolean(yes) if m.options.version == Version::Three => {
+            out.put_slice(if yes { b"#t\r\n" } else { b"#f\r\n" });
+        }
+        Value::Boolean(true) => write::integer(out, 1),
+        Value::Table(_) if depth == MAX_DEPTH => write::error(out, "ERR reached lua stack limit"),
+        Value::Table(table) => write_table(m, out, table, depth)?,
+        _ => write::null(out),
+    }
+    Ok(())
+}
+
+/// A table is what its fields say; without any of them it is an array.
+fn write_table(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: usize) -> Result<(), Fault> {
+    const KINDS: [Known; 7] =
+        [Known::Err, Known::Ok, Known::Double, Known::Map, Known::Set, Known::BigNumber, Known::Verbatim];
+    for kind in KINDS {
+        match (kind, m.heap.get_known(table, kind)) {
+            (Known::Err, Value::String(text)) => return write_line(m, out, b'-', text),
+            (Known::Ok, Value::String(text)) => return write_line(m, out, b'+', text),
+            (Known::BigNumber, Value::String(text)) => return write_line(m, out, b'(', text),
+            (Known::Double, Value::Number(number)) => {
+                out.put_u8(b',');
+                out.put_slice(number::general(number, 17, false).as_bytes());
+                out.put_slice(b"\r\n");
+                return Ok(());
+            }
+            (Known::Map | Known::Set, Value::Table(members)) => {
+                return write_members(m, out, members, kind == Known::Map, depth);
+            }
+            (Known::Verbatim, Value::Table(parts)) => {
+                let (text, format) =
+                    (m.heap.get_known(parts, Known::String), m.heap.get_known(parts, Known::Format));
+                if let (Value::String(text), Value::String(format)) = (text, format) {
+                    return write_verbatim(m, out, text, format);
+                }
+            }
+            _ => {}
+        }
+    }
+    write_array(m, out, table, depth)
+}
+
+/// The values up to the first that is missing.
+fn write_array(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: usize) -> Result<(), Fault> {
+    let list = m.heap.table(table).list();
+    let length = list.iter().position(|value| value.is_nil()).unwrap_or(list.len());
+    m.heap.budget.steps(length / 4)?;
+    write::array(out, length);
+    for place in 0..length {
+        let value = m.heap.table(table).list()[place];
+        write_value(m, out, value, depth + 1)?;
+    }
+    Ok(())
+}
+
+/// The keys of a table, and for a map their values.
+fn write_members(
+    m: &mut Machine<'_>,
+    out: &mut BytesMut,
+    members: TableId,
+    is_map: bool,
+    depth: usize,
+) -> Result<(), Fault> {
+    m.heap.budget.steps(m.heap.table(members).places() / 4)?;
+    let length = m.heap.table(members).iter().count();
+    if is_map {
+        write::map(out, length);
+    } else {
+        out.put_slice(format!("~{length}\r\n").as_bytes());
+    }
+    let mut place = 0;
+    while let Some((key, value, next)) = m.heap.table(members).item_from(place) {
+        place = next;
+        write_value(m, out, key, depth + 1)?;
+        if is_map {
+            write_value(m, out, value, depth + 1)?;
+        }
+    }
+    Ok(())
+}
+
+/// One line: line breaks become blanks.
+fn write_line(m: &mut Machine<'_>, out: &mut BytesMut, kind: u8, text: Text) -> Result<(), Fault> {
+    m.heap.budget.bytes(text.len())?;
+    out.put_u8(kind);
+    let bytes = m.heap.strings.get(text).iter();
+    out.extend(bytes.map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
+    out.put_slice(b"\r\n");
+    Ok(())
+}
+
+fn write_verbatim(m: &mut Machine<'_>, out: &mut BytesMut, text: Text, format: Text) -> Result<(), Fault> {
+    m.heap.budget.bytes(text.len())?;
+    // The format has three letters.
+    let mut letters = [b' '; 3];
+    for (letter, byte) in letters.iter_mut().zip(m.heap.strings.get(format)) {
+        *letter = *byte;
+    }
+    out.put_slice(format!("={}\r\n", text.len() + 4).as_bytes());
+    out.put_slice(&letters);
+    out.put_u8(b':');
+    out.put_slice(m.heap.strings.get(text));
+    out.put_slice(b"\r\n");
+    Ok(())
+}

@@ -1,0 +1,346 @@
+//! Reading collections.
+
+use std::io::Read;
+
+use super::{
+    Length, Result, Snapshot, Value,
+    packs::{intset, listpack, ziplist, zipmap},
+};
+use crate::part::{Field, Part, StreamId};
+
+/// So many elements are one part.
+const ELEMENTS_OF_A_PART: u64 = 256;
+
+impl<R: Read> Snapshot<R> {
+    /// Reads a value of this type.
+    #[doc(hidden)]
+    pub fn value(&mut self, kind: u8) -> Result<Value> {
+        let parts = match kind {
+            0 => return self.string().map(Value::String),
+            7 => {
+                self.length()?;
+                self.skip_module()?;
+                return Ok(Value::Other("module's value"));
+            }
+            1 => self.parts(Self::string, Part::Elements)?,
+            2 => self.parts(Self::string, Part::Members)?,
+            3 => self.parts(|snapshot| Ok((snapshot.string()?, snapshot.digits()?)), Part::Scores)?,
+            5 => {
+                let score = |snapshot: &mut Self| snapshot.take().map(f64::from_le_bytes);
+                self.parts(|snapshot| Ok((snapshot.string()?, score(snapshot)?)), Part::Scores)?
+            }
+            4 => self.parts(
+                |snapshot| Ok(Field { name: snapshot.string()?, value: snapshot.string()?, deadline: None }),
+                Part::Fields,
+            )?,
+            9 => self.packed(zipmap).and_then(|all| self.fields(all))?,
+            13 => self.packed(ziplist).and_then(|all| self.fields(all))?,
+            16 => self.listpack().and_then(|all| self.fields(all))?,
+            10 => vec![Part::Elements(self.packed(ziplist)?)],
+            11 => vec![Part::Members(self.packed(intset)?)],
+            20 => vec![Part::Members(self.listpack()?)],
+            12 => self.packed(ziplist).and_then(|all| self.scores(all))?,
+            17 => self.listpack().and_then(|all| self.scores(all))?,
+            14 => self.each(|snapshot| snapshot.packed(ziplist).map(Part::Elements))?,
+            18 => self.each(|snapshot| match snapshot.length()? {
+                // A large element stands for itself.
+                1 => Ok(Part::Elements(vec![snapshot.string()?])),
+                _ => snapshot.listpack().map(Part::Elements),
+            })?,
+            15 | 19 | 21 | 26 | 27 => self.stream(kind)?,
+            28 => {
+                self.skip_array()?;
+                return Ok(Value::Other("sparse array"));
+            }
+            22 if self.is_valkey => self.parts(
+                |snapshot| {
+                    let (name, value) = (snapshot.string()?, snapshot.string()?);
+                    let deadline = u64::try_from(i64::from_le_bytes(snapshot.take()?)).ok();
+                    Ok(Field { name, value, deadline })
+                },
+                Part::Fields,
+            )?,
+            24 if !self.is_valkey => {
+                // Deadlines are counted from the earliest one; 0 is none.
+                let earliest = u64::from_le_bytes(self.take()?);
+                self.parts(
+                    |snapshot| {
+                        let behind = snapshot.length()?;
+                        let deadline = behind.checked_sub(1).map(|behind| earliest.saturating_add(behind));
+                        Ok(Field { name: snapshot.string()?, value: snapshot.string()?, deadline })
+                    },
+                    Part::Fields,
+                )?
+            }
+            25 if !self.is_valkey => {
+                self.take::<8>()?;
+                let all = self.listpack()?;
+                let fields = all.chunks_exact(3).map(|field| {
+                    let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
+                    let deadline = Some(deadline).filter(|deadline| *deadline > 0);
+                    Some(Field { name: field[0].clone(), value: field[1].clone(), deadline })
+                });
+                let fields = fields.collect::<Option<_>>();
+                vec![Part::Fields(fields.ok_or_else(|| self.damaged("a field's deadline is none"))?)]
+            }
+            _ => return Err(self.newer(format!("a value of type {kind}"))),
+        };
+        Ok(Value::Parts(parts))
+    }
+
+    fn each<T>(&mut self, read: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        let count = self.length()?;
+        self.times(count, read)
+    }
+
+    fn times<T>(&mut self, count: u64, mut read: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        (0..count).map(|_| read(self)).collect()
+    }
+
+    /// So many elements as the next number says.
+    fn parts<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Result<T>,
+        part: impl Fn(Vec<T>) -> Part,
+    ) -> Result<Vec<Part>> {
+        let (mut left, mut parts) = (self.length()?, Vec::new());
+        while left > 0 {
+            let count = left.min(ELEMENTS_OF_A_PART);
+            left -= count;
+            parts.push(part(self.times(count, &mut read)?));
+        }
+        Ok(parts)
+    }
+
+    /// The elements of a string that is a pack.
+    fn packed(&mut self, read: impl Fn(&[u8]) -> Option<Vec<Vec<u8>>>) -> Result<Vec<Vec<u8>>> {
+        let pack = self.string()?;
+        let elements = read(&pack).ok_or_else(|| self.damaged("a packed value is none"))?;
+        self.reserve(elements.len(), 0)?;
+        Ok(elements)
+    }
+
+    fn listpack(&mut self) -> Result<Vec<Vec<u8>>> {
+        let dialect = self.dialect;
+        self.packed(|pack| listpack(pack, dialect))
+    }
+
+    fn fields(&self, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
+        let mut all = all.into_iter();
+        let mut fields = Vec::new();
+        while let Some(name) = all.next() {
+            let value = all.next().ok_or_else(|| self.damaged("a field has no value"))?;
+            fields.push(Field { name, value, deadline: None });
+        }
+        Ok(vec![Part::Fields(fields)])
+    }
+
+    fn scores(&self, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
+        let mut all = all.into_iter();
+        let mut scores = Vec::new();
+        while let Some(member) = all.next() {
+            let score = all.next().and_then(|score| std::str::from_utf8(&score).ok()?.parse().ok());
+            scores.push((member, score.ok_or_else(|| self.damaged("a member has no score"))?));
+        }
+        Ok(vec![Part::Scores(scores)])
+    }
+
+    /// A score in digits, behind their number, or one byte for what has none.
+    fn digits(&mut self) -> Result<f64> {
+        match self.byte()? {
+            253 => Ok(f64::NAN),
+            254 => Ok(f64::INFINITY),
+            255 => Ok(f64::NEG_INFINITY),
+            length => {
+                let digits = self.bytes(length.into())?;
+                let score = std::str::from_utf8(&digits).ok().and_then(|digits| digits.parse().ok());
+                score.ok_or_else(|| self.damaged("a score is none"))
+            }
+        }
+    }
+
+    fn stream(&mut self, kind: u8) -> Result<Vec<Part>> {
+        let mut parts = Vec::new();
+        for _ in 0..self.length()? {
+            let first = self.string()?.try_into().map_err(|_| self.damaged("a stream's id is none"))?;
+            let block = self.listpack()?;
+            let entries = entries(id(first), &block, |name| self.reserve(1, name.len()).ok());
+            // If it has ended for want of room, that is the error.
+            self.reserve(0, 0)?;
+            parts.extend(entries.ok_or_else(|| self.damaged("a stream's block is none"))?);
+        }
+        let there = self.length()?;
+        let last = StreamId(self.length()?, self.length()?);
+        let (mut added, mut deleted) = (there, StreamId::default());
+        if kind > 15 {
+            self.skip_lengths(2)?;
+            deleted = StreamId(self.length()?, self.length()?);
+            added = self.length()?;
+        }
+        let groups = self.each(|snapshot| snapshot.group(kind))?;
+        if there == 0 {
+            parts.push(Part::EmptyStream);
+        }
+        parts.push(Part::Stream { last, added, deleted });
+        parts.extend(groups.into_iter().flatten());
+        if kind >= 26 {
+            self.skip_producers()?;
+        }
+        Ok(parts)
+    }
+
+    fn group(&mut self, kind: u8) -> Result<Vec<Part>> {
+        let group = self.string()?;
+        let last = StreamId(self.length()?, self.length()?);
+        // -1 says that nobody knows.
+        let read =
+            if kind > 15 { Some(self.length()?).filter(|read| i64::try_from(*read).is_ok()) } else { None };
+        let given = self.each(|snapshot| {
+            let id = id(snapshot.take()?);
+            Ok((id, u64::from_le_bytes(snapshot.take()?), snapshot.length()?))
+        })?;
+        let mut parts = vec![Part::Group { name: group.clone(), last, read }];
+        let ids = |snapshot: &mut Self| snapshot.each(|snapshot| snapshot.take().map(id));
+        let mut consumers = self.each(|snapshot| {
+            let name = snapshot.string()?;
+            // When he was last seen, and later also when he last got something.
+            snapshot.bytes(if kind < 21 { 8 } else { 16 })?;
+            Ok((name, ids(snapshot)?))
+        })?;
+        // What was handed back with `XNACK` waits to be claimed; Redis too shows it under an empty name.
+        let returned = if kind >= 27 { ids(self)? } else { Vec::new() };
+        if !returned.is_empty() {
+            consumers.push((Vec::new(), returned));
+        }
+        for (name, ids) in consumers {
+            self.reserve(1, group.len())?;
+            parts.push(Part::Consumer { group: group.clone(), name: name.clone() });
+            for id in ids {
+                let given = given.binary_search_by_key(&id, |(id, ..)| *id).ok().and_then(|at| given.get(at));
+                let (_, given_at, count) = *given.ok_or_else(|| self.damaged("nobody was given an entry"))?;
+                self.reserve(2, group.len() + name.len())?;
+                parts.push(Part::Pending {
+                    group: group.clone(),
+                    consumer: name.clone(),
+                    id,
+                    given_at,
+                    count,
+                });
+            }
+        }
+        Ok(parts)
+    }
+
+    /// What producers have said already, so that nothing is taken twice.
+    fn skip_producers(&mut self) -> Result<()> {
+        self.skip_lengths(2)?;
+        self.each(|snapshot| {
+            snapshot.skip_string()?;
+            snapshot.each(|snapshot| {
+                snapshot.skip_string()?;
+                snapshot.skip_lengths(2)
+            })
+        })?;
+        self.skip_lengths(2)
+    }
+
+    /// The number of elements, perhaps where the next one goes, and each element behind its index and its form.
+    fn skip_array(&mut self) -> Result<()> {
+        let count = self.length()?;
+        if self.length()? > 0 {
+            self.length()?;
+        }
+        (0..count).try_for_each(|_| match (self.length()?, self.length()?) {
+            (_, 0 | 3) => self.skip_string(),
+            (_, 1 | 2) => self.take::<8>().map(drop),
+            (_, form) => Err(self.newer(format!("an array's element of form {form}"))),
+        })
+    }
+
+    pub(super) fn skip_lengths(&mut self, count: usize) -> Result<()> {
+        (0..count).try_for_each(|_| self.length().map(drop))
+    }
+
+    pub(super) fn skip_string(&mut self) -> Result<()> {
+        let length = match self.length_or_form()? {
+            Length::Is(length) => length,
+            Length::Form(0) => 1,
+            Length::Form(1) => 2,
+            Length::Form(2) => 4,
+            Length::Form(3) => {
+                let packed = self.length()?;
+                self.length()?;
+                packed
+            }
+            Length::Form(form) => return Err(self.newer(format!("a string of form {form}"))),
+        };
+        const PIECE: u64 = 64 << 10;
+        let mut rest = length;
+        while rest > 0 {
+            rest -= self.bytes(rest.min(PIECE))?.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Values of modules say of each part what it is.
+    pub(super) fn skip_module(&mut self) -> Result<()> {
+        loop {
+            match self.length()? {
+                0 => return Ok(()),
+                1 | 2 => _ = self.length()?,
+                3 => _ = self.take::<4>()?,
+                4 => _ = self.take::<8>()?,
+                5 => self.skip_string()?,
+                part => return Err(self.newer(format!("a module's value with a part of type {part}"))),
+            }
+        }
+    }
+}
+
+fn id(bytes: [u8; 16]) -> StreamId {
+    let (millis, number) = (u128::from_be_bytes(bytes) >> 64, u128::from_be_bytes(bytes));
+    StreamId(millis as u64, number as u64)
+}
+
+/// The entries of a block. Its first id and field names stand in front; an entry may have the same fields, and `reserve` is asked
+/// before each name is copied for it.
+fn entries(
+    first: StreamId,
+    block: &[Vec<u8>],
+    mut reserve: impl FnMut(&[u8]) -> Option<()>,
+) -> Option<Vec<Part>> {
+    const IS_DELETED: i64 = 1;
+    const HAS_SAME_FIELDS: i64 = 2;
+    let mut rest = block.iter();
+    fn number(element: Option<&Vec<u8>>) -> Option<i64> {
+        std::str::from_utf8(element?).ok()?.parse().ok()
+    }
+    let all = number(rest.next())?.checked_add(number(rest.next())?)?;
+    let names = number(rest.next())?;
+    let names: Vec<_> = (0..names).map(|_| rest.next().cloned()).collect::<Option<_>>()?;
+    // Behind them stands a zero.
+    rest.next()?;
+    let mut entries = Vec::new();
+    for _ in 0..all {
+        let flags = number(rest.next())?;
+        let (millis, sequence) = (number(rest.next())?, number(rest.next())?);
+        let id = StreamId(first.0.wrapping_add(millis as u64), first.1.wrapping_add(sequence as u64));
+        let mut fields = Vec::new();
+        if flags & HAS_SAME_FIELDS != 0 {
+            for name in &names {
+                reserve(name)?;
+                fields.extend([name.clone(), rest.next()?.clone()]);
+            }
+        } else {
+            for _ in 0..number(rest.next())?.checked_mul(2)? {
+                fields.push(rest.next()?.clone());
+            }
+        }
+        // How many elements it has, for who reads backwards.
+        rest.next()?;
+        if flags & IS_DELETED == 0 {
+            entries.push(Part::Entry(id, fields));
+        }
+    }
+    Some(entries)
+}

@@ -1,0 +1,306 @@
+//! Writing values as Redis' snapshots have them: in the plainest form of each, which every later version reads.
+
+use std::collections::BTreeMap;
+
+use bytes::BufMut;
+
+use super::{
+    Dialect,
+    part::{Field, Part, StreamId},
+};
+
+/// Redis takes nothing of a later version of its snapshots than its own: 9 is that of 5 and 6, 10 that of 7.0, 12 that of 7.4.
+const PLAIN: u16 = 9;
+const STREAMS_WITH_COUNTS: u16 = 10;
+const FIELDS_WITH_DEADLINES: u16 = 12;
+
+/// A string, with its type in front; and the version in which it is written.
+pub fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
+    let mut out = vec![0];
+    string(&mut out, value);
+    (out, PLAIN)
+}
+
+/// A collection, with its type in front; and the version in which it is written.
+pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
+    let (mut kind, mut version, mut count, mut out) = (0, PLAIN, 0, Vec::new());
+    let mut fields = Vec::new();
+    let mut stream = Stream::default();
+    for part in parts {
+        match part {
+            Part::Elements(elements) => {
+                (kind, count) = (1, count + elements.len());
+                elements.iter().for_each(|element| string(&mut out, element));
+            }
+            Part::Members(members) => {
+                (kind, count) = (2, count + members.len());
+                members.iter().for_each(|member| string(&mut out, member));
+            }
+            Part::Scores(scores) => {
+                (kind, count) = (5, count + scores.len());
+                for (member, score) in scores {
+                    string(&mut out, &member);
+                    out.put_f64_le(score);
+                }
+            }
+            Part::Fields(more) => {
+                kind = 4;
+                fields.extend(more);
+            }
+            part => {
+                (kind, version) = (19, STREAMS_WITH_COUNTS);
+                stream.add(part);
+            }
+        }
+    }
+    if kind == 4 {
+        count = fields.len();
+        let earliest = fields.iter().filter_map(|field| field.deadline).min();
+        if earliest.is_some() {
+            (kind, version) = (24, FIELDS_WITH_DEADLINES);
+        }
+        write_fields(&mut out, &fields, earliest);
+    }
+    let mut whole = vec![kind];
+    if kind == 19 {
+        stream.write(&mut whole, dialect);
+        return (whole, version);
+    }
+    if kind == 24 {
+        // The earliest deadline stands in front of the count.
+        let (earliest, rest) = out.split_at(8);
+        whole.extend_from_slice(earliest);
+        length(&mut whole, count as u64);
+        whole.extend_from_slice(rest);
+    } else {
+        length(&mut whole, count as u64);
+        whole.extend_from_slice(&out);
+    }
+    (whole, version)
+}
+
+fn write_fields(out: &mut Vec<u8>, fields: &[Field], earliest: Option<u64>) {
+    if let Some(earliest) = earliest {
+        out.put_u64_le(earliest);
+    }
+    for Field { name, value, deadline } in fields {
+        if let Some(earliest) = earliest {
+            length(out, deadline.map_or(0, |deadline| deadline - earliest + 1));
+        }
+        string(out, name);
+        string(out, value);
+    }
+}
+
+/// A length, the highest byte first.
+fn length(out: &mut Vec<u8>, length: u64) {
+    match length {
+        0..0x40 => out.put_u8(length as u8),
+        0x40..0x4000 => out.put_u16(0x4000 | length as u16),
+        0x4000..=0xffff_ffff => {
+            out.put_u8(0x80);
+            out.put_u32(length as u32);
+        }
+        _ => {
+            out.put_u8(0x81);
+            out.put_u64(length);
+        }
+    }
+}
+
+fn string(out: &mut Vec<u8>, bytes: &[u8]) {
+    length(out, bytes.len() as u64);
+    out.put_slice(bytes);
+}
+
+/// So many entries are one block.
+const ENTRIES_OF_A_BLOCK: usize = 100;
+
+#[derive(Default)]
+struct Stream {
+    entries: Vec<(StreamId, Vec<Vec<u8>>)>,
+    last: StreamId,
+    added: u64,
+    deleted: StreamId,
+    groups: Vec<Group>,
+}
+
+#[derive(Default)]
+struct Group {
+    name: Vec<u8>,
+    last: StreamId,
+    read: Option<u64>,
+    /// What each consumer has not acknowledged.
+    consumers: BTreeMap<Vec<u8>, Vec<StreamId>>,
+    /// All of that: when it was given to him, and how often.
+    pending: BTreeMap<StreamId, (u64, u64)>,
+}
+
+impl Stream {
+    fn add(&mut self, part: Part) {
+        match part {
+            Part::Entry(id, fields) => self.entries.push((id, fields)),
+            Part::Stream { last, added, deleted } => {
+                (self.last, self.added, self.deleted) = (last, added, deleted);
+            }
+            Part::Group { name, last, read } => {
+                self.groups.push(Group { name, last, read, ..Group::default() });
+            }
+            Part::Consumer { group, name } => {
+                if let Some(group) = self.group(&group) {
+                    group.consumers.entry(name).or_default();
+                }
+            }
+            Part::Pending { group, consumer, id, given_at, count } => {
+                if let Some(group) = self.group(&group) {
+                    group.consumers.entry(consumer).or_default().push(id);
+                    group.pending.insert(id, (given_at, count));
+                }
+            }
+            Part::Elements(_) | Part::Members(_) | Part::Scores(_) | Part::Fields(_) | Part::EmptyStream => {}
+        }
+    }
+
+    fn group(&mut self, name: &[u8]) -> Option<&mut Group> {
+        self.groups.iter_mut().rfind(|group| group.name == name)
+    }
+
+    fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
+        let blocks = self.entries.chunks(ENTRIES_OF_A_BLOCK);
+        length(out, blocks.len() as u64);
+        for block in blocks {
+            let first = block.first().map_or(StreamId::default(), |(id, _)| *id);
+            string(out, &raw(first));
+            string(out, &listpack(first, block, dialect));
+        }
+        length(out, self.entries.len() as u64);
+        let first = self.entries.first().map_or(StreamId::default(), |(id, _)| *id);
+        for id in [self.last, first, self.deleted] {
+            length(out, id.0);
+            length(out, id.1);
+        }
+        length(out, self.added);
+        length(out, self.groups.len() as u64);
+        for group in &self.groups {
+            string(out, &group.name);
+            length(out, group.last.0);
+            length(out, group.last.1);
+            length(out, group.read.unwrap_or(u64::MAX));
+            length(out, group.pending.len() as u64);
+            for (id, (given_at, count)) in &group.pending {
+                out.put_slice(&raw(*id));
+                out.put_u64_le(*given_at);
+                length(out, *count);
+            }
+            length(out, group.consumers.len() as u64);
+            for (name, pending) in &group.consumers {
+                string(out, name);
+                let seen = pending.iter().filter_map(|id| group.pending.get(id)).map(|(at, _)| *at).max();
+                out.put_u64_le(seen.unwrap_or_default());
+                length(out, pending.len() as u64);
+                pending.iter().for_each(|id| out.put_slice(&raw(*id)));
+            }
+        }
+    }
+}
+
+fn raw(id: StreamId) -> [u8; 16] {
+    (u128::from(id.0) << 64 | u128::from(id.1)).to_be_bytes()
+}
+
+/// The entries of a block, each with its fields' names.
+fn listpack(first: StreamId, entries: &[(StreamId, Vec<Vec<u8>>)], dialect: Dialect) -> Vec<u8> {
+    let mut pack = Pack { dialect, elements: Vec::new(), count: 0 };
+    // How many there are, how many are deleted, and no names that they share.
+    [entries.len() as u64, 0, 0, 0].into_iter().for_each(|number| pack.integer(number));
+    for (id, fields) in entries {
+        let ahead = [0, id.0.wrapping_sub(first.0), id.1.wrapping_sub(first.1), fields.len() as u64 / 2];
+        ahead.into_iter().for_each(|number| pack.integer(number));
+        fields.iter().for_each(|field| pack.string(field));
+        pack.integer(fields.len() as u64 + 4);
+    }
+    pack.end()
+}
+
+struct Pack {
+    dialect: Dialect,
+    elements: Vec<u8>,
+    count: usize,
+}
+
+impl Pack {
+    fn integer(&mut self, integer: u64) {
+        let mut element = vec![0xf4];
+        element.put_u64_le(integer);
+        self.push(&element);
+    }
+
+    fn string(&mut self, string: &[u8]) {
+        let mut element = vec![0xf0];
+        element.put_u32_le(string.len() as u32);
+        element.put_slice(string);
+        self.push(&element);
+    }
+
+    /// Behind an element stands its length, seven bits a byte, to be read backwards.
+    fn push(&mut self, element: &[u8]) {
+        self.elements.extend_from_slice(element);
+        let bytes = self.dialect.back_length_bytes(element.len()) - 1;
+        for at in (0..=bytes).rev() {
+            let bits = (element.len() >> (7 * at)) as u8 & 0x7f;
+            self.elements.push(bits | if at == bytes { 0 } else { 0x80 });
+        }
+        self.count += 1;
+    }
+
+    fn end(self) -> Vec<u8> {
+        let mut pack = Vec::with_capacity(self.elements.len() + 7);
+        pack.put_u32_le(self.elements.len() as u32 + 7);
+        pack.put_u16_le(u16::try_from(self.count).unwrap_or(u16::MAX));
+        pack.extend_from_slice(&self.elements);
+        pack.push(0xff);
+        pack
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Snapshot, Value},
+        *,
+    };
+
+    fn bytes(text: &str) -> Vec<u8> {
+        text.as_bytes().to_vec()
+    }
+
+    #[test]
+    fn what_is_written_is_read_back() {
+        let field = |name, deadline| Field { name: bytes(name), value: bytes("v"), deadline };
+        let entry = |millis, name: &str| Part::Entry(StreamId(millis, 3), vec![bytes(name), vec![b'v'; 300]]);
+        let (group, consumer) = (bytes("g"), bytes("c"));
+        for parts in [
+            vec![Part::Elements(vec![bytes("a"), bytes("12"), Vec::new(), vec![7; 70_000]])],
+            vec![Part::Members(vec![bytes("a"), bytes("b")])],
+            vec![Part::Scores(vec![(bytes("a"), 1.5), (bytes("b"), f64::INFINITY)])],
+            vec![Part::Fields(vec![field("f", None), field("g", None)])],
+            vec![Part::Fields(vec![field("f", None), field("g", Some(9)), field("h", Some(7))])],
+            vec![
+                entry(5, "a"),
+                entry(6, "b"),
+                Part::Stream { last: StreamId(9, 0), added: 7, deleted: StreamId(3, 0) },
+                Part::Group { name: group.clone(), last: StreamId(5, 3), read: None },
+                Part::Consumer { group: group.clone(), name: consumer.clone() },
+                Part::Pending { group, consumer, id: StreamId(5, 3), given_at: 8, count: 2 },
+            ],
+        ] {
+            let (written, _) = value(parts.clone(), Dialect::Redis);
+            let (kind, mut rest) = written.split_first().unwrap();
+            assert_eq!(
+                Snapshot::within(&mut rest, Dialect::Redis).value(*kind).unwrap(),
+                Value::Parts(parts)
+            );
+            assert_eq!(rest, b"");
+        }
+    }
+}

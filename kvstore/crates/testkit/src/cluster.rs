@@ -1,0 +1,205 @@
+//! Clusters of real processes.
+
+use std::{
+    fs::File,
+    path::PathBuf,
+    process::{Child, Stdio},
+    time::{Duration, Instant},
+};
+
+use crate::{TIMEOUT, eventually, free_ports, kvstore, signal, wait_for_end};
+
+/// The nodes of a cluster, one process each. Dropping it kills them.
+pub struct Cluster {
+    pub directory: tempfile::TempDir,
+    pub flags: Vec<String>,
+    pub peers: Vec<u16>,
+    pub resp: Vec<u16>,
+    pub http: Vec<u16>,
+    /// The nodes that bootstrapped the cluster, with their addresses at that time; the others joined later.
+    initial_members: Vec<String>,
+    nodes: Vec<Option<Child>>,
+}
+
+impl Cluster {
+    /// Starts `size` nodes with these flags added, and waits until each answers reads.
+    pub fn start(size: usize, flags: &[&str]) -> Self {
+        let cluster = Self::start_without_waiting(size, flags);
+        for node in 1..=size {
+            cluster.wait_until_it_reads(node);
+        }
+        cluster
+    }
+
+    /// Starts `size` nodes with these flags added.
+    pub fn start_without_waiting(size: usize, flags: &[&str]) -> Self {
+        let mut ports = free_ports(size * 3);
+        let http = ports.split_off(size * 2);
+        let resp = ports.split_off(size);
+        let mut cluster = Self {
+            directory: tempfile::tempdir().expect("a temporary directory"),
+            flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+            peers: ports,
+            resp,
+            http,
+            initial_members: Vec::new(),
+            nodes: (0..size).map(|_| None).collect(),
+        };
+        let member = |node| format!("{node}={}", cluster.peer(node));
+        cluster.initial_members = (1..=size).map(member).collect();
+        for node in 1..=size {
+            cluster.start_node(node);
+        }
+        cluster
+    }
+
+    pub fn size(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub fn members(&self) -> String {
+        self.initial_members.join(",")
+    }
+
+    pub fn data_dir(&self, node: usize) -> PathBuf {
+        self.directory.path().join(format!("node-{node}"))
+    }
+
+    pub fn log(&self, node: usize) -> String {
+        std::fs::read_to_string(self.directory.path().join(format!("node-{node}.log"))).unwrap_or_default()
+    }
+
+    /// The arguments that start a node.
+    pub fn arguments(&self, node: usize) -> Vec<String> {
+        let seeds: Vec<String> = self.running().map(|seed| self.peer(seed)).collect();
+        let (seeds, peer, members) = (seeds.join(","), self.peer(node), self.members());
+        let cluster = if self.data_dir(node).exists() {
+            vec![]
+        } else if node <= self.initial_members.len() {
+            vec!["--cluster", &members]
+        } else {
+            vec!["--join", &seeds, "--peer", &peer]
+        };
+        let mut args: Vec<String> = ["serve", "--id", &node.to_string()]
+            .into_iter()
+            .chain(cluster)
+            .chain(["--resp", &format!("127.0.0.1:{}", self.resp[node - 1])])
+            .chain(["--http", &format!("127.0.0.1:{}", self.http[node - 1])])
+            .chain(["--data-dir", &self.data_dir(node).display().to_string()])
+            .map(str::to_owned)
+            .collect();
+        args.extend(self.flags.clone());
+        args
+    }
+
+    /// Starts a node that joins through the nodes that run; returns its id.
+    pub fn join_node(&mut self) -> usize {
+        let ports = free_ports(3);
+        self.peers.push(ports[0]);
+        self.resp.push(ports[1]);
+        self.http.push(ports[2]);
+        self.nodes.push(None);
+        let node = self.size();
+        self.start_node(node);
+        node
+    }
+
+    /// A node's peer address.
+    pub fn peer(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.peers[node - 1])
+    }
+
+    fn running(&self) -> impl Iterator<Item = usize> + '_ {
+        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some())
+    }
+
+    pub fn start_node(&mut self, node: usize) {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.directory.path().join(format!("node-{node}.log")))
+            .expect("a log file");
+        let args = self.arguments(node);
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let child = kvstore(&args).stdout(Stdio::null()).stderr(log).spawn().expect("the node starts");
+        self.nodes[node - 1] = Some(child);
+    }
+
+    pub fn pid(&self, node: usize) -> u32 {
+        self.nodes[node - 1].as_ref().expect("the node is running").id()
+    }
+
+    /// `kill -9`.
+    pub fn kill(&mut self, node: usize) {
+        if let Some(mut child) = self.nodes[node - 1].take() {
+            child.kill().expect("the node is killed");
+            child.wait().expect("the node has ended");
+        }
+    }
+
+    /// Sends `SIGTERM` and waits for the end.
+    pub fn terminate(&mut self, node: usize) -> std::process::ExitStatus {
+        let mut child = self.nodes[node - 1].take().expect("the node is running");
+        signal(child.id(), "-TERM");
+        wait_for_end(&mut child)
+    }
+
+    /// Waits until a node that was asked to stop has exited; returns whether it shut down gracefully.
+    pub fn ends_well(&mut self, node: usize) -> bool {
+        let mut child = self.nodes[node - 1].take().expect("the node is running");
+        wait_for_end(&mut child).success()
+    }
+
+    pub fn client(&self, node: usize) -> redis::RedisResult<redis::Connection> {
+        let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.resp[node - 1]))?;
+        let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
+        connection.set_read_timeout(Some(Duration::from_secs(10)))?;
+        Ok(connection)
+    }
+
+    /// A connection to a node that is known to run.
+    pub fn connect(&self, node: usize) -> redis::Connection {
+        eventually("connecting", || self.client(node))
+    }
+
+    /// Waits until a node answers a read, or names the node that does.
+    pub fn wait_until_it_reads(&self, node: usize) {
+        let read = || {
+            let mut client = self.client(node)?;
+            match redis::cmd("GET").arg("is anybody there").query::<Option<String>>(&mut client) {
+                Err(error) if error.kind() == redis::ErrorKind::Server(redis::ServerErrorKind::Moved) => {
+                    Ok(None)
+                }
+                read => read,
+            }
+        };
+        let deadline = Instant::now() + TIMEOUT;
+        while let Err(error) = read() {
+            assert!(Instant::now() < deadline, "node {node} does not serve: {error}\n{}", self.log(node));
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    pub fn status(&self, node: usize) -> redis::RedisResult<serde_json::Value> {
+        let text: String = redis::cmd("KV.STATUS").query(&mut self.client(node)?)?;
+        Ok(serde_json::from_str(&text).expect("a status is JSON"))
+    }
+
+    /// The node that leads the first group and is running.
+    pub fn leader(&self) -> usize {
+        eventually("there is a leader", || {
+            let mut leaders = self.running().filter(|node| {
+                self.status(*node).is_ok_and(|status| status["groups"][0]["is_leader"] == true)
+            });
+            leaders.next().ok_or("nobody leads")
+        })
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in 1..=self.size() {
+            self.kill(node);
+        }
+    }
+}

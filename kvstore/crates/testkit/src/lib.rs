@@ -1,0 +1,22 @@
+//! Test support for `kvstore`: clusters of real processes, Redis as an oracle, and small clients.
+//!
+//! It does not depend on `kvstore`, so a change to the store does not rebuild it.
+
+#![allow(missing_docs, reason = "not published; items are documented where the name does not suffice")]
+
+mod cluster;
+pub mod http;
+pub mod oracle;
+mod ports;
+mod process;
+mod redis_server;
+mod tools;
+mod wait;
+pub mod wire;
+
+pub use cluster::Cluster;
+pub use ports::free_ports;
+pub use process::{is_alive, kvstore, program, run, signal, wait_for_end};
+pub use redis_server::RedisServer;
+pub use tools::{has_tool, missing, skip};
+pub use wait::{TIMEOUT, eventually};

@@ -1,0 +1,33 @@
+//! External tools that tests need. A missing one skips the test visibly, and fails it in CI.
+
+use std::{env, fmt::Display, io::Write, path::Path};
+
+/// Whether `name` is on the `PATH`. If it is not, reports it as [`missing`].
+pub fn has_tool(name: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let found = Path::new(name).is_file() || env::split_paths(&path).any(|each| each.join(name).is_file());
+    if !found {
+        let package = match name {
+            "promtool" => "prometheus",
+            "redis-cli" => "redis-tools",
+            "xz" => "xz-utils",
+            other => other,
+        };
+        missing(name, format_args!("install the Debian package {package}"));
+    }
+    found
+}
+
+/// Reports that the current test is skipped for lack of `what`. With `CI=true` it fails instead.
+pub fn missing(what: &str, remedy: impl Display) {
+    let reason = format!("{what} is missing: {remedy}");
+    assert!(env::var_os("CI").is_none_or(|ci| ci != "true"), "{reason}");
+    skip(reason);
+}
+
+/// Reports that the current test, or a part of it, cannot run on this machine.
+pub fn skip(reason: impl Display) {
+    let line = format!("\nSKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("test"));
+    // Not `eprintln!`: the harness captures that and discards it when the test passes.
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+}

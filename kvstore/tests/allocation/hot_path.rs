@@ -1,0 +1,224 @@
+//! How many allocations a command costs on its way from a client's socket through three nodes and back, all of them
+//! on one thread. A command that comes alone pays for the turn of everybody whom it wakes; commands that come together
+//! share that. And how much memory replies take that are much larger than the commands, and how many system calls a
+//! write costs a real node.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use allocation_counter::measure;
+use kvstore::{
+    machine::{Machine, NodeAddresses},
+    resp::Limits,
+    server::{self, Route, Settings, Shared, Shutdown, session_limits},
+};
+use paxos::{
+    ClusterId, GroupId, Member, Membership, Node, NodeId, Read, node::Config, sessions::Sessions,
+    storage::Owner,
+};
+use paxos_backends::Memory;
+use paxos_transports::tcp::{Tcp, TcpConfig};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    runtime::{Builder, Runtime},
+    sync::watch,
+};
+
+const GROUP: GroupId = GroupId(0);
+
+/// Three nodes in this thread, and where clients reach the leader.
+struct Cluster {
+    runtime: Runtime,
+    leader: SocketAddr,
+    _nodes: Vec<Node>,
+    _stop: watch::Sender<bool>,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let (leader, nodes, stop) = runtime.block_on(started());
+        Self { runtime, leader, _nodes: nodes, _stop: stop }
+    }
+
+    /// Allocations for each command, if so many clients send so many at a time.
+    fn allocations(&self, clients: usize, pipeline: usize, command: &[u8], reply: &[u8]) -> f64 {
+        const ROUNDS: usize = 30;
+        let exchange = |rounds| {
+            let (request, reply) = (command.repeat(pipeline), reply.repeat(pipeline));
+            self.runtime.block_on(exchange(self.leader, clients, rounds, &request, &reply));
+        };
+        // What the rounds cost, and not the connections.
+        let few = measure(|| exchange(ROUNDS)).count_total;
+        let many = measure(|| exchange(3 * ROUNDS)).count_total;
+        many.saturating_sub(few) as f64 / (2 * ROUNDS * clients * pipeline) as f64
+    }
+}
+
+async fn started() -> (SocketAddr, Vec<Node>, watch::Sender<bool>) {
+    let mut listeners = Vec::new();
+    for _ in 0..3 {
+        listeners.push(std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    }
+    let addresses: Vec<_> =
+        listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
+    drop(listeners);
+    let members = (1..).zip(&addresses);
+    let membership = Membership::new(members.map(|(id, address)| Member::voter(NodeId(id), address.clone())));
+    let stop = watch::Sender::new(false);
+    let (mut nodes, mut served) = (Vec::new(), Vec::new());
+    for (id, address) in (1..).zip(&addresses) {
+        let owner = Owner { cluster: ClusterId::from_name("hot path"), node: NodeId(id) };
+        let config = Config { storage_thread: false, ..Config::default() };
+        let transport = Tcp::bind(TcpConfig::new(address.clone())).unwrap();
+        let node = Node::spawn(config, Memory::volatile(owner), transport).await.unwrap();
+        let machine = Sessions::with_limits(Machine::default(), session_limits());
+        let group = node.add_group(GROUP, membership.clone(), machine).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        served.push((listener.local_addr().unwrap(), group.clone()));
+        let settings = Settings {
+            node: NodeId(id),
+            cluster: "hot path".into(),
+            cluster_id: owner.cluster,
+            storage: "memory".into(),
+            addresses: NodeAddresses::default(),
+            route: Route::Forward,
+            max_clients: 1_000,
+            shutdown: Shutdown::No,
+            request_timeout: Duration::from_secs(10),
+            read: Read::Linearizable,
+            limits: Limits::default(),
+        };
+        let shared = Shared::new(settings, vec![group]);
+        tokio::spawn(server::serve(listener, Arc::clone(&shared), stop.subscribe()));
+        nodes.push(node);
+    }
+    loop {
+        if let Some((address, _)) = served.iter().find(|(_, group)| group.is_leader()) {
+            return (*address, nodes, stop);
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+async fn exchange(server: SocketAddr, clients: usize, rounds: usize, request: &[u8], reply: &[u8]) {
+    let mut exchanges = Vec::new();
+    for _ in 0..clients {
+        let mut stream = TcpStream::connect(server).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let (request, reply) = (request.to_vec(), reply.to_vec());
+        exchanges.push(tokio::spawn(async move {
+            let mut got = vec![0; reply.len()];
+            for _ in 0..rounds {
+                stream.write_all(&request).await.unwrap();
+                stream.read_exact(&mut got).await.unwrap();
+                assert_eq!(got, reply);
+            }
+        }));
+    }
+    for exchange in exchanges {
+        exchange.await.unwrap();
+    }
+}
+
+/// Of up to three counts: on a busy machine fewer commands come together.
+fn least(most: f64, mut count: impl FnMut() -> f64) -> f64 {
+    let mut least = f64::MAX;
+    for _ in 0..3 {
+        least = count().min(least);
+        if least <= most {
+            break;
+        }
+    }
+    least
+}
+
+/// The bounds leave room for how commands happen to come together, and none for another allocation for each command.
+#[test]
+fn a_command_costs_few_allocations() {
+    let cluster = Cluster::start();
+    let value = "v".repeat(256);
+    let set = format!("*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$256\r\n{value}\r\n");
+    let get = "*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
+    let found = format!("$256\r\n{value}\r\n");
+    for (clients, pipeline, most_sets, most_gets) in
+        [(1, 1, 72.0, 36.0), (64, 1, 4.3, 3.8), (16, 16, 2.6, 1.2)]
+    {
+        let case = format!("{clients} clients x {pipeline}");
+        // The values are equally long: the three nodes keep each in the memory of the one before.
+        let sets = least(most_sets, || cluster.allocations(clients, pipeline, set.as_bytes(), b"+OK\r\n"));
+        let gets =
+            least(most_gets, || cluster.allocations(clients, pipeline, get.as_bytes(), found.as_bytes()));
+        println!("{case}: {sets:.2} allocations for each SET, {gets:.2} for each GET");
+        assert!(sets <= most_sets, "{case}: {sets:.2} allocations for each SET");
+        assert!(gets <= most_gets, "{case}: {gets:.2} allocations for each GET");
+    }
+}
+
+/// Small reads first: they must not lead a server to expect small replies for ever.
+#[test]
+fn many_large_replies_are_never_in_memory_at_once() {
+    const VALUE_BYTES: usize = 4 << 20;
+    const READS: usize = 128;
+    let cluster = Cluster::start();
+    let set = format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${VALUE_BYTES}\r\n");
+    let set = [set.as_bytes(), &vec![b'v'; VALUE_BYTES], b"\r\n"].concat();
+    let (get, get_large) = ("*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n", "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n");
+    let reply_bytes = format!("${VALUE_BYTES}\r\n\r\n").len() + VALUE_BYTES;
+    let mut stream = cluster.runtime.block_on(async {
+        let mut stream = TcpStream::connect(cluster.leader).await.unwrap();
+        ask(&mut stream, &set, b"+OK\r\n".len()).await;
+        for _ in 0..4 {
+            ask(&mut stream, get.repeat(512).as_bytes(), 512 * b"$-1\r\n".len()).await;
+        }
+        stream
+    });
+    let asked = get_large.repeat(READS);
+    let asking = || {
+        cluster.runtime.block_on(ask(&mut stream, asked.as_bytes(), READS * reply_bytes));
+    };
+    let most = measure(asking).bytes_max;
+    println!("{READS} replies of {VALUE_BYTES} bytes took {most} bytes");
+    assert!(most < 8 * VALUE_BYTES as u64, "{READS} replies took {most} bytes");
+}
+
+/// Sends commands whose replies have so many bytes, and forgets these.
+async fn ask(stream: &mut TcpStream, commands: &[u8], reply_bytes: usize) {
+    stream.write_all(commands).await.unwrap();
+    let copied = tokio::io::copy(&mut stream.take(reply_bytes as u64), &mut tokio::io::sink()).await;
+    assert_eq!(copied.unwrap(), reply_bytes as u64);
+}
+
+/// Those that move data: how often threads sleep and wake depends on the machine.
+#[cfg(feature = "wal")]
+#[test]
+fn a_write_costs_few_system_calls() {
+    use std::{
+        io::{BufRead, BufReader},
+        process::{Command, Stdio},
+    };
+
+    const WRITES: usize = 500;
+    if !kvstore_testkit::has_tool("strace") {
+        return;
+    }
+    let cluster = kvstore_testkit::Cluster::start(1, &["--storage", "wal"]);
+    let (mut client, notes) = (cluster.connect(1), cluster.directory.path().join("calls"));
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-p", &cluster.pid(1).to_string(), "-o"]).arg(&notes);
+    let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(strace.stderr.take().unwrap()).lines();
+    if !said.any(|line| line.unwrap().contains("attached")) {
+        return kvstore_testkit::skip(format_args!("strace may not trace here: {}", strace.wait().unwrap()));
+    }
+    (0..WRITES).for_each(|value| redis::cmd("SET").arg("key").arg(value).exec(&mut client).unwrap());
+    kvstore_testkit::signal(strace.id(), "-TERM");
+    strace.wait().unwrap();
+    let notes = std::fs::read_to_string(notes).unwrap();
+    // The log's frame is one write, the note of the last commit the other.
+    for (call, each) in [("recvfrom", 1), ("pwrite64", 2), ("fdatasync", 1), ("sendto", 1)] {
+        let calls = notes.matches(&format!(" {call}(")).count();
+        println!("{calls} calls of {call} for {WRITES} writes");
+        assert_eq!((calls + WRITES / 2) / WRITES, each, "{calls} calls of {call} for {WRITES} writes");
+    }
+}

@@ -1,0 +1,367 @@
+//! Copies of nodes' disks, nodes that have moved, nodes that have lost everything: who counts as whom.
+
+use std::{
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+};
+
+use kvstore_testkit::{Cluster, eventually, free_ports, kvstore, run, signal, wait_for_end};
+
+/// Runs a verb at one node; its exit code and what it printed on both outputs.
+fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    let output = run(&[words, &["--endpoints", &endpoint]].concat());
+    let told = [&output.stdout[..], &output.stderr].concat();
+    (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&told).into_owned())
+}
+
+fn write(cluster: &Cluster, node: usize, key: &str) {
+    eventually("a write", || redis::cmd("SET").arg(key).arg(1).exec(&mut cluster.client(node)?));
+}
+
+/// Who leads, at which ballot, as each of these nodes knows.
+fn leaders(cluster: &Cluster, nodes: &[usize]) -> Vec<serde_json::Value> {
+    let known = nodes.iter().map(|node| {
+        let group = cluster.status(*node).expect("a status")["groups"][0].clone();
+        serde_json::json!([group["leader"], group["ballot"]])
+    });
+    known.collect()
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a directory");
+    for entry in std::fs::read_dir(from).expect("a directory") {
+        let entry = entry.expect("an entry");
+        let to = to.join(entry.file_name());
+        if entry.file_type().expect("a type").is_dir() {
+            copy_directory(&entry.path(), &to);
+        } else {
+            std::fs::copy(entry.path(), to).expect("a copy");
+        }
+    }
+}
+
+/// A process on a copy of a node's disk, somewhere else.
+struct Copy {
+    process: Option<Child>,
+    log: PathBuf,
+    peer: String,
+}
+
+impl Copy {
+    fn of(cluster: &Cluster, node: usize) -> PathBuf {
+        let directory = cluster.directory.path().join(format!("copy-{node}"));
+        copy_directory(&cluster.data_dir(node), &directory);
+        directory
+    }
+
+    fn start(node: usize, directory: &Path, peer: u16, flags: &[&str]) -> Self {
+        let ports = free_ports(2);
+        let peer = format!("127.0.0.1:{peer}");
+        let (resp, http) = (format!("127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[1]));
+        let (id, data_dir) = (node.to_string(), directory.display().to_string());
+        let args = [
+            "serve",
+            "--id",
+            &id,
+            "--peer",
+            &peer,
+            "--resp",
+            &resp,
+            "--http",
+            &http,
+            "--data-dir",
+            &data_dir,
+        ];
+        let log = directory.with_extension("log");
+        let output = std::fs::File::create(&log).expect("a log file");
+        let process = kvstore(&[&args[..], flags].concat()).stdout(Stdio::null()).stderr(output).spawn();
+        Self { process: Some(process.expect("the program runs")), log, peer }
+    }
+
+    fn said(&self) -> String {
+        std::fs::read_to_string(&self.log).expect("a log")
+    }
+
+    /// Waits until it has ended by itself; what it said.
+    fn ended(&mut self) -> String {
+        let mut process = self.process.take().expect("it was not waited for");
+        let status = wait_for_end(&mut process);
+        assert_eq!(status.code(), Some(1), "{}", self.said());
+        self.said()
+    }
+}
+
+impl Drop for Copy {
+    fn drop(&mut self) {
+        if let Some(process) = &mut self.process {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+#[test]
+fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
+    let cluster = Cluster::start(3, &[]);
+    let copied = cluster.leader() % 3 + 1;
+    let other = copied % 3 + 1;
+    write(&cluster, other, "before");
+    let known = leaders(&cluster, &[1, 2, 3]);
+    // As a snapshot of a disk is, the copy is of one moment.
+    signal(cluster.pid(copied), "-STOP");
+    let directory = Copy::of(&cluster, copied);
+    signal(cluster.pid(copied), "-CONT");
+    let mut copy = Copy::start(copied, &directory, free_ports(1)[0], &[]);
+    let said = copy.ended();
+    let original = format!("a copy of the disk of node {copied}, which runs at {}", cluster.peer(copied));
+    assert!(said.contains(&original) && !said.contains("member update"), "{said}");
+    for node in 1..=3 {
+        eventually("the members say so too", || {
+            let status = cluster.status(node).map_err(|error| error.to_string())?;
+            let told = format!("another process runs as node {copied}, on a copy of its disk");
+            let log = cluster.log(node);
+            let is_told =
+                status["alarms"].to_string().contains(&told) && log.contains("there are two of this node");
+            if is_told { Ok(()) } else { Err(format!("{status} {log}")) }
+        });
+    }
+    let member = format!("{copied}={}", copy.peer);
+    let (code, told) = verb(&cluster, other, &["member", "update", &member]);
+    assert_eq!(code, 1, "{told}");
+    assert!(told.contains("has not moved") && told.contains("force"), "{told}");
+    write(&cluster, copied, "after");
+    assert_eq!(leaders(&cluster, &[1, 2, 3]), known);
+}
+
+/// The copies find nobody at first. When the originals are back, the copies are told from them.
+#[test]
+fn a_whole_copy_that_was_started_while_the_original_was_down_leaves_that_alone() {
+    let mut cluster = Cluster::start(3, &[]);
+    write(&cluster, 1, "before");
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+    }
+    let ports = free_ports(3);
+    let mut copies: Vec<Copy> = (1..=3)
+        .map(|node| {
+            let directory = Copy::of(&cluster, node);
+            let others =
+                (1..=3).filter(|other| *other != node).map(|other| format!("127.0.0.1:{}", ports[other - 1]));
+            let others = others.collect::<Vec<String>>().join(",");
+            Copy::start(node, &directory, ports[node - 1], &["--join", &others])
+        })
+        .collect();
+    eventually("the copies have found each other", || {
+        let said = copies[0].said();
+        if said.contains("the leader is known") { Ok(()) } else { Err(said) }
+    });
+    for node in 1..=3 {
+        cluster.start_node(node);
+    }
+    for copy in &mut copies {
+        let said = copy.ended();
+        assert!(said.contains("runs on a copy of the disk"), "{said}");
+    }
+    for node in 1..=3 {
+        cluster.wait_until_it_reads(node);
+        write(&cluster, node, "after");
+    }
+    let known = leaders(&cluster, &[1, 2, 3]);
+    assert!(known.iter().all(|leader| *leader == known[0]), "{known:?}");
+}
+
+#[test]
+fn no_member_gets_the_address_of_another_one() {
+    let cluster = Cluster::start(3, &[]);
+    let taken = cluster.peers[1];
+    for (words, address) in [
+        (&["member", "add"][..], format!("7=127.0.0.1:{taken}")),
+        (&["member", "add", "--force"], format!("7=localhost:{taken}")),
+        (&["member", "update"], format!("3=[::ffff:127.0.0.1]:{taken}")),
+        (&["member", "replace", "3"], format!("7=localhost:{taken}")),
+    ] {
+        let (code, told) = verb(&cluster, 1, &[words, &[&address]].concat());
+        assert_eq!(code, 1, "{words:?} {address}: {told}");
+        assert!(told.contains(&format!("node 2 is at {}", &address[2..])), "{told}");
+    }
+    let mut client = cluster.connect(1);
+    let cluster_id = cluster.status(1).expect("a status")["cluster_id"].as_str().expect("text").to_owned();
+    let enrol = ["ENROL", "7", &cluster.peer(2), &cluster_id];
+    let refused: String = redis::cmd("KV.MEMBER").arg(&enrol).query(&mut client).expect("an outcome");
+    assert!(refused.contains("node 2 is at"), "{refused}");
+    write(&cluster, 3, "still there");
+}
+
+#[test]
+fn nodes_that_are_told_where_all_are_now_find_each_other_and_stay_there() {
+    let mut cluster = Cluster::start(3, &["--cluster-id", "moving"]);
+    write(&cluster, 1, "kept");
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+    }
+    cluster.peers = free_ports(3);
+    let members: Vec<String> = (1..=3).map(|node| format!("{node}={}", cluster.peer(node))).collect();
+    cluster.flags.extend(["--cluster".into(), members.join(",")]);
+    for node in 1..=3 {
+        cluster.start_node(node);
+    }
+    eventually("the members know where all are", || {
+        let status = cluster.status(1).map_err(|error| error.to_string())?;
+        let members = status["groups"][0]["members"].as_array().cloned().unwrap_or_default();
+        let has_moved =
+            |(node, member): (usize, &serde_json::Value)| member["address"] == cluster.peer(node + 1);
+        let all = members.len() == 3 && members.iter().enumerate().all(has_moved);
+        if all { Ok(()) } else { Err(status.to_string()) }
+    });
+    for node in 1..=3 {
+        let kept: usize = redis::cmd("GET").arg("kept").query(&mut cluster.connect(node)).expect("a value");
+        assert_eq!(kept, 1);
+    }
+}
+
+/// Waits until the log says, as this node knows it, which disks so many members have.
+fn records_disks(cluster: &Cluster, node: usize, count: usize) {
+    eventually("the disks are recorded", || {
+        let status = cluster.status(node).map_err(|error| error.to_string())?;
+        let members = status["groups"][0]["members"].as_array().cloned().unwrap_or_default();
+        let recorded = members.iter().filter(|member| member["disk"].is_string()).count();
+        if recorded == count { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
+#[test]
+fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
+    let mut cluster = Cluster::start(3, &[]);
+    write(&cluster, 1, "before");
+    records_disks(&cluster, 3, 3);
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+    }
+    for node in [1, 2] {
+        std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
+        cluster.start_node(node);
+    }
+    // Nobody can tell them from two nodes that are started for the first time, so they serve.
+    write(&cluster, 1, "after");
+    for node in [1, 2] {
+        eventually("the danger is told", || {
+            let status = cluster.status(node).map_err(|error| error.to_string())?;
+            let alarms = status["alarms"].to_string();
+            let is_told =
+                [alarms, cluster.log(node)].iter().all(|text| text.contains("that data is on node 3 only"));
+            if is_told { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+    records_disks(&cluster, 1, 2);
+    // They use all that they know, though nobody can ask the third one what it knows.
+    eventually("a command of a later level", || {
+        redis::cmd("LPUSH").arg("list").arg(1).exec(&mut cluster.client(1)?)
+    });
+    // What the third one holds is not mixed with that, and not lost.
+    cluster.start_node(3);
+    eventually("the third one knows", || {
+        let status = cluster.status(3).map_err(|error| error.to_string())?;
+        let alarms = status["alarms"].to_string();
+        if alarms.contains("founded anew") { Ok(()) } else { Err(format!("{status} {}", cluster.log(3))) }
+    });
+    write(&cluster, 2, "later");
+}
+
+/// Passes on whatever comes to one port to another one, as a container's published port does.
+fn publish(port: u16, to: u16) {
+    let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+    std::thread::spawn(move || {
+        for outer in listener.incoming().map_while(Result::ok) {
+            // Whoever comes while nobody listens behind is turned away.
+            let Ok(inner) = std::net::TcpStream::connect(("127.0.0.1", to)) else { continue };
+            let (mut from, mut back) = (outer.try_clone().unwrap(), inner.try_clone().unwrap());
+            let (mut into, mut out) = (inner, outer);
+            std::thread::spawn(move || {
+                let _ = std::io::copy(&mut from, &mut into);
+                let _ = into.shutdown(std::net::Shutdown::Write);
+            });
+            std::thread::spawn(move || {
+                let _ = std::io::copy(&mut back, &mut out);
+                let _ = out.shutdown(std::net::Shutdown::Write);
+            });
+        }
+    });
+}
+
+/// Ended with the test.
+struct Ended(Vec<Child>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+#[test]
+fn nodes_behind_published_ports_reach_each_other_and_are_known_by_them() {
+    let ports = free_ports(12);
+    let (inside, outside) = ports.split_at(6);
+    for (from, to) in outside.iter().zip(inside) {
+        publish(*from, *to);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let members: Vec<String> =
+        (0..3).map(|node| format!("{}=127.0.0.1:{}", node + 1, outside[node])).collect();
+    let mut nodes = Ended(Vec::new());
+    for node in 0..3 {
+        let data = directory.path().join(node.to_string());
+        let flags = [
+            ("--id", (node + 1).to_string()),
+            ("--cluster", members.join(",")),
+            ("--peer", format!("0.0.0.0:{}", inside[node])),
+            ("--resp", format!("0.0.0.0:{}", inside[node + 3])),
+            ("--advertise-resp", format!("127.0.0.1:{}", outside[node + 3])),
+            ("--http", "127.0.0.1:0".to_owned()),
+            ("--data-dir", data.display().to_string()),
+        ];
+        let mut command = kvstore(&["serve", "--route", "redirect"]);
+        command.args(flags.iter().flat_map(|(flag, value)| [*flag, value]));
+        nodes.0.push(command.stderr(Stdio::null()).spawn().unwrap());
+    }
+    let client = |port: u16| redis::Client::open(format!("redis://127.0.0.1:{port}/"))?.get_connection();
+    // Any node tells clients where the others are published, and never where they listen.
+    let told: String = eventually("the nodes know each other", || {
+        let told: String = redis::cmd("CLUSTER").arg("NODES").query(&mut client(inside[3])?)?;
+        let is_known = |port: &u16| told.contains(&format!(" 127.0.0.1:{port}@"));
+        if outside[3..].iter().all(is_known) {
+            Ok(told)
+        } else {
+            Err(redis::RedisError::from((redis::ErrorKind::Io, "wait")))
+        }
+    });
+    assert!(
+        !told.contains("0.0.0.0") && inside.iter().all(|port| !told.contains(&port.to_string())),
+        "{told}"
+    );
+    let written = outside[3..]
+        .iter()
+        .find_map(|port| redis::cmd("SET").arg("a").arg(1).query::<String>(&mut client(*port).ok()?).ok());
+    assert_eq!(written.as_deref(), Some("OK"), "one of them leads");
+}
+
+#[test]
+fn an_address_that_stands_for_all_is_never_told() {
+    for (flags, advice) in [
+        (&["--join", "127.0.0.1:1", "--peer", "0.0.0.0:7101"][..], "--advertise-peer host:port"),
+        (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2"], "name its host"),
+        (&["--cluster", "1=127.0.0.1:1", "--advertise-resp", "[::]:1"], "name one host"),
+        (&["--cluster", "1=127.0.0.1:1", "--advertise-http", "db1"], "write host:port"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().display().to_string();
+        let common =
+            ["serve", "--id", "1", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir", &data];
+        let output = run(&[&common, flags].concat());
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && told.contains(advice), "{flags:?}: {told}");
+    }
+}

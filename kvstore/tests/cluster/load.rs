@@ -1,0 +1,99 @@
+//! Clients that count, and whether what they were told is true.
+
+#![allow(clippy::cast_possible_wrap, reason = "counts are far below 2^63")]
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use redis::cmd;
+
+/// What one client knows of its increments.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) acknowledged: Vec<i64>,
+    pub(crate) unknown: usize,
+}
+
+/// Whether the counter can be what these clients made of it: every acknowledged increment counted once, and those of
+/// unknown outcome at most once.
+pub(crate) fn check(tallies: &[Tally], count: i64) -> Result<(), String> {
+    let mut acknowledged: Vec<i64> = tallies.iter().flat_map(|tally| tally.acknowledged.clone()).collect();
+    let unknown: usize = tallies.iter().map(|tally| tally.unknown).sum();
+    let all = acknowledged.len();
+    let possible = all as i64..=(all + unknown) as i64;
+    if !possible.contains(&count) {
+        return Err(format!("{count} increments counted, {possible:?} are possible"));
+    }
+    acknowledged.sort_unstable();
+    acknowledged.dedup();
+    if acknowledged.len() < all || acknowledged.iter().any(|number| !(1..=count).contains(number)) {
+        return Err("two increments were given the same number, or one that was lost".to_owned());
+    }
+    if all == 0 { Err("nothing was acknowledged".to_owned()) } else { Ok(()) }
+}
+
+/// Clients that increment the key `n` until they are stopped.
+pub(crate) struct Load {
+    stop: Arc<AtomicBool>,
+    clients: Vec<JoinHandle<Tally>>,
+}
+
+impl Load {
+    /// Starts so many clients, who go to these ports in turn; each rests for `pause` between two increments.
+    pub(crate) fn start(clients: usize, ports: &[u16], pause: Duration) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let client = |index| {
+            let (ports, stop) = (ports.to_vec(), Arc::clone(&stop));
+            std::thread::spawn(move || increment(&ports, index, pause, &stop))
+        };
+        let clients = (0..clients).map(client).collect();
+        Self { stop, clients }
+    }
+
+    /// What the clients have been told.
+    pub(crate) fn stop(self) -> Vec<Tally> {
+        self.stop.store(true, SeqCst);
+        self.clients.into_iter().map(|client| client.join().unwrap()).collect()
+    }
+}
+
+/// Increments until told to stop. Only what certainly did not happen is tried again.
+fn increment(ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) -> Tally {
+    let mut tally = Tally::default();
+    let mut turn = first;
+    'connect: while !stop.load(SeqCst) {
+        turn += 1;
+        let client =
+            redis::Client::open(format!("redis://127.0.0.1:{}/", ports[turn % ports.len()])).unwrap();
+        let Ok(mut connection) = client.get_connection_with_timeout(Duration::from_secs(1)) else {
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        };
+        connection.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        while !stop.load(SeqCst) {
+            match cmd("INCR").arg("n").query::<i64>(&mut connection) {
+                Ok(count) => {
+                    tally.acknowledged.push(count);
+                    std::thread::sleep(pause);
+                }
+                Err(error)
+                    if ["LOADING", "BUSY"].contains(&error.code().unwrap_or_default())
+                        || error.kind() == redis::ErrorKind::Server(redis::ServerErrorKind::BusyLoading) =>
+                {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                Err(_) => {
+                    tally.unknown += 1;
+                    continue 'connect;
+                }
+            }
+        }
+    }
+    tally
+}

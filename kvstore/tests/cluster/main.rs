@@ -1,0 +1,14 @@
+//! What a cluster survives: crashes, damaged disks, copied nodes, upgrades, and data from earlier releases.
+
+#[cfg(feature = "wal")]
+mod capacity;
+mod crashes;
+mod damage;
+#[cfg(feature = "wal")]
+mod divergence;
+mod everything;
+mod identity;
+mod load;
+mod released;
+mod threads;
+mod upgrade;

@@ -1,0 +1,182 @@
+//! Release f5dd332: values of every type, users and scripts, on each engine and in a backup.
+//!
+//! An archive holds what that release left behind, the `data` of a node that was ended by `kill -9` or a `backup`, and in
+//! `told` what it answered when it was asked for everything. `write_archives` has made them, with that release's program:
+//! `KVSTORE_RELEASED=DIRECTORY cargo test -p kvstore --all-features --test released -- --ignored`, where `.ci/upgrade` builds it.
+
+use std::{
+    fmt::Write as _,
+    fs,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use kvstore_testkit::{eventually, free_ports, program};
+use redis::Connection;
+
+use crate::everything::{after, ask, before, text, values, words};
+
+/// The archives' names begin with it.
+const RELEASE: &str = "f5dd332";
+
+/// What the data directory alone has: a script, revisions, and the digest of all that there is.
+fn rest(client: &mut Connection) -> String {
+    let mut told = String::new();
+    for question in [
+        "EVALSHA_RO 1fa00e76656cc152ad327c13fe365858fd7be306 0",
+        "SELECT 0",
+        "KV.REV text",
+        "KV.REV large-set",
+        // A backup does not keep when a reader was last seen.
+        "XINFO STREAM stream FULL COUNT 0",
+    ] {
+        writeln!(told, "{question}: {}", text(&ask(client, &words(question)))).expect("memory");
+    }
+    let status: String = redis::cmd("KV.STATUS").query(client).expect("a status");
+    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    told + &format!("digest {}\n", status["groups"][0]["digest"])
+}
+
+/// A node that is a whole cluster, killed at the end. It is always said to be in the same place, which the digest covers.
+struct Node {
+    process: Child,
+    port: u16,
+}
+
+impl Node {
+    fn start(program: &Path, storage: &str, data: &Path, more: &[&str]) -> Self {
+        let ports = free_ports(3);
+        let [peer, resp, http] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
+        let mut command = Command::new(program);
+        command.args(["serve", "--id", "1", "--storage", storage, "--data-dir"]).arg(data).args(more);
+        if data.exists() {
+            // A higher level would be part of the digest.
+            command.args(["--peer", &peer, "--hold-level"]);
+        } else {
+            command.args(["--cluster", &format!("1={peer}")]);
+        }
+        command.args([
+            "--resp",
+            &resp,
+            "--http",
+            &http,
+            "--advertise-resp",
+            "db:1",
+            "--advertise-http",
+            "db:2",
+        ]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Self { process: command.spawn().expect("the node starts"), port: ports[1] }
+    }
+
+    /// A connection, as soon as keys may have deadlines.
+    fn client(&self) -> Connection {
+        let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).expect("an address");
+        eventually("the node serves", || {
+            let mut connection = client.get_connection()?;
+            redis::cmd("PEXPIRETIME").arg("text").query::<i64>(&mut connection).map(|_| connection)
+        })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn archive(of: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{RELEASE}-{of}.tar.xz"))
+}
+
+fn tar(words: &[&str], directory: &Path, archive: &Path, names: &[&str]) {
+    let done = Command::new("tar").args(words).arg(archive).arg("-C").arg(directory).args(names).status();
+    assert!(done.is_ok_and(|status| status.success()), "tar and xz are needed for {}", archive.display());
+}
+
+/// Unpacks an archive; what the release told of it.
+fn unpacked(of: &str) -> (tempfile::TempDir, String) {
+    let directory = tempfile::tempdir().expect("a directory");
+    tar(&["-xJf"], directory.path(), &archive(of), &[]);
+    let told = fs::read_to_string(directory.path().join("told")).expect("what the release told");
+    (directory, told)
+}
+
+fn assert_told(found: &str, expected: &str) {
+    for (found, expected) in found.lines().zip(expected.lines()) {
+        assert_eq!(found, expected);
+    }
+    assert_eq!(found.lines().count(), expected.lines().count());
+}
+
+fn opens_whole(storage: &str) {
+    let (directory, told) = unpacked(storage);
+    for _ in 0..2 {
+        let node = Node::start(Path::new(program()), storage, &directory.path().join("data"), &[]);
+        let mut client = node.client();
+        assert_told(&(values(&mut client) + &rest(&mut client)), &told);
+    }
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn wal_with_all_types_opens_whole() {
+    opens_whole("wal");
+}
+
+#[cfg(feature = "leveldb")]
+#[test]
+fn leveldb_with_all_types_opens_whole() {
+    opens_whole("leveldb");
+}
+
+#[cfg(feature = "sqlite")]
+#[test]
+fn sqlite_with_all_types_opens_whole() {
+    opens_whole("sqlite");
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn a_backup_with_all_types_is_restored_whole() {
+    let (directory, told) = unpacked("backup");
+    let backup = directory.path().join("backup").display().to_string();
+    let verified = kvstore_testkit::run(&["backup", "verify", &backup]);
+    assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
+    let data = directory.path().join("data");
+    let node = Node::start(Path::new(program()), "wal", &data, &["--restore", &backup]);
+    assert_told(&values(&mut node.client()), &told);
+}
+
+#[test]
+#[ignore = "writes the archives, with the program of the release"]
+fn write_archives() {
+    let directory =
+        std::env::var_os("KVSTORE_RELEASED").expect("KVSTORE_RELEASED names the program's directory");
+    let program = &Path::new(&directory).join(format!("kvstore-{RELEASE}"));
+    for storage in ["wal", "leveldb", "sqlite"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let directory = directory.path();
+        let node = Node::start(program, storage, &directory.join("data"), &[]);
+        let mut client = node.client();
+        before().iter().for_each(|command| _ = ask(&mut client, command));
+        ask(&mut client, &words("KV.SNAPSHOT SAVE"));
+        after().iter().for_each(|command| _ = ask(&mut client, command));
+        let values = values(&mut client);
+        fs::write(directory.join("told"), values.clone() + &rest(&mut client)).expect("a file");
+        if storage == "wal" {
+            let endpoint = format!("127.0.0.1:{}", node.port);
+            let save = ["backup", "save", "--endpoints", &endpoint];
+            let file = directory.join("backup");
+            let saved = Command::new(program).args(save).arg(file).stdout(Stdio::null()).status();
+            assert!(saved.expect("the program runs").success());
+        }
+        drop(node);
+        tar(&["--sparse", "-cJf"], directory, &archive(storage), &["data", "told"]);
+        if storage == "wal" {
+            fs::write(directory.join("told"), values).expect("a file");
+            tar(&["-cJf"], directory, &archive("backup"), &["backup", "told"]);
+        }
+    }
+}

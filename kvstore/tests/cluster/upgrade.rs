@@ -1,0 +1,366 @@
+//! Nodes of an earlier release and of this one in a cluster: it is upgraded and rolled back one node after the other, under
+//! load.
+//!
+//! `KVSTORE_RELEASED` names the directory with the releases' programs; `.ci/upgrade` builds them and runs this.
+
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use kvstore_testkit::{eventually, free_ports, http, missing, program};
+use redis::{Cmd, Connection, ErrorKind, RedisResult, ServerErrorKind, cmd};
+use serde_json::Value;
+
+use crate::{
+    everything::{self, Words},
+    load::{Load, check},
+};
+
+/// Knows strings without deadlines.
+const FIRST: &str = "bf358fe";
+/// Knows all types.
+const SECOND: &str = "f5dd332";
+
+/// The program of a release; says so if there is none.
+fn released(release: &str) -> Option<PathBuf> {
+    let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
+        missing("the binary of an earlier release", "run .ci/releases, and set KVSTORE_RELEASED as it says");
+        return None;
+    };
+    let program = Path::new(&directory).join(format!("kvstore-{release}"));
+    assert!(program.is_file(), "KVSTORE_RELEASED: there is no {}", program.display());
+    Some(program)
+}
+
+/// Three nodes, each of which may run another program whenever it is started.
+struct Mixed {
+    directory: tempfile::TempDir,
+    storage: String,
+    /// For peers, for clients, for HTTP: three of each.
+    ports: Vec<u16>,
+    nodes: Vec<Option<Child>>,
+}
+
+impl Mixed {
+    fn start(program: &Path, storage: &str) -> Self {
+        let mut cluster = Self {
+            directory: tempfile::tempdir().expect("a temporary directory"),
+            storage: storage.to_owned(),
+            ports: free_ports(12),
+            nodes: (0..4).map(|_| None).collect(),
+        };
+        for node in 1..=3 {
+            cluster.run(node, program, &[]);
+        }
+        cluster.all_are_ready();
+        cluster
+    }
+
+    fn address(&self, kind: usize, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[4 * kind + node - 1])
+    }
+
+    /// Starts a node with this program. The fourth one joins.
+    fn run(&mut self, node: usize, program: &Path, flags: &[&str]) {
+        let log = self.log_path(node);
+        let log = File::options().create(true).append(true).open(log).expect("a log file");
+        let founders: Vec<String> = (1..=3).map(|node| format!("{node}={}", self.address(0, node))).collect();
+        let data_dir = self.directory.path().join(format!("node-{node}"));
+        let mut command = Command::new(program);
+        command.args(["serve", "--id", &node.to_string(), "--storage", &self.storage]);
+        command.args(["--resp", &self.address(1, node), "--http", &self.address(2, node)]);
+        // So that snapshots are written by one program and read by the other.
+        command.args(["--snapshot-entries", "500", "--snapshot-tail", "50"]);
+        command.arg("--data-dir").arg(&data_dir).args(flags);
+        if node > 3 {
+            command.args(["--join", &self.address(0, 1), "--peer", &self.address(0, node)]);
+        } else if !data_dir.exists() {
+            command.args(["--cluster", &founders.join(",")]);
+        }
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("KVSTORE_") {
+                command.env_remove(name);
+            }
+        }
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
+        self.nodes[node - 1] = Some(child.expect("the node starts"));
+    }
+
+    /// Stops a node in order.
+    fn stop(&mut self, node: usize) {
+        let mut child = self.nodes[node - 1].take().expect("the node is running");
+        kvstore_testkit::signal(child.id(), "-TERM");
+        assert!(kvstore_testkit::wait_for_end(&mut child).success(), "{}", self.log(node));
+    }
+
+    /// Ends a node, whatever it does.
+    fn kill(&mut self, node: usize) {
+        if let Some(mut child) = self.nodes[node - 1].take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// Goes on with another program on the same data.
+    fn replace(&mut self, node: usize, program: &Path, flags: &[&str]) {
+        self.stop(node);
+        self.run(node, program, flags);
+        self.all_are_ready();
+    }
+
+    fn log_path(&self, node: usize) -> PathBuf {
+        self.directory.path().join(format!("node-{node}.log"))
+    }
+
+    fn log(&self, node: usize) -> String {
+        std::fs::read_to_string(self.log_path(node)).unwrap_or_default()
+    }
+
+    fn client(&self, node: usize) -> RedisResult<Connection> {
+        let client = redis::Client::open(format!("redis://{}/", self.address(1, node)))?;
+        let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
+        connection.set_read_timeout(Some(Duration::from_secs(10)))?;
+        Ok(connection)
+    }
+
+    /// Sends one command to a node until it has an answer that is no excuse.
+    fn ask<T: redis::FromRedisValue>(&self, node: usize, command: &Cmd) -> T {
+        let asked = || command.query(&mut self.client(node)?);
+        eventually(&format!("node {node} answers"), asked)
+    }
+
+    /// A command has an error that says this, as soon as the nodes have heard of each other.
+    fn refuses(&self, node: usize, command: &Cmd, why: &str) {
+        eventually("the command is refused", || {
+            let mut client = self.client(node).map_err(|error| error.to_string())?;
+            match command.query::<redis::Value>(&mut client) {
+                Err(error)
+                    if error.kind() == ErrorKind::Server(ServerErrorKind::ResponseError)
+                        && error.to_string().contains(why) =>
+                {
+                    Ok(())
+                }
+                other => Err(format!("{other:?}")),
+            }
+        });
+    }
+
+    fn status(&self, node: usize) -> Result<Value, String> {
+        let mut client = self.client(node).map_err(|error| error.to_string())?;
+        let text: String = cmd("KV.STATUS").query(&mut client).map_err(|error| error.to_string())?;
+        serde_json::from_str(&text).map_err(|error| error.to_string())
+    }
+
+    /// Nobody has halted, or has anything else that an operator should look at.
+    fn all_are_ready(&self) {
+        for node in 1..=3 {
+            let ready = || {
+                let status = self.status(node)?;
+                let is_ready =
+                    status["ready"] == true && status["alarms"].as_array().is_some_and(Vec::is_empty);
+                if is_ready { Ok(()) } else { Err(status.to_string()) }
+            };
+            eventually(&format!("node {node} is ready\n{}", self.log(node)), ready);
+        }
+    }
+
+    /// The replicas that have applied the same hold the same.
+    fn replicas_agree(&self) {
+        eventually("the replicas agree", || {
+            let states: Vec<_> = (1..=3)
+                .map(|node| {
+                    let group = &self.status(node)?["groups"][0];
+                    Ok((group["applied"].clone(), group["digest"].clone()))
+                })
+                .collect::<Result<_, String>>()?;
+            if states.windows(2).all(|pair| pair[0] == pair[1]) { Ok(()) } else { Err(format!("{states:?}")) }
+        });
+    }
+
+    /// What a node has dropped of its peers' frames because it does not understand them.
+    fn misunderstood(&self, node: usize) -> String {
+        let metrics = http::metrics(self.ports[4 * 2 + node - 1]).expect("the node serves HTTP");
+        let dropped = metrics.lines().filter(|line| line.contains("malformed"));
+        dropped.filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).collect()
+    }
+}
+
+impl Drop for Mixed {
+    fn drop(&mut self) {
+        (1..=self.nodes.len()).for_each(|node| self.kill(node));
+    }
+}
+
+const KEYS: usize = 200;
+
+fn value(key: usize) -> String {
+    format!("value {key} ").repeat(key % 7)
+}
+
+/// Some keys, and a load that goes on.
+fn begin(cluster: &Mixed) -> Load {
+    let mut client = eventually("connecting", || cluster.client(1));
+    for key in 0..KEYS {
+        let () = cmd("SET").arg(format!("key{key}")).arg(value(key)).query(&mut client).unwrap();
+    }
+    Load::start(3, &cluster.ports[4..7], Duration::from_millis(2))
+}
+
+/// Nothing that was acknowledged is lost, on any node.
+fn end(cluster: &Mixed, load: Load) {
+    let tallies = load.stop();
+    for node in 1..=3 {
+        check(&tallies, cluster.ask(node, cmd("GET").arg("n"))).unwrap();
+        let mut get_all = cmd("MGET");
+        get_all.arg((0..KEYS).map(|key| format!("key{key}")).collect::<Vec<_>>());
+        let expected: Vec<String> = (0..KEYS).map(value).collect();
+        assert_eq!(cluster.ask::<Vec<String>>(node, &get_all), expected);
+    }
+    cluster.replicas_agree();
+}
+
+fn getdel(key: &str) -> Cmd {
+    let mut command = cmd("GETDEL");
+    command.arg(key);
+    command
+}
+
+fn upgraded_under_load(storage: &str) {
+    let Some(released) = released(FIRST) else {
+        return;
+    };
+    let new = Path::new(program());
+    let mut cluster = Mixed::start(&released, storage);
+    let load = begin(&cluster);
+    for node in 1..=2 {
+        cluster.replace(node, new, &[]);
+        for asked in 1..=node {
+            cluster.refuses(asked, &getdel("key1"), "older version");
+        }
+        cluster.refuses(3, &getdel("key1"), "unknown command");
+        // What clients publish means nothing to the old node.
+        assert_eq!(cluster.ask::<i64>(node, cmd("PUBLISH").arg("news").arg("x")), 0);
+        assert_eq!(cluster.misunderstood(3), "", "the old node drops nothing of the others");
+    }
+    cluster.replace(3, new, &[]);
+    for node in 1..=3 {
+        let () = cluster.ask(node, cmd("SET").arg("once").arg(node));
+        assert_eq!(cluster.ask::<Option<usize>>(node, &getdel("once")), Some(node));
+    }
+    end(&cluster, load);
+
+    // The way back is closed: who goes it all the same halts, alone, and loses nothing.
+    cluster.stop(3);
+    cluster.run(3, &released, &[]);
+    // At the log's entry that raises the level, or at a snapshot of that level.
+    let halted = |status: &Value| {
+        let alarms = status["alarms"].to_string();
+        alarms.contains("has halted") && alarms.contains("version")
+    };
+    for node in [3, 4] {
+        if node == 4 {
+            cluster.run(4, &released, &[]);
+        }
+        eventually("the old node says why it does nothing", || {
+            let log = cluster.log(node);
+            match cluster.status(node) {
+                Ok(status) if halted(&status) => Ok(()),
+                // It does not even start if its own snapshot is of that level.
+                Err(_) if log.contains("not a snapshot of this store, or one of another version") => Ok(()),
+                other => Err(format!("{other:?}\n{log}")),
+            }
+        });
+        for node in 1..=2 {
+            let () = cluster.ask(node, cmd("SET").arg("after").arg(node));
+            assert!(!halted(&cluster.status(node).unwrap()));
+        }
+    }
+    cluster.kill(3);
+    cluster.run(3, new, &[]);
+    cluster.all_are_ready();
+    cluster.replicas_agree();
+}
+
+fn rolled_back_under_load(storage: &str) {
+    let Some(released) = released(FIRST) else {
+        return;
+    };
+    let new = Path::new(program());
+    let mut cluster = Mixed::start(&released, storage);
+    let load = begin(&cluster);
+    // One node of the old release is enough to keep the way back open, and so is one that holds the level.
+    for node in 1..=3 {
+        cluster.replace(node, new, if node == 3 { &["--hold-level"] } else { &[] });
+    }
+    cluster.refuses(1, &getdel("key1"), "node 3 holds the level (--hold-level)");
+    let () = cluster.ask(2, cmd("KV.SNAPSHOT").arg("SAVE"));
+    for node in 1..=3 {
+        cluster.replace(node, &released, &[]);
+    }
+    end(&cluster, load);
+}
+
+/// Nodes of both releases write values of every type, and hold the same.
+fn types_in_both_releases(storage: &str) {
+    let Some(released) = released(SECOND) else {
+        return;
+    };
+    let new = Path::new(program());
+    let mut cluster = Mixed::start(&released, storage);
+    let load = begin(&cluster);
+    let send = |cluster: &Mixed, node: usize, commands: &[Words]| {
+        // As soon as the nodes know that all of them know the types.
+        cluster.ask::<i64>(node, cmd("PEXPIRETIME").arg("n"));
+        let mut client = eventually("connecting", || cluster.client(node));
+        commands.iter().for_each(|command| _ = everything::ask(&mut client, command));
+    };
+    // What only this release knows would close the way back.
+    cluster.replace(1, new, &["--hold-level"]);
+    send(&cluster, 1, &everything::before());
+    cluster.replace(2, new, &["--hold-level"]);
+    send(&cluster, 3, &everything::after());
+    cluster.replace(3, new, &["--hold-level"]);
+    for node in 1..=3 {
+        cluster.replace(node, &released, &[]);
+    }
+    cluster.replicas_agree();
+    for node in 1..=3 {
+        cluster.replace(node, new, &[]);
+    }
+    eventually("the level rises", || match cluster.status(1)? {
+        status if status["level"] == kvstore::machine::Level::NEWEST.0 => Ok(()),
+        status => Err(status.to_string()),
+    });
+    end(&cluster, load);
+}
+
+macro_rules! with_storage {
+    ($($feature:literal $upgraded:ident $rolled_back:ident $types:ident)*) => {$(
+        #[cfg(feature = $feature)]
+        #[test]
+        fn $upgraded() {
+            upgraded_under_load($feature);
+        }
+
+        #[cfg(feature = $feature)]
+        #[test]
+        fn $rolled_back() {
+            rolled_back_under_load($feature);
+        }
+
+        #[cfg(feature = $feature)]
+        #[test]
+        fn $types() {
+            types_in_both_releases($feature);
+        }
+    )*};
+}
+
+with_storage! {
+    "wal" wal_upgraded_under_load wal_rolled_back_under_load wal_has_all_types_in_both_releases
+    "leveldb" leveldb_upgraded_under_load leveldb_rolled_back_under_load leveldb_has_all_types_in_both_releases
+    "sqlite" sqlite_upgraded_under_load sqlite_rolled_back_under_load sqlite_has_all_types_in_both_releases
+}

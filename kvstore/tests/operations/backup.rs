@@ -1,0 +1,379 @@
+//! Backups of running clusters and of what is left of them, and the clusters that are founded from them.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+};
+
+use kvstore::{backup::file::Reader, machine::Kind};
+use kvstore_testkit::{Cluster, eventually, run};
+
+/// The value and the deadline of each string, by its database.
+type Contents = BTreeMap<(u8, Vec<u8>), (Vec<u8>, Option<u64>)>;
+
+fn contents(file: &Path) -> Contents {
+    let mut backup = Reader::open(fs::File::open(file).expect("a file")).expect("a backup");
+    let mut contents = Contents::new();
+    while let Some(record) = backup.record().expect("a whole backup") {
+        if record.kind == Kind::String {
+            contents.insert((record.database, record.key.to_vec()), (record.value.to_vec(), record.deadline));
+        }
+    }
+    contents
+}
+
+/// Runs the program, which must do well; what it prints.
+fn kvstore(words: &[&str]) -> String {
+    let output = run(words);
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{words:?}: {told}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Runs the program, which must refuse; why.
+fn refused(words: &[&str]) -> String {
+    let output = run(words);
+    assert!(!output.status.success(), "{words:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+fn save(cluster: &Cluster, node: usize, file: &Path) {
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    kvstore(&["backup", "save", &file.display().to_string(), "--endpoints", &endpoint]);
+}
+
+/// Deadlines are years away.
+const DEADLINE: u64 = 4_000_000_000_000;
+
+/// The elements of a list that is too large for one record of a backup.
+fn jobs() -> Vec<String> {
+    (0..2_000).map(|number| format!("{number:0100}")).collect()
+}
+
+fn write_collections(client: &mut redis::Connection) {
+    redis::cmd("RPUSH").arg("jobs").arg(jobs()).exec(client).expect("a list");
+    redis::cmd("HSET").arg("fields").arg(&["f", "1", "g", "2"]).exec(client).expect("a hash");
+    let until = redis::cmd("HPEXPIREAT").arg("fields").arg(DEADLINE).arg(&["FIELDS", "1", "g"]).exec(client);
+    until.expect("a field with a deadline");
+    redis::cmd("PEXPIREAT").arg("jobs").arg(DEADLINE).exec(client).expect("a list with a deadline");
+}
+
+fn assert_has_collections(client: &mut redis::Connection) {
+    let found: Vec<String> = redis::cmd("LRANGE").arg(&["jobs", "0", "-1"]).query(client).expect("a list");
+    assert!(found == jobs());
+    let fields: BTreeMap<String, u64> = redis::cmd("HGETALL").arg("fields").query(client).expect("a hash");
+    assert_eq!(fields, [("f".to_owned(), 1), ("g".to_owned(), 2)].into());
+    let deadlines: Vec<i64> = redis::cmd("HPEXPIRETIME")
+        .arg(&["fields", "FIELDS", "2", "f", "g"])
+        .query(client)
+        .expect("deadlines");
+    assert_eq!(deadlines, [-1, DEADLINE.cast_signed()]);
+    let deadline: u64 = redis::cmd("PEXPIRETIME").arg("jobs").query(client).expect("a deadline");
+    assert_eq!(deadline, DEADLINE);
+}
+
+/// Writes keys of all kinds; returns those with strings.
+fn fill(cluster: &Cluster) -> Contents {
+    let mut client = cluster.connect(1);
+    let mut contents = Contents::new();
+    for number in 0..300_u64 {
+        let (key, value) = (format!("key {number}").into_bytes(), vec![number as u8; number as usize]);
+        redis::cmd("SET").arg(&key).arg(&value).exec(&mut client).expect("a write");
+        contents.insert((0, key), (value, None));
+    }
+    // Deadlines and databases are in use as soon as the nodes know that all of them know these, in each group.
+    for key in ["a", "b", "c", "d"] {
+        let set = || redis::cmd("SET").arg(key).arg("").arg("PXAT").arg(DEADLINE).exec(&mut client);
+        eventually("a key with a deadline", set);
+        contents.insert((0, key.into()), (Vec::new(), Some(DEADLINE)));
+    }
+    write_collections(&mut client);
+    redis::cmd("SELECT").arg(7).exec(&mut client).expect("a database");
+    redis::cmd("SET").arg("key 1").arg("other").exec(&mut client).expect("a write");
+    contents.insert((7, b"key 1".to_vec()), (b"other".to_vec(), None));
+    redis::cmd("SELECT").arg(0).exec(&mut client).expect("a database");
+    redis::cmd("SET").arg("short").arg("x").arg("PX").arg(1).exec(&mut client).expect("a write");
+    wait_until_short_is_gone(&mut client);
+    contents
+}
+
+fn wait_until_short_is_gone(client: &mut redis::Connection) {
+    eventually("the time of a key is over", || {
+        let short: Option<String> = redis::cmd("GET").arg("short").query(client).expect("a read");
+        short.map_or(Ok(()), Err)
+    });
+}
+
+fn assert_serves(cluster: &Cluster, node: usize, expected: &Contents) {
+    let mut client = cluster.connect(node);
+    assert_has_collections(&mut client);
+    let mut selected = 0;
+    for ((database, key), (value, deadline)) in expected {
+        if selected != *database {
+            selected = *database;
+            redis::cmd("SELECT").arg(selected).exec(&mut client).expect("a database");
+        }
+        let found: Option<Vec<u8>> = redis::cmd("GET").arg(key).query(&mut client).expect("a read");
+        assert_eq!(found.as_ref(), Some(value), "{database} {}", key.escape_ascii());
+        let found: i64 = redis::cmd("PEXPIRETIME").arg(key).query(&mut client).expect("a read");
+        assert_eq!(u64::try_from(found).ok(), *deadline);
+    }
+    wait_until_short_is_gone(&mut client);
+}
+
+#[test]
+fn a_backup_under_load_has_every_write_that_was_acknowledged_before_and_founds_clusters_of_any_size() {
+    let engines = [
+        ("wal", cfg!(feature = "wal")),
+        ("leveldb", cfg!(feature = "leveldb")),
+        ("sqlite", cfg!(feature = "sqlite")),
+    ];
+    engines
+        .into_iter()
+        .filter(|(_, is_built)| *is_built)
+        .for_each(|(storage, _)| backed_up_under_load(storage));
+}
+
+fn backed_up_under_load(storage: &str) {
+    let cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
+    let expected = fill(&cluster);
+    let file = cluster.directory.path().join("backup");
+    let (acknowledged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (before, after) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut client = cluster.connect(2);
+            for count in 1.. {
+                redis::cmd("MSET")
+                    .arg("{c}one")
+                    .arg(count)
+                    .arg("{c}two")
+                    .arg(count)
+                    .exec(&mut client)
+                    .expect("a write");
+                acknowledged.store(count, SeqCst);
+                if is_over.load(SeqCst) {
+                    return;
+                }
+            }
+        });
+        while acknowledged.load(SeqCst) < 10 {
+            std::thread::yield_now();
+        }
+        let before = acknowledged.load(SeqCst);
+        save(&cluster, 3, &file);
+        let after = acknowledged.load(SeqCst) + 1;
+        is_over.store(true, SeqCst);
+        (before, after)
+    });
+    let mut found = contents(&file);
+    let mut counted = |key: &[u8]| {
+        let (value, _) = found.remove(&(0, key.to_vec())).expect("it was written before");
+        String::from_utf8_lossy(&value).parse::<u64>().expect("a number")
+    };
+    let (one, two) = (counted(b"{c}one"), counted(b"{c}two"));
+    assert_eq!(one, two, "written together");
+    assert!((before..=after).contains(&one), "{before} <= {one} <= {after}");
+    assert_eq!(found, expected);
+    let file = file_that_stays(&file);
+    drop(cluster);
+
+    let flags = ["--storage", storage, "--restore", &file.path().join("backup").display().to_string()];
+    let alone = Cluster::start(1, &[&flags[..], &["--groups", "5"]].concat());
+    assert_serves(&alone, 1, &expected);
+    let mut three = Cluster::start(3, &flags);
+    (1..=3).for_each(|node| assert_serves(&three, node, &expected));
+    let votes = || {
+        let status = three.status(1).expect("a status");
+        let groups = status["groups"].as_array().expect("groups");
+        let has_three = |group: &serde_json::Value| {
+            let members = group["members"].as_array().expect("members");
+            members.iter().filter(|member| member["role"] == "voter").count() == 3
+        };
+        if groups.len() == 2 && groups.iter().all(has_three) { Ok(()) } else { Err(status) }
+    };
+    eventually("all of them vote in both groups", votes);
+    // As with any other cluster, one may go, and the flags may stay where they are.
+    three.kill(1);
+    assert_serves(&three, 2, &expected);
+    three.start_node(1);
+    three.wait_until_it_reads(1);
+    assert_serves(&three, 1, &expected);
+    // A founder that has lost its disk founds no second cluster from the old backup.
+    three.kill(1);
+    let founders = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
+    let (resp, http) = (format!("127.0.0.1:{}", three.resp[0]), format!("127.0.0.1:{}", three.http[0]));
+    let empty = three.directory.path().join("empty").display().to_string();
+    let mut words = vec!["serve", "--id", "1", "--cluster", &founders, "--data-dir", &empty];
+    words.extend(["--resp", &resp, "--http", &http]);
+    words.extend(flags.iter().copied());
+    let told = refused(&words);
+    assert!(told.contains("founded from this backup already"), "{told}");
+}
+
+/// The directory of a cluster is gone with it.
+fn file_that_stays(file: &Path) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::copy(file, directory.path().join("backup")).expect("a copy");
+    directory
+}
+
+/// Every file below, with what is in it.
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            found.insert(path.clone(), fs::read(&path).expect("a file"));
+        }
+    }
+    found
+}
+
+/// An acknowledged write may be on two of three nodes only.
+fn wait_until_all_have_all(cluster: &Cluster) {
+    let applied = |node| -> Vec<u64> {
+        let status = cluster.status(node).expect("a status");
+        let groups = status["groups"].as_array().expect("groups");
+        groups.iter().filter_map(|group| group["applied"].as_u64()).collect()
+    };
+    eventually("all nodes have applied the same", || {
+        let all = [1, 2, 3].map(applied);
+        if all.iter().all(|one| *one == all[0]) { Ok(()) } else { Err(all) }
+    });
+}
+
+fn a_lost_majority(storage: &str) {
+    let mut cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
+    let expected = fill(&cluster);
+    wait_until_all_have_all(&cluster);
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    kvstore(&["snapshot", "save", "--endpoints", &endpoint]);
+    redis::cmd("SET").arg("behind").arg("the snapshot").exec(&mut cluster.connect(1)).expect("a write");
+    wait_until_all_have_all(&cluster);
+    let directory = cluster.data_dir(1);
+    let file = cluster.directory.path().join("backup");
+    let (name, data_dir) = (file.display().to_string(), directory.display().to_string());
+    let words = ["backup", "save", &name, "--data-dir", &data_dir];
+    assert!(refused(&words).contains("a node runs on it"));
+    (1..=3).for_each(|node| cluster.kill(node));
+    let before = files(&directory);
+    kvstore(&words);
+    assert!(files(&directory) == before, "the directory is as it was");
+    let mut found = contents(&file);
+    assert_eq!(found.remove(&(0, b"behind".to_vec())), Some((b"the snapshot".to_vec(), None)));
+    assert_eq!(found, expected);
+    let copies = fs::read_dir(cluster.directory.path()).expect("a directory");
+    assert!(!copies.flatten().any(|entry| entry.file_name().to_string_lossy().contains("copy")));
+
+    let file = file_that_stays(&file);
+    let flags = ["--storage", storage, "--restore", &file.path().join("backup").display().to_string()];
+    assert_serves(&Cluster::start(1, &flags), 1, &expected);
+}
+
+#[test]
+fn what_is_left_of_a_cluster_on_a_log_founds_a_new_one() {
+    a_lost_majority("wal");
+}
+
+#[cfg(feature = "leveldb")]
+#[test]
+fn what_is_left_of_a_cluster_on_leveldb_founds_a_new_one() {
+    a_lost_majority("leveldb");
+}
+
+#[cfg(feature = "sqlite")]
+#[test]
+fn what_is_left_of_a_cluster_on_sqlite_founds_a_new_one() {
+    a_lost_majority("sqlite");
+}
+
+#[cfg(feature = "leveldb")]
+#[test]
+fn what_the_first_release_has_stored_can_be_saved() {
+    for storage in ["wal", "leveldb"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let archive =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/bf358fe-{storage}.tar.xz"));
+        let unpacked = Command::new("tar").arg("-C").arg(directory.path()).arg("-xJf").arg(&archive).status();
+        assert!(unpacked.is_ok_and(|status| status.success()), "tar and xz are needed");
+        let data = fs::read_dir(&directory).expect("a directory").flatten().map(|entry| entry.path());
+        let data = data.chain([directory.path().to_owned()]).find(|path| path.join("kvstore.json").exists());
+        let data = data.expect("a data directory").display().to_string();
+        let file = directory.path().join("backup");
+        kvstore(&["backup", "save", &file.display().to_string(), "--data-dir", &data]);
+        let found = contents(&file);
+        assert_eq!(found[&(0, b"key:1999".to_vec())].0, b"later 1999");
+        assert_eq!(found[&(0, b"counter".to_vec())].0, b"180");
+        // 1,800 numbered ones, `up`, `counter`, `log`, `big`, `empty` and one with a binary name.
+        assert_eq!(found.len(), 1_806, "{storage}");
+    }
+}
+
+#[test]
+fn what_cannot_be_restored_is_refused_by_name_and_changes_nothing() {
+    let mut cluster = Cluster::start(1, &[]);
+    fill(&cluster);
+    let directory = cluster.directory.path().to_owned();
+    let at = |name: &str| directory.join(name);
+    save(&cluster, 1, &at("good"));
+    save(&cluster, 1, &at("other"));
+    let good = fs::read(at("good")).expect("a backup");
+    fs::write(at("cut"), &good[..good.len() - 5]).expect("a file");
+    let mut damaged = good.clone();
+    damaged[good.len() / 2] ^= 1;
+    fs::write(at("damaged"), damaged).expect("a file");
+    fs::write(at("foreign"), b"REDIS0011").expect("a file");
+    let ports = kvstore_testkit::free_ports(3);
+    let serve = |file: &str, data_dir: &str| {
+        let [peer, resp, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let (file, data_dir) = (at(file).display().to_string(), at(data_dir).display().to_string());
+        let found = format!("1={peer}");
+        let place = ["--resp", &resp, "--http", &http, "--data-dir", &data_dir];
+        let words = ["serve", "--id", "1", "--cluster", &found, "--restore", &file];
+        refused(&[&words[..], &place].concat())
+    };
+    for (file, why) in [
+        ("cut", "it is cut off after"),
+        ("damaged", "it is damaged behind byte"),
+        ("foreign", "it is not a backup of kvstore"),
+        ("missing", "No such file"),
+    ] {
+        let told = serve(file, "new");
+        assert!(told.contains(why) && told.contains(&at(file).display().to_string()), "{told}");
+        let told = refused(&["backup", "verify", &at(file).display().to_string()]);
+        assert!(told.contains(why), "{told}");
+    }
+    let shown = kvstore(&["backup", "show", &at("good").display().to_string()]);
+    assert!(shown.contains("GROUP  SLOT") && shown.contains("taken at node 1"), "{shown}");
+    assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is whole: 307 keys"));
+
+    // Nothing is restored over data that is there.
+    let mut restored = Cluster::start(1, &["--restore", &at("good").display().to_string()]);
+    restored.kill(1);
+    let told = serve("other", &restored.data_dir(1).display().to_string());
+    assert!(told.contains("was founded from another backup"), "{told}");
+    cluster.kill(1);
+    assert!(serve("good", "node-1").contains("was not founded from a backup"));
+}
+
+#[test]
+fn a_node_writes_few_backups_at_once() {
+    let cluster = Cluster::start(1, &[]);
+    // More than waits for a client that does not read.
+    for key in 0..5 {
+        redis::cmd("SET").arg(key).arg(vec![0_u8; 1 << 20]).exec(&mut cluster.connect(1)).expect("a write");
+    }
+    let begin = |client: &mut redis::Connection| redis::cmd("KV.BACKUP").arg("BEGIN").query::<String>(client);
+    let mut clients: Vec<_> = (0..4).map(|_| cluster.connect(1)).collect();
+    clients.iter_mut().for_each(|client| assert!(begin(client).expect("a backup").contains("taken_at")));
+    let mut next = cluster.connect(1);
+    let refused = begin(&mut next).expect_err("one too many").to_string();
+    assert!(refused.contains("4 backups are being taken"), "{refused}");
+    clients.pop();
+    eventually("a backup ends with its client", || begin(&mut next));
+}

@@ -1,0 +1,273 @@
+//! Keys come from Redis and go to other programs.
+
+use std::{
+    collections::BTreeMap,
+    io::{BufRead, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    path::Path,
+    process::Output,
+};
+
+use kvstore_testkit::{Cluster, eventually, run};
+
+/// Written by Redis 7.0, with a value of each kind.
+const SNAPSHOT: &[u8] = include_bytes!("../../crates/rdb/fixtures/redis-7.rdb");
+
+fn kvstore(cluster: &Cluster, words: &[&str]) -> Output {
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    run(&[words, &["--endpoints", &endpoint]].concat())
+}
+
+fn told(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+/// The type, the value and the deadline of each key, by its database.
+type Contents = BTreeMap<(u8, Vec<u8>), (String, Vec<u8>, i64)>;
+
+/// The strings and numbers of a reply, with blanks between them.
+fn words(reply: &redis::Value) -> Vec<u8> {
+    match reply {
+        redis::Value::BulkString(bytes) => bytes.clone(),
+        redis::Value::Array(items) => items.iter().map(words).collect::<Vec<_>>().join(&b' '),
+        redis::Value::Int(number) => number.to_string().into_bytes(),
+        other => format!("{other:?}").into_bytes(),
+    }
+}
+
+/// The commands that tell all of a value of some type.
+fn questions(kind: &str) -> &'static [&'static str] {
+    match kind {
+        "string" => &["GET k"],
+        "list" => &["LRANGE k 0 -1"],
+        "set" => &["SORT k ALPHA"],
+        "zset" => &["ZRANGE k 0 -1 WITHSCORES"],
+        "hash" => &["HGETALL k"],
+        "stream" => &["XRANGE k - +", "XINFO GROUPS k", "XPENDING k g"],
+        other => panic!("a key of the type {other}"),
+    }
+}
+
+fn contents(cluster: &Cluster) -> Contents {
+    let mut client = cluster.connect(1);
+    let mut contents = Contents::new();
+    for database in 0..16 {
+        redis::cmd("SELECT").arg(database).exec(&mut client).expect("a database");
+        let keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query(&mut client).expect("keys");
+        for key in keys {
+            let kind: String = redis::cmd("TYPE").arg(&key).query(&mut client).expect("a type");
+            let answers = questions(&kind).iter().map(|question| {
+                let mut command = redis::Cmd::new();
+                question.split(' ').for_each(|word| match word {
+                    "k" => _ = command.arg(&key),
+                    word => _ = command.arg(word),
+                });
+                words(&command.query(&mut client).expect("a value"))
+            });
+            let value = answers.collect::<Vec<_>>().join(&b'\n');
+            let deadline = redis::cmd("PEXPIRETIME").arg(&key).query(&mut client).expect("a deadline");
+            contents.insert((database, key), (kind, value, deadline));
+        }
+    }
+    contents
+}
+
+/// What the snapshot holds.
+fn expected() -> Contents {
+    let stream = "1797738320761-0 f v 1797738320779-0 f v\n\
+        name g consumers 1 pending 1 last-delivered-id 1797738320761-0 entries-read 1 lag 1\n\
+        1 1797738320761-0 1797738320761-0 c 1";
+    let long_list: Vec<String> = (1..10).map(|number| format!("item{number}")).collect();
+    let long_list = long_list.join(" ");
+    let values: [(u8, &str, &str, &[u8], i64); 18] = [
+        (0, "string", "small", b"abc", -1),
+        (0, "string", "number", b"12345", -1),
+        (0, "string", "big", b"-1234567", -1),
+        (0, "string", "byte", b"7", -1),
+        (0, "string", "wordy", &b"abc".repeat(150), -1),
+        (0, "string", "binary", b"a\0b\r\n\xff", -1),
+        (0, "string", "until", b"x", 4_000_000_000_000),
+        (3, "string", "small", b"other", -1),
+        (0, "list", "list", b"a b c", -1),
+        (0, "list", "longlist", long_list.as_bytes(), -1),
+        (0, "set", "set", b"a b c", -1),
+        (0, "set", "ints", b"1 2 3", -1),
+        (0, "set", "bigs", b"x y", -1),
+        (0, "zset", "z", b"a 1 b 2.5", -1),
+        (0, "zset", "bigz", b"a 1", -1),
+        (0, "hash", "h", b"f v", -1),
+        (0, "hash", "bigh", b"f v g w", -1),
+        (0, "stream", "s", stream.as_bytes(), -1),
+    ];
+    let of = |(database, kind, key, value, deadline): (u8, &str, &str, &[u8], i64)| {
+        ((database, key.as_bytes().to_vec()), (kind.to_owned(), value.to_vec(), deadline))
+    };
+    values.map(of).into()
+}
+
+fn flush(cluster: &Cluster) {
+    redis::cmd("FLUSHALL").exec(&mut cluster.connect(1)).expect("it is empty");
+    assert_eq!(contents(cluster), Contents::new());
+}
+
+/// Databases and deadlines are in use as soon as the nodes know that all of them know these.
+fn cluster() -> Cluster {
+    let cluster = Cluster::start(1, &["--groups", "2"]);
+    for key in ["a", "b", "c", "d"] {
+        let set = || {
+            redis::cmd("SET")
+                .arg(key)
+                .arg("")
+                .arg("PXAT")
+                .arg(4_000_000_000_000_u64)
+                .exec(&mut cluster.client(1)?)
+        };
+        eventually("a key with a deadline", set);
+    }
+    flush(&cluster);
+    cluster
+}
+
+#[test]
+fn keys_come_from_redis_and_what_cannot_is_listed() {
+    let cluster = cluster();
+    let file =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
+    let check = |output: Output| {
+        let told = told(&output);
+        assert_eq!(output.status.code(), Some(1), "something was left out: {told}");
+        assert!(told.contains("imported 18 keys; 0 had expired"), "{told}");
+        assert!(told.contains("1 x library of functions"), "{told}");
+        assert_eq!(contents(&cluster), expected());
+    };
+    check(kvstore(&cluster, &["import", &file]));
+    flush(&cluster);
+
+    // As a running Redis sends it: signs of life while it writes the snapshot, then its length, and then new commands.
+    let listener = TcpListener::bind("127.0.0.1:0").expect("an address");
+    let url = format!("redis://:secret@{}", listener.local_addr().expect("an address"));
+    let master = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a client");
+        let mut commands = BufReader::new(stream.try_clone().expect("a stream"));
+        let mut asked = |lines: usize| {
+            let lines = (0..lines).map(|_| {
+                let mut line = String::new();
+                commands.read_line(&mut line).expect("a line");
+                line.trim_end().to_owned()
+            });
+            lines.collect::<Vec<_>>()
+        };
+        assert_eq!(asked(7), ["*3", "$4", "AUTH", "$7", "default", "$6", "secret"]);
+        stream.write_all(b"+OK\r\n").expect("it reads");
+        assert_eq!(asked(3), ["*1", "$4", "SYNC"]);
+        let head = format!("\n\n${}\r\n", SNAPSHOT.len());
+        let sent = [head.as_bytes(), SNAPSHOT, b"*1\r\n$4\r\nPING\r\n"].concat();
+        stream.write_all(&sent).expect("it reads");
+    });
+    check(kvstore(&cluster, &["import", &url]));
+    master.join().expect("it was asked rightly");
+
+    let refused = told(&kvstore(&cluster, &["import", "/dev/null"]));
+    assert!(refused.contains("cannot import /dev/null: it is empty"), "{refused}");
+}
+
+#[test]
+fn what_is_exported_comes_back() {
+    let cluster = cluster();
+    let file =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
+    kvstore(&cluster, &["import", &file]);
+    let at = |name: &str| cluster.directory.path().join(name).display().to_string();
+    let done = |words: &[&str]| {
+        let output = kvstore(&cluster, words);
+        assert!(output.status.success(), "{words:?}: {}", told(&output));
+        output.stdout
+    };
+    done(&["backup", "save", &at("backup")]);
+    done(&["export", &at("lines"), "--format", "json"]);
+    let commands = done(&["export", "-"]);
+    assert_eq!(done(&["export", "-", "--backup", &at("backup")]), commands);
+    for from in ["lines", "backup"] {
+        flush(&cluster);
+        done(&["import", &at(from)]);
+        assert_eq!(contents(&cluster), expected(), "{from}");
+    }
+
+    // What redis-cli --pipe does.
+    flush(&cluster);
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.resp[0])).expect("a connection");
+    stream.write_all(&commands).expect("it reads");
+    stream.write_all(b"QUIT\r\n").expect("it reads");
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).expect("replies");
+    assert!(replies.lines().all(|reply| !reply.starts_with('-')), "{replies}");
+    assert_eq!(contents(&cluster), expected());
+}
+
+fn import(cluster: &Cluster, bytes: &[u8]) -> String {
+    let file = cluster.directory.path().join("imported");
+    std::fs::write(&file, bytes).expect("a file");
+    told(&kvstore(cluster, &["import", &file.display().to_string()]))
+}
+
+#[test]
+fn a_collection_may_be_larger_than_a_command_and_one_with_a_larger_element_is_named() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let list = |name: u8, elements: u8, bytes: u32| {
+        let element = [&[0x80][..], &bytes.to_be_bytes(), &vec![b'x'; bytes as usize]].concat();
+        [vec![1, 1, name, elements], element.repeat(elements.into())].concat()
+    };
+    let snapshot = [&b"REDIS0009"[..], &list(b'a', 1, 17 << 20), &list(b'b', 17, 1 << 20), &[0xff], &[0; 8]];
+    let told = import(&cluster, &snapshot.concat());
+    assert!(told.contains("1 x collection with a part longer than 16711680 bytes (a)"), "{told}");
+    assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
+}
+
+#[test]
+fn keys_go_to_the_nodes_that_a_cluster_names() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);
+    let lines: Vec<_> = (0..100).map(|key| format!(r#"{{"key":"{key}","value":"v"}}"#)).collect();
+    // As an editor of Windows saves them.
+    let told = import(&cluster, format!("\u{feff}{}", lines.join("\r\n")).as_bytes());
+    assert!(told.contains("imported 100 keys"), "{told}");
+    eventually("the leaders have them all", || {
+        let count = |node| redis::cmd("DBSIZE").query::<u64>(&mut cluster.client(node)?);
+        match (1..=3).map(count).sum::<Result<u64, _>>() {
+            Ok(100) => Ok(()),
+            other => Err(other),
+        }
+    });
+}
+
+/// Each was written by the server of its name.
+#[test]
+fn snapshots_of_later_versions_are_imported() {
+    let cluster = cluster();
+    let stream = |pending: &str| format!("1-1 f v 2-1 f {}\n{pending}", "v".repeat(16_378));
+    let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";
+    let returned =
+        "name g consumers 2 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1  1 c 1";
+    for (snapshot, pending, said) in [
+        (&include_bytes!("../../crates/rdb/fixtures/redis-7.4.rdb")[..], plain, "imported 3 keys"),
+        (include_bytes!("../../crates/rdb/fixtures/valkey-9.1.rdb"), plain, "imported 3 keys"),
+        (
+            include_bytes!("../../crates/rdb/fixtures/redis-8.8.rdb"),
+            returned,
+            "not imported: 2 x sparse array",
+        ),
+    ] {
+        flush(&cluster);
+        let told = import(&cluster, snapshot);
+        assert!(told.contains(said), "{told}");
+        let values = contents(&cluster).into_values().map(|(_, value, _)| String::from_utf8(value).unwrap());
+        assert_eq!(
+            values.collect::<Vec<_>>(),
+            [format!("f {}", "v".repeat(100)), "f v".into(), stream(pending)]
+        );
+        for key in ["large", "small"] {
+            let deadline =
+                redis::cmd("HPEXPIRETIME").arg(&[key, "FIELDS", "1", "f"]).query(&mut cluster.connect(1));
+            assert_eq!(deadline, Ok([4_000_000_000_000_u64]));
+        }
+    }
+}

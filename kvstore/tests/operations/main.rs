@@ -1,0 +1,15 @@
+//! What operators use: the command line, backup and import, TLS, monitoring, and the manual.
+
+mod admin;
+mod backup;
+mod bench;
+mod demo;
+mod import;
+mod login;
+#[cfg(all(target_os = "linux", feature = "tls"))]
+mod manual;
+mod monitoring;
+mod resources;
+mod startup;
+#[cfg(feature = "tls")]
+mod tls;

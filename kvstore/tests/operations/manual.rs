@@ -1,0 +1,48 @@
+//! The manual's way from nothing to a secured cluster, command by command, as it is printed.
+
+use std::{env, fmt::Write as _, fs, path::Path, process::Command};
+
+use kvstore_testkit::has_tool;
+
+const PAGE: &str = include_str!("../../src/docs/deploying.md");
+
+/// The shell's side of the page: what fails ends it, and nothing stays behind.
+const FRAME: &str = "set -euo pipefail; set -m; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";
+
+/// All blocks of the page for the shell, one after the other.
+fn commands() -> String {
+    let mut commands = String::from(FRAME);
+    let mut is_inside = false;
+    for line in PAGE.lines() {
+        match line {
+            "```sh" => is_inside = true,
+            "```" => is_inside = false,
+            _ if is_inside => writeln!(commands, "{line}").expect("strings take everything"),
+            _ => {}
+        }
+    }
+    // The page's ports are free on addresses that nobody else uses.
+    let [high, low] = [std::process::id() / 250, std::process::id()].map(|n| n % 250 + 1);
+    commands.replace("127.0.0.", &format!("127.{high}.{low}."))
+}
+
+#[test]
+fn the_way_to_a_secured_cluster_works_as_it_is_printed() {
+    if !["redis-cli", "curl"].into_iter().all(has_tool) {
+        return;
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let program = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("the program is in a directory");
+    let path = format!("{}:{}", program.display(), env::var("PATH").unwrap_or_default());
+    let output = Command::new("bash")
+        .args(["-c", &commands()])
+        .current_dir(directory.path())
+        .env("PATH", path)
+        .output()
+        .expect("bash runs");
+    let said = String::from_utf8_lossy(&output.stdout);
+    let logs = [1, 2, 3].map(|id| fs::read_to_string(directory.path().join(format!("db{id}/log"))));
+    assert!(output.status.success(), "{said}\n{}\n{logs:#?}", String::from_utf8_lossy(&output.stderr));
+    assert!(said.contains("all 3 voters answer, 1 may fail"), "{said}");
+    assert!(said.lines().any(|line| line == "yes"), "the restored cluster has the value: {said}");
+}

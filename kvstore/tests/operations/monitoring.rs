@@ -1,0 +1,142 @@
+//! The alert rules and the dashboard that come with the program: they do what they are for, and name metrics that it has.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use kvstore_testkit::{Cluster, eventually, has_tool, http};
+
+/// The beginnings of the program's own metrics' names.
+const OURS: [&str; 3] = ["paxos_", "kvstore_", "process_"];
+
+fn path(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("monitoring").join(file)
+}
+
+fn shipped(file: &str) -> String {
+    let path = path(file);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Every metric of the program's own that a text names.
+fn names(text: &str) -> BTreeSet<&str> {
+    text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
+        .filter(|word| OURS.iter().any(|prefix| word.starts_with(prefix)))
+        .collect()
+}
+
+/// Those of `names` that a page of metrics does not have.
+fn missing<'a>(names: &BTreeSet<&'a str>, page: &str) -> Vec<&'a str> {
+    let samples: BTreeSet<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE "))
+        .flat_map(|line| line.split(' ').take(1))
+        .collect();
+    let exists = |name: &&&str| {
+        let parts = ["_bucket", "_sum", "_count"];
+        let family = parts.iter().find_map(|part| name.strip_suffix(part));
+        samples.contains(**name) || family.is_some_and(|family| samples.contains(family))
+    };
+    names.iter().filter(|name| !exists(name)).copied().collect()
+}
+
+/// Runs Prometheus' own tool on a file; says so if it is not installed.
+fn promtool(verb: &str, file: &Path) {
+    if !has_tool("promtool") {
+        return;
+    }
+    let output = Command::new("promtool").args([verb, "rules"]).arg(file).output().expect("promtool runs");
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
+/// What the dashboard asks for.
+fn panels() -> Vec<String> {
+    let dashboard: serde_json::Value =
+        serde_json::from_str(&shipped("dashboard.json")).expect("the dashboard is JSON");
+    let panels = dashboard["panels"].as_array().expect("panels").iter();
+    let targets = panels.flat_map(|panel| panel["targets"].as_array().expect("targets"));
+    targets.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect()
+}
+
+#[test]
+fn alerts_fire_when_they_should() {
+    promtool("check", &path("alerts.yml"));
+    promtool("test", &path("alerts_test.yml"));
+}
+
+#[test]
+fn panels_are_valid_show_one_job_and_reach_over_a_long_scrape_interval() {
+    let panels = panels();
+    for panel in &panels {
+        let selectors = panel.matches(r#"{job="$job", instance=~"$instance"}"#).count();
+        assert_eq!(selectors, names(panel).len(), "{panel}");
+        assert_eq!(panel.matches('[').count(), panel.matches("[5m]").count(), "{panel}");
+    }
+    let rule = |(index, panel)| serde_json::json!({"record": format!("panel_{index}"), "expr": panel});
+    let rules: Vec<_> = panels.iter().enumerate().map(rule).collect();
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    // JSON is YAML too.
+    let all = serde_json::json!({"groups": [{"name": "panels", "rules": rules}]});
+    std::fs::write(file.path(), all.to_string()).expect("a file");
+    promtool("check", file.path());
+}
+
+#[test]
+fn every_metric_that_the_rules_and_the_dashboard_name_exists() {
+    let cluster = Cluster::start(1, &[]);
+    let page = eventually("the page of metrics", || http::metrics(cluster.http[0]));
+    let dashboard = shipped("dashboard.json");
+    for text in [shipped("alerts.yml"), dashboard] {
+        let names = names(&text);
+        assert!(names.len() > 10, "{names:?}");
+        assert_eq!(missing(&names, &page), Vec::<&str>::new(), "{page}");
+    }
+    let misspelt = names("rate(paxos_peer_rtt_second[1m]) > paxos_apply_lag");
+    assert_eq!(missing(&misspelt, &page), ["paxos_peer_rtt_second"]);
+}
+
+/// The page as a browser shows it, with what scripts have put in; `None` without a browser.
+fn browsed(port: u16) -> Option<String> {
+    let browser = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|browser| {
+        let flags = [
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            // It looks for nothing but the page.
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+            "--virtual-time-budget=5000",
+            "--dump-dom",
+        ];
+        Command::new(browser).args(flags).arg(format!("http://127.0.0.1:{port}/")).output().ok()
+    });
+    if browser.is_none() {
+        kvstore_testkit::missing("chromium", "install the Debian package chromium");
+    }
+    browser.map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn the_page_shows_the_whole_cluster_from_any_node_and_puts_nothing_in_as_markup() {
+    // A name that would be a picture if it were taken for markup.
+    let mut cluster = Cluster::start(3, &["--storage", "memory", "--cluster-id", "<img src=x>"]);
+    let Some(page) = browsed(cluster.http[1]) else { return };
+    assert!(
+        page.contains("All 3 voters answer, 1 may fail.") && page.contains("cluster &lt;img src=x&gt;"),
+        "{page}"
+    );
+    for port in &cluster.resp {
+        assert!(page.contains(&format!("127.0.0.1:{port}")), "{page}");
+    }
+    cluster.kill(3);
+    let page = browsed(cluster.http[0]).unwrap_or_default();
+    for text in [">The cluster works, no other may fail.<", ">Start node 3.<", "does not answer: "] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
+    // What stands before each fact on a phone.
+    assert!(page.contains("data-title=\"Client address\""), "{page}");
+}

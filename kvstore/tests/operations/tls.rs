@@ -1,0 +1,393 @@
+//! TLS as operators and clients meet it: real nodes, real certificates, and a cluster that is changed over under load.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    path::Path,
+    process::{Command, Output},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use kvstore::{client::Client, tls::CertificateOptions};
+use kvstore_testkit::{Cluster, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
+use paxos_transports::tcp::introduction;
+
+/// Certificates for nodes on this machine.
+fn certificates(directory: &Path) {
+    let made = run(&["certs", &directory.display().to_string(), "--nodes", "127.0.0.1"]);
+    assert!(made.status.success(), "{}", said(&made));
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+/// The flags for a certificate in this directory.
+fn flags(directory: &Path, name: &str) -> Vec<String> {
+    let file = |name: String| directory.join(name).display().to_string();
+    let files = [
+        ("--tls-cert", format!("{name}.crt")),
+        ("--tls-key", format!("{name}.key")),
+        ("--tls-ca", "ca.crt".into()),
+    ];
+    files.into_iter().flat_map(|(flag, name)| [flag.to_owned(), file(name)]).collect()
+}
+
+/// One node that serves clients with TLS, too, and the certificates.
+struct Served {
+    cluster: Cluster,
+    certificates: tempfile::TempDir,
+    resp: u16,
+    http: u16,
+}
+
+impl Served {
+    fn start(more: &[&str]) -> Self {
+        let certificates = tempfile::tempdir().expect("a directory");
+        self::certificates(&certificates.path().join("set"));
+        let ports = free_ports(2);
+        let (resp, http) = (ports[0], ports[1]);
+        let mut given = flags(&certificates.path().join("set"), "node-1");
+        given.extend([
+            "--tls-resp".into(),
+            format!("127.0.0.1:{resp}"),
+            "--tls-http".into(),
+            format!("127.0.0.1:{http}"),
+        ]);
+        given.extend(more.iter().map(|flag| (*flag).to_owned()));
+        let given: Vec<&str> = given.iter().map(String::as_str).collect();
+        Self { cluster: Cluster::start(1, &given), certificates, resp, http }
+    }
+
+    fn set(&self) -> std::path::PathBuf {
+        self.certificates.path().join("set")
+    }
+
+    fn authority(&self) -> [String; 2] {
+        ["--tls-ca".into(), self.set().join("ca.crt").display().to_string()]
+    }
+}
+
+/// Runs a verb of the command line against this port with TLS.
+fn over_tls(port: u16, verb: &[&str], trust: &[String]) -> Output {
+    let endpoint = format!("rediss://127.0.0.1:{port}");
+    let trust = trust.iter().map(String::as_str);
+    let args: Vec<&str> = verb.iter().copied().chain(["--endpoints", &endpoint]).chain(trust).collect();
+    run(&args)
+}
+
+/// Runs a program that may not be installed.
+fn tool(name: &str, args: &[&str]) -> Option<Output> {
+    has_tool(name).then(|| Command::new(name).args(args).output().expect("it runs"))
+}
+
+#[test]
+fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
+    let served = Served::start(&[]);
+    let (trust, ca) = (served.authority(), served.authority()[1].clone());
+    let put = over_tls(served.resp, &["put", "key", "value"], &trust);
+    assert!(put.status.success(), "{}", said(&put));
+    let value: String = redis::cmd("GET").arg("key").query(&mut served.cluster.connect(1)).expect("a value");
+    assert_eq!(value, "value");
+
+    let port = served.resp.to_string();
+    if let Some(got) = tool("redis-cli", &["--tls", "--cacert", &ca, "-p", &port, "get", "key"]) {
+        assert_eq!(said(&got).trim(), "value");
+    }
+    let page = format!("https://127.0.0.1:{}/livez", served.http);
+    if let Some(got) = tool("curl", &["--silent", "--show-error", "--cacert", &ca, &page]) {
+        assert_eq!(said(&got), "ok\n");
+    }
+    let load = over_tls(
+        served.resp,
+        &["bench", "--duration", "2s", "--warm-up", "100ms", "--pipeline", "50"],
+        &trust,
+    );
+    assert!(load.status.success(), "{}", said(&load));
+
+    // TLS at the door without.
+    let refused = said(&over_tls(served.cluster.resp[0], &["get", "key"], &trust));
+    assert!(refused.contains("does not speak TLS"), "{refused}");
+    // The other way round.
+    for (port, words, expected) in [
+        (served.resp, &b"*1\r\n$4\r\nPING\r\n"[..], "-ERR this port speaks TLS only: connect with rediss://"),
+        (served.http, b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n", "use https://"),
+    ] {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        stream.write_all(words).expect("words");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).expect("an answer, and the end");
+        assert!(answer.contains(expected), "{answer}");
+    }
+    // Nobody to trust, and the wrong ones.
+    let refused = said(&over_tls(served.resp, &["get", "key"], &[]));
+    assert!(refused.contains("--tls-ca"), "{refused}");
+    let other = served.certificates.path().join("other");
+    certificates(&other);
+    let trust = ["--tls-ca".to_owned(), other.join("ca.crt").display().to_string()];
+    let refused = said(&over_tls(served.resp, &["get", "key"], &trust));
+    assert!(refused.contains("from no authority that this side trusts"), "{refused}");
+}
+
+#[test]
+fn clients_show_a_certificate_where_that_is_wanted() {
+    let served = Served::start(&["--tls-client-auth"]);
+    let put = over_tls(served.resp, &["put", "key", "value"], &flags(&served.set(), "client"));
+    assert!(put.status.success(), "{}", said(&put));
+    let refused = over_tls(served.resp, &["put", "key", "other"], &served.authority());
+    assert!(!refused.status.success() && !said(&refused).contains("may have happened"), "{}", said(&refused));
+}
+
+#[test]
+fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
+    let served = Served::start(&[]);
+    let (set, new) = (served.set(), served.certificates.path().join("new"));
+    let old_ca = served.certificates.path().join("old.crt");
+    std::fs::copy(set.join("ca.crt"), &old_ca).expect("a copy");
+    let trusts = |ca: &Path| {
+        let trust = ["--tls-ca".to_owned(), ca.display().to_string()];
+        over_tls(served.resp, &["put", "key", "value"], &trust).status.success()
+    };
+    let reload = || {
+        let node = served.cluster.pid(1);
+        signal(node, "-HUP");
+    };
+    certificates(&new);
+
+    // The certificate without its key.
+    std::fs::copy(new.join("node-1.crt"), set.join("node-1.crt")).expect("a copy");
+    reload();
+    eventually("the node says so", || {
+        let status = served.cluster.status(1).map_err(|error| error.to_string())?;
+        let alarms = status["alarms"].to_string();
+        if alarms.contains("the key is not the certificate's") { Ok(()) } else { Err(alarms) }
+    });
+    assert!(trusts(&old_ca));
+
+    std::fs::copy(new.join("node-1.key"), set.join("node-1.key")).expect("a copy");
+    reload();
+    eventually("the new one is in use", || if trusts(&new.join("ca.crt")) { Ok(()) } else { Err("not yet") });
+    assert!(!trusts(&old_ca));
+}
+
+/// The answer to a command, as a client with or without TLS has it.
+fn answer(endpoint: &str, words: &str) -> Result<String, String> {
+    let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let asked = runtime.block_on(async {
+        let mut client = Client::connect(endpoint, TIMEOUT).await?;
+        client.call(&words).await
+    });
+    asked.map(|answer| format!("{answer:?}")).map_err(|error| error.to_string())
+}
+
+#[test]
+fn clients_are_sent_where_they_can_come_in_the_same_way() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    certificates(&set);
+    let trust = CertificateOptions { authorities: Some(set.join("ca.crt")), ..CertificateOptions::default() };
+    kvstore::tls::install(&trust).expect("certificates");
+    let redirects = ["--route", "redirect"];
+    let mut cluster = Cluster::start(3, &redirects);
+    let with_tls = free_ports(3);
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+        cluster.flags = flags(&set, "node-1");
+        cluster.flags.extend(redirects.map(str::to_owned));
+        cluster.flags.extend(["--tls-resp".into(), format!("127.0.0.1:{}", with_tls[node - 1])]);
+        cluster.start_node(node);
+        cluster.wait_until_it_reads(node);
+        if node == 1 {
+            // Whoever leads has no way in with TLS yet, so this node serves its keys.
+            let endpoint = format!("rediss://127.0.0.1:{}", with_tls[0]);
+            for (words, right) in
+                [("SET key value", "OK"), ("DBSIZE", "(1)"), ("KEYS *", "key"), ("ROLE", "master")]
+            {
+                eventually("the only node with TLS serves all keys", || {
+                    let told = answer(&endpoint, words)?;
+                    if told.contains(right) { Ok(()) } else { Err(told) }
+                });
+            }
+        }
+    }
+    let leader = cluster.leader();
+    let follower = leader % 3;
+    for (scheme, right, wrong) in [("redis", &cluster.resp, &with_tls), ("rediss", &with_tls, &cluster.resp)]
+    {
+        let endpoint = format!("{scheme}://127.0.0.1:{}", right[follower]);
+        for words in [
+            "GET key",
+            "CLUSTER SLOTS",
+            "CLUSTER SHARDS",
+            "CLUSTER NODES",
+            "SENTINEL get-master-addr-by-name mymaster",
+            "ROLE",
+            "INFO replication",
+            "KV.STATUS",
+        ] {
+            eventually(&format!("{scheme} {words}"), || {
+                let told = answer(&endpoint, words)?;
+                let names = |ports: &[u16]| ports.iter().any(|port| told.contains(&port.to_string()));
+                let is_right = told.contains(&right[leader - 1].to_string()) && !names(wrong);
+                if is_right { Ok(()) } else { Err(told) }
+            });
+        }
+    }
+}
+
+#[test]
+fn a_password_that_a_browser_gives_goes_to_the_other_nodes_over_tls() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    certificates(&set);
+    let (mut cluster, ports) = (Cluster::start(2, &[]), free_ports(3));
+    redis::cmd("CONFIG")
+        .arg(&["SET", "requirepass", "secret"])
+        .exec(&mut cluster.connect(1))
+        .expect("a password");
+    for node in 1..=2 {
+        cluster.kill(node);
+        cluster.flags = flags(&set, "node-1");
+        // Nobody listens where the nodes say that they serve clients in the clear.
+        let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("127.0.0.1:{port}"));
+        cluster.flags.extend(["--tls-resp".into(), with_tls, "--advertise-resp".into(), nobody]);
+        cluster.start_node(node);
+    }
+    eventually("the other node's report", || {
+        // default:secret
+        let login = ["Authorization: Basic ZGVmYXVsdDpzZWNyZXQ="];
+        let page = http::get_with(cluster.http[0], "/cluster", &login)?.body;
+        if page.contains(r#"{"id":2,"report":"#) { Ok(()) } else { Err(std::io::Error::other(page)) }
+    });
+}
+
+#[test]
+fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let served = Served::start(&[]);
+    let set = served.set();
+    let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
+    let file = |name: &str| set.join(name).display().to_string();
+    let mut redis = Command::new("redis-server")
+        .args(["--port", "0", "--tls-port", &port.to_string(), "--tls-cert-file", &file("node-1.crt")])
+        .args(["--tls-key-file", &file("node-1.key"), "--tls-ca-cert-file", &file("ca.crt")])
+        .args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--dir"])
+        .arg(directory.path())
+        .stdout(std::process::Stdio::null())
+        .spawn()
+        .expect("redis-server starts");
+    let from = format!("rediss://127.0.0.1:{port}");
+    let client = flags(&set, "client");
+    let client: Vec<&str> = client.iter().map(String::as_str).collect();
+    eventually("Redis has a key", || {
+        let put = run(&[&["put", "moved", "here", "--endpoints", &from], &client[..]].concat());
+        if put.status.success() { Ok(()) } else { Err(said(&put)) }
+    });
+    // This password is for the cluster; a Redis that has none would refuse it.
+    let to = format!("redis://127.0.0.1:{}", served.cluster.resp[0]);
+    redis::cmd("ACL")
+        .arg(&["SETUSER", "default", ">secret"])
+        .exec(&mut served.cluster.connect(1))
+        .expect("a password");
+    let with_password = |words: &[&str]| {
+        let mut command = kvstore_testkit::kvstore(&[words, &["--endpoints", &to], &client[..]].concat());
+        command.env("KVSTORE_PASSWORD", "secret").output().expect("the program runs")
+    };
+    let imported = with_password(&["import", &from]);
+    let got = with_password(&["get", "moved"]);
+    let beside = with_password(&["bench", "--beside", &from, "--duration", "1s"]);
+    redis.kill().and_then(|()| redis.wait()).expect("Redis ends");
+    assert!(imported.status.success(), "{}", said(&imported));
+    assert_eq!(said(&got).trim(), "here");
+    assert!(beside.status.success(), "{}", said(&beside));
+}
+
+#[test]
+fn a_cluster_goes_over_to_tls_under_load_node_by_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    certificates(&set);
+    let mut cluster = Cluster::start(3, &[]);
+    let (counted, unknown, is_over) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
+    let endpoints: Vec<String> =
+        cluster.resp.iter().map(|port| format!("redis://127.0.0.1:{port}/")).collect();
+    let count = |at: usize| {
+        let client = redis::Client::open(endpoints[at % 3].as_str()).expect("an address");
+        let Ok(mut connection) = client.get_connection() else { return };
+        while !is_over.load(Relaxed) {
+            if redis::cmd("INCR").arg("counter").exec(&mut connection).is_err() {
+                unknown.fetch_add(1, Relaxed);
+                return;
+            }
+            counted.fetch_add(1, Relaxed);
+        }
+    };
+    std::thread::scope(|threads| {
+        let _end = End(&is_over);
+        threads.spawn(|| {
+            for at in 0.. {
+                if is_over.load(Relaxed) {
+                    return;
+                }
+                count(at);
+            }
+        });
+        for mode in ["prefer", "require"] {
+            for node in 1..=3 {
+                assert!(cluster.terminate(node).success());
+                let before = counted.load(Relaxed);
+                eventually("the others go on", || {
+                    if counted.load(Relaxed) > before + 10 { Ok(()) } else { Err("no") }
+                });
+                cluster.flags = flags(&set, "node-1");
+                cluster
+                    .flags
+                    .extend(["--tls-peers", mode, "--tls-peer-name", "kvstore-node"].map(str::to_owned));
+                cluster.start_node(node);
+                cluster.wait_until_it_reads(node);
+                eventually("it keeps up", || {
+                    let status = cluster.status(node).map_err(|error| error.to_string())?;
+                    if status["ready"] == true { Ok(()) } else { Err(status.to_string()) }
+                });
+            }
+            if mode == "prefer" {
+                for node in 1..=3 {
+                    eventually("nothing is in the clear", || in_the_clear(&cluster, node));
+                }
+            }
+        }
+    });
+    let value: u64 = redis::cmd("GET").arg("counter").query(&mut cluster.connect(1)).expect("a value");
+    let (counted, unknown) = (counted.into_inner(), unknown.into_inner());
+    assert!(
+        (counted..=counted + unknown).contains(&value),
+        "{value}, {counted} were acknowledged, {unknown} unknown"
+    );
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let asked = runtime.block_on(introduction(&cluster.peer(1), TIMEOUT));
+    let refused = asked.expect_err("strangers learn nothing").to_string();
+    assert!(refused.contains("does not speak TLS, which this node requires"), "{refused}");
+    let four = cluster.join_node();
+    cluster.wait_until_it_reads(four);
+}
+
+/// Ends the load, whatever becomes of the test.
+struct End<'a>(&'a AtomicBool);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// Whether a node has no connection with another one in the clear.
+fn in_the_clear(cluster: &Cluster, node: usize) -> Result<(), String> {
+    let page = http::metrics(cluster.http[node - 1]).map_err(|error| error.to_string())?;
+    let line = page.lines().find(|line| line.starts_with("kvstore_tls_peers_in_the_clear "));
+    if line == Some("kvstore_tls_peers_in_the_clear 0") { Ok(()) } else { Err(format!("{line:?}")) }
+}

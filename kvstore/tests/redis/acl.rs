@@ -1,0 +1,184 @@
+//! Who gets in, and what they may do there.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kvstore_testkit::{Cluster, eventually, http, run};
+use redis::{Connection, RedisResult, cmd};
+
+/// A connection as a user of a URL.
+fn client(cluster: &Cluster, node: usize, user: &str) -> RedisResult<Connection> {
+    redis::Client::open(format!("redis://{user}127.0.0.1:{}/", cluster.resp[node - 1]))?.get_connection()
+}
+
+fn ask(client: &mut Connection, line: &str) -> Result<redis::Value, String> {
+    let words: Vec<&str> = line.split(' ').collect();
+    cmd(words[0]).arg(&words[1..]).query(client).map_err(|error| error.to_string())
+}
+
+/// The status of a page for a client that gives `user:password`, or nothing.
+fn http_status(port: u16, path: &str, login: Option<&str>) -> u16 {
+    let header = login.map(|login| format!("Authorization: Basic {}", BASE64_STANDARD.encode(login)));
+    http::get_with(port, path, header.as_deref().as_slice()).expect("HTTP is served").status
+}
+
+#[test]
+fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
+    let cluster = Cluster::start(3, &["--storage", "wal", "--groups", "2"]);
+    let mut admin = cluster.connect(1);
+    ask(&mut admin, "ACL SETUSER app on >s3cret ~app:* +@all -@dangerous -@admin").unwrap();
+    ask(&mut admin, "SET other 1").unwrap();
+
+    // Another node knows it within a moment, and every node after its restart.
+    let mut app = eventually("the user is known", || client(&cluster, 3, "app:s3cret@"));
+    ask(&mut app, "SET app:1 x").unwrap();
+    for (line, expected) in [
+        ("GET other", "No permissions to access a key"),
+        ("MGET app:1 other", "No permissions to access a key"),
+        ("FLUSHALL", "User app has no permissions to run the 'flushall' command"),
+        ("KV.MEMBER LIST", "no permissions to run the 'kv.member|list' command"),
+        ("SHUTDOWN", "no permissions to run the 'shutdown' command"),
+        ("ACL LIST", "no permissions to run the 'acl|list' command"),
+    ] {
+        let told = ask(&mut app, line).unwrap_err();
+        assert!(told.contains(expected), "{line}: {told}");
+    }
+    // What is queued is judged too, and spoils the transaction.
+    ask(&mut app, "MULTI").unwrap();
+    ask(&mut app, "SET other 2").unwrap_err();
+    assert!(ask(&mut app, "EXEC").unwrap_err().contains("previous errors"));
+    assert_eq!(ask(&mut admin, "GET other").unwrap(), redis::Value::BulkString(b"1".into()));
+    let told = client(&cluster, 3, "app:wrong@").err().expect("a refusal").to_string();
+    assert!(told.contains("uthentication") || told.contains("WRONGPASS"), "{told}");
+
+    // So is what was queued before the rights changed.
+    ask(&mut app, "MULTI").unwrap();
+    ask(&mut app, "SET app:1 y").unwrap();
+    ask(&mut admin, "ACL SETUSER app -set").unwrap();
+    eventually("the other node knows the rights", || {
+        let mut other = client(&cluster, 3, "app:s3cret@").map_err(|error| error.to_string())?;
+        ask(&mut other, "SET app:2 x").map_or_else(|_| Ok(()), |set| Err(format!("{set:?}")))
+    });
+    assert!(ask(&mut app, "EXEC").unwrap_err().contains("rights have changed"));
+    ask(&mut admin, "ACL SETUSER app +set").unwrap();
+    let killed = ask(&mut admin, "CLIENT KILL USER nobody").unwrap();
+    assert_eq!(killed, redis::Value::Int(0));
+    // A password may have a space and a parenthesis.
+    cmd("CONFIG").arg(&["SET", "requirepass", "my (secret"]).exec(&mut admin).unwrap();
+    cmd("AUTH").arg("my (secret").exec(&mut client(&cluster, 2, "default:my%20(secret@").unwrap()).unwrap();
+
+    // From now on everybody says who he is.
+    ask(&mut admin, "CONFIG SET requirepass hunter2").unwrap();
+    let mut stranger = eventually("the others know it", || {
+        let mut stranger = client(&cluster, 2, "")?;
+        match ask(&mut stranger, "GET other") {
+            Err(told) if told.contains("Authentication required") => Ok(stranger),
+            other => Err(redis::RedisError::from((redis::ErrorKind::Client, "wait", format!("{other:?}")))),
+        }
+    });
+    ask(&mut stranger, "AUTH nobody x").unwrap_err();
+    ask(&mut stranger, "AUTH hunter2").unwrap();
+    ask(&mut stranger, "GET other").unwrap();
+    let log = format!("{:?}", ask(&mut stranger, "ACL LOG").unwrap());
+    assert!(log.contains("nobody") && !log.contains("hunter2"), "{log}");
+    let list = format!("{:?}", ask(&mut stranger, "ACL LIST").unwrap());
+    assert!(list.contains("user app on #") && !list.contains("s3cret"), "{list}");
+
+    // HTTP asks too, but for what a supervisor needs.
+    let get = |path: &str, login| http_status(cluster.http[1], path, login);
+    assert_eq!(get("/livez", None), 200);
+    assert_eq!((get("/metrics", None), get("/status", Some("default:no"))), (401, 401));
+    assert_eq!((get("/metrics", Some("default:hunter2")), get("/status", Some("app:s3cret"))), (200, 401));
+
+    ask(&mut stranger, "ACL DELUSER app").unwrap();
+    eventually("the user's connection ends", || match ask(&mut app, "GET app:1") {
+        Err(_) => Ok(()),
+        Ok(found) => Err(found),
+    });
+}
+
+#[test]
+fn a_new_cluster_may_have_a_password_from_its_first_moment() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("password");
+    std::fs::write(&file, "\u{feff}first line\r\nsecond\r\n").unwrap();
+    let flags = ["--storage", "memory", "--password-file", file.to_str().unwrap()];
+    let cluster = Cluster::start_without_waiting(3, &flags);
+    let told = eventually("it listens", || {
+        let mut client = client(&cluster, 1, "")?;
+        ask(&mut client, "SET a 1")
+            .map_or_else(Ok::<_, redis::RedisError>, |set| panic!("anybody may write: {set:?}"))
+    });
+    assert!(told.contains("Authentication required"), "{told}");
+    for node in 1..=3 {
+        eventually("the password is right everywhere", || {
+            let mut client = client(&cluster, node, "default:first%20line@")?;
+            cmd("SET").arg("a").arg(1).exec(&mut client)
+        });
+    }
+    std::fs::write(&file, "\r\n").unwrap();
+    let output =
+        run(&["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--password-file", file.to_str().unwrap()]);
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && told.contains("has no password in its first line"), "{told}");
+}
+
+#[test]
+fn a_script_has_its_user_s_rights_to_subcommands() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut admin = cluster.connect(1);
+    eventually("streams are in use", || ask(&mut admin, "XGROUP CREATE s g 0 MKSTREAM"));
+    for (rules, may) in
+        [("+@all -@write", false), ("+@all -xgroup|destroy", false), ("+@write +@scripting", true)]
+    {
+        ask(&mut admin, &format!("ACL SETUSER app reset on >word ~* {rules}")).unwrap();
+        let mut app = client(&cluster, 1, "app:word@").unwrap();
+        let told = ask(&mut app, "EVAL return(redis.call('xgroup','destroy',KEYS[1],'g')) 1 s");
+        assert_eq!(told.ok(), may.then_some(redis::Value::Int(1)), "{rules}");
+    }
+}
+
+#[test]
+fn a_removed_user_s_silent_connections_end_on_all_nodes() {
+    let cluster = Cluster::start(3, &["--storage", "memory"]);
+    let (mut admin, mut other) = (cluster.connect(1), cluster.connect(2));
+    eventually("users are in use", || ask(&mut admin, "ACL SETUSER app on >word ~* +@all"));
+    let mut app = eventually("the user is known", || client(&cluster, 2, "app:word@"));
+    ask(&mut app, "MONITOR").unwrap();
+    let mut is_there = || format!("{:?}", ask(&mut other, "CLIENT LIST").unwrap()).contains("user=app");
+    assert!(is_there());
+    ask(&mut admin, "ACL DELUSER app").unwrap();
+    eventually("the connection ends", || if is_there() { Err(()) } else { Ok(()) });
+}
+
+#[test]
+fn a_node_that_starts_without_a_majority_asks_for_the_password_and_tells_what_to_do() {
+    let mut cluster = Cluster::start(3, &["--storage", "wal"]);
+    let mut admin = cluster.connect(1);
+    eventually("users are in use", || ask(&mut admin, "ACL SETUSER default >word"));
+    eventually("the user is on disk", || ask(&mut admin, "KV.SNAPSHOT SAVE"));
+    (2..=3).for_each(|node| cluster.kill(node));
+    eventually("the error says what to do", || match ask(&mut admin, "GET a") {
+        Err(told) if told.contains("restore from a backup") => Ok(()),
+        other => Err(other),
+    });
+    cluster.kill(1);
+    cluster.start_node(1);
+    let get = |login| http_status(cluster.http[0], "/status", login);
+    eventually("it serves HTTP", || if get(Some("default:word")) == 200 { Ok(()) } else { Err(()) });
+    assert_eq!([get(None), get(Some("nobody:word"))], [401, 401]);
+    let endpoint = format!("redis://default:word@127.0.0.1:{}", cluster.resp[0]);
+    eventually("status has a verdict", || {
+        let told = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
+        if told.contains("1 of 3 voters") { Ok(()) } else { Err(told) }
+    });
+}
+
+#[test]
+fn the_command_line_shows_no_password() {
+    let mut help = kvstore_testkit::kvstore(&["status", "--help"]);
+    let help = help.env("KVSTORE_ENDPOINTS", "redis://app:hunter2@127.0.0.1:1").output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    assert!(help.contains("KVSTORE_ENDPOINTS") && !help.contains("hunter2"), "{help}");
+    for half in "redis://app:hun,ter2@127.0.0.1:1".split(',') {
+        assert_eq!(kvstore::client::shown(half), "(an address with a login)");
+    }
+}

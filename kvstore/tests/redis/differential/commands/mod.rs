@@ -1,0 +1,69 @@
+//! What the commands look like, in the form that [`crate::differential::random`] describes.
+
+mod bits;
+pub(crate) mod blocking;
+mod connection;
+mod expiry;
+mod geo;
+mod hashes;
+mod hyperloglog;
+mod keys;
+mod lists;
+mod sets;
+mod sorted_sets;
+mod streams;
+mod strings;
+mod transactions;
+
+use kvstore_testkit::wire::Command;
+
+use crate::differential::random::Random;
+
+/// The templates of each file; a command comes from each as often as from any other.
+const FILES: &[&[&str]] = &[
+    strings::COMMANDS,
+    strings::COMMANDS,
+    keys::COMMANDS,
+    expiry::COMMANDS,
+    bits::COMMANDS,
+    hashes::COMMANDS,
+    hashes::COMMANDS,
+    sets::COMMANDS,
+    sets::COMMANDS,
+    streams::COMMANDS,
+    streams::GROUPS,
+    streams::SUBCOMMANDS,
+    hyperloglog::COMMANDS,
+    lists::COMMANDS,
+    lists::COMMANDS,
+    sorted_sets::COMMANDS,
+    sorted_sets::COMMANDS,
+    geo::COMMANDS,
+];
+
+/// One command, or some that belong together.
+pub(crate) fn next(random: &mut Random) -> Vec<Command> {
+    match random.below(40) {
+        0 => {
+            let template = random.pick(connection::COMMANDS);
+            vec![random.command(template)]
+        }
+        1 => transactions::next(random),
+        2 => sets::pop(random),
+        3 => vec![blocking::next(random)],
+        _ => vec![ordinary(random)],
+    }
+}
+
+/// One that may be part of a transaction.
+pub(crate) fn ordinary(random: &mut Random) -> Command {
+    let templates = random.pick(FILES);
+    let template = random.pick(templates);
+    random.command(template)
+}
+
+/// One that sets or asks for deadlines of fields.
+pub(crate) fn field_deadline(random: &mut Random) -> Command {
+    let template = random.pick(hashes::DEADLINES);
+    random.command(template)
+}

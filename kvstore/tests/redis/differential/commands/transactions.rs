@@ -1,0 +1,44 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and what is carried out between them.
+
+use kvstore_testkit::wire::Command;
+
+use super::{blocking, ordinary};
+use crate::differential::random::Random;
+
+const BEFORE: &[&str] =
+    &["WATCH key", "WATCH [ key ]+", "UNWATCH", "EXEC", "DISCARD", "SET key value", "MULTI", "PING"];
+const BETWEEN: &[&str] = &["PING", "ECHO value", "MULTI", "WATCH key", "UNWATCH", "NOPE value"];
+const BEHIND: &[&str] = &["EXEC", "EXEC", "EXEC", "DISCARD", "EXEC value"];
+
+pub(super) fn next(random: &mut Random) -> Vec<Command> {
+    let mut commands = Vec::new();
+    let one_of = |random: &mut Random, templates: &[&str]| {
+        let template = random.pick(templates).to_owned();
+        random.command(&template)
+    };
+    for _ in 0..random.below(3) {
+        let command = one_of(random, BEFORE);
+        // Whether the watched keys are there makes a difference.
+        let looks = command[0].eq_ignore_ascii_case(b"WATCH").then(|| {
+            let keys = command[1..].iter().cloned();
+            std::iter::once(b"EXISTS".to_vec()).chain(keys).collect()
+        });
+        commands.push(command);
+        commands.extend(looks);
+    }
+    // What changes nothing is no reason to abort.
+    for _ in 0..random.below(3) {
+        commands.push(ordinary(random));
+    }
+    commands.push(random.command("MULTI"));
+    for _ in 0..random.below(6) {
+        let command = match random.below(24) {
+            0 | 1 => one_of(random, BETWEEN),
+            2 => blocking::next(random),
+            _ => ordinary(random),
+        };
+        commands.push(command);
+    }
+    commands.push(one_of(random, BEHIND));
+    commands
+}

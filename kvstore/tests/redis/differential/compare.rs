@@ -1,0 +1,243 @@
+//! Sends the same commands to two servers and notes where their answers differ.
+
+use std::{collections::BTreeMap, fmt};
+
+use kvstore_testkit::wire::{Client, Command, Reply, command, shown};
+
+use super::{commands, random::Random, same};
+
+/// Commands are sent in pipelines of up to so many.
+const MAX_PIPELINE: usize = 40;
+
+/// How commands get to the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// As they are.
+    Direct,
+    /// Each is called by a script, which sees the reply in the client's version of the protocol and returns it.
+    Scripted,
+}
+
+/// An answer that differs.
+struct Difference {
+    command: Command,
+    /// What was done to the same keys before, the last first.
+    before: Vec<Command>,
+    theirs: Reply,
+    ours: Reply,
+}
+
+/// The differences by kind, with how many there are and the shortest example.
+#[derive(Default)]
+pub(crate) struct Differences(BTreeMap<String, (usize, Difference)>);
+
+impl Differences {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.values().map(|(count, _)| count).sum()
+    }
+
+    fn add(&mut self, found: Difference) {
+        let of = |reply: &Reply| match reply.kind() {
+            b'-' => reply.line.iter().take(40).map(|byte| char::from(*byte)).collect(),
+            kind => char::from(kind).to_string(),
+        };
+        let name = String::from_utf8_lossy(&found.command[0]).to_uppercase();
+        let kind = format!("{name} {} {}", of(&found.theirs), of(&found.ours));
+        let length = |of: &Difference| {
+            of.command.iter().chain(of.before.iter().flatten()).map(Vec::len).sum::<usize>()
+        };
+        match self.0.get_mut(&kind) {
+            None => _ = self.0.insert(kind, (1, found)),
+            Some((count, shortest)) => {
+                *count += 1;
+                if length(&found) < length(shortest) {
+                    *shortest = found;
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Display for Differences {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = |command: &Command| command.iter().map(|word| shown(word)).collect::<Vec<_>>().join(" ");
+        for (count, Difference { command, before, theirs, ours }) in self.0.values() {
+            writeln!(f, "\n{count} x {}\n    redis {theirs}\n    ours  {ours}", line(command))?;
+            for earlier in before.iter().take(4) {
+                writeln!(f, "    after {}", line(earlier))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Both servers, and what is known of the connections to them.
+struct Comparison {
+    theirs: Client,
+    ours: Client,
+    version: &'static str,
+    way: Way,
+    /// Whether Redis has version 7.4 or later: then fields have deadlines, and the lag of a group leaves out trimmed entries.
+    is_recent: bool,
+    /// What waits for `EXEC`.
+    queued: Vec<Command>,
+    /// Whether a key was watched that was not there. If it comes and goes, that is no change here.
+    watches_missing: bool,
+    found: Differences,
+}
+
+/// Compares the answers to so many commands.
+pub(crate) fn run(
+    [mut theirs, ours]: [Client; 2],
+    version: &'static str,
+    way: Way,
+    seed: u64,
+    count: u64,
+) -> Differences {
+    let is_recent = theirs.knows("HEXPIRE");
+    let mut comparison = Comparison {
+        theirs,
+        ours,
+        version,
+        way,
+        is_recent,
+        queued: Vec::new(),
+        watches_missing: false,
+        found: Differences::default(),
+    };
+    let mut random = Random::new(seed);
+    comparison.begin_anew();
+    let mut sent = 0;
+    while sent < count {
+        let mut pipeline = Vec::new();
+        for _ in 0..=random.below(MAX_PIPELINE) {
+            match way {
+                _ if is_recent && random.one_in(12) => pipeline.push(commands::field_deadline(&mut random)),
+                Way::Direct => pipeline.extend(commands::next(&mut random)),
+                Way::Scripted => pipeline.push(commands::ordinary(&mut random)),
+            }
+        }
+        sent += pipeline.len() as u64;
+        let are_equal =
+            comparison.send(&pipeline) && (!random.one_in(5) || comparison.hold_the_same(&pipeline));
+        if !are_equal || random.one_in(100) {
+            comparison.begin_anew();
+        }
+    }
+    comparison.found
+}
+
+impl Comparison {
+    fn begin_anew(&mut self) {
+        self.queued.clear();
+        self.watches_missing = false;
+        for client in [&mut self.theirs, &mut self.ours] {
+            client.ask(command("DISCARD"));
+            for line in [&format!("HELLO {}", self.version), "UNWATCH", "FLUSHALL", "SELECT 0"] {
+                let reply = client.ask(command(line));
+                assert!(!reply.is_error(), "{line}: {reply}");
+            }
+            client.ask(vec![b"CLIENT".into(), b"SETNAME".into(), vec![]]);
+        }
+    }
+
+    fn as_sent(&self, command: &Command) -> Command {
+        let script = format!("redis.setresp({}) return redis.pcall(unpack(ARGV))", self.version);
+        match self.way {
+            Way::Direct => command.clone(),
+            Way::Scripted => [&["EVAL", &script, "0"].map(Vec::from)[..], command].concat(),
+        }
+    }
+
+    /// Whether all replies are alike. What comes behind the first difference may follow from it, and does not count.
+    fn send(&mut self, pipeline: &[Command]) -> bool {
+        let sent: Vec<_> = pipeline.iter().map(|command| self.as_sent(command)).collect();
+        self.theirs.send(&sent);
+        self.ours.send(&sent);
+        let mut are_equal = true;
+        for (at, command) in pipeline.iter().enumerate() {
+            let (mut theirs, mut ours) = (self.theirs.reply(), self.ours.reply());
+            if self.way == Way::Scripted {
+                [&mut theirs, &mut ours].into_iter().for_each(same::sort_maps);
+            }
+            if self.is_recent {
+                [&mut theirs, &mut ours].into_iter().for_each(same::forget_lag);
+            }
+            if are_equal && !same::are(command, &self.queued, &theirs, &ours) {
+                are_equal = false;
+                let has_missed =
+                    self.watches_missing && theirs.is_null() && command[0].eq_ignore_ascii_case(b"EXEC");
+                if !has_missed && !same::must_differ(command, &self.queued, &theirs, &ours) {
+                    self.note(command, &pipeline[..at], theirs.clone(), ours);
+                }
+            }
+            match &command[0].to_ascii_uppercase()[..] {
+                _ if theirs.line == b"+QUEUED\r\n" => self.queued.push(command.clone()),
+                b"EXISTS" if at > 0 && pipeline[at - 1][0].eq_ignore_ascii_case(b"WATCH") => {
+                    let there = theirs.number().and_then(|there| usize::try_from(there).ok());
+                    self.watches_missing |= there != Some(command.len() - 1);
+                }
+                b"EXEC" | b"DISCARD" => {
+                    self.queued.clear();
+                    // Outside of a transaction they are errors, and keys stay watched.
+                    self.watches_missing &= theirs.is_error();
+                }
+                _ => {}
+            }
+        }
+        are_equal
+    }
+
+    /// Whether both have the same keys, values and deadlines, in every database that the commands name.
+    fn hold_the_same(&mut self, pipeline: &[Command]) -> bool {
+        ["7", "2", "1", "0"].iter().all(|database| {
+            let select = command(&format!("SELECT {database}"));
+            self.theirs.ask(select.clone());
+            self.ours.ask(select);
+            self.hold_the_same_here(pipeline)
+        })
+    }
+
+    fn hold_the_same_here(&mut self, pipeline: &[Command]) -> bool {
+        let all = command("KEYS *");
+        let (theirs, ours) = (self.theirs.ask(all.clone()), self.ours.ask(all.clone()));
+        if !same::are(&all, &[], &theirs, &ours) {
+            self.note(&all, pipeline, theirs, ours);
+            return false;
+        }
+        let about = |key: &Reply| {
+            let lines =
+                ["GET", "PEXPIRETIME", "HGETALL", "SMEMBERS", "LRANGE 0 -1", "ZRANGE 0 -1 WITHSCORES"];
+            lines.map(|line| {
+                let mut question = command(line);
+                question.insert(1, key.text.clone());
+                question
+            })
+        };
+        let questions: Vec<Command> = theirs.items.iter().flat_map(about).collect();
+        self.theirs.send(&questions);
+        self.ours.send(&questions);
+        let mut are_equal = true;
+        for question in questions {
+            let (theirs, ours) = (self.theirs.reply(), self.ours.reply());
+            if !same::are(&question, &[], &theirs, &ours) {
+                are_equal = false;
+                self.note(&question, pipeline, theirs, ours);
+            }
+        }
+        are_equal
+    }
+
+    fn note(&mut self, command: &Command, sent: &[Command], theirs: Reply, ours: Reply) {
+        let names_same =
+            |earlier: &&Command| earlier[1..].iter().any(|argument| command[1..].contains(argument));
+        let of_transaction = command[0].eq_ignore_ascii_case(b"EXEC");
+        let before =
+            sent.iter().rev().filter(|earlier| of_transaction || names_same(earlier)).cloned().collect();
+        self.found.add(Difference { command: command.clone(), before, theirs, ours });
+    }
+}

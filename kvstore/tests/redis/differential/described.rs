@@ -1,0 +1,120 @@
+//! `COMMAND` tells of the commands that both servers have what Redis tells.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvstore_testkit::wire::{Client, Reply, command};
+
+/// What may differ, and why: a command or all (`*`), and what is said of it.
+const ALLOWED: &[(&str, &str, &str)] = &[
+    ("*", "allow_busy", "no script keeps a node busy"),
+    ("*", "no_async_loading", "nodes do not load data while they serve it"),
+    ("*", "no_mandatory_keys", "a detail of Redis' own checks"),
+    ("*", "skip_monitor", "a detail of Redis' own"),
+    ("*", "skip_slowlog", "a detail of Redis' own"),
+    ("blmove", "noscript", "as in Redis 7.2, scripts may call what can wait"),
+    ("blmpop", "noscript", "the same"),
+    ("blpop", "noscript", "the same"),
+    ("brpop", "noscript", "the same"),
+    ("brpoplpush", "noscript", "the same"),
+    ("bzmpop", "noscript", "the same"),
+    ("bzpopmax", "noscript", "the same"),
+    ("bzpopmin", "noscript", "the same"),
+    ("client|pause", "since", "Redis 7.4 names the first stable version with it, 7.0 an earlier one"),
+    ("cluster|shards", "loading", "nodes do not load data while they serve it"),
+    ("cluster|slots", "loading", "the same"),
+    ("command|getkeys", "arity", "as in Redis 7.2, the command may be without arguments"),
+    ("command|getkeysandflags", "arity", "the same"),
+    ("eval", "stale", "a script needs a leader"),
+    ("eval_ro", "stale", "the same"),
+    ("evalsha", "stale", "the same"),
+    ("evalsha_ro", "stale", "the same"),
+    ("eval", "write", "it may write"),
+    ("evalsha", "write", "the same"),
+    ("ping", "loading", "it is always answered"),
+    ("ping", "stale", "the same"),
+    ("script|load", "stale", "it needs a leader"),
+    ("wait", "@blocking", "as in Redis 7.4"),
+    ("wait", "blocking", "the same"),
+    ("wait", "noscript", "scripts cannot wait for replicas"),
+    ("waitaof", "noscript", "the same"),
+    ("zrank", "arity", "as in Redis 7.2, WITHSCORE"),
+    ("zrevrank", "arity", "the same"),
+];
+
+/// Subcommands that only Redis has, and why.
+const MISSING: &[(&str, &str)] = &[
+    ("cluster|", "what changes a cluster is for KV.MEMBER"),
+    ("function|", "there are no functions"),
+    ("module|", "there are no modules"),
+];
+
+/// What is said of each command and subcommand: flags, categories, and numbers with what they are.
+type Described = BTreeMap<String, BTreeSet<String>>;
+
+fn text(reply: &Reply) -> String {
+    let bytes = if reply.text.is_empty() { &reply.line[1..] } else { &reply.text };
+    String::from_utf8_lossy(bytes).trim_end().to_owned()
+}
+
+fn describe(all: &[Reply], described: &mut Described) {
+    for one in all {
+        let items = &one.items;
+        let mut said: BTreeSet<String> = items[2].items.iter().chain(&items[6].items).map(text).collect();
+        said.insert(format!("arity {}", text(&items[1])));
+        said.insert(format!("keys {}", items[3..6].iter().map(text).collect::<Vec<_>>().join(" ")));
+        described.insert(text(&items[0]), said);
+        describe(&items[9].items, described);
+    }
+}
+
+/// Adds the group that a command belongs to, and the version that it came with.
+fn document(all: &[Reply], described: &mut Described) {
+    for pair in all.chunks(2) {
+        for fact in pair[1].items.chunks(2) {
+            match &*text(&fact[0]) {
+                name @ ("group" | "since") => {
+                    let said = described.entry(text(&pair[0])).or_default();
+                    said.insert(format!("{name} {}", text(&fact[1])));
+                }
+                "subcommands" => document(&fact[1].items, described),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn of(client: &mut Client) -> Described {
+    let mut described = Described::new();
+    client.ask(command("HELLO 3"));
+    describe(&client.ask(command("COMMAND")).items, &mut described);
+    document(&client.ask(command("COMMAND DOCS")).items, &mut described);
+    described
+}
+
+/// What the servers tell differently of commands that both have, a line for each.
+pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
+    let mut found = Vec::new();
+    // In version 2 of the protocol there are two nulls.
+    if theirs.ask(command("COMMAND INFO nope")) != ours.ask(command("COMMAND INFO nope")) {
+        found.push("an unknown command has another null".to_owned());
+    }
+    let (theirs, ours) = (of(theirs), of(ours));
+    for (name, said) in &theirs {
+        let container = name.split('|').next().unwrap_or_default();
+        let Some(own) = ours.get(name) else {
+            if ours.contains_key(container) && !MISSING.iter().any(|(missing, _)| name.starts_with(missing)) {
+                found.push(format!("{name} is missing"));
+            }
+            continue;
+        };
+        let is_allowed = |difference: &&String| {
+            let word = difference.split(' ').next().unwrap_or_default();
+            ALLOWED.iter().any(|(of, what, _)| ["*", name].contains(of) && *what == word)
+        };
+        for difference in said.symmetric_difference(own).filter(|difference| !is_allowed(difference)) {
+            let who = if own.contains(difference) { "we say" } else { "Redis says" };
+            found.push(format!("{name}: {who} {difference}"));
+        }
+    }
+    found
+}

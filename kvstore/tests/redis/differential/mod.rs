@@ -1,0 +1,76 @@
+//! The store answers as Redis does: random commands go to a `redis-server` and to a node, and the replies are compared byte
+//! for byte, then all keys, values and deadlines.
+//!
+//! What the commands look like is in [`commands`], what may differ in [`same`]. Three settings choose other runs than the
+//! usual one: `AS_REDIS_COMMANDS` (how many, for each version of the protocol), `AS_REDIS_SEED`, and `REDIS_SERVER` (the
+//! program that is compared with).
+
+mod commands;
+mod compare;
+mod described;
+mod events;
+mod payloads;
+mod random;
+mod same;
+mod tracked;
+
+use kvstore_testkit::{Cluster, RedisServer, wire::Client};
+
+use self::{compare::Way, events::Watched};
+
+/// A setting from the environment.
+fn setting(name: &str, otherwise: u64) -> u64 {
+    std::env::var(name).map_or(otherwise, |text| text.parse().expect("the setting is a number"))
+}
+
+fn compare_replies(way: Way) {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let commands = setting("AS_REDIS_COMMANDS", 5_000);
+    for version in ["2", "3"] {
+        let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
+        let found = compare::run(clients, version, way, setting("AS_REDIS_SEED", 1), commands);
+        assert!(found.is_empty(), "version {version} of the protocol, {} differences:\n{found}", found.len());
+    }
+}
+
+#[test]
+fn random_commands_are_answered_as_redis_answers_them() {
+    compare_replies(Way::Direct);
+}
+
+#[test]
+fn scripts_see_the_replies_that_they_see_in_redis() {
+    compare_replies(Way::Scripted);
+}
+
+#[test]
+fn random_commands_cause_the_events_that_they_cause_in_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let theirs = Watched::new(|| Client::of_redis(redis.connect()));
+    let ours = Watched::new(|| Client::of_node(cluster.resp[0]));
+    let found = events::differences(
+        [theirs, ours],
+        setting("AS_REDIS_SEED", 1),
+        setting("AS_REDIS_COMMANDS", 5_000) / 2,
+    );
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn clients_are_told_of_every_change_of_what_they_keep() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let connect = || Client::of_node(cluster.resp[0]);
+    let untold = tracked::find_untold(connect, setting("AS_REDIS_SEED", 1), 600);
+    assert_eq!(untold, None);
+}
+
+#[test]
+fn commands_are_described_as_redis_describes_them() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let found = described::differences(&mut theirs, &mut ours);
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}

@@ -1,0 +1,344 @@
+//! Commands from templates.
+//!
+//! | in a template | stands for |
+//! |---|---|
+//! | `SET` | the word, in random spelling |
+//! | `key` | an argument of a kind, see [`Random::argument`] |
+//! | `[ NX \| XX ]` | one of these, or nothing |
+//! | `[ NX \| XX ]*` | none of these to three |
+//! | `[ key ]+` | one of these to four |
+//! | `[ key ]++` | one of these to two hundred |
+
+use std::time::SystemTime;
+
+use fastrand::Rng;
+use kvstore_testkit::wire::Command;
+
+const KEYS: &[&[u8]] = &[
+    b"a",
+    b"b",
+    b"c",
+    b"k1",
+    b"k2",
+    b"{t}x",
+    b"{t}y",
+    b"",
+    b"\x00\xff\r\n\x80",
+    b"with space",
+    b"*",
+    b"[a-z]",
+    b"\\",
+    b"user:1",
+    b"user:2",
+    b"USER:1",
+    b"h?llo",
+];
+
+const VALUES: &[&[u8]] = &[
+    b"",
+    b"0",
+    b"1",
+    b"-1",
+    b"10",
+    b"9223372036854775807",
+    b"-9223372036854775808",
+    b"9223372036854775808",
+    b"007",
+    b" 1",
+    b"1 ",
+    b"+1",
+    b"-0",
+    b"1.5",
+    b"1e3",
+    b"0x10",
+    b"1\x00",
+    b"nan",
+    b"hello",
+    b"hallo welt",
+    b"\x00\x01\xff",
+    b"\r\n",
+    b"OK",
+    b"$-1\r\n",
+    b"123456789012345678901234567890",
+    b"\xff\xff\xff",
+    b"\x0f\xf0\x00\x00\x00\x00\x00\x00\x00\x80",
+    b"the quick brown fox jumps over the lazy dog, twice: the quick brown fox jumps",
+];
+
+const INTEGERS: &[&str] = &[
+    "0",
+    "1",
+    "-1",
+    "2",
+    "7",
+    "-7",
+    "100",
+    "9223372036854775807",
+    "-9223372036854775808",
+    "9223372036854775806",
+    "x",
+    "",
+    "1.5",
+    "18446744073709551616",
+    " 1",
+    "00",
+];
+
+const FLOATS: &[&str] = &[
+    "0",
+    "1",
+    "-1",
+    "0.1",
+    "-0.1",
+    "1.5",
+    "3.14159",
+    "1e3",
+    "1e-3",
+    "1.5e-10",
+    "100000000000000000000",
+    "0.00000000000000001",
+    "9007199254740993",
+    "-9223372036854775808",
+    "0x1F",
+    ".5",
+    "5.",
+    "inf",
+    "-inf",
+    "nan",
+    "1e5000",
+    "x",
+    "",
+    " 1",
+    "1 ",
+    "123456789.123456789",
+    "2.2250738585072014e-308",
+    "99999999999999999999.99999999999999999",
+];
+
+const PATTERNS: &[&[u8]] = &[
+    b"*",
+    b"a",
+    b"?",
+    b"user:*",
+    b"*1",
+    b"[ab]",
+    b"[a-c]",
+    b"[^a]",
+    b"\\*",
+    b"h?llo",
+    b"**",
+    b"",
+    b"[",
+    b"[a",
+    b"\\",
+    b"[c-a]",
+    b"*:?",
+    b"[\\]]",
+    b"u[s-t]er:*",
+    b"[^",
+    b"*\x80*",
+    b"{t}*",
+];
+
+/// Where commands come from: the same ones from the same seed.
+pub(crate) struct Random(Rng);
+
+impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Rng::with_seed(seed))
+    }
+
+    /// Once in so many times.
+    pub(crate) fn one_in(&mut self, times: u32) -> bool {
+        self.0.u32(..times) == 0
+    }
+
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        self.0.usize(..end)
+    }
+
+    pub(crate) fn pick<'a, T: ?Sized>(&mut self, from: &[&'a T]) -> &'a T {
+        from[self.0.usize(..from.len())]
+    }
+
+    /// A command of this form. Now and then it has another argument, one more or one less; but all members of an index keep one
+    /// score.
+    pub(crate) fn command(&mut self, template: &str) -> Command {
+        let mut command = self.whole_command(template);
+        if self.one_in(25) && !template.starts_with("ZADD index") {
+            let at = 1 + self.below(command.len());
+            let argument = self.argument("any");
+            match self.below(3) {
+                0 => command.insert(at.min(command.len()), argument),
+                1 if at < command.len() => command[at] = argument,
+                _ if at < command.len() => _ = command.remove(at),
+                _ => command.push(argument),
+            }
+        }
+        command
+    }
+
+    /// A command of this form, and of no other.
+    pub(crate) fn whole_command(&mut self, template: &str) -> Command {
+        let mut command = Vec::new();
+        let parts: Vec<&str> = template.split_whitespace().collect();
+        self.write(&parts, &mut command);
+        command
+    }
+
+    fn write(&mut self, parts: &[&str], command: &mut Command) {
+        let mut at = 0;
+        while at < parts.len() {
+            if parts[at] != "[" {
+                command.push(self.argument(parts[at]));
+                at += 1;
+                continue;
+            }
+            let rest = &parts[at + 1..];
+            let end = rest.iter().position(|part| part.starts_with(']')).expect("a bracket is closed");
+            let times = match rest[end] {
+                "]+" => 1 + self.below(4),
+                "]++" => 1 + self.below(200),
+                "]*" => self.below(4),
+                _ => self.below(2),
+            };
+            let choices: Vec<&[&str]> = rest[..end].split(|part| *part == "|").collect();
+            for _ in 0..times {
+                let choice = self.pick(&choices);
+                self.write(choice, command);
+            }
+            at += end + 2;
+        }
+    }
+
+    fn argument(&mut self, kind: &str) -> Vec<u8> {
+        match kind {
+            "key" => self.pick(KEYS).to_vec(),
+            // Of a sorted set whose members have one score.
+            "index" => self.pick(&["{t}i", "{t}j"]).into(),
+            // Of a field or a member.
+            "name" if self.one_in(4) => self.argument("key"),
+            "name" => self.0.u32(..300).to_string().into(),
+            // Few, so that most are there.
+            "list" if self.one_in(20) => self.argument("key"),
+            "list" => self.pick(&["l1", "l2", "l3"]).into(),
+            "element" if self.one_in(3) => self.argument("value"),
+            "element" => self.pick(&["x", "y", "z"]).into(),
+            "value" if self.one_in(40) => vec![b'v'; self.below(5_000)],
+            "value" | "short" => self.pick(VALUES).to_vec(),
+            "integer" if self.one_in(2) => self.0.i16(..).to_string().into(),
+            "integer" => self.pick(INTEGERS).into(),
+            "small" => self.0.i32(-12..60).to_string().into(),
+            "float" if self.one_in(3) => format!("{}.{}", self.0.i16(..), self.0.u32(..)).into(),
+            "float" => self.pick(FLOATS).into(),
+            "score" if self.one_in(6) => self.argument("float"),
+            "score" if self.one_in(2) => self.0.i8(-9..10).to_string().into(),
+            "score" => format!("{}.{}", self.0.i8(..), self.0.u8(..)).into(),
+            "weight" => self.pick(&["1", "2", "0.5", "-1", "0", "inf", "x", "1e300"]).into(),
+            // Of a range of scores, or of names.
+            "end" if self.one_in(3) => {
+                self.pick(&["-inf", "+inf", "(1", "(-2.5", "(x", "", "(", " 1", "x"]).into()
+            }
+            "end" => self.argument("score"),
+            "edge" if self.one_in(3) => self.pick(&["-", "+", "[", "(", "", "x", "[-", "(1"]).into(),
+            "edge" => [self.pick(&["[", "("]).as_bytes(), &self.argument("name")[..]].concat(),
+            "longitude" => self.coordinate(180.0),
+            "latitude" => self.coordinate(85.0),
+            "town" => format!("t{}", self.0.u32(..60)).into(),
+            "distance" if self.one_in(9) => self.argument("float"),
+            "distance" => format!("{:.2}", 10_f64.powf(self.0.f64() * 4.0)).into(),
+            "unit" if self.one_in(20) => self.pick(&["", "M", "Km", "yd"]).into(),
+            "unit" => self.pick(&["m", "km", "km", "km", "ft", "mi"]).into(),
+            "pattern" => self.pick(PATTERNS).to_vec(),
+            // What belongs to the members of a collection.
+            "about" if self.one_in(6) => self.argument("pattern"),
+            "about" => self.pick(&["user:*", "k*", "*", "#", "*->1", "user:*->7", "*->", "nosort"]).into(),
+            "type" => self.pick(&["string", "STRING", "hash", "set", "zset", "nonsense", ""]).into(),
+            "bit" if self.one_in(20) => self.pick(&["134217728", "4294967295", "#1", "-1", "x"]).into(),
+            "bit" => self.0.u32(..200).to_string().into(),
+            "field" if self.one_in(10) => {
+                self.pick(&["u64", "i65", "u0", "i", "x8", "U8", "8", "u-1"]).into()
+            }
+            "field" => format!("{}{}", self.pick(&["u", "i"]), self.0.u32(1..64)).into(),
+            "place" if self.one_in(3) => format!("#{}", self.0.u32(..9)).into(),
+            "place" => self.argument("bit"),
+            // Times are far from each other, so that it does not matter when exactly a server gets a command.
+            "seconds" => self.time(1, 0),
+            "millis" => self.time(1_000, 0),
+            "moment" => self.time(1, now()),
+            "moment-ms" => self.time(1_000, now()),
+            // Keys of their own, or nearly every command would find another kind of value.
+            "stream" => self.pick(&["s1", "s2", "s3"]).into(),
+            // From which nothing is deleted.
+            "whole" => self.pick(&["w1", "w2"]).into(),
+            "group" => self.pick(&["g1", "g1", "g2", ""]).into(),
+            "consumer" => self.pick(&["alice", "bob", "carol", ""]).into(),
+            "sketch" => self.pick(&["p1", "p2", "p3", "p4"]).into(),
+            // Rarely greater than those before, so that there are entries.
+            "next" => {
+                self.pick(&["3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "4-*", "id"]).into()
+            }
+            "id" if self.one_in(12) => self
+                .pick(&[
+                    "0",
+                    "3",
+                    "4",
+                    "5-*",
+                    "x",
+                    "",
+                    "-",
+                    "+",
+                    "3-",
+                    " 3-+4",
+                    "3-1-1",
+                    "0-0",
+                    "18446744073709551615-1",
+                ])
+                .into(),
+            "id" => {
+                format!("{}-{}", self.pick(&["0", "3", "3", "3", "3", "3", "4"]), self.0.u32(..25)).into()
+            }
+            "bound" if self.one_in(3) => self.pick(&["-", "+", "(", "(-", "(0", "(3-2", "(3-9"]).into(),
+            "bound" => self.argument("id"),
+            "any" => {
+                // No small numbers: a key that is to stay for seven seconds would be gone at some time in between.
+                let kind = self.pick(&["key", "pattern", "seconds", "NX", "GET", "DB"]);
+                self.argument(kind)
+            }
+            word if word.starts_with(|first: char| first.is_ascii_lowercase()) => {
+                panic!("no kind is called {word}")
+            }
+            word if self.one_in(5) => {
+                let mut in_any_case = |byte: u8| if self.0.bool() { byte.to_ascii_lowercase() } else { byte };
+                word.bytes().map(&mut in_any_case).collect()
+            }
+            word => word.into(),
+        }
+    }
+
+    /// Most places are near each other.
+    fn coordinate(&mut self, end: f64) -> Vec<u8> {
+        if self.one_in(40) {
+            return self.argument("float");
+        }
+        let most = if self.one_in(4) { end } else { 2.0 };
+        format!("{:.6}", (self.0.f64() * 2.0 - 1.0) * most).into()
+    }
+
+    fn time(&mut self, unit: u64, from: u64) -> Vec<u8> {
+        if self.one_in(6) {
+            let others =
+                ["0", "-1", "1", "x", "", "9223372036854775807", "9223372036854775", "-9223372036854775808"];
+            // A second or a millisecond from now would be over at some time in between.
+            return self
+                .pick(if from == 0 { &["0", "-1", "x", "", "9223372036854775807"][..] } else { &others[..] })
+                .into();
+        }
+        ((from + 10_000 + self.0.u64(..1_000_000) * 1_000) * unit).to_string().into()
+    }
+}
+
+/// Seconds since 1970.
+fn now() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock behind 1970").as_secs()
+}

@@ -1,0 +1,72 @@
+//! Whatever a command changes, clients that keep copies of it are told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvstore_testkit::wire::{Client, Command, Reply, command, shown};
+
+use super::{commands, random::Random};
+
+/// The bytes of each key's value, and its deadline.
+type Contents = BTreeMap<Vec<u8>, [Vec<u8>; 2]>;
+
+/// A key that is written behind each command: what it changes has been told before.
+const END: &[u8] = b"the end";
+
+/// As in Redis, what consumers have read and acknowledged is no change of a stream.
+const SILENT: [&str; 4] = ["XACK", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"];
+
+/// Sends random commands to a node; the first change of which another client is not told, if any.
+pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize) -> Option<String> {
+    let (mut client, mut listener, mut random) = (connect(), connect(), Random::new(seed));
+    for line in ["HELLO 3", "CLIENT TRACKING ON BCAST"] {
+        assert!(!listener.ask(command(line)).is_error(), "{line}");
+    }
+    let (mut before, mut earlier) = (contents(&mut client), Some(BTreeSet::new()));
+    for _ in 0..count {
+        let sent = commands::ordinary(&mut random);
+        client.ask(sent.clone());
+        let (after, told) = (contents(&mut client), told(&mut client, &mut listener));
+        // A key's time may have been over since the last look.
+        let heard = earlier.as_ref().zip(told.as_ref());
+        let is_untold = |key: &&Vec<u8>| {
+            before.get(*key) != after.get(*key)
+                && !SILENT.iter().any(|name| sent[0].eq_ignore_ascii_case(name.as_bytes()))
+                && heard.is_some_and(|(earlier, told)| !earlier.contains(*key) && !told.contains(*key))
+        };
+        if let Some(key) = before.keys().chain(after.keys()).filter(|key| **key != END).find(is_untold) {
+            let words: Vec<_> = sent.iter().map(|word| shown(word)).collect();
+            return Some(format!("{} changes {}", words.join(" "), shown(key)));
+        }
+        (before, earlier) = (after, told);
+    }
+    None
+}
+
+fn contents(client: &mut Client) -> Contents {
+    let keys = client.ask(command("KEYS *")).items;
+    let about =
+        |key: &Reply| ["DUMP", "PEXPIRETIME"].map(|name| -> Command { vec![name.into(), key.text.clone()] });
+    client.send(&keys.iter().flat_map(about).collect::<Vec<_>>());
+    let mut text = || {
+        let reply = client.reply();
+        if reply.text.is_empty() { reply.line } else { reply.text }
+    };
+    keys.into_iter().map(|key| (key.text, [text(), text()])).collect()
+}
+
+/// The keys of which the listener was told; `None`: of all.
+fn told(client: &mut Client, listener: &mut Client) -> Option<BTreeSet<Vec<u8>>> {
+    client.ask(vec![b"SET".into(), END.into(), b"1".into()]);
+    let mut told = Some(BTreeSet::new());
+    loop {
+        let push = listener.reply();
+        let keys = &push.items[1].items;
+        if keys.is_empty() {
+            told = None;
+        }
+        if keys.iter().any(|key| key.text == END) {
+            return told;
+        }
+        told.iter_mut().for_each(|told| told.extend(keys.iter().map(|key| key.text.clone())));
+    }
+}

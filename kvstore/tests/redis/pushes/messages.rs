@@ -1,0 +1,167 @@
+//! What clients publish.
+
+use kvstore_testkit::{
+    Cluster, RedisServer, eventually,
+    wire::{Client, command},
+};
+
+use super::{compare, listening, metric};
+
+#[test]
+fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
+    let (cluster, mut listeners) = listening(&["--storage", "memory"]);
+    let mut publisher = Client::of_node(cluster.resp[1]);
+    let messages: Vec<_> = (0..2_000).map(|number| command(&format!("PUBLISH news {number}"))).collect();
+    publisher.send(&messages);
+    for _ in &messages {
+        assert_eq!(publisher.reply().number(), Some(1), "this node's subscribers are counted");
+    }
+    for listener in &mut listeners {
+        for number in 0..messages.len() {
+            assert_eq!(listener.message(), number.to_string().as_bytes());
+        }
+    }
+}
+
+#[test]
+fn who_hears_of_a_write_on_another_node_reads_it() {
+    let (cluster, listeners) = listening(&["--storage", "memory"]);
+    let mut writer = Client::of_node(cluster.resp[0]);
+    for (mut listener, port) in listeners.into_iter().zip(&cluster.resp) {
+        let mut reader = Client::of_node(*port);
+        for number in 0..50 {
+            writer.say(&format!("SET key {number}"));
+            writer.say("PUBLISH news changed");
+            assert_eq!(listener.message(), b"changed");
+            assert_eq!(reader.ask(command("GET key")).text, number.to_string().as_bytes());
+        }
+    }
+}
+
+#[test]
+fn a_subscriber_that_stops_reading_is_cut_off_and_nobody_else_waits() {
+    let (cluster, mut listeners) = listening(&["--storage", "memory"]);
+    let mut stopped = Client::of_node(cluster.resp[2]);
+    stopped.say("SUBSCRIBE news");
+    let mut publisher = Client::of_node(cluster.resp[0]);
+    let text = "x".repeat(1 << 20);
+    let message = command(&format!("PUBLISH news {text}"));
+    // More than may wait for a subscriber, and than the sockets take.
+    for _ in 0..60 {
+        publisher.ask(message.clone());
+        for listener in &mut listeners {
+            assert_eq!(listener.message().len(), text.len());
+        }
+    }
+    let mut operator = Client::of_node(cluster.resp[2]);
+    eventually("the connection ends", || {
+        let left = operator.ask(command("CLIENT LIST TYPE PUBSUB"));
+        let left = String::from_utf8_lossy(&left.text).lines().count();
+        if left == 1 { Ok(()) } else { Err(left) }
+    });
+    assert_eq!(metric(&cluster, cluster.resp[2], "kvstore_slow_subscribers_total"), 1);
+}
+
+#[test]
+fn who_waits_for_an_element_gets_messages_meanwhile() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let (mut waiting, mut other) = (Client::of_node(cluster.resp[0]), Client::of_node(cluster.resp[0]));
+    waiting.say("HELLO 3");
+    waiting.say("SUBSCRIBE news");
+    waiting.send(&[command("BLPOP list 0")]);
+    for message in ["one", "two"] {
+        eventually("it is heard", || {
+            let heard = other.say(&format!("PUBLISH news {message}"));
+            if heard == ":1" { Ok(()) } else { Err(heard) }
+        });
+        assert_eq!(waiting.message(), message.as_bytes());
+    }
+    other.say("RPUSH list element");
+    assert_eq!(waiting.message(), b"element");
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let scripts: &[&[&str]] = &[
+        &["SUBSCRIBE", "SUBSCRIBE a b a", "PING", "PING x", "GET k", "CONFIG GET x"],
+        &[
+            "UNSUBSCRIBE",
+            "UNSUBSCRIBE a b",
+            "PUNSUBSCRIBE",
+            "SUNSUBSCRIBE",
+            "SUBSCRIBE a",
+            "UNSUBSCRIBE",
+            "GET k",
+        ],
+        &[
+            "PSUBSCRIBE a* b?",
+            "SUBSCRIBE x",
+            "SSUBSCRIBE s",
+            "PUNSUBSCRIBE a*",
+            "SUNSUBSCRIBE s t",
+            "UNSUBSCRIBE x",
+        ],
+        &["PUBLISH a", "PUBLISH a b c", "PUBLISH nobody x", "SPUBLISH nobody x"],
+        &[
+            "PUBSUB",
+            "PUBSUB NUMPAT",
+            "PUBSUB NUMPAT x",
+            "PUBSUB CHANNELS",
+            "PUBSUB CHANNELS a b",
+            "PUBSUB NOPE",
+        ],
+        &[
+            "PUBSUB NUMSUB",
+            "PUBSUB NUMSUB a b",
+            "PUBSUB SHARDNUMSUB a",
+            "PUBSUB SHARDCHANNELS",
+            "PUBSUB HELP x",
+        ],
+        &["MULTI", "SUBSCRIBE a", "PING", "UNSUBSCRIBE a", "PUBLISH a x", "EXEC", "PING"],
+        &["MULTI", "SUBSCRIBE a", "EXEC", "EXEC", "MULTI", "RESET", "PING"],
+        &["CLIENT REPLY OFF", "SUBSCRIBE a", "PING", "UNSUBSCRIBE a", "CLIENT REPLY ON"],
+        &["CONFIG SET notify-keyspace-events KEq", "CONFIG SET notify-keyspace-events g$K"],
+        &["CONFIG GET notify-keyspace-events", "CONFIG SET notify-keyspace-events KEA"],
+        &["CONFIG GET notify-keyspace-events"],
+    ];
+    for lines in scripts {
+        compare(&redis, &cluster, lines);
+    }
+}
+
+#[test]
+fn users_listen_and_publish_where_they_may() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut root = Client::of_node(cluster.resp[0]);
+    for rules in ["app on >pw ~* +@all &app:*", "mute on >pw ~* +@all"] {
+        assert_eq!(root.say(&format!("ACL SETUSER {rules}")), "+OK");
+    }
+    let mut app = Client::of_node(cluster.resp[0]);
+    assert_eq!(app.say("AUTH app pw"), "+OK");
+    let refused = "-NOPERM No permissions to access a channel";
+    for (line, expected) in [
+        ("PUBLISH app:1 x", ":0"),
+        ("PUBLISH other x", refused),
+        ("SPUBLISH other x", refused),
+        ("SUBSCRIBE app:1 other", refused),
+        ("PSUBSCRIBE *", refused),
+        ("PSUBSCRIBE app:1*", refused),
+        ("SSUBSCRIBE other", refused),
+        ("EVAL return(redis.call('publish','app:2','x')) 0", ":0"),
+    ] {
+        assert_eq!(app.say(line), expected, "{line}");
+    }
+    assert!(app.say("EVAL return(redis.call('publish','other','x')) 0").contains("t publish to the channel"));
+    assert!(app.say("PSUBSCRIBE app:*").starts_with("*3"), "that very pattern is allowed");
+    let mut mute = Client::of_node(cluster.resp[0]);
+    mute.say("AUTH mute pw");
+    assert_eq!((mute.say("SET k 1"), mute.say("PUBLISH app:1 x")), ("+OK".into(), refused.into()));
+    // Who may not listen any more does not.
+    assert_eq!(root.say("ACL SETUSER app resetchannels"), "+OK");
+    eventually("the subscriber is gone", || {
+        let left = root.ask(command("CLIENT LIST TYPE PUBSUB")).text.len();
+        if left == 0 { Ok(()) } else { Err(left) }
+    });
+}

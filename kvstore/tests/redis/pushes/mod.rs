@@ -1,0 +1,60 @@
+//! What clients are sent without having asked for it: messages, events, what others do, and which keys have changed. It gets
+//! to the clients of all nodes, as Redis sends it.
+
+mod events;
+mod messages;
+mod monitor;
+mod tracking;
+
+use kvstore_testkit::{
+    Cluster, RedisServer, eventually, http,
+    wire::{Client, command},
+};
+
+/// Nodes, and a subscriber to `news` at each: all nodes are connected with each other.
+fn listening(flags: &[&str]) -> (Cluster, Vec<Client>) {
+    let cluster = Cluster::start(3, flags);
+    let mut listeners: Vec<_> = cluster.resp.iter().map(|port| Client::of_node(*port)).collect();
+    for listener in &mut listeners {
+        listener.say("SUBSCRIBE news");
+    }
+    for from in &cluster.resp {
+        let mut publisher = Client::of_node(*from);
+        // Until a node is connected to another one it can send it nothing.
+        eventually("all nodes are connected", || {
+            let unsent = || metric(&cluster, *from, "kvstore_messages_unsent_total");
+            let before = unsent();
+            publisher.say("PUBLISH elsewhere x");
+            if unsent() == before { Ok(()) } else { Err("not sent") }
+        });
+    }
+    (cluster, listeners)
+}
+
+fn metric(cluster: &Cluster, node: u16, name: &str) -> u64 {
+    let at = cluster.resp.iter().position(|port| *port == node).expect("a node");
+    let metrics = http::metrics(cluster.http[at]).expect("HTTP is served");
+    let line = metrics.lines().find(|line| line.starts_with(&format!("{name} ")));
+    let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {name} in {metrics}"))
+}
+
+/// What both servers send for these lines, in both versions of the protocol.
+fn compare(redis: &RedisServer, cluster: &Cluster, lines: &[&str]) {
+    for version in ["HELLO 2", "HELLO 3"] {
+        let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+        for client in [&mut theirs, &mut ours] {
+            client.say(version);
+            let commands: Vec<_> = lines.iter().map(|line| command(line)).collect();
+            client.send(&commands);
+            client.send(&[command("RESET")]);
+        }
+        loop {
+            let replies = (theirs.reply(), ours.reply());
+            assert_eq!(replies.1, replies.0, "{version}: we say {}, Redis {}", replies.1, replies.0);
+            if replies.0.line == b"+RESET\r\n" {
+                break;
+            }
+        }
+    }
+}

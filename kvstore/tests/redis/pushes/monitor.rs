@@ -1,0 +1,45 @@
+//! What the clients of a node send.
+
+use kvstore_testkit::{Cluster, RedisServer, wire::Client};
+
+#[test]
+fn a_monitor_is_shown_what_redis_shows() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let lines = [
+        "SET k \u{e9}\"\\",
+        "SELECT 2",
+        "get k",
+        "AUTH x y",
+        "CONFIG GET x",
+        "PUBLISH a x",
+        "NOPE",
+        "GET",
+        "PING",
+    ];
+    let shown = |connect: &dyn Fn() -> Client| -> Vec<String> {
+        let (mut monitor, mut client) = (connect(), connect());
+        assert_eq!(monitor.say("MONITOR"), "+OK");
+        lines.iter().for_each(|line| _ = client.say(line));
+        let mut shown = Vec::new();
+        while shown.last().is_none_or(|line: &String| !line.contains("PING")) {
+            let line = String::from_utf8(monitor.reply().line).expect("it is in ASCII");
+            // When, and who.
+            let (_, command) = line.split_once("] ").expect("a client");
+            let database = line.split(['[', ' ']).nth(2).expect("a database");
+            shown.push(format!("{database} {command}"));
+        }
+        assert_eq!(monitor.say("RESET"), "+RESET");
+        client.say("GET k");
+        assert_eq!(monitor.say("PING"), "+PONG", "it is shown nothing any more");
+        shown
+    };
+    let theirs = shown(&|| Client::of_redis(redis.connect()));
+    let ours = shown(&|| Client::of_node(cluster.resp[0]));
+    // Redis hides passwords only.
+    let without_secrets = |shown: Vec<String>| -> Vec<String> {
+        shown.into_iter().filter(|line| !line.contains("(redacted)")).collect()
+    };
+    assert!(!ours.concat().contains("\"y\""));
+    assert_eq!(without_secrets(ours), without_secrets(theirs));
+}

@@ -1,0 +1,284 @@
+//! Which keys have changed that a client keeps copies of.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+};
+
+use kvstore_testkit::{
+    Cluster, RedisServer, eventually,
+    wire::{Client, Reply, command},
+};
+
+use super::compare;
+
+/// A client that keeps what it has read until it hears that this has changed.
+struct Caching {
+    client: Client,
+    values: BTreeMap<String, String>,
+}
+
+impl Caching {
+    fn connect(port: u16, tracking: &str) -> Self {
+        let mut client = Client::of_node(port);
+        client.say("HELLO 3");
+        assert_eq!(client.say(&format!("CLIENT TRACKING ON{tracking}")), "+OK");
+        Self { client, values: BTreeMap::new() }
+    }
+
+    /// The reply to a command; what comes before it is heeded.
+    fn say(&mut self, line: &str) -> Reply {
+        self.client.send(&[command(line)]);
+        loop {
+            let reply = self.client.reply();
+            if reply.kind() != b'>' {
+                return reply;
+            }
+            self.heed(&reply);
+        }
+    }
+
+    fn heed(&mut self, push: &Reply) {
+        assert_eq!(push.items[0].text, b"invalidate", "{push}");
+        if push.items[1].is_null() {
+            self.values.clear();
+        }
+        for key in &push.items[1].items {
+            self.values.remove(&*String::from_utf8_lossy(&key.text));
+        }
+    }
+
+    /// Waits until it is told of a change; of which keys, or of all.
+    fn told(&mut self) -> String {
+        let push = self.client.reply();
+        self.heed(&push);
+        let keys = push.items[1].items.iter().map(|key| String::from_utf8_lossy(&key.text).into_owned());
+        if push.items[1].is_null() { "all".into() } else { keys.collect::<Vec<_>>().join(" ") }
+    }
+
+    /// Waits until it has been told that a key has changed. It may hear of earlier writes first, which its copy has.
+    fn forgets(&mut self, key: &str) {
+        eventually("it hears of the write", || {
+            self.say("PING");
+            if self.values.contains_key(key) { Err("it keeps its copy") } else { Ok(()) }
+        });
+    }
+
+    /// A key's value, from its own copy if it has one.
+    fn get(&mut self, key: &str) -> String {
+        if !self.values.contains_key(key) {
+            let value = self.say(&format!("GET {key}"));
+            self.values.insert(key.to_owned(), String::from_utf8_lossy(&value.text).into_owned());
+        }
+        self.values[key].clone()
+    }
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let scripts: &[&[&str]] = &[
+        &[
+            "CLIENT GETREDIR",
+            "CLIENT TRACKINGINFO",
+            "CLIENT TRACKING",
+            "CLIENT TRACKING maybe",
+            "CLIENT CACHING YES",
+        ],
+        &[
+            "CLIENT TRACKING ON",
+            "CLIENT TRACKINGINFO",
+            "CLIENT GETREDIR",
+            "CLIENT CACHING YES",
+            "CLIENT CACHING x",
+        ],
+        &[
+            "CLIENT TRACKING ON OPTIN",
+            "CLIENT CACHING NO",
+            "CLIENT CACHING YES",
+            "CLIENT TRACKINGINFO",
+            "PING",
+        ],
+        &[
+            "CLIENT TRACKING ON OPTIN",
+            "CLIENT CACHING YES",
+            "PING",
+            "CLIENT TRACKINGINFO",
+            "CLIENT TRACKING ON OPTOUT",
+        ],
+        &["CLIENT TRACKING ON OPTOUT", "CLIENT CACHING YES", "CLIENT CACHING NO", "CLIENT TRACKINGINFO"],
+        &["CLIENT TRACKING ON BCAST PREFIX b PREFIX a NOLOOP", "CLIENT TRACKINGINFO", "CLIENT TRACKING ON"],
+        &[
+            "CLIENT TRACKING ON BCAST PREFIX a",
+            "CLIENT TRACKING ON BCAST PREFIX ab",
+            "CLIENT TRACKING ON BCAST",
+        ],
+        &[
+            "CLIENT TRACKING ON BCAST PREFIX a PREFIX ab",
+            "CLIENT TRACKING ON BCAST OPTIN",
+            "CLIENT TRACKING ON PREFIX a",
+        ],
+        &["CLIENT TRACKING ON OPTIN OPTOUT", "CLIENT TRACKING ON nope", "CLIENT TRACKING ON PREFIX"],
+        &[
+            "CLIENT TRACKING ON REDIRECT 999999",
+            "CLIENT TRACKING ON REDIRECT x",
+            "CLIENT TRACKING OFF OPTIN OPTOUT",
+        ],
+    ];
+    for lines in scripts {
+        compare(&redis, &cluster, lines);
+    }
+}
+
+#[test]
+fn a_client_hears_at_any_node_of_what_is_written_at_another() {
+    let cluster = Cluster::start(3, &["--storage", "memory"]);
+    let mut writer = Client::of_node(cluster.resp[0]);
+    writer.say("MSET {k}a 1 {k}b 1");
+    let mut reader = Caching::connect(cluster.resp[1], "");
+    assert_eq!((reader.get("{k}a"), reader.get("{k}b")), ("1".into(), "1".into()));
+    writer.say("SET {k}a 2");
+    reader.forgets("{k}a");
+    assert_eq!(reader.get("{k}a"), "2");
+    reader.say("SET {k}a 3");
+    // Its own writes count.
+    reader.forgets("{k}a");
+    writer.say("PEXPIRE {k}b 10");
+    // First it hears of the deadline, then of the end.
+    while !reader.get("{k}b").is_empty() {
+        reader.forgets("{k}b");
+    }
+    let mut prefixed = Caching::connect(cluster.resp[2], " BCAST PREFIX app:");
+    prefixed.get("app:1");
+    writer.say("SET app:1 1");
+    prefixed.forgets("app:1");
+    for client in [&mut reader, &mut prefixed] {
+        client.get("app:2");
+    }
+    writer.say("FLUSHALL");
+    reader.forgets("app:2");
+    prefixed.forgets("app:2");
+}
+
+#[test]
+fn a_client_need_not_hear_of_its_own_writes() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut writer = Client::of_node(cluster.resp[0]);
+    // This waits until no node of the first release can be there, which would not know whose command it carries out.
+    writer.say("HSET hash field 1");
+    for tracking in [" NOLOOP", " BCAST NOLOOP"] {
+        let mut reader = Caching::connect(cluster.resp[0], tracking);
+        reader.get("own");
+        reader.get("other");
+        reader.say("SET own 1");
+        writer.say("SET other 1");
+        assert_eq!(reader.told(), "other");
+        writer.say("SET own 2");
+        assert_eq!(reader.told(), "own");
+    }
+}
+
+#[test]
+fn what_a_transaction_or_a_script_reads_is_tracked() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut writer = Client::of_node(cluster.resp[0]);
+    let mut reader = Caching::connect(cluster.resp[0], " OPTIN");
+    for lines in [
+        &["CLIENT CACHING YES", "MULTI", "GET a", "PING", "EXEC"][..],
+        &["CLIENT CACHING YES", "EVAL return(redis.call('get',KEYS[1])) 1 a"],
+        &["CLIENT CACHING YES", "EVAL_RO return(redis.call('get',KEYS[1])) 1 a"],
+        &["CLIENT CACHING YES", "XREAD BLOCK 1 STREAMS b a 0 0"],
+    ] {
+        lines.iter().for_each(|line| assert!(!reader.say(line).is_error(), "{line}"));
+        reader.say("GET unseen");
+        writer.say("SET unseen 1");
+        writer.say("SET a 1");
+        assert_eq!(reader.told(), "a", "{lines:?}");
+        writer.say("DEL a");
+    }
+}
+
+#[test]
+fn a_client_of_version_2_is_told_through_another_connection() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let connect = || Client::of_node(cluster.resp[0]);
+    let (mut listener, mut reader, mut writer) = (connect(), connect(), connect());
+    let id = listener.say("CLIENT ID").replace(':', "");
+    listener.say("SUBSCRIBE __redis__:invalidate");
+    assert_eq!(reader.say(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK");
+    reader.say("GET a");
+    writer.say("SET a 1");
+    let push = listener.reply();
+    assert_eq!(push.line, b"*3\r\n");
+    assert_eq!(
+        (&push.items[1].text[..], &push.items[2].items[0].text[..]),
+        (&b"__redis__:invalidate"[..], &b"a"[..])
+    );
+    writer.say("FLUSHALL");
+    assert!(listener.reply().items[2].is_null());
+    drop(listener);
+    reader.say("HELLO 3");
+    eventually("the other connection is gone", || {
+        let info = reader.say("CLIENT TRACKINGINFO");
+        if info.contains("broken_redirect") { Ok(()) } else { Err(info) }
+    });
+    reader.say("GET a");
+    writer.say("SET a 1");
+    assert_eq!(reader.reply().items[0].text, b"tracking-redir-broken");
+}
+
+#[test]
+fn no_copy_stays_old_while_others_write_and_the_leader_is_killed() {
+    const KEYS: usize = 20;
+    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let leader = cluster.leader();
+    let others: Vec<u16> =
+        (1..=3).filter(|node| *node != leader).map(|node| cluster.resp[node - 1]).collect();
+    let is_over = AtomicBool::new(false);
+    let mut reader = Caching::connect(others[0], "");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut writer = Client::of_node(others[1]);
+            for number in 0.. {
+                writer.say(&format!("INCR key:{}", number % KEYS));
+                if is_over.load(Relaxed) {
+                    return;
+                }
+            }
+        });
+        let mut last = [0_u64; KEYS];
+        for round in 0..2_000 {
+            for (key, last) in last.iter_mut().enumerate() {
+                let value = reader.get(&format!("key:{key}")).parse().unwrap_or(*last);
+                assert!(value >= *last, "an older value has come back");
+                *last = value;
+            }
+            reader.say("PING");
+            if round == 1_000 {
+                cluster.kill(leader);
+            }
+        }
+        is_over.store(true, Relaxed);
+    });
+    let mut checker = Client::of_node(others[1]);
+    for key in (0..KEYS).map(|key| format!("key:{key}")) {
+        let value = checker.ask(command(&format!("GET {key}"))).text;
+        eventually("the copy is the newest value or gone", || {
+            reader.say("PING");
+            let copy = reader.get(&key);
+            if copy.as_bytes() == value { Ok(()) } else { Err(copy) }
+        });
+    }
+}
+
+#[test]
+fn a_node_that_hears_of_no_writes_has_its_clients_forget_everything() {
+    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let mut reader = Caching::connect(cluster.resp[0], "");
+    reader.get("a");
+    cluster.kill(2);
+    cluster.kill(3);
+    assert_eq!(reader.told(), "all");
+}

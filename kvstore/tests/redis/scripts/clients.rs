@@ -1,0 +1,198 @@
+//! What clients rely on.
+
+use kvstore_testkit::{Cluster, oracle::Reference};
+use redis::{Value, cmd, pipe};
+
+use super::wire::{ask, connect};
+
+/// Commands, each on a line, that must be answered as Redis does, byte by byte.
+const SAME_AS_REDIS: &str = r##"
+EVAL "return redis.call('set', KEYS[1], ARGV[1])" 1 a 1
+EVAL "return {redis.call('get', KEYS[1]), 1.9, false, true, {ok='fine'}, {1, {2}}}" 1 a
+EVAL "return redis.call('get', 'missing')" 0
+EVAL "return {KEYS[2], ARGV[2], #KEYS, #ARGV}" 2 a b x y z
+EVAL "redis.setresp(3) return {redis.call('get', 'missing'), true, {double=1.5}, {map={a=1}}}" 0
+EVAL "return redis.call('nosuch')" 0
+EVAL "return redis.pcall('nosuch')" 0
+EVAL "return redis.call('get')" 0
+EVAL "return redis.call('multi')" 0
+EVAL "return redis.call('EVAL', 'return 1', 0)" 0
+EVAL "return redis.call()" 0
+EVAL "return redis.call('ping')" 0
+EVAL "return redis.call('ping', 'x')" 0
+EVAL "return redis.call('echo', 5)" 0
+EVAL "return #redis.call('time')" 0
+EVAL "return redis.call('time', 1)" 0
+EVAL "redis.call('set', KEYS[1], 'text') return redis.call('incr', KEYS[1])" 1 a
+EVAL "local r = redis.pcall('incr', KEYS[1]) return r.err" 1 a
+EVAL "return redis.error_reply('MY error')" 0
+EVAL "return {err='short'}" 0
+EVAL "error('thrown')" 0
+EVAL "error({err='TABLE thrown'})" 0
+EVAL "return nosuch" 0
+EVAL "return +" 0
+EVAL "return 1" -1
+EVAL "return 1" x
+EVAL "return 1" 2 a
+EVAL "return 1"
+EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db x
+EVALSHA ffffffffffffffffffffffffffffffffffffffff 0
+EVALSHA short 0
+SCRIPT LOAD "return 1"
+EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0
+EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db x
+SCRIPT LOAD "return +"
+SCRIPT EXISTS
+SCRIPT NOSUCH
+SCRIPT KILL
+SCRIPT DEBUG NO
+SCRIPT DEBUG MAYBE
+SCRIPT FLUSH LATER
+SCRIPT FLUSH ASYNC
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db
+SCRIPT FLUSH
+FLUSHALL
+EVAL "return redis.call('keys', ARGV[1])" 0 *
+EVAL "return redis.call('set', 'k1', 1)" 0
+EVAL "return redis.call('keys', 'k?')" 0
+EVAL "return redis.call('scan', 0, 'match', 'k*', 'count', 100)" 0
+EVAL "return redis.call('scan', 0, 'match', 'x*', 'count', 100)" 0
+EVAL "return redis.call('scan', 'x')" 0
+EVAL "return redis.call('scan', 0, 'match')" 0
+EVAL "return redis.call('scan')" 0
+EVAL "return redis.call('del', unpack(redis.call('keys', '*')))" 0
+SET a 1
+EVAL_RO "return redis.call('get', KEYS[1])" 1 a
+EVAL_RO "return redis.call('set', KEYS[1], 1)" 1 a
+EVAL_RO "return redis.pcall('set', KEYS[1], 1)" 1 a
+EVAL "#!lua flags=no-writes
+return redis.call('set', KEYS[1], 1)" 1 a
+EVAL "#!lua flags=nosuch
+return 1" 0
+EVAL "#!python
+return 1" 0
+MULTI
+EVAL "return redis.call('set', KEYS[1], 5)" 1 a
+EVAL "return redis.call('incr', KEYS[1])" 1 a
+EVAL "return redis.call('nosuch')" 0
+EVAL "return 1"
+EXEC
+MULTI
+EVAL "return redis.call('set', KEYS[1], 5)" 1 a
+EVAL "return redis.call('incr', KEYS[1])" 1 a
+EVAL "return redis.call('nosuch')" 0
+EVALSHA ffffffffffffffffffffffffffffffffffffffff 0
+GET a
+EXEC
+"##;
+
+/// The same for a client who may not do everything.
+const SAME_FOR_BOB: &str = r#"
+ACL SETUSER bob on >pw ~app:* %R~shared:* +@all -@dangerous -incr
+SET shared:1 5
+AUTH bob pw
+EVAL "return redis.call('set', 'app:1', 1)" 0
+EVAL "return redis.call('set', 'other', 1)" 0
+EVAL "return redis.pcall('set', 'shared:1', 1)" 0
+EVAL "return redis.call('get', 'shared:1')" 0
+EVAL "return redis.call('incr', 'app:1')" 0
+EVAL "return redis.pcall('keys', '*')" 0
+EVAL "return redis.call('flushall')" 0
+EVAL "return redis.call('nosuch')" 0
+EVAL_RO "return redis.call('get', 'other')" 0
+MULTI
+EVAL "return redis.call('set', 'other', 1)" 0
+EVAL "return redis.call('mget', 'app:1', 'shared:1')" 0
+EXEC
+"#;
+
+/// One command for each line; a line that does not begin with a command belongs to the one before.
+fn commands(text: &str) -> Vec<String> {
+    let mut commands: Vec<String> = Vec::new();
+    for line in text.trim().lines() {
+        match commands.last_mut() {
+            Some(last) if last.matches('"').count() % 2 == 1 => *last = format!("{last}\n{line}"),
+            _ => commands.push(line.to_owned()),
+        }
+    }
+    commands
+}
+
+#[test]
+fn scripts_are_answered_as_redis_answers_them() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    for version in ["2", "3"] {
+        let Some(mut redis) = Reference::start() else { return };
+        redis.line.call(&[b"HELLO", version.as_bytes()]);
+        let mut ours = connect(&cluster, 1, version);
+        ask(&mut ours, "FLUSHALL");
+        for command in [commands(SAME_AS_REDIS), commands(SAME_FOR_BOB)].concat() {
+            assert_eq!(
+                ask(&mut ours, &command),
+                ask(&mut redis.line, &command),
+                "{command} in version {version}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_script_works_on_the_keys_of_its_group() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4"]);
+    let mut client = cluster.connect(2);
+    let both = "redis.call('set', KEYS[1], ARGV[1]) redis.call('set', KEYS[1] .. ':copy', ARGV[1])
+        return redis.call('mget', KEYS[1], KEYS[1] .. ':copy')";
+    for key in ["{a}", "{b}", "{c}", "{d}", "{e}"] {
+        let values: Vec<i64> =
+            cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query(&mut client).expect("keys with one tag");
+        assert_eq!(values, [7, 7]);
+    }
+    // Without the tag some of the copies belong to others.
+    let told: Vec<_> = (0..20)
+        .filter_map(|key| cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query::<Value>(&mut client).err())
+        .collect();
+    assert!(!told.is_empty());
+    assert!(told.iter().all(|error| error.to_string().contains("one hash tag")), "{told:?}");
+
+    for script in ["return redis.call('keys', '*')", "return redis.call('flushall')"] {
+        let told = cmd("EVAL").arg(script).arg(0).query::<Value>(&mut client).unwrap_err();
+        assert!(told.to_string().contains("about all keys"), "{told}");
+    }
+
+    // What is loaded is there for all keys, and on all nodes.
+    let script = "return redis.call('incrby', KEYS[1], ARGV[1])";
+    let sha: String = cmd("SCRIPT").arg("LOAD").arg(script).query(&mut client).unwrap();
+    for key in 0..20 {
+        let node = key % 3 + 1;
+        let key = format!("n{key}");
+        let sum: i64 =
+            cmd("EVALSHA").arg(&sha).arg(1).arg(key).arg(3).query(&mut cluster.connect(node)).unwrap();
+        assert_eq!(sum, 3);
+    }
+    let exists: Vec<bool> = cmd("SCRIPT").arg("EXISTS").arg(&sha).arg("no").query(&mut client).unwrap();
+    assert_eq!(exists, [true, false]);
+
+    // In pipelines and transactions too, and read without an entry.
+    let mut pipeline = pipe();
+    for _ in 0..100 {
+        pipeline.cmd("EVALSHA").arg(&sha).arg(1).arg("n0").arg(1);
+    }
+    let sums: Vec<i64> = pipeline.query(&mut client).unwrap();
+    assert_eq!(sums, (4..104).collect::<Vec<i64>>());
+    let (sum, read): (i64, i64) = pipe()
+        .atomic()
+        .cmd("EVALSHA")
+        .arg(&sha)
+        .arg(1)
+        .arg("n0")
+        .arg(1)
+        .cmd("EVAL_RO")
+        .arg("return redis.call('get', KEYS[1])")
+        .arg(1)
+        .arg("n0")
+        .query(&mut client)
+        .unwrap();
+    assert_eq!((sum, read), (104, 104));
+}

@@ -1,0 +1,69 @@
+//! Scripts that would hang, crash or fill a node: each is answered, nothing of it happens, and the node goes on.
+
+use std::time::Duration;
+
+use kvstore_testkit::Cluster;
+use redis::{ErrorKind, Value, cmd};
+
+/// What each is refused for.
+const HOSTILE: &[(&str, &str)] = &[
+    ("while true do end", "too many steps"),
+    ("while true do pcall(error) end", "too many steps"),
+    ("while true do redis.pcall('set', KEYS[1], 'lost') end", "too many steps"),
+    ("while true do redis.call('keys', '*') end", "too many steps"),
+    ("while true do redis.call('scan', 0, 'match', 'nothing') end", "too many steps"),
+    ("while true do redis.call('flushall') end", "too many steps"),
+    ("local function f() return f() end return f()", "too many steps"),
+    ("local function f() return 1 + f() end return f()", "stack overflow"),
+    ("return redis.call('set', ('x'):rep(2 ^ 24 + 1), '')", "exceeds maximum allowed size"),
+    ("return ('x'):rep(1e9)", "too much memory"),
+    ("local t = {} for i = 1, 1e9 do t[i] = i end", "too m"),
+    ("local s = 'x' while true do s = s .. s end", "too much memory"),
+    ("return (('a'):rep(160)):find('a-a-a-a-a-a-a-a-b')", "too many steps"),
+    ("return (('a'):rep(99999)):gsub('a?', ('x'):rep(9999))", "too m"),
+    ("local s = ('x'):rep(1e6) local t = {} for i = 1, 100 do t[i] = s end return t", "too m"),
+    ("return cjson.decode(('['):rep(1e6))", "nest"),
+    ("return string.format('%99999d', 1)", "invalid"),
+    ("return {pcall(string.rep, 'x', -1), unpack({}, 1, 1e7)}", "unpack"),
+    ("for i = 1, 1000 do redis.call('setrange', KEYS[1], 16000000, 'x') end", "too many steps"),
+    (
+        "redis.call('setrange', KEYS[1], 16000000, 'x') for i = 1, 99 do redis.call('get', KEYS[1]) end",
+        "too m",
+    ),
+    (
+        "local co = coroutine.wrap(function() while true do coroutine.yield() end end) while true do co() end",
+        "too many steps",
+    ),
+];
+
+#[test]
+fn hostile_scripts_are_refused_and_the_node_goes_on() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    // Far more than any takes: a script that hangs takes for ever.
+    client.set_read_timeout(Some(Duration::from_mins(2))).expect("a timeout");
+    let mut other = cluster.connect(1);
+    let _: () = cmd("SET").arg("k").arg("kept").query(&mut client).unwrap();
+    for (script, why) in HOSTILE {
+        let told = cmd("EVAL").arg(script).arg(1).arg("k").query::<Value>(&mut client);
+        let told = match told {
+            Err(error) if error.kind() != ErrorKind::Io => error.to_string(),
+            told => panic!("{script}: {told:?}"),
+        };
+        assert!(told.contains(why), "{script}: {told}");
+        let value: String = cmd("GET").arg("k").query(&mut other).expect("the node goes on");
+        assert_eq!(value, "kept", "{script}");
+    }
+
+    // All scripts of a transaction share what one may take.
+    let loops = "for i = 1, 3e5 do local x = i end return redis.call('incr', KEYS[1])";
+    cmd("MULTI").exec(&mut client).unwrap();
+    for _ in 0..50 {
+        cmd("EVAL").arg(loops).arg(1).arg("n").exec(&mut client).unwrap();
+    }
+    let told = cmd("EXEC").query::<Value>(&mut client);
+    let told = told.map_err(|error| error.to_string());
+    assert!(told.as_ref().is_err_and(|error| error.contains("takes too long")), "{told:?}");
+    let count: Option<i64> = cmd("GET").arg("n").query(&mut other).unwrap();
+    assert_eq!(count, None, "nothing of it has happened");
+}

@@ -1,0 +1,132 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, as clients use them.
+
+use kvstore_testkit::Cluster;
+use redis::{Connection, Value, cmd, pipe};
+
+fn ask(client: &mut Connection, command: &str) -> Value {
+    let mut words = command.split(' ');
+    let mut asked = cmd(words.next().unwrap());
+    words.for_each(|word| {
+        asked.arg(word);
+    });
+    asked.query(client).unwrap_or_else(|error| Value::SimpleString(format!("error: {error}")))
+}
+
+fn told(client: &mut Connection, command: &str) -> String {
+    format!("{:?}", ask(client, command))
+}
+
+#[test]
+fn a_transaction_happens_as_a_whole_or_not_at_all() {
+    let cluster = Cluster::start(3, &["--storage", "memory"]);
+    let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
+
+    let (count, missing, pong, set): (i64, Option<String>, String, String) = pipe()
+        .atomic()
+        .cmd("INCR")
+        .arg("n")
+        .cmd("GET")
+        .arg("missing")
+        .cmd("PING")
+        .cmd("SET")
+        .arg("a")
+        .arg("1")
+        .query(&mut client)
+        .unwrap();
+    assert_eq!((count, missing, pong.as_str(), set.as_str()), (1, None, "PONG", "OK"));
+
+    // What cannot be queued spoils all of it; what fails when it is carried out nothing else.
+    for command in ["MULTI", "INCR n"] {
+        ask(&mut client, command);
+    }
+    assert!(told(&mut client, "NOSUCH").contains("unknown command"));
+    assert!(told(&mut client, "EXEC").to_uppercase().contains("EXECABORT"));
+    assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"1".into()));
+    for command in ["SET text abc", "MULTI", "INCR text", "INCR n"] {
+        ask(&mut client, command);
+    }
+    let outcome = told(&mut client, "EXEC");
+    assert!(outcome.contains("not an integer") || outcome.contains("ServerError"), "{outcome}");
+    assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"2".into()));
+
+    // Another client's write in between, and none.
+    for (between, expected) in [(true, "2"), (false, "7")] {
+        ask(&mut client, "WATCH n");
+        if between {
+            ask(&mut other, "SET n 2");
+        }
+        for command in ["MULTI", "SET n 7"] {
+            ask(&mut client, command);
+        }
+        assert_eq!(ask(&mut client, "EXEC") == Value::Nil, between);
+        assert_eq!(ask(&mut other, "GET n"), Value::BulkString(expected.into()));
+    }
+    for command in ["WATCH n", "UNWATCH", "SET n 8", "MULTI", "SET n 9", "DISCARD"] {
+        ask(&mut client, command);
+    }
+    assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"8".into()));
+
+    // An EXEC too many keeps what is watched.
+    ask(&mut client, "WATCH n");
+    assert!(told(&mut client, "EXEC").contains("EXEC without MULTI"));
+    ask(&mut other, "SET n 1");
+    for command in ["MULTI", "SET n 2"] {
+        ask(&mut client, command);
+    }
+    assert_eq!(ask(&mut client, "EXEC"), Value::Nil);
+}
+
+#[test]
+fn a_connection_works_in_the_database_that_it_has_selected() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "2"]);
+    let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
+    let bulk = |text: &str| Value::BulkString(text.into());
+    for (command, expected) in [
+        ("SET k zero", Value::Okay),
+        ("SELECT 2", Value::Okay),
+        ("GET k", Value::Nil),
+        ("SET k two", Value::Okay),
+        ("WATCH k", Value::Okay),
+        ("MULTI", Value::Okay),
+    ] {
+        assert_eq!(ask(&mut client, command), expected, "{command}");
+    }
+    // What it watches is the key of database 2, and what it selects counts for what is queued behind.
+    ask(&mut other, "SET k else");
+    for command in ["GET k", "SELECT 0", "GET k", "SET n 1"] {
+        ask(&mut client, command);
+    }
+    let done = Value::Array(vec![bulk("two"), Value::Okay, bulk("else"), Value::Okay]);
+    assert_eq!(ask(&mut client, "EXEC"), done);
+    assert_eq!(ask(&mut client, "GET n"), bulk("1"));
+    for (command, expected) in [
+        ("DBSIZE", Value::Int(2)),
+        ("MOVE n 5", Value::Int(1)),
+        ("SWAPDB 2 5", Value::Okay),
+        ("SELECT 5", Value::Okay),
+        ("KEYS *", Value::Array(vec![bulk("k")])),
+        ("FLUSHDB", Value::Okay),
+        ("DBSIZE", Value::Int(0)),
+        ("SELECT 2", Value::Okay),
+        ("GET n", bulk("1")),
+        ("FLUSHALL", Value::Okay),
+    ] {
+        assert_eq!(ask(&mut client, command), expected, "{command}");
+    }
+    assert_eq!(ask(&mut other, "DBSIZE"), Value::Int(0));
+    // A URL names a database too.
+    let url = format!("redis://127.0.0.1:{}/7", cluster.resp[0]);
+    let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
+    assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
+    assert!(told(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
+}
+
+#[test]
+fn a_connection_may_watch_and_unwatch_for_ever() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    let watch = format!("WATCH {}", "k".repeat(1 << 20));
+    for _ in 0..20 {
+        assert_eq!([ask(&mut client, &watch), ask(&mut client, "UNWATCH")], [Value::Okay, Value::Okay]);
+    }
+}

@@ -1,0 +1,207 @@
+//! Entries leave to a quorum at once; the other peers are sent their copies a little later, many at once.
+
+use std::time::Duration;
+
+use paxos::{
+    Change, NodeId,
+    core::{Config, Message},
+    testing::sim::{Ending, Letter, Rig},
+};
+
+use crate::scenarios::happened;
+
+/// How long copies may wait: longer than anything else that happens without a heartbeat.
+const DELAY: u64 = 20;
+/// How long the votes of those who were asked first may take.
+const VOTE_DELAY: u64 = 5;
+
+fn led_by(leader: u64, nodes: u64) -> Rig {
+    led_by_with(leader, nodes, |_| {})
+}
+
+fn led_by_with(leader: u64, nodes: u64, change: impl FnOnce(&mut Config)) -> Rig {
+    let mut config = Config {
+        max_copy_delay: Duration::from_millis(DELAY),
+        max_vote_delay: Duration::from_millis(VOTE_DELAY),
+        pin_storages: false,
+        ..Config::default()
+    };
+    change(&mut config);
+    let mut rig = Rig::copying(nodes, config);
+    rig.elect(leader);
+    // Everybody has answered a heartbeat, so it is known who is quick.
+    rig.pass(150);
+    rig
+}
+
+fn entries_for(node: u64) -> impl Fn(&Letter) -> bool {
+    move |letter| letter.to == node && matches!(letter.message, Message::Accept { .. })
+}
+
+/// Who of 2 and 3 is sent entries at once, and who is left out.
+fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
+    let token = rig.propose(1, b"first");
+    let to_2 = rig.take(entries_for(2));
+    let to_3 = rig.take(entries_for(3));
+    assert_eq!(to_2.len() + to_3.len(), 1, "{}", rig.transcript());
+    let found = if to_2.is_empty() { (3, 2) } else { (2, 3) };
+    for letter in to_2.into_iter().chain(to_3) {
+        rig.deliver(letter);
+    }
+    rig.settle();
+    assert!(happened(rig, token), "a quorum has it");
+    found
+}
+
+#[test]
+fn who_is_left_out_gets_many_entries_in_one_message() {
+    let mut rig = led_by(1, 3);
+    let (_, left_out) = prompt_and_left_out(&mut rig);
+    for _ in 0..9 {
+        let token = rig.propose(1, b"next");
+        rig.settle();
+        assert!(happened(&rig, token));
+    }
+    assert_eq!(rig.applied(left_out), Vec::<&str>::new());
+    rig.pass(VOTE_DELAY + 1);
+    assert_eq!(rig.applied(left_out), Vec::<&str>::new(), "all is chosen: no hurry");
+    let before = rig.transcript().lines().count();
+    rig.pass(DELAY + 1);
+    assert_eq!(rig.applied(left_out).len(), 10);
+    let later: Vec<&str> = rig.transcript().lines().skip(before).collect();
+    let copies = later.iter().filter(|line| line.contains(&format!("n{left_out} <- n1 accept")));
+    assert_eq!(copies.count(), 1, "{later:#?}");
+}
+
+#[test]
+fn copies_wait_only_as_long_as_their_receiver_has_room_for_them() {
+    let mut rig = led_by_with(1, 3, |config| config.max_window_entries = 4);
+    let (_, left_out) = prompt_and_left_out(&mut rig);
+    for _ in 0..29 {
+        let token = rig.propose(1, b"next");
+        rig.settle();
+        assert!(happened(&rig, token));
+    }
+    rig.pass(DELAY + 1);
+    assert_eq!(rig.applied(left_out).len(), 30);
+    assert!(!rig.transcript().contains(" learn "), "{}", rig.transcript());
+}
+
+#[test]
+fn a_voter_that_was_counted_on_and_is_silent_delays_an_entry_once() {
+    let mut rig = led_by(1, 3);
+    let (prompt, left_out) = prompt_and_left_out(&mut rig);
+    rig.cut(1, prompt);
+    let token = rig.propose(1, b"late");
+    rig.settle();
+    assert!(!happened(&rig, token), "it went to {prompt} only");
+    rig.pass(VOTE_DELAY + 1);
+    assert!(happened(&rig, token), "with the vote of {left_out}");
+    let token = rig.propose(1, b"at once");
+    rig.settle();
+    assert!(happened(&rig, token), "{left_out} has acknowledged more by now");
+}
+
+#[test]
+fn a_voter_whose_disk_was_slow_is_not_counted_on_again_when_it_has_caught_up() {
+    let mut rig = led_by(1, 3);
+    let (prompt, left_out) = prompt_and_left_out(&mut rig);
+    rig.hold_disk(prompt);
+    let token = rig.propose(1, b"late");
+    rig.pass(VOTE_DELAY + 1);
+    assert!(happened(&rig, token), "with the vote of {left_out}");
+    rig.release_disk(prompt);
+    rig.pass(DELAY + 1);
+    assert_eq!(prompt_and_left_out(&mut rig), (left_out, prompt));
+}
+
+#[test]
+fn a_voter_whose_disk_was_slow_is_counted_on_again_when_it_has_been_quick_for_a_while() {
+    let mut rig = led_by(1, 3);
+    let (prompt, _) = prompt_and_left_out(&mut rig);
+    rig.hold_disk(prompt);
+    rig.propose(1, b"late");
+    rig.pass(VOTE_DELAY + 1);
+    rig.release_disk(prompt);
+    rig.pass(DELAY + 1);
+    // What it does quickly now are its copies.
+    let is_counted_on = |rig: &mut Rig| {
+        let found = prompt_and_left_out(rig).0 == prompt;
+        rig.pass(DELAY + 1);
+        found
+    };
+    assert!(!is_counted_on(&mut rig), "at first it is not");
+    assert!((0..200).any(|_| is_counted_on(&mut rig)), "but it is in the end");
+}
+
+#[test]
+fn whoever_has_users_that_wait_is_sent_entries_at_once() {
+    let mut rig = led_by(1, 3);
+    let (_, left_out) = prompt_and_left_out(&mut rig);
+    let token = rig.propose(left_out, b"forwarded");
+    rig.settle();
+    assert!(happened(&rig, token));
+    let (_, left_out) = prompt_and_left_out(&mut rig);
+    let read = rig.read(left_out);
+    rig.settle();
+    assert!(matches!(rig.ending(read), Some(Ending::Read(_))));
+}
+
+#[test]
+fn a_leader_whose_disk_is_slow_is_not_counted_on() {
+    let mut rig = led_by(1, 3);
+    rig.hold_disk(1);
+    let token = rig.propose(1, b"late");
+    rig.settle();
+    assert!(!happened(&rig, token), "one voter has it on its disk");
+    rig.pass(VOTE_DELAY + 1);
+    assert!(happened(&rig, token), "the two others have it");
+    let token = rig.propose(1, b"at once");
+    rig.settle();
+    assert!(happened(&rig, token), "both were asked at once");
+}
+
+#[test]
+fn the_successor_of_a_leader_that_left_it_out_adopts_what_was_chosen() {
+    let mut rig = led_by(1, 3);
+    let (_, left_out) = prompt_and_left_out(&mut rig);
+    rig.crash(1);
+    rig.take(|_| true);
+    rig.elect(left_out);
+    assert_eq!(rig.applied(left_out), ["first"]);
+    assert_eq!(rig.status(left_out).leader.map(|ballot| ballot.node), Some(NodeId(left_out)));
+}
+
+#[test]
+fn everybody_hears_at_once_that_the_members_have_changed() {
+    let mut rig = led_by(1, 3);
+    prompt_and_left_out(&mut rig);
+    let address = String::from("elsewhere");
+    let node = NodeId(1);
+    rig.change(1, &[Change::SetAddress { node, address }], false);
+    rig.settle();
+    let version = rig.status(1).membership.version;
+    for node in [2, 3] {
+        assert_eq!(rig.status(node).membership.version, version);
+    }
+}
+
+/// All that a node leads counts on the same voters.
+#[test]
+fn the_next_nodes_after_the_leader_are_asked_first() {
+    for (leader, nodes, next) in
+        [(1, 3, vec![2]), (2, 3, vec![3]), (3, 3, vec![1]), (1, 5, vec![2, 3]), (4, 5, vec![1, 5])]
+    {
+        let mut rig = led_by(leader, nodes);
+        let token = rig.propose(leader, b"first");
+        let letters = rig.take(|letter| matches!(letter.message, Message::Accept { .. }));
+        let mut asked: Vec<u64> = letters.iter().map(|letter| letter.to).collect();
+        asked.sort_unstable();
+        assert_eq!(asked, next, "{leader} of {nodes} leads");
+        for letter in letters {
+            rig.deliver(letter);
+        }
+        rig.settle();
+        assert!(happened(&rig, token));
+    }
+}

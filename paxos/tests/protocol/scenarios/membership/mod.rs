@@ -1,0 +1,55 @@
+//! Directed scenarios of membership changes, of lost disks and of nodes that join, played by hand on the protocol core.
+//!
+//! The [`Rig`] checks the safety invariants on every write and every message; a violation fails the test with the
+//! transcript.
+
+mod changing;
+mod joining;
+mod moving;
+mod refusing;
+mod safety;
+
+use std::time::Duration;
+
+use paxos::{
+    Ballot, Change, ChangeRejection, NodeId,
+    core::{Config, Lease, Message, Phase, Standing, Token},
+    testing::sim::{Ending, Letter, Rig},
+};
+
+use crate::scenarios::{changed, happened, is_accept, is_accepted, led_by, remove};
+
+/// Leaders record disks, and admit new ones.
+fn tended(leader: u64, nodes: u64) -> Rig {
+    let mut rig = Rig::tending(nodes, Config::default());
+    rig.elect(leader);
+    rig.pass(1_000);
+    rig
+}
+
+fn add(node: u64) -> Change {
+    Change::AddLearner { node: NodeId(node), address: format!("n{node}") }
+}
+
+fn add_at(node: u64, address: &str) -> Change {
+    Change::AddLearner { node: NodeId(node), address: address.into() }
+}
+
+fn promote(node: u64) -> Change {
+    Change::Promote { node: NodeId(node) }
+}
+
+fn refusal(rig: &Rig, token: Token) -> Option<ChangeRejection> {
+    match rig.ending(token) {
+        Some(Ending::Refused(why)) => Some(why),
+        _ => None,
+    }
+}
+
+fn voters(rig: &Rig) -> Vec<u64> {
+    rig.membership().voters().map(|node| node.0).collect()
+}
+
+fn is_drain(letter: &Letter) -> bool {
+    matches!(letter.message, Message::Drain { .. } | Message::Drained { .. })
+}
