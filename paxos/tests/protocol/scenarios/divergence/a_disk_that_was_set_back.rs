@@ -141,7 +141,7 @@ fn is_not_one_whose_heartbeats_overtake_each_other() {
     }
     rig.pass(500);
     assert_eq!(rig.alarms(), []);
-    assert_eq!(quarantined(&rig, 3), []);
+    assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn is_not_that_of_a_learner_which_may_forget_all() {
     rig.restart(3);
     rig.pass(1_000);
     assert_eq!(rig.alarms(), []);
-    assert_eq!(quarantined(&rig, 3), []);
+    assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     rig.change(1, &[Change::Promote { node }], false);
     rig.pass(500);
     for letter in late {
@@ -183,7 +183,7 @@ fn is_not_one_that_lost_only_what_was_never_acknowledged() {
     rig.release_disk(3);
     rig.restart(3);
     rig.pass(1_000);
-    assert_eq!(quarantined(&rig, 3), []);
+    assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     assert_eq!(rig.applied(3), rig.applied(1));
     assert_eq!(rig.alarms(), []);
 }
@@ -196,6 +196,6 @@ fn is_forgiven_when_it_is_replaced() {
     rig.lose_disk(3);
     rig.restart(3);
     rig.pass(3_000);
-    assert_eq!(quarantined(&rig, 3), []);
+    assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     assert_eq!(rig.applied(3), rig.applied(1));
 }

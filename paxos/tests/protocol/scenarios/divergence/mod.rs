@@ -94,7 +94,7 @@ fn without_a_majority_there_is_an_alarm_and_nobody_is_quarantined() {
     let slot = last(&mut rig);
     altered_in(&mut rig, 2, slot);
     rig.pass(500);
-    assert_eq!(quarantined(&rig, 2), []);
+    assert_eq!(quarantined(&rig, 2), Vec::<u64>::new());
     assert_eq!(complain(&rig), [1, 2]);
     rig.propose(2, b"d");
     rig.pass(3_000);
@@ -157,7 +157,7 @@ fn with_an_empty_disk_it_is_admitted_anew() {
     rig.lose_disk(3);
     rig.restart(3);
     rig.pass(3_000);
-    assert_eq!(quarantined(&rig, 3), []);
+    assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     assert_eq!(rig.applied(3), rig.applied(1));
     rig.crash(2);
     // It votes again.
