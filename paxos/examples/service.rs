@@ -307,11 +307,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("node {} serves http://{}", options.node, options.http);
 
     let mut membership = group.membership();
+    let mut halted = None;
     tokio::select! {
         () = asked_to_stop() => println!("stops"),
         _ = membership.wait_for(|now| now.removed.contains(&options.node)) => println!("has left the cluster"),
-        // The disk has failed, as a rule. Nothing is answered any more: end, so that somebody notices.
-        why = node.halted() => eprintln!("halted: {why}"),
+        // The disk or the state machine has failed. Exit with an error, so that a supervisor notices.
+        why = group.wait_halted() => halted = Some(why),
     }
     // First the clients get their answers, then another node leads, then the files are closed.
     drop(stop);
@@ -319,7 +320,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         eprintln!("some clients are still connected");
     }
     let node = Arc::into_inner(node).ok_or("a request is still being answered")?;
-    Ok(node.shutdown().await?)
+    let stopped = node.shutdown().await;
+    match halted {
+        Some(why) => Err(format!("halted: {why}").into()),
+        None => Ok(stopped?),
+    }
 }
 
 /// Ctrl-C, or the signal that service managers and containers send.

@@ -82,7 +82,7 @@ pub enum ReadError {
     /// reads.
     #[error("this node has left the group; use another one")]
     Left,
-    /// The state machine panicked while it answered; its state is as it was.
+    /// The query returned an error or panicked. The state is unchanged.
     #[error("the state machine could not answer: {0}")]
     Failed(String),
     /// The node is stopping or has halted.

@@ -40,6 +40,7 @@
 //! - A snapshot that lacks a machine, or holds one that the router does not know, is refused with the reason.
 
 mod group;
+mod reader;
 mod snapshot;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -55,10 +56,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::group::RoutedGroup;
-use self::snapshot::Frozen;
+use self::{reader::Readers, snapshot::Frozen};
 use crate::{
     error::{ProposeError, ReadError},
-    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{
+        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
+        StateMachine,
+    },
     types::Slot,
     varint,
 };
@@ -154,6 +158,8 @@ struct Routed {
     machine: Box<dyn StateMachine>,
     /// Its snapshot when it was empty, if a snapshot without it means just that.
     empty: Option<Vec<u8>>,
+    /// Older versions of the router lack this machine.
+    is_added: bool,
     commands: Vec<ApplyCommand>,
     /// Which replies of the run are its own.
     indexes: Vec<usize>,
@@ -206,7 +212,9 @@ impl Router {
         let is_empty = machine.applied() == Slot::ZERO;
         let written = machine.snapshot().map(|source| source.write_to(&mut empty).is_ok());
         let empty = (is_empty && written == Ok(true)).then_some(empty);
-        self.with(id, Box::new(machine), empty)
+        let mut router = self.with(id, Box::new(machine), empty);
+        router.machines.entry(id).and_modify(|routed| routed.is_added = true);
+        router
     }
 
     /// Says that an id belonged to a machine that is gone: its part of a snapshot is skipped.
@@ -223,8 +231,14 @@ impl Router {
 
     fn with(mut self, id: MachineId, machine: Box<dyn StateMachine>, empty: Option<Vec<u8>>) -> Self {
         assert!(!self.retired.contains(&id), "machine {id} is retired and in use");
-        let routed =
-            Routed { machine, empty, commands: Vec::new(), indexes: Vec::new(), replies: Vec::new() };
+        let routed = Routed {
+            machine,
+            empty,
+            is_added: false,
+            commands: Vec::new(),
+            indexes: Vec::new(),
+            replies: Vec::new(),
+        };
         assert!(self.machines.insert(id, routed).is_none(), "two machines have the id {id}");
         let applied = self.machines.values().map(|routed| routed.machine.applied()).min();
         self.applied = applied.unwrap_or_default();
@@ -360,6 +374,21 @@ impl StateMachine for Router {
         }
     }
 
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        let (id, payload) = split(&query);
+        match id.and_then(|id| self.machines.get(&id)) {
+            Some(routed) => Ok(routed_reply(&routed.machine.try_query(payload)?)),
+            None => Ok(not_routed(id)),
+        }
+    }
+
+    /// Serves the reads that address a single machine, if that machine has a reader.
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        let readers = self.machines.iter().filter_map(|(id, routed)| Some((*id, routed.machine.reader()?)));
+        let readers = Readers(readers.collect());
+        if readers.0.is_empty() { None } else { Some(Arc::new(readers)) }
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         let reaches = self.reaches();
         if reaches != self.applied {
@@ -386,9 +415,36 @@ impl StateMachine for Router {
         if self.reaches() != self.applied {
             return None;
         }
-        self.machines.iter().try_fold(0, |digest: u64, (id, routed)| {
-            let machine = routed.machine.digest()?.rotate_left(17) ^ u64::from(id.0);
-            Some((digest.rotate_left(23) ^ machine).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        let mut machines = self.machines.iter();
+        machines.try_fold(0, |digest, (id, routed)| Some(add_digest(digest, *id, routed.machine.digest()?)))
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        if self.reaches() != self.applied {
+            return None;
+        }
+        let frozen = self.machines.iter().map(|(id, routed)| Some((*id, routed.machine.freeze_digest()?)));
+        Some(Box::new(FrozenDigests(frozen.collect::<Option<_>>()?)))
+    }
+
+    /// If the digests of all machines are stable, and none is being added or retired: versions of a router
+    /// with different machines have different digests.
+    fn digest_is_stable(&self) -> bool {
+        self.retired.is_empty()
+            && self.machines.values().all(|routed| !routed.is_added && routed.machine.digest_is_stable())
+    }
+}
+
+const fn add_digest(digest: u64, id: MachineId, machine: u64) -> u64 {
+    (digest.rotate_left(23) ^ machine.rotate_left(17) ^ id.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+struct FrozenDigests(Vec<(MachineId, Box<dyn DigestSource>)>);
+
+impl DigestSource for FrozenDigests {
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        self.0.into_iter().try_fold(0, |digest, (id, source)| {
+            Ok(add_digest(digest, id, source.compute(cancelled).map_err(|error| error.of(id))?))
         })
     }
 }

@@ -1,6 +1,6 @@
 //! The `StateMachine` trait: the service that is replicated.
 
-use alloc::{boxed::Box, string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -48,6 +48,61 @@ pub trait SnapshotSource: Send {
     fn write_to(self: Box<Self>, to: &mut dyn std::io::Write) -> std::io::Result<()>;
 }
 
+/// A query failed. The state is unchanged and the group continues; the caller gets
+/// [`ReadError::Failed`](crate::ReadError::Failed) with this text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("query failed: {0}")]
+pub struct QueryError(pub String);
+
+impl QueryError {
+    /// An error with this text.
+    pub fn new(why: impl Into<String>) -> Self {
+        Self(why.into())
+    }
+}
+
+/// Answers queries on blocking threads, in parallel with each other and with
+/// [`apply`](StateMachine::apply): a pool of read-only connections, for example. See [`StateMachine::reader`].
+pub trait ParallelReader: Send + Sync {
+    /// Opens a consistent view of the state, such as a read transaction. It must include every `apply` that
+    /// has returned, and no partly applied command. A view serves one `Group::query` or `Group::query_all`.
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError>;
+
+    /// How many views may be open at once. Further reads wait without occupying a thread. Asked once.
+    fn max_views(&self) -> usize {
+        8
+    }
+
+    /// Whether one view can answer these queries; if not, they go to [`StateMachine::try_query`]. Called on
+    /// the group's thread, so it must not block.
+    fn accepts(&self, queries: &[Bytes]) -> bool {
+        let _ = queries;
+        true
+    }
+}
+
+/// A consistent view of the state, opened by [`ParallelReader::view`].
+pub trait ReadView {
+    /// Answers a query as [`StateMachine::try_query`] would in the state that this view shows.
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError>;
+}
+
+/// A frozen state whose digest is computed while the machine continues to apply. See
+/// [`StateMachine::freeze_digest`].
+pub trait DigestSource: Send {
+    /// Computes the digest, on a thread where it may block. A long computation should poll `cancelled` and
+    /// return an error once it is true: shutdown and [`restore`](StateMachine::restore) wait for this call.
+    /// An error only skips one comparison.
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError>;
+}
+
+/// A digest that is already known.
+impl DigestSource for u64 {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(*self)
+    }
+}
+
 /// A service. Deterministic: the same commands in the same order give the same state and the same replies on every
 /// replica, however they are grouped into runs. So `apply` must not look at clocks, randomness, addresses, the order of
 /// a hash map, or where a run begins. `paxos::testing::state_machine` puts a machine through this contract.
@@ -78,14 +133,14 @@ pub trait SnapshotSource: Send {
 /// # Calls
 ///
 /// One call at a time, in the group's turns. `apply` and `query` should not block; what they do delays the whole group
-/// (and, on a runtime with a single thread, the whole node). A machine whose `apply` must block says so:
-/// [`may_block`](Self::may_block).
+/// (and, on a runtime with a single thread, the whole node). A machine that must block says so:
+/// [`may_block`](Self::may_block). To answer queries in parallel, it offers a [`reader`](Self::reader).
 ///
 /// # Errors
 ///
 /// A command that the service rejects, or cannot even read, is a *reply*: every replica gives the same, and goes on. An
 /// error or a panic of `apply` says that this replica cannot follow any more: the group halts on this node, the reason
-/// is in its status, and the machine is not called again. A panic of `query` is that read's failure only.
+/// is in its status, and the machine is not called again. An error or a panic of a query fails only that read.
 ///
 /// # What a crash leaves
 ///
@@ -115,10 +170,10 @@ pub trait StateMachine: Send + 'static {
         Slot::ZERO
     }
 
-    /// Whether [`apply`](Self::apply) may take long or wait, for a disk, a lock or a future say. Asked once, when the group is
-    /// started. If so, runs are applied on a thread for blocking calls, and only the group's own reads and later commands
-    /// wait for them: it votes and answers heartbeats all the while, and no other group notices. That costs two switches
-    /// of threads for each run, so the default is no.
+    /// Whether [`apply`](Self::apply) or [`query`](Self::query) may take long or wait for a disk, a lock or a
+    /// future. Asked once, when the group starts. If so, both run on a blocking thread, one call at a time, and
+    /// only the group's own reads and commands wait for them: the group keeps voting and answering heartbeats.
+    /// That costs two thread switches per run or batch of queries, so the default is no.
     ///
     /// On such a thread `tokio::runtime::Handle::current().block_on(..)` runs a future to its end.
     fn may_block(&self) -> bool {
@@ -131,6 +186,19 @@ pub trait StateMachine: Send + 'static {
 
     /// Answers a read from the state as it is. Must not change it.
     fn query(&self, query: Bytes) -> Bytes;
+
+    /// [`query`](Self::query) for machines whose reads can fail, on an I/O error for example. The node calls
+    /// only this method.
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        Ok(self.query(query))
+    }
+
+    /// A reader that answers queries in parallel with each other and with [`apply`](Self::apply). Asked when
+    /// the group starts and after each [`restore`](Self::restore); must not block. Before a restore the node
+    /// waits for all views to close, and drops the reader.
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        None
+    }
 
     /// Freezes the state as of [`applied`](Self::applied), which is also what it [`reaches`](Self::reaches); should take
     /// microseconds, the writing comes later, while [`apply`](Self::apply) goes on. Changes nothing. What is applied later
@@ -147,8 +215,23 @@ pub trait StateMachine: Send + 'static {
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError>;
 
     /// A digest of the state, for comparing replicas at the same slot; `None` if the machine has none.
+    /// `Group::status` calls it on the group's thread, so a machine that would have to scan a large state
+    /// returns `None` and implements [`freeze_digest`](Self::freeze_digest).
     fn digest(&self) -> Option<u64> {
         None
+    }
+
+    /// Freezes the state as of [`applied`](Self::applied), for the digest that replicas compare. Called where
+    /// [`apply`](Self::apply) is called, between two runs; the slow part belongs in [`DigestSource::compute`].
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(self.digest()?))
+    }
+
+    /// Promises that all versions of this machine that say so have equal digests at equal slots. A replica
+    /// whose digest differs from a quorum's is then [quarantined](crate::Quarantine). Without the promise, a
+    /// mismatch only raises an alarm, since an upgrade that adds a field may have caused it.
+    fn digest_is_stable(&self) -> bool {
+        false
     }
 }
 
@@ -177,6 +260,14 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
         (**self).query(query)
     }
 
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        (**self).try_query(query)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        (**self).reader()
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         (**self).snapshot()
     }
@@ -187,5 +278,13 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn digest(&self) -> Option<u64> {
         (**self).digest()
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        (**self).freeze_digest()
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        (**self).digest_is_stable()
     }
 }

@@ -87,7 +87,7 @@ use self::codec::{Fault, MAX_LEVELS, SHALLOW};
 pub use self::group::{TypedError, TypedGroup, decode_reply, encode_command, encode_query};
 use crate::{
     snapshot::{ReadBack, joined, on_deep_stack},
-    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{ApplyCommand, Chosen, MachineError, QueryError, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -115,6 +115,11 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     /// Answers from the state as it is.
     fn query(&self, query: Self::Query) -> Self::Answer;
 
+    /// As [`StateMachine::try_query`].
+    fn try_query(&self, query: Self::Query) -> Result<Self::Answer, QueryError> {
+        Ok(self.query(query))
+    }
+
     /// Whether a state that was read back from a snapshot is this one; a snapshot is kept only if it is. All that `serde`
     /// writes of both has been compared before this is asked, so the default says yes. `self == read_back` also finds
     /// fields that `serde` skips, and untagged enums that come back as another variant. It is asked on another thread,
@@ -129,11 +134,17 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
         false
     }
 
-    /// A digest of the state, for comparing replicas at the same slot. The default is [`digest`] of the whole state, made
-    /// when somebody asks for the [status](crate::Group::status) and something was applied since. A large state should
-    /// keep one up to date, or have `None`.
+    /// A digest of the state, for comparing replicas at the same slot. The default is [`digest`] of the whole
+    /// state, computed when replicas compare digests or somebody asks for the [status](crate::Group::status).
+    /// The group waits for it, so a large state should maintain one incrementally, or return `None`.
     fn digest(&self) -> Option<u64> {
         digest(self)
+    }
+
+    /// As [`StateMachine::digest_is_stable`]. The default digest changes when the state gains a field, so
+    /// return true only with a [`digest`](Self::digest) of your own.
+    fn digest_is_stable(&self) -> bool {
+        false
     }
 }
 
@@ -245,6 +256,14 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
         answer.encode()
     }
 
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        let answer = match codec::decode(&query) {
+            Ok(query) => Said::Ok(self.state.try_query(query)?),
+            Err(why) => Said::Err(why.to_string()),
+        };
+        Ok(answer.encode())
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         let (written, handed_over) = mpsc::channel();
         let frozen = Frozen { state: self.state.clone(), written };
@@ -265,6 +284,10 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
 
     fn digest(&self) -> Option<u64> {
         *self.digest.get_or_init(|| self.state.digest())
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        self.state.digest_is_stable()
     }
 }
 

@@ -34,7 +34,7 @@ pub struct Config {
     /// How many bytes of entries one merged write of the store may hold, over all groups (a single larger write goes
     /// alone).
     pub max_write_bytes: usize,
-    /// A read that is not answered within this time ends [`Expired`](crate::ReadError::Expired).
+    /// A read whose query has not started within this time ends [`Expired`](crate::ReadError::Expired).
     pub read_timeout: Duration,
     /// How long a node that is shut down tries to hand the groups that it leads to other nodes; zero: it does not try. A
     /// hand-over costs the group a pause of about two message rounds and three disk writes, its lack an election

@@ -5,10 +5,11 @@ use std::{boxed::Box, string::String, vec::Vec};
 use tokio::time::Instant;
 
 use super::{
-    load::Loaded, machine::Applied, request::Responder, snapshots::ChunkRequest, status::GroupStatus,
+    load::Loaded, machine::Applied, query::Executed, request::Responder, snapshots::ChunkRequest,
+    status::GroupStatus,
 };
 use crate::{
-    core::{Message, peers::Change},
+    core::{Message, Token, peers::Change},
     error::{ChangeError, TransferError},
     snapshot::{Chunk, Received, SnapshotError},
     state_machine::StateMachine,
@@ -35,6 +36,15 @@ pub(super) enum Event {
     Wake,
     /// The state machine is back from a run of commands.
     Applied(Box<Applied>),
+    /// The state machine is back, unchanged, from a thread that only read it.
+    MachineReturned(Box<dyn StateMachine>),
+    /// A batch of serial reads has ended; it had no time for the `postponed` ones.
+    Queried {
+        executed: Vec<Executed>,
+        postponed: Vec<Token>,
+    },
+    /// A parallel read has ended.
+    ViewClosed(Executed),
     /// The entries that the replica has asked for, from this slot on.
     Loaded {
         from: Slot,

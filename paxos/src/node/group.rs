@@ -143,8 +143,8 @@ impl Group {
         async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }
     }
 
-    /// Answers a read from the state machine of this node. Ends [`Expired`](ReadError::Expired) after
-    /// [`Config::read_timeout`](super::Config::read_timeout).
+    /// Answers a read from the state machine of this node. Ends [`Expired`](ReadError::Expired) if the query
+    /// has not started within [`Config::read_timeout`](super::Config::read_timeout).
     pub fn query(
         &self,
         read: Read,
@@ -167,6 +167,18 @@ impl Group {
         let (reply, answers) = oneshot::channel();
         let queries = Queries::Many { queries, max_answer_bytes, reply };
         self.ask(read, queries, answers)
+    }
+
+    /// Waits until this node's state machine has applied every write that was acknowledged, on any node,
+    /// before the call, and returns the applied slot. A service that then reads its own database directly
+    /// gets a linearizable result. Running queries do not delay the barrier.
+    ///
+    /// # Errors
+    ///
+    /// As for a [`Read::Linearizable`] query.
+    pub fn read_barrier(&self) -> impl Future<Output = Result<Slot, ReadError>> + Send + use<> {
+        let (reply, applied) = oneshot::channel();
+        self.ask(Read::Linearizable, Queries::Barrier(reply), applied)
     }
 
     fn ask<T: Send>(
@@ -337,6 +349,21 @@ impl Group {
     /// Why the group stopped or halted, if it did.
     pub fn halted(&self) -> Option<String> {
         self.0.stopped.get().cloned()
+    }
+
+    /// Waits until [`halted`](Self::halted) has a reason, and returns it: the state machine failed, the replica
+    /// was quarantined, the node halted or was shut down, or the group was removed.
+    pub fn wait_halted(&self) -> impl Future<Output = String> + Send + use<> {
+        let shared = self.0.clone();
+        async move {
+            let mut has_ended = shared.has_ended.subscribe();
+            tokio::select! {
+                _ = has_ended.wait_for(|has_ended| *has_ended) => {}
+                // The worker was dropped with its runtime, without ending the group.
+                () = shared.mailbox.events.closed() => {}
+            }
+            shared.stop_reason()
+        }
     }
 
     /// What the group has counted on this node.

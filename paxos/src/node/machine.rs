@@ -1,16 +1,20 @@
 //! A group's state machine, and what is to be done with it, in order: it is handed chosen entries in runs, frozen for
 //! snapshots, and restored from them. Whoever works with it holds it to its contract.
 
-use std::{boxed::Box, collections::VecDeque, format, mem, string::String, vec::Vec};
+use std::{boxed::Box, collections::VecDeque, format, mem, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::caught;
+use super::{
+    caught,
+    query::{self, Failure},
+    request::Queries,
+};
 use crate::{
     core::{ChosenEntry, Token},
     snapshot::SnapshotHeader,
-    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{ApplyCommand, Chosen, MachineError, ParallelReader, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -19,17 +23,31 @@ use crate::{
 const RUN_COMMANDS: usize = 256;
 
 pub(super) struct Machine {
-    /// `None` while it is away: being restored, or applying a run; and for good after an error.
+    /// `None` while it is away: being restored, applying a run or answering queries; and for good after an error.
     inner: Option<Box<dyn StateMachine>>,
     applied: Slot,
     /// Whether its runs are applied on a thread of their own.
     pub(super) may_block: bool,
+    reader: Reader,
+    /// Jobs that read the state on other threads without having the machine. A restore waits for them.
+    state_users: usize,
     /// What is to be done, oldest first.
     steps: VecDeque<Step>,
     /// How many bytes the commands of the waiting runs take.
     waiting_bytes: usize,
     /// An empty run, kept for its allocations.
     spare: Run,
+}
+
+/// The machine's [`ParallelReader`].
+enum Reader {
+    /// The machine has not been asked since it was started or restored.
+    Unknown,
+    Absent,
+    Present {
+        reader: Arc<dyn ParallelReader>,
+        max_views: usize,
+    },
 }
 
 /// Something that is done with the machine when all before it is done.
@@ -99,14 +117,18 @@ impl Run {
 
 impl Machine {
     pub(super) fn new(machine: Box<dyn StateMachine>) -> Self {
-        Self {
+        let mut this = Self {
             applied: machine.applied(),
             may_block: machine.may_block(),
             inner: Some(machine),
+            reader: Reader::Unknown,
+            state_users: 0,
             steps: VecDeque::new(),
             waiting_bytes: 0,
             spare: Run::default(),
-        }
+        };
+        this.open_reader();
+        this
     }
 
     pub(super) const fn applied(&self) -> Slot {
@@ -150,12 +172,23 @@ impl Machine {
         self.steps.push_back(step);
     }
 
+    /// Whether a step can be taken now.
     pub(super) fn has_step(&self) -> bool {
-        !self.steps.is_empty() && !self.is_away()
+        !self.steps.is_empty() && !self.is_away() && (self.state_users == 0 || !self.is_restore_next())
+    }
+
+    fn is_restore_next(&self) -> bool {
+        matches!(self.steps.front(), Some(Step::Restore(_)))
     }
 
     pub(super) fn next_step(&mut self) -> Option<Step> {
-        let step = self.steps.pop_front_if(|_| self.inner.is_some())?;
+        if !self.has_step() {
+            return None;
+        }
+        if self.is_restore_next() {
+            self.reader = Reader::Unknown;
+        }
+        let step = self.steps.pop_front()?;
         if let Step::Apply(run) = &step {
             self.waiting_bytes -= run.bytes;
         }
@@ -179,6 +212,40 @@ impl Machine {
     pub(super) fn come_back(&mut self, machine: Box<dyn StateMachine>, applied: Slot) {
         self.applied = applied;
         self.inner = Some(machine);
+        self.open_reader();
+    }
+
+    /// Asks the machine for its reader, if that is due and the machine is here.
+    pub(super) fn open_reader(&mut self) {
+        let (Reader::Unknown, Some(machine)) = (&self.reader, &self.inner) else { return };
+        let open = || match machine.reader() {
+            Some(reader) => Reader::Present { max_views: reader.max_views().max(1), reader },
+            None => Reader::Absent,
+        };
+        self.reader = caught("reader panicked", open).unwrap_or_else(|why| {
+            tracing::error!(why, "queries will not run in parallel");
+            Reader::Absent
+        });
+    }
+
+    pub(super) fn reader_accepts(&self, queries: &[Bytes]) -> bool {
+        let Reader::Present { reader, .. } = &self.reader else { return false };
+        caught("accepts panicked", || reader.accepts(queries)).unwrap_or(false)
+    }
+
+    /// The reader, for one more view; `None` if `open_views` is its limit or a restore is waiting. The caller
+    /// must call [`release_state`](Self::release_state) when the view is closed.
+    pub(super) fn share_reader(&mut self, open_views: usize) -> Option<Arc<dyn ParallelReader>> {
+        let Reader::Present { reader, max_views } = &self.reader else { return None };
+        if open_views >= *max_views || self.is_restore_next() {
+            return None;
+        }
+        self.state_users += 1;
+        Some(reader.clone())
+    }
+
+    pub(super) const fn release_state(&mut self) {
+        self.state_users -= 1;
     }
 
     /// Freezes the state; an error or a panic says that the machine has no snapshots to give.
@@ -195,30 +262,19 @@ impl Machine {
         self.spare = Run { bytes: 0, ..run };
     }
 
-    /// Answers a read. A panic is the answer to that read only: a query cannot change the state.
-    pub(super) fn query(&self, query: Bytes) -> Result<Bytes, String> {
-        let machine = self.inner.as_ref().ok_or("it is away")?;
-        caught("query panicked", || machine.query(query))
-    }
-
-    /// Answers reads in order, at least the first, until the answers have so many bytes together.
-    pub(super) fn query_all(&self, queries: &[Bytes], max_answer_bytes: usize) -> Result<Vec<Bytes>, String> {
-        let mut answers = Vec::with_capacity(queries.len());
-        let mut bytes = 0;
-        for query in queries {
-            let answer = self.query(query.clone())?;
-            bytes += answer.len();
-            answers.push(answer);
-            if bytes >= max_answer_bytes {
-                break;
-            }
-        }
-        Ok(answers)
+    /// Executes queries on this thread and appends their answers; `None` if the machine may block or is away.
+    pub(super) fn query_inline(
+        &self,
+        queries: &Queries,
+        answers: &mut Vec<Bytes>,
+    ) -> Option<Result<(), Failure>> {
+        let machine = self.inner.as_deref().filter(|_| !self.may_block)?;
+        Some(query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers))
     }
 
     /// The machine's digest; `None` if it has none, is away, or has more to apply.
     pub(super) fn digest(&self) -> Option<u64> {
-        if self.has_step() {
+        if !self.steps.is_empty() {
             return None;
         }
         let machine = self.inner.as_ref()?;
@@ -292,6 +348,11 @@ mod tests {
         }
     }
 
+    fn ask(machine: &Machine, query: &'static str) -> Result<Bytes, Failure> {
+        let (queries, mut answers) = (Queries::One(query.into(), tokio::sync::oneshot::channel().0), vec![]);
+        machine.query_inline(&queries, &mut answers).unwrap().map(|()| answers.remove(0))
+    }
+
     /// Applies the next run; returns who gets which reply.
     fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
         let Some(Step::Apply(run)) = machine.next_step() else {
@@ -313,7 +374,7 @@ mod tests {
         let answers = apply_next(&mut machine).unwrap();
         assert_eq!(answers, [(Some(Token(1)), Bytes::from("a")), (Some(Token(3)), Bytes::from("b"))]);
         assert_eq!((machine.applied(), machine.has_step()), (Slot(3), false));
-        assert_eq!(machine.query(Bytes::new()).unwrap(), "[2]");
+        assert_eq!(ask(&machine, "").unwrap(), "[2]");
     }
 
     #[test]
@@ -395,7 +456,7 @@ mod tests {
     #[test]
     fn a_query_that_panics_spoils_nothing() {
         let machine = machine(0);
-        assert!(machine.query(Bytes::from_static(b"panic")).unwrap_err().contains("query panicked"));
-        assert_eq!(machine.query(Bytes::new()).unwrap(), "[]");
+        assert!(matches!(ask(&machine, "panic"), Err(Failure::Panic(why)) if why.contains("query panicked")));
+        assert_eq!(ask(&machine, "").unwrap(), "[]");
     }
 }

@@ -41,6 +41,7 @@ mod load;
 mod machine;
 mod outbox;
 mod prometheus;
+mod query;
 mod removing;
 mod request;
 mod router;
@@ -365,7 +366,8 @@ impl Node {
     }
 
     /// Waits until the node halts by itself (a failed disk, as a rule), and says why. From then on every group answers
-    /// with that reason. A group that halts alone (its state machine failed) does not end this.
+    /// with that reason. A group that halts alone (its state machine failed) does not end this:
+    /// [`Group::wait_halted`] covers both.
     pub async fn halted(&self) -> String {
         let mut reason = self.environment.halt.reason.subscribe();
         let halted = reason.wait_for(Option::is_some).await;

@@ -159,14 +159,52 @@ impl Drop for Burst {
 /// One read, or several that are answered from the same state.
 pub(super) enum Queries {
     One(Bytes, oneshot::Sender<Result<Bytes, ReadError>>),
-    Many { queries: Vec<Bytes>, max_answer_bytes: usize, reply: oneshot::Sender<Result<Answers, ReadError>> },
+    Many {
+        queries: Vec<Bytes>,
+        max_answer_bytes: usize,
+        reply: oneshot::Sender<Result<Answers, ReadError>>,
+    },
+    /// No query: the caller only waits for the read's slot to be applied.
+    Barrier(oneshot::Sender<Result<Slot, ReadError>>),
 }
+
+/// A barrier counts as one empty query against the admission limits.
+static BARRIER: Bytes = Bytes::new();
 
 impl Queries {
     pub(super) fn all(&self) -> &[Bytes] {
         match self {
             Self::One(query, _) => std::slice::from_ref(query),
             Self::Many { queries, .. } => queries,
+            Self::Barrier(_) => std::slice::from_ref(&BARRIER),
+        }
+    }
+
+    pub(super) const fn max_answer_bytes(&self) -> usize {
+        match self {
+            Self::Many { max_answer_bytes, .. } => *max_answer_bytes,
+            Self::One(..) | Self::Barrier(_) => usize::MAX,
+        }
+    }
+
+    /// Whether the caller has stopped waiting.
+    pub(super) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::One(_, reply) => reply.is_closed(),
+            Self::Many { reply, .. } => reply.is_closed(),
+            Self::Barrier(reply) => reply.is_closed(),
+        }
+    }
+
+    /// Sends the caller `answers`, which belong to the first queries. A barrier gets the `applied` slot.
+    pub(super) fn answer(self, answers: &mut Vec<Bytes>, applied: Slot) {
+        match self {
+            Self::One(_, reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
+            Self::Many { mut queries, reply, .. } => {
+                let unanswered = queries.split_off(answers.len());
+                drop(reply.send(Ok(Answers { answers: mem::take(answers), unanswered })));
+            }
+            Self::Barrier(reply) => drop(reply.send(Ok(applied))),
         }
     }
 
@@ -178,6 +216,7 @@ impl Queries {
         match self {
             Self::One(_, reply) => drop(reply.send(Err(error))),
             Self::Many { reply, .. } => drop(reply.send(Err(error))),
+            Self::Barrier(reply) => drop(reply.send(Err(error))),
         }
     }
 }

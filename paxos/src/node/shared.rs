@@ -43,6 +43,8 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
+    /// Turns true after `stopped` and the final `last_status` are set.
+    pub(super) has_ended: watch::Sender<bool>,
     /// A recent status, for when the group cannot be asked.
     pub(super) last_status: Mutex<GroupStatus>,
     pub(super) read_timeout: Duration,

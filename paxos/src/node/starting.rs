@@ -425,6 +425,7 @@ impl Node {
             membership: watch::Sender::new(status.replica.membership.clone()),
             metrics: Arc::new(metrics),
             stopped: OnceLock::new(),
+            has_ended: watch::Sender::new(false),
             last_status: Mutex::new(status),
             read_timeout: config.read_timeout,
             change_timeout: config.change_timeout,

@@ -96,9 +96,31 @@ impl Waiting {
         }
     }
 
-    /// A read that may be answered when this slot is applied.
-    pub(super) fn next_read(&self, applied: Slot) -> Option<Token> {
-        self.reads.first().filter(|(slot, _)| *slot <= applied).map(|(_, token)| *token)
+    /// The first queued read that may be answered when this slot is applied.
+    pub(super) fn next_read(&self, applied: Slot) -> Option<(Token, &ReadRequest)> {
+        let (_, token) = self.reads.first().filter(|(slot, _)| *slot <= applied)?;
+        Some((*token, self.read(*token)?))
+    }
+
+    pub(super) fn read(&self, token: Token) -> Option<&ReadRequest> {
+        match self.waiters.get(&token) {
+            Some(Waiter::Read { request, .. }) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Hides a read from [`next_read`](Self::next_read). It stays open.
+    pub(super) fn dequeue_read(&mut self, token: Token) {
+        if let Some(Waiter::Read { slot: Some(slot), .. }) = self.waiters.get(&token) {
+            self.reads.remove(&(*slot, token));
+        }
+    }
+
+    /// Undoes [`dequeue_read`](Self::dequeue_read).
+    pub(super) fn enqueue_read(&mut self, token: Token) {
+        if let Some(Waiter::Read { slot: Some(slot), .. }) = self.waiters.get(&token) {
+            self.reads.insert((*slot, token));
+        }
     }
 
     /// Whether this is a read that waits only for its slot to be applied.

@@ -57,7 +57,7 @@ mod tests;
 mod typed;
 mod wire;
 
-use std::{boxed::Box, format, io, vec::Vec};
+use std::{boxed::Box, format, io, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -74,7 +74,10 @@ pub use self::{
     typed::TypedSessionClient,
 };
 use crate::{
-    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{
+        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
+        StateMachine,
+    },
     types::Slot,
 };
 
@@ -275,6 +278,14 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.query(query)
     }
 
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        self.machine.try_query(query)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        self.machine.reader()
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         snapshot::freeze(self)
     }
@@ -288,8 +299,30 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 
     /// The sessions and the machine inside, if that has a digest.
     fn digest(&self) -> Option<u64> {
-        let inner = self.machine.digest()?;
-        Some(inner.rotate_left(17) ^ self.hash)
+        Some(combine_digests(self.machine.digest()?, self.hash))
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(FrozenDigest { machine: self.machine.freeze_digest()?, sessions: self.hash }))
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        self.machine.digest_is_stable()
+    }
+}
+
+const fn combine_digests(machine: u64, sessions: u64) -> u64 {
+    machine.rotate_left(17) ^ sessions
+}
+
+struct FrozenDigest {
+    machine: Box<dyn DigestSource>,
+    sessions: u64,
+}
+
+impl DigestSource for FrozenDigest {
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(combine_digests(self.machine.compute(cancelled)?, self.sessions))
     }
 }
 

@@ -172,3 +172,24 @@ async fn a_command_of_a_newer_version_halts_the_group_with_the_reason() {
     let why = group.halted().unwrap();
     assert!(why.contains("this version of the service cannot read") && why.contains("pass_over"), "{why}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiting_for_a_halt_returns_when_the_machine_or_the_disk_fails_or_the_node_stops() {
+    let disk = Disk::new(1);
+    let (node, group) = crate::cluster::alone(config(), &disk).await;
+    let other = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
+    let halted = tokio::spawn(group.wait_halted());
+    group.propose(text("a")).await.unwrap();
+    assert!(!halted.is_finished());
+    group.propose(text("fail")).await.unwrap_err();
+    assert_eq!(halted.await.unwrap(), "state machine failed: told to fail");
+    assert_eq!(group.wait_halted().await, "state machine failed: told to fail", "also afterwards");
+
+    disk.fail(crate::doubles::Fault::Broken);
+    other.propose(text("a")).await.unwrap_err();
+    assert_eq!(other.wait_halted().await, node.halted().await);
+
+    let (node, group) = crate::cluster::alone(config(), &Disk::new(1)).await;
+    let (why, stopped) = tokio::join!(group.wait_halted(), node.shutdown());
+    assert_eq!((why.as_str(), stopped.is_ok()), ("the node was shut down", true));
+}

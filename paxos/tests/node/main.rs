@@ -18,6 +18,7 @@ mod machines;
 mod membership;
 mod overload;
 mod proposals;
+mod queries;
 mod router;
 mod running;
 #[cfg(unix)]

@@ -1,114 +1,15 @@
-//! Answers the users who wait: when their reads are ready, when their requests fail, and when the group ends.
+//! Answers waiting users when their requests fail, and when the group ends.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
-
-use super::{Driver, End, READS_PER_TURN, Turn};
+use super::{Driver, End};
 use crate::{
     core::{Input, Output, Rejection, Token},
     error::{ChangeError, ProposeError, ReadError, TransferError},
-    node::{
-        admission::Refusal,
-        caught, lock,
-        request::{Answers, Queries, Read, ReadRequest},
-        waiting::Waiter,
-    },
+    node::{admission::Refusal, caught, lock, waiting::Waiter},
     snapshot::SnapshotError,
-    types::{Ballot, Membership, Time},
+    types::{Membership, Time},
 };
 
 impl Driver {
-    pub(super) fn answer_reads(&mut self, turn: &mut Turn) {
-        let mut answered = 0;
-        let mut fastest = Duration::MAX;
-        while let Some(token) = self.waiting.next_read(self.machine.applied())
-            && !self.machine.is_away()
-        {
-            // Reads may cost anything: a turn must not go on so long that heartbeats are late.
-            let since = *turn.answering_since.get_or_insert(turn.looked);
-            if turn.looked - since > READS_PER_TURN {
-                self.is_busy = true;
-                break;
-            }
-            let waiter = self.waiting.remove(token, &self.shared.admissions);
-            if let Some(Waiter::Read { request, lease, .. }) = waiter {
-                let by_quorum = lease.is_none() && !matches!(request.read, Read::Stale { .. });
-                let (count, asked) = (request.queries.weight().count, request.since);
-                let answer = self.answer_read(request, lease);
-                turn.looked = Instant::now();
-                if let Err(request) = answer {
-                    self.read_without_lease(request);
-                } else if by_quorum {
-                    answered += count;
-                    fastest = fastest.min(turn.looked - asked);
-                }
-            }
-        }
-        if answered > 0 {
-            let time = self.shared.clock.time_of(turn.looked);
-            self.read_limiter.completed(&self.shared.admissions.reads, time, answered, fastest);
-        }
-    }
-
-    /// Gives the request back if it was to be answered under a lease and that is over.
-    fn answer_read(&mut self, request: ReadRequest, lease: Option<Ballot>) -> Result<(), ReadRequest> {
-        let metrics = &self.shared.metrics;
-        let failed = |why| {
-            metrics.rejected.failed.increment();
-            log!(error, self, %why, "a query failed");
-            ReadError::Failed(why)
-        };
-        match request.queries {
-            // Nobody waits any more.
-            Queries::One(_, reply) if reply.is_closed() => {}
-            Queries::Many { reply, .. } if reply.is_closed() => {}
-            Queries::One(query, reply) => {
-                let answer = self.machine.query(query.clone());
-                if !self.still_holds(lease) {
-                    let queries = Queries::One(query, reply);
-                    return Err(ReadRequest { queries, ..request });
-                }
-                // Nobody listens any more: fine, here and below.
-                let _ = reply.send(answer.map_err(failed));
-            }
-            Queries::Many { mut queries, max_answer_bytes, reply } => {
-                let answers = self.machine.query_all(&queries, max_answer_bytes);
-                if !self.still_holds(lease) {
-                    let queries = Queries::Many { queries, max_answer_bytes, reply };
-                    return Err(ReadRequest { queries, ..request });
-                }
-                let answers =
-                    answers.map(|answers| Answers { unanswered: queries.split_off(answers.len()), answers });
-                let _ = reply.send(answers.map_err(failed));
-            }
-        }
-        match request.read {
-            Read::Lease if lease.is_some() => metrics.lease_reads.increment(),
-            Read::Lease => metrics.lease_fallbacks.increment(),
-            Read::Linearizable => self.note_read(request.since),
-            Read::Stale { .. } => {}
-        }
-        Ok(())
-    }
-
-    fn note_read(&mut self, since: Instant) {
-        let now = Instant::now();
-        let took = now.saturating_duration_since(since);
-        self.shared.metrics.read_index_duration.record(took);
-        if let Some(unsaid) = self.slow.reads.note(took, now) {
-            log!(warn, self, millis = took.as_millis() as u64, unsaid, "slow read");
-        }
-    }
-
-    /// Whether a lease of this ballot, if one is needed, holds at this moment.
-    fn still_holds(&self, lease: Option<Ballot>) -> bool {
-        lease.is_none_or(|ballot| {
-            let held = self.replica.lease();
-            held.is_some_and(|(held, until)| held == ballot && self.shared.clock.now() < until)
-        })
-    }
-
     /// The proposal or read did not happen.
     pub(super) fn reject(&mut self, token: Token, reason: Rejection) {
         let Some(waiter) = self.waiting.remove(token, &self.shared.admissions) else {
@@ -216,6 +117,7 @@ impl Driver {
             self.fail(token);
         }
         self.snapshots.refuse_wanted(&SnapshotError::Stopped(self.shared.stop_reason()));
+        self.shared.has_ended.send_replace(true);
         let Self { mut snapshots, ended, .. } = self;
         async move {
             snapshots.end().await;

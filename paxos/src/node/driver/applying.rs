@@ -26,10 +26,16 @@ impl Driver {
                 self.is_busy = true;
                 break;
             }
+            self.reads.yields_to_apply = false;
             match self.machine.next_step() {
                 Some(Step::Apply(run)) => self.apply(turn, run)?,
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
-                Some(Step::Restore(upto)) => self.install_snapshot(upto),
+                Some(Step::Restore(upto)) => {
+                    self.requeue_reads();
+                    self.install_snapshot(upto);
+                    // The restore is skipped if the machine is already past `upto`.
+                    self.machine.open_reader();
+                }
                 None => {}
             }
         }
@@ -54,7 +60,7 @@ impl Driver {
     /// While the machine cannot take more, what is chosen stays with the replica, which has it on its disk.
     pub(super) fn hold_apply(&mut self, now: Time) {
         let is_full = self.machine.waiting_bytes() > self.environment.config.max_unapplied_bytes;
-        let holds = self.snapshots.restoring.is_some() || (self.machine.is_away() && is_full);
+        let holds = self.snapshots.restoring.is_some() || (is_full && !self.machine.has_step());
         if holds != self.holds_apply {
             self.holds_apply = holds;
             self.step(now, Input::HoldApply(holds));

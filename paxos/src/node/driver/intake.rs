@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Driver, End, Turn};
 use crate::{
-    core::{Input, Rejection, Token},
+    core::{Input, Token},
     error::ReadError,
     node::{
         event::Event,
@@ -31,6 +31,9 @@ impl Driver {
             }
             Event::Wake => self.note_durable(now),
             Event::Applied(applied) => _ = self.applied(*applied)?,
+            Event::MachineReturned(machine) => self.machine.come_back(machine, self.machine.applied()),
+            Event::Queried { executed, postponed } => self.queried(now, executed, &postponed),
+            Event::ViewClosed(executed) => self.view_closed(now, executed),
             Event::Loaded { from, loaded } => {
                 self.note_damage(now, &loaded);
                 self.step(now, Input::Loaded { from, entries: loaded.entries });
@@ -107,7 +110,7 @@ impl Driver {
 
     pub(super) fn expire(&mut self, now: Time, token: Token) {
         if self.waiting.is_read_with_slot(token) {
-            self.reject(token, Rejection::Expired);
+            self.expire_read(token);
         } else {
             self.step(now, Input::Cancel { token });
         }

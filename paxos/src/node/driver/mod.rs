@@ -12,6 +12,7 @@ mod answers;
 mod applying;
 mod intake;
 mod outputs;
+mod reads;
 mod snapshots;
 mod status;
 
@@ -19,7 +20,7 @@ use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc,
 
 use tokio::{sync::oneshot, time::Instant};
 
-use self::snapshots::SnapshotWork;
+use self::{reads::Reads, snapshots::SnapshotWork};
 use super::{
     Environment,
     admission::Limiter,
@@ -93,6 +94,7 @@ pub(super) struct Driver {
     /// The replica keeps to itself what is to be applied.
     holds_apply: bool,
     waiting: Waiting,
+    reads: Reads,
     command_limiter: Limiter,
     read_limiter: Limiter,
     snapshots: SnapshotWork,
@@ -137,6 +139,7 @@ impl Driver {
             machine,
             holds_apply: false,
             waiting: Waiting::default(),
+            reads: Reads::default(),
             snapshots: SnapshotWork::new(status.snapshot),
             is_busy: false,
             refused: BTreeSet::new(),

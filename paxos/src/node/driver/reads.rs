@@ -1,0 +1,255 @@
+//! Answers reads once their slot is applied. A query runs in one of three places:
+//!
+//! - *Parallel*: on a blocking thread, against the machine's [`ParallelReader`](crate::ParallelReader).
+//! - *Serial*: on a blocking thread that has the machine to itself, if the machine may block. Batches of
+//!   queries alternate with runs of commands, so neither starves the other.
+//! - *Inline*: on the group's thread, for all other machines.
+//!
+//! A read stays in `Waiting` until it is answered, so it counts against the admission limits while it runs.
+
+use std::{collections::BTreeSet, iter, mem, time::Duration, vec, vec::Vec};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Driver, READS_PER_TURN, Turn};
+use crate::{
+    core::{Rejection, Token},
+    error::ReadError,
+    node::{
+        event::Event,
+        query::{Executed, Failure, Job},
+        request::{Queries, Read, ReadRequest},
+        waiting::Waiter,
+    },
+    types::{Ballot, Time},
+};
+
+/// The most reads in one serial batch.
+const MAX_BATCH_READS: usize = 64;
+
+/// The reads that run on other threads, or wait for one. Tokens ascend, so the sets are FIFO queues.
+#[derive(Default)]
+pub(super) struct Reads {
+    parallel: BTreeSet<Token>,
+    serial: BTreeSet<Token>,
+    running: BTreeSet<Token>,
+    open_views: usize,
+    /// A serial batch had the machine last, so a pending step goes next.
+    pub(super) yields_to_apply: bool,
+    /// Empty; kept so that a single inline query allocates nothing.
+    spare_answers: Vec<Bytes>,
+}
+
+/// Reads that a quorum confirmed and that were answered together: the input of the read limiter.
+struct Completed {
+    count: usize,
+    fastest: Duration,
+}
+
+impl Completed {
+    const NONE: Self = Self { count: 0, fastest: Duration::MAX };
+}
+
+impl Driver {
+    pub(super) fn answer_reads(&mut self, turn: &mut Turn) {
+        if self.snapshots.restoring.is_some() {
+            return;
+        }
+        let mut completed = Completed::NONE;
+        while let Some((token, request)) = self.waiting.next_read(self.machine.applied()) {
+            // Reads may cost anything: an iteration must not take so long that heartbeats are late.
+            let since = *turn.answering_since.get_or_insert(turn.looked);
+            if turn.looked - since > READS_PER_TURN {
+                self.is_busy = true;
+                break;
+            }
+            let queries = &request.queries;
+            let mut answers = mem::take(&mut self.reads.spare_answers);
+            if matches!(queries, Queries::Barrier(_)) || queries.is_abandoned() {
+                turn.looked = self.complete_read(token, Ok(&mut answers), &mut completed);
+            } else if self.machine.reader_accepts(queries.all()) {
+                self.waiting.dequeue_read(token);
+                self.reads.parallel.insert(token);
+            } else if let Some(result) = self.machine.query_inline(queries, &mut answers) {
+                turn.looked = self.complete_read(token, result.map(|()| &mut answers), &mut completed);
+            } else {
+                self.waiting.dequeue_read(token);
+                self.reads.serial.insert(token);
+            }
+            answers.clear();
+            self.reads.spare_answers = answers;
+        }
+        self.note_completed(&completed, turn.looked);
+        self.start_parallel_reads();
+        self.start_serial_reads();
+    }
+
+    fn start_parallel_reads(&mut self) {
+        while !self.reads.parallel.is_empty()
+            && let Some(reader) = self.machine.share_reader(self.reads.open_views)
+        {
+            let Some(job) = self.reads.parallel.pop_first().and_then(|token| self.start_read(token)) else {
+                self.machine.release_state();
+                continue;
+            };
+            self.reads.open_views += 1;
+            self.spawn_blocking(move || Event::ViewClosed(job.on_reader(&*reader)));
+        }
+    }
+
+    fn start_serial_reads(&mut self) {
+        if self.reads.serial.is_empty() || (self.reads.yields_to_apply && self.machine.has_step()) {
+            return;
+        }
+        let Some(machine) = self.machine.send_away() else { return };
+        self.reads.yields_to_apply = true;
+        let tokens: Vec<_> = iter::from_fn(|| self.reads.serial.pop_first()).take(MAX_BATCH_READS).collect();
+        let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.start_read(token)).collect();
+        let shared = self.shared.clone();
+        self.spawn_blocking(move || {
+            let began = Instant::now();
+            let (mut executed, mut postponed) = (vec![], vec![]);
+            for job in jobs {
+                if executed.is_empty() || began.elapsed() <= READS_PER_TURN {
+                    executed.push(job.on_machine(&*machine));
+                } else {
+                    postponed.push(job.token);
+                }
+            }
+            shared.tell(Event::MachineReturned(machine));
+            Event::Queried { executed, postponed }
+        });
+    }
+
+    /// Marks a queued read as running. `None` if its caller has gone.
+    fn start_read(&mut self, token: Token) -> Option<Job> {
+        let queries = &self.waiting.read(token)?.queries;
+        if queries.is_abandoned() {
+            self.waiting.remove(token, &self.shared.admissions);
+            return None;
+        }
+        self.reads.running.insert(token);
+        Some(Job { token, queries: queries.all().to_vec(), max_answer_bytes: queries.max_answer_bytes() })
+    }
+
+    /// A parallel read has finished.
+    pub(super) fn view_closed(&mut self, now: Time, executed: Executed) {
+        self.reads.open_views -= 1;
+        self.machine.release_state();
+        self.queried(now, [executed], &[]);
+    }
+
+    /// Answers the reads that another thread has executed, and queues again those that it had no time for.
+    pub(super) fn queried(
+        &mut self,
+        now: Time,
+        executed: impl IntoIterator<Item = Executed>,
+        postponed: &[Token],
+    ) {
+        let mut completed = Completed::NONE;
+        for Executed { token, answers } in executed {
+            self.reads.running.remove(&token);
+            match answers {
+                Ok(mut answers) => self.complete_read(token, Ok(&mut answers), &mut completed),
+                Err(failure) => self.complete_read(token, Err(failure), &mut completed),
+            };
+        }
+        self.note_completed(&completed, Instant::now());
+        for &token in postponed {
+            self.reads.running.remove(&token);
+            self.reads.serial.insert(token);
+            // Its deadline was ignored while it counted as running.
+            if self.waiting.read(token).is_some_and(|request| request.deadline <= now) {
+                self.expire_read(token);
+            }
+        }
+    }
+
+    /// The machine was restored and may have another reader, or none: the queued reads are dispatched again.
+    pub(super) fn requeue_reads(&mut self) {
+        for token in mem::take(&mut self.reads.parallel) {
+            self.waiting.enqueue_read(token);
+        }
+    }
+
+    /// The deadline of a read whose slot is known has passed. A query that has started is left to finish.
+    pub(super) fn expire_read(&mut self, token: Token) {
+        if !self.reads.running.contains(&token) {
+            self.reads.parallel.remove(&token);
+            self.reads.serial.remove(&token);
+            self.reject(token, Rejection::Expired);
+        }
+    }
+
+    /// Sends a read its result, unless it ran under a lease that has ended since. Returns the current time.
+    fn complete_read(
+        &mut self,
+        token: Token,
+        result: Result<&mut Vec<Bytes>, Failure>,
+        completed: &mut Completed,
+    ) -> Instant {
+        let now = Instant::now();
+        let Some(Waiter::Read { request, lease, .. }) = self.waiting.remove(token, &self.shared.admissions)
+        else {
+            return now;
+        };
+        if !request.queries.is_abandoned() && !self.lease_holds(lease, now) {
+            self.read_without_lease(request);
+            return now;
+        }
+        let ReadRequest { read, queries, since, .. } = request;
+        let took = now.saturating_duration_since(since);
+        if lease.is_none() && !matches!(read, Read::Stale { .. }) {
+            completed.count += queries.all().len();
+            completed.fastest = completed.fastest.min(took);
+        }
+        match result {
+            Ok(answers) => queries.answer(answers, self.machine.applied()),
+            Err(failure) => queries.refuse(self.query_failed(failure)),
+        }
+        let metrics = &self.shared.metrics;
+        match read {
+            Read::Lease if lease.is_some() => metrics.lease_reads.increment(),
+            Read::Lease => metrics.lease_fallbacks.increment(),
+            Read::Linearizable => {
+                metrics.read_index_duration.record(took);
+                if let Some(unsaid) = self.slow.reads.note(took, now) {
+                    log!(warn, self, millis = took.as_millis() as u64, unsaid, "slow read");
+                }
+            }
+            Read::Stale { .. } => {}
+        }
+        now
+    }
+
+    fn query_failed(&self, failure: Failure) -> ReadError {
+        self.shared.metrics.rejected.failed.increment();
+        match failure {
+            // Clients can cause these at will, so they must not fill the log.
+            Failure::Error(error) => {
+                log!(debug, self, why = %error, "a query failed");
+                ReadError::Failed(error.0)
+            }
+            Failure::Panic(why) => {
+                log!(error, self, %why, "a query failed");
+                ReadError::Failed(why)
+            }
+        }
+    }
+
+    fn note_completed(&mut self, completed: &Completed, now: Instant) {
+        if completed.count > 0 {
+            let (admission, time) = (&self.shared.admissions.reads, self.shared.clock.time_of(now));
+            self.read_limiter.completed(admission, time, completed.count, completed.fastest);
+        }
+    }
+
+    /// Whether the lease of this ballot, if one is needed, holds at `now`.
+    fn lease_holds(&self, lease: Option<Ballot>, now: Instant) -> bool {
+        lease.is_none_or(|ballot| {
+            let held = self.replica.lease();
+            held.is_some_and(|(held, until)| held == ballot && self.shared.clock.time_of(now) < until)
+        })
+    }
+}

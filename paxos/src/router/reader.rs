@@ -1,0 +1,51 @@
+//! Parallel queries to the machines of a router.
+
+use std::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{MachineId, routed_reply, split};
+use crate::state_machine::{ParallelReader, QueryError, ReadView};
+
+/// The readers of those machines that have one.
+pub(super) struct Readers(pub(super) BTreeMap<MachineId, Arc<dyn ParallelReader>>);
+
+impl ParallelReader for Readers {
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
+        Ok(Box::new(View { readers: self, open: None }))
+    }
+
+    /// Every open view may belong to the same machine.
+    fn max_views(&self) -> usize {
+        self.0.values().map(|reader| reader.max_views()).min().unwrap_or(1)
+    }
+
+    /// Only queries to a single machine: the views of two machines could be at different slots.
+    fn accepts(&self, queries: &[Bytes]) -> bool {
+        let (ids, payloads): (Vec<_>, Vec<_>) = queries.iter().map(split).unzip();
+        let Some(&Some(first)) = ids.first() else { return false };
+        ids.iter().all(|id| *id == Some(first))
+            && self.0.get(&first).is_some_and(|reader| reader.accepts(&payloads))
+    }
+}
+
+/// Opens the view of the machine that its first query names.
+struct View<'a> {
+    readers: &'a Readers,
+    open: Option<(MachineId, Box<dyn ReadView + 'a>)>,
+}
+
+impl ReadView for View<'_> {
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
+        let (id, payload) = split(&query);
+        if self.open.is_none()
+            && let Some((id, reader)) = id.and_then(|id| self.readers.0.get_key_value(&id))
+        {
+            self.open = Some((*id, reader.view()?));
+        }
+        match &mut self.open {
+            Some((open, view)) if Some(*open) == id => Ok(routed_reply(&view.query(payload)?)),
+            _ => Err(QueryError::new("a router's view only answers queries that its reader accepts")),
+        }
+    }
+}
