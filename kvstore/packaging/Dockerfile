@@ -1,7 +1,7 @@
-# A small image with one static program. From the repository's root:
+# An image that contains only the static binary. Build it from the repository's root:
 #   docker build -f kvstore/packaging/Dockerfile -t kvstore .
 FROM rust:1-alpine AS build
-# The optimized program takes minutes; --build-arg PROFILE=dev makes one for trying out.
+# An optimized build takes minutes; --build-arg PROFILE=dev is quicker.
 ARG PROFILE=dist
 RUN apk add --no-cache build-base
 WORKDIR /build
@@ -14,6 +14,7 @@ COPY --from=build --chown=1000:1000 /data /data
 USER 1000:1000
 VOLUME /data
 EXPOSE 6379 7101 7201
-ENV KVSTORE_DATA_DIR=/data KVSTORE_RESP=0.0.0.0:6379 KVSTORE_HTTP=0.0.0.0:7201
+# Defaults only: unlike KVSTORE_RESP and the like, these do not override a configuration file.
+ENV KVSTORE_DEFAULT_DATA_DIR=/data KVSTORE_DEFAULT_RESP=0.0.0.0:6379 KVSTORE_DEFAULT_HTTP=0.0.0.0:7201
 ENTRYPOINT ["/kvstore"]
 CMD ["serve"]

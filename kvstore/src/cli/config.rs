@@ -1,5 +1,7 @@
-//! The configuration file of `serve`: what a flag says can stand there under the flag's name. Flags count before the
-//! environment, that before the file, and the file before what is built in.
+//! The configuration of `serve`. Every flag can also be set in a file, under the flag's name.
+//!
+//! From the highest precedence to the lowest: flags, `KVSTORE_<NAME>`, the file, `KVSTORE_DEFAULT_<NAME>`, and
+//! built-in defaults. clap knows only the first two and the last, so the others are passed to it as flags.
 
 use std::{
     collections::BTreeMap,
@@ -8,71 +10,164 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgAction, Command, Subcommand, parser::ValueSource};
+use clap::{Arg, ArgAction, Command, CommandFactory as _, Subcommand, parser::ValueSource};
 
-use super::{Exit, Failure, terminal::print};
+use super::{CommandLine, Exit, Failure, terminal::print};
 use crate::{
     client,
     input::{Secret, decode},
     tls::Certificates,
 };
 
-/// What can be done with configuration files.
+/// The subcommands of `config`.
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigVerb {
-    /// Write a file with all settings, each with what it means; nothing is overwritten
+    /// Write a file that lists and explains all settings; never overwrites a file
     Init {
-        /// Where to
+        /// The file to create
         #[arg(default_value = "kvstore.toml")]
         file: PathBuf,
     },
-    /// Say what is wrong with a file, if anything is
+    /// Validate a file
     Check {
-        /// Which
+        /// The file to validate
         #[arg(default_value = "kvstore.toml")]
         file: PathBuf,
     },
-    /// Print what counts with a file and the present environment, and where it comes from
+    /// Print the effective value and the source of each setting, given a file and the current environment
     Show {
-        /// Which
+        /// The configuration file
         file: Option<PathBuf>,
     },
 }
 
-/// The flag that names the file, and the variable that does.
+/// The flag and the environment variable that name the file.
 const FLAG: &str = "config";
 const VARIABLE: &str = "KVSTORE_CONFIG";
 
-/// The arguments of this process, with what its configuration file says in front of what was given.
-pub(super) fn arguments(command: &Command, given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    let [program, verb, rest @ ..] = &given[..] else { return Ok(given) };
-    if verb != "serve" {
-        return Ok(given);
+/// The command line, completed from the configuration file and the `KVSTORE_DEFAULT_` variables.
+#[derive(Debug, Default)]
+pub(super) struct Resolved {
+    pub(super) arguments: Vec<OsString>,
+    /// To be logged once logging is set up. They name settings but never contain values, which may be secret.
+    pub(super) warnings: Vec<String>,
+    /// Where each appended argument came from, by the setting's name.
+    sources: BTreeMap<String, String>,
+}
+
+/// Completes the command line if it runs `serve`.
+pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolved, Failure> {
+    let mut resolved = Resolved { arguments: given.clone(), ..Resolved::default() };
+    // Global flags may precede the subcommand, and required settings may still be missing.
+    let matches = CommandLine::command().ignore_errors(true).try_get_matches_from(&given);
+    if !matches.is_ok_and(|matches| matches.subcommand_name() == Some("serve")) {
+        return Ok(resolved);
     }
+    report_unknown_variables(command);
     let serve = serve(command);
-    name_strange_variables(command);
     let file = flag(&given, FLAG).or_else(|| std::env::var_os(VARIABLE)).filter(|file| !file.is_empty());
-    let Some(file) = file else { return Ok(given) };
-    let mut arguments = vec![program.clone(), verb.clone()];
-    arguments.extend(read(Path::new(&file), serve)?.into_iter().filter_map(|(name, argument)| {
-        let argument_of = argument_named(serve, &name)?;
-        let is_said = given.iter().any(|given| is_flag(given, &name))
-            || argument_of.get_env().is_some_and(|variable| std::env::var_os(variable).is_some());
-        argument.filter(|_| !is_said)
-    }));
-    arguments.extend_from_slice(rest);
-    Ok(arguments)
+    let in_file = file.map(|file| read(Path::new(&file), serve)).transpose()?.unwrap_or_default();
+    let mut unset = Vec::new();
+    for setting in settings(serve) {
+        let name = setting.get_long().unwrap_or_default();
+        match (overriding_source(setting, &given), in_file.get(name)) {
+            (Some(source), Some(_)) => {
+                resolved.warnings.push(format!("{source} overrides '{name}' in the configuration file"));
+            }
+            (Some(_), None) => {}
+            (None, Some(argument)) => resolved.append(name, argument.clone(), "the file"),
+            (None, None) => unset.push(setting),
+        }
+    }
+    let has_client_auth = resolved.is_set("tls-client-auth");
+    for setting in unset {
+        let (name, variable) = (setting.get_long().unwrap_or_default(), default_variable(setting));
+        // A default must not open a plaintext port that bypasses client certificates.
+        if let Some(value) = std::env::var_os(&variable).filter(|_| !(name == "resp" && has_client_auth)) {
+            resolved.append(name, default_argument(setting, &value)?, &variable);
+        }
+    }
+    resolved.warn_of_missing_authentication();
+    Ok(resolved)
+}
+
+impl Resolved {
+    fn append(&mut self, name: &str, argument: Option<OsString>, source: &str) {
+        self.arguments.extend(argument);
+        self.sources.insert(name.to_owned(), source.to_owned());
+    }
+
+    /// Whether the setting has a value; for a switch, whether it is on.
+    fn is_set(&self, name: &str) -> bool {
+        self.arguments.iter().any(|argument| is_flag(argument, name))
+            || variable(name).is_some_and(|value| value != "false")
+    }
+
+    /// Catches settings that look as if they secured the node, but do not.
+    fn warn_of_missing_authentication(&mut self) {
+        if std::env::var_os(client::VARIABLE).is_some() && !self.is_set("password-file") {
+            self.warnings.push(format!(
+                "{} is used to log in to other nodes and does not make this node ask for a password; use \
+                 --password-file for that",
+                client::VARIABLE
+            ));
+        }
+        let resp = flag(&self.arguments, "resp").or_else(|| variable("resp"));
+        if self.is_set("tls-client-auth") && resp.is_none_or(|resp| !resp.is_empty() && resp != "off") {
+            let warning =
+                "the plaintext port accepts clients without a certificate; close it with --resp off";
+            self.warnings.push(warning.into());
+        }
+    }
+}
+
+/// The flag or environment variable that sets `setting` with a higher precedence than the file.
+fn overriding_source(setting: &Arg, given: &[OsString]) -> Option<String> {
+    let name = setting.get_long()?;
+    if given.iter().any(|argument| is_flag(argument, name)) {
+        return Some(format!("--{name}"));
+    }
+    let variable = setting.get_env().filter(|variable| std::env::var_os(variable).is_some())?;
+    Some(variable.to_string_lossy().into_owned())
+}
+
+/// The value of `KVSTORE_<NAME>`.
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(format!("KVSTORE_{}", name.to_uppercase().replace('-', "_")))
+}
+
+/// The variable with which a container image or a package replaces the built-in default of `setting`.
+fn default_variable(setting: &Arg) -> String {
+    format!("KVSTORE_DEFAULT_{}", setting.get_long().unwrap_or_default().to_uppercase().replace('-', "_"))
+}
+
+/// The value of a default variable as an argument; `None` for a switch that is off.
+fn default_argument(setting: &Arg, value: &OsStr) -> Result<Option<OsString>, Failure> {
+    let mut argument = OsString::from(format!("--{}", setting.get_long().unwrap_or_default()));
+    if !is_switch(setting) {
+        argument.extend([OsStr::new("="), value]);
+        return Ok(Some(argument));
+    }
+    match value.to_str() {
+        Some("true") => Ok(Some(argument)),
+        Some("false") => Ok(None),
+        _ => Err(Failure::usage(format!("{} must be true or false", default_variable(setting)))),
+    }
+}
+
+fn is_switch(setting: &Arg) -> bool {
+    matches!(setting.get_action(), ArgAction::SetTrue)
 }
 
 fn serve(command: &Command) -> &Command {
-    command.find_subcommand("serve").expect("there is a verb `serve`")
+    command.find_subcommand("serve").expect("`serve` is a subcommand")
 }
 
 fn argument_named<'a>(serve: &'a Command, name: &str) -> Option<&'a Arg> {
     settings(serve).find(|argument| argument.get_long() == Some(name))
 }
 
-/// The flags that can stand in a file.
+/// The flags that a file can set.
 fn settings(serve: &Command) -> impl Iterator<Item = &Arg> {
     let is_setting = |argument: &&Arg| {
         !argument.is_hide_set()
@@ -95,12 +190,12 @@ fn flag(given: &[OsString], name: &str) -> Option<OsString> {
     }
 }
 
-/// The settings of a file as arguments, by name; `None` stands for a switch that is off.
+/// The settings of a file as arguments, by name; `None` for a switch that is off.
 fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString>>, Failure> {
     let shown = file.display();
     let wrong = |why: String| Failure::usage(format!("{shown}: {why}"));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    let text = decode(&bytes).ok_or_else(|| wrong("this is no text in UTF-8 or UTF-16".into()))?;
+    let text = decode(&bytes).ok_or_else(|| wrong("not valid UTF-8 or UTF-16 text".into()))?;
     let table: toml::Table =
         text.parse().map_err(|error: toml::de::Error| wrong(in_one_line(&error, &text)))?;
     let mut arguments = BTreeMap::new();
@@ -110,13 +205,16 @@ fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString
             let known = settings(serve).filter_map(Arg::get_long);
             return Err(wrong(format!("there is no setting '{key}'{}", advice(&name, known))));
         };
-        let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
+        if arguments.contains_key(&name) {
+            return Err(wrong(format!("'{name}' is set twice, with '-' and with '_'; remove one")));
+        }
+        let is_switch = is_switch(argument);
         let text = match &value {
             toml::Value::Boolean(is_on) if is_switch => {
                 arguments.insert(name.clone(), is_on.then(|| format!("--{name}").into()));
                 continue;
             }
-            _ if is_switch => return Err(wrong(format!("'{key}' is true or false, not {value}"))),
+            _ if is_switch => return Err(wrong(format!("'{key}' must be true or false, not {value}"))),
             toml::Value::String(text) => text.clone(),
             toml::Value::Integer(_) | toml::Value::Float(_) | toml::Value::Boolean(_) => value.to_string(),
             toml::Value::Array(values) => {
@@ -127,7 +225,7 @@ fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString
             }
             _ => {
                 return Err(wrong(format!(
-                    "'{key}' is a text, a number, or a list of them, as after --{name}"
+                    "'{key}' must be a string, a number or a list of them, as for --{name}"
                 )));
             }
         };
@@ -142,23 +240,25 @@ fn in_one_line(error: &toml::de::Error, text: &str) -> String {
     format!("line {line}: {}", error.message().replace('\n', " "))
 }
 
-/// What was meant, as far as that shows.
+/// Suggests the most similar known name.
 fn advice<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
-    let near = known.map(|known| (strsim::jaro(name, known), known)).filter(|(likeness, _)| *likeness > 0.8);
+    let near =
+        known.map(|known| (strsim::jaro(name, known), known)).filter(|(similarity, _)| *similarity > 0.8);
     let nearest = near.max_by(|one, other| one.0.total_cmp(&other.0));
     nearest.map_or_else(
-        || "; 'kvstore config init' lists all".into(),
+        || "; 'kvstore config init' lists all settings".into(),
         |(_, known)| format!("; did you mean '{known}'?"),
     )
 }
 
-/// A variable that looks as if it were meant for this program, and is not.
-fn name_strange_variables(command: &Command) {
+/// Reports `KVSTORE_` variables that nothing reads: they are probably mistyped.
+fn report_unknown_variables(command: &Command) {
     let all: Vec<&Command> = [command].into_iter().chain(command.get_subcommands()).collect();
     let inner = all.iter().flat_map(|command| command.get_subcommands());
     let arguments = all.iter().copied().chain(inner).flat_map(Command::get_arguments);
-    let known: Vec<String> =
+    let mut known: Vec<String> =
         arguments.filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned())).collect();
+    known.extend(settings(serve(command)).map(default_variable));
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("KVSTORE_")
@@ -166,7 +266,7 @@ fn name_strange_variables(command: &Command) {
             && !known.iter().any(|known| *known == name)
         {
             let advice = advice(&name, known.iter().map(String::as_str));
-            super::complain(format_args!("kvstore: the variable {name} means nothing{advice}"));
+            super::complain(format_args!("kvstore: ignoring the unknown variable {name}{advice}"));
         }
     }
 }
@@ -178,16 +278,13 @@ pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure>
             let mut options = std::fs::File::options();
             let mut written = options.write(true).create_new(true).open(file).map_err(failed)?;
             std::io::Write::write_all(&mut written, template(serve(command)).as_bytes()).map_err(failed)?;
-            print(format_args!(
-                "{} is written; start a node with: kvstore serve --config {0}\n",
-                file.display()
-            ));
+            print(format_args!("wrote {}; start a node with: kvstore serve --config {0}\n", file.display()));
         }
         ConfigVerb::Check { file } => {
             let settings = effective(Some(file), command)?;
-            print(format_args!("{} is right\n", file.display()));
+            print(format_args!("{} is valid\n", file.display()));
             for why in unusable_files(&settings) {
-                super::complain(format_args!("note: {why}; a node that is started here would not start"));
+                super::complain(format_args!("note: {why}; a node would not start on this machine"));
             }
         }
         ConfigVerb::Show { file } => {
@@ -201,8 +298,8 @@ pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure>
     Ok(Exit::Ok)
 }
 
-/// What is wrong with the files that the settings name. They may belong on another machine.
-fn unusable_files(settings: &[(String, String, String)]) -> Vec<String> {
+/// Problems with the files that the settings name. They are not errors: the files may be on another machine.
+fn unusable_files(settings: &[Setting]) -> Vec<String> {
     let file = |name: &str| {
         settings.iter().find(|(given, ..)| given == name).map(|(_, file, _)| PathBuf::from(file))
     };
@@ -218,50 +315,51 @@ fn unusable_files(settings: &[(String, String, String)]) -> Vec<String> {
     [certificates, password].into_iter().filter_map(Result::err).collect()
 }
 
-/// Name, value and origin of each setting that has a value.
-fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<(String, String, String)>, Failure> {
+/// The name, value and source of a setting.
+type Setting = (String, String, String);
+
+/// Each setting that has a value. Prints the warnings that a node would log.
+fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<Setting>, Failure> {
     let mut given: Vec<OsString> = vec!["kvstore".into(), "serve".into()];
-    let in_file = match file {
-        Some(file) => {
-            given.push(format!("--{FLAG}={}", file.display()).into());
-            read(file, serve(command))?
-        }
-        None => BTreeMap::new(),
-    };
-    let mut arguments = arguments(command, given)?;
-    if !in_file.contains_key("id") && std::env::var_os("KVSTORE_ID").is_none() {
-        // A file may be that of all nodes.
-        arguments.push("--id=1".into());
+    given.extend(file.map(|file| format!("--{FLAG}={}", file.display()).into()));
+    let mut resolved = resolve(command, given)?;
+    if !resolved.is_set("id") {
+        // All nodes may share one file.
+        resolved.arguments.push("--id=1".into());
+    }
+    let Resolved { arguments, warnings, sources } = resolved;
+    for warning in warnings {
+        super::complain(format_args!("note: {warning}"));
     }
     let matches = command.clone().try_get_matches_from(&arguments);
     let matches = matches.map_err(|error| {
         let place = file.map_or_else(String::new, |file| format!("{}: ", file.display()));
         Failure::usage(format!("{place}{}", super::in_one_line(&error)))
     })?;
-    let (_, matches) = matches.subcommand().expect("the verb is `serve`");
+    let (_, matches) = matches.subcommand().expect("the subcommand is `serve`");
     let mut found = Vec::new();
     for argument in settings(serve(command)) {
         let (id, name) = (argument.get_id().as_str(), argument.get_long().unwrap_or_default());
         let Some(values) = matches.get_raw(id) else { continue };
         let value: Vec<_> = values.map(OsStr::to_string_lossy).collect();
-        let source = match matches.value_source(id) {
-            Some(ValueSource::CommandLine) if in_file.contains_key(name) => "from the file".to_owned(),
-            Some(ValueSource::EnvVariable) => {
+        let source = match (sources.get(name), matches.value_source(id)) {
+            (Some(source), _) => format!("from {source}"),
+            (None, Some(ValueSource::EnvVariable)) => {
                 format!("from {}", argument.get_env().unwrap_or_default().to_string_lossy())
             }
-            Some(ValueSource::CommandLine) => continue,
-            _ => "built in".to_owned(),
+            (None, Some(ValueSource::CommandLine)) => continue,
+            (None, _) => "built in".to_owned(),
         };
         found.push((name.to_owned(), value.join(","), source));
     }
     Ok(found)
 }
 
-/// A file with everything in it, all but a few settings as comments.
+/// A file with all settings, most of them commented out.
 fn template(serve: &Command) -> String {
     let mut text = String::from(
-        "# A node of a kvstore cluster: kvstore serve --config FILE. Flags and the variables KVSTORE_... count before this\n\
-         # file. What begins with '#' is what is built in, or an example.\n",
+        "# A node of a kvstore cluster: kvstore serve --config FILE. Flags and KVSTORE_... variables override this\n\
+         # file. Settings that are commented out show the built-in default.\n",
     );
     for argument in settings(serve) {
         let name = argument.get_long().unwrap_or_default();
@@ -270,10 +368,10 @@ fn template(serve: &Command) -> String {
         for line in wrapped(&help, 110) {
             let _ = writeln!(text, "# {line}");
         }
-        let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
+        let is_switch = is_switch(argument);
         let default = argument.get_default_values().first().map(|value| value.to_string_lossy().into_owned());
         let _ = match (name, default) {
-            // For new clusters: nobody comes in from outside before there is a user.
+            // A new cluster rejects remote clients until it has a password.
             ("protected-mode", _) => writeln!(text, "{name} = true"),
             (_, _) if is_switch => writeln!(text, "#{name} = false"),
             (_, Some(value)) => writeln!(text, "#{name} = {}", toml::Value::String(value)),
@@ -300,23 +398,22 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     fn read_text(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
-        let command = super::super::CommandLine::command();
+        let command = CommandLine::command();
         let read = read(file.path(), serve(&command)).map_err(|failure| failure.to_string())?;
         Ok(read.into_values().flatten().map(|argument| argument.into_string().unwrap()).collect())
     }
 
     #[test]
-    fn files_that_no_node_could_use_here_are_named() {
+    fn unusable_certificate_and_password_files_are_reported() {
         let setting = |name: &str, value: &str| (name.to_owned(), value.to_owned(), String::new());
         assert_eq!(unusable_files(&[setting("data-dir", "/nowhere")]), Vec::<String>::new());
-        let told =
+        let error =
             unusable_files(&[setting("password-file", "/no/password"), setting("tls-ca", "/no/ca.crt")]);
-        assert!(told.len() == 2 && told[1].contains("/no/password"), "{told:?}");
+        assert!(error.len() == 2 && error[1].contains("/no/password"), "{error:?}");
     }
 
     #[test]
@@ -335,27 +432,28 @@ mod tests {
         ] {
             assert_eq!(read_text(&bytes).unwrap(), expected);
         }
-        assert!(read_text(&[0xff, 0xfe, 0]).unwrap_err().contains("no text"));
+        assert!(read_text(&[0xff, 0xfe, 0]).unwrap_err().contains("not valid UTF-8"));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_what_was_meant() {
+    fn an_error_names_the_setting_and_suggests_a_fix() {
         for (text, expected) in [
             ("eleciton-timeout = '1s'", "no setting 'eleciton-timeout'; did you mean 'election-timeout'?"),
             ("id = 1\nid = 2", "line 2: duplicate key"),
-            ("lease-reads = 'yes'", "'lease-reads' is true or false"),
-            ("[id]\nx = 1", "'id' is a text, a number"),
+            ("lease-reads = 'yes'", "'lease-reads' must be true or false"),
+            ("[id]\nx = 1", "'id' must be a string, a number"),
+            ("tls-client-auth = true\ntls_client_auth = false", "'tls-client-auth' is set twice"),
             ("xyzzy = 1", "config init"),
         ] {
-            let told = read_text(text.as_bytes()).unwrap_err();
-            assert!(told.contains(expected), "{told}");
+            let error = read_text(text.as_bytes()).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn the_file_that_is_written_is_right_and_closed_to_strangers() {
+    fn the_template_is_valid_and_enables_protected_mode() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let command = super::super::CommandLine::command();
+        let command = CommandLine::command();
         std::fs::write(&file, template(serve(&command))).unwrap();
         let found = effective(Some(file.path()), &command).unwrap();
         let of = |name: &str| {

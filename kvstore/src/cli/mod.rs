@@ -250,18 +250,18 @@ fn command() -> clap::Command {
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
     output::report_panics();
-    let arguments = match config::arguments(&command(), std::env::args_os().collect()) {
-        Ok(arguments) => arguments,
+    let resolved = match config::resolve(&command(), std::env::args_os().collect()) {
+        Ok(resolved) => resolved,
         Err(failure) => return fail(&failure),
     };
-    let command_line = match CommandLine::try_parse_from(arguments) {
+    let command_line = match CommandLine::try_parse_from(resolved.arguments) {
         Ok(command_line) => command_line,
         Err(error) => return refuse(&error),
     };
     let outcome =
         tls::install(&command_line.certificates).and_then(|()| client::install(&command_line.login));
     let outcome = outcome.map_err(Failure::usage);
-    let outcome = outcome.and_then(|()| run(command_line.verb));
+    let outcome = outcome.and_then(|()| run(command_line.verb, &resolved.warnings));
     let outcome = match terminal::finish(MAX_GOODBYE) {
         Some(error) if outcome.is_ok() => {
             Err(Failure::error(format!("the result could not be written: {error}")))
@@ -283,9 +283,9 @@ fn fail(failure: &Failure) -> ExitCode {
     failure.exit.into()
 }
 
-fn run(verb: Verb) -> Result<Exit, Failure> {
+fn run(verb: Verb, config_warnings: &[String]) -> Result<Exit, Failure> {
     match verb {
-        Verb::Serve(options) => serve::run(&options),
+        Verb::Serve(options) => serve::run(&options, config_warnings),
         Verb::Demo(options) => block_on(demo::run(options)),
         Verb::Get { key, client } => block_on(verbs::get(&client, key.as_bytes())),
         Verb::Put { key, value, client } => block_on(verbs::put(&client, key.as_bytes(), value.as_bytes())),

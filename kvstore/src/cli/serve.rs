@@ -133,13 +133,16 @@ enum LogFormat {
     Json,
 }
 
-pub(super) fn run(options: &ServeOptions) -> Result<Exit, Failure> {
+pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result<Exit, Failure> {
     let filter = EnvFilter::try_new(&options.log)
         .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", options.log)))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output::errors);
     match options.log_format {
         LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
         LogFormat::Json => log.json().flatten_event(true).init(),
+    }
+    for warning in config_warnings {
+        tracing::warn!("{warning}");
     }
     let plan = plan(options)?;
     super::block_on_threads(options.threads.into(), node::run(plan))
