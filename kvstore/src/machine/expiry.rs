@@ -65,7 +65,7 @@ impl State {
     /// still for hours.
     pub(super) fn time(&self) -> Result<u64, Refused> {
         if self.is_timed {
-            Ok(self.space.clock)
+            Ok(self.now())
         } else {
             Err(Refused::new("LOADING the nodes have not agreed on the time yet"))
         }

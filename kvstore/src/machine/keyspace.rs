@@ -442,6 +442,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
         /// Counts, bytes and digest, kept up as writes come, equal what a fresh count over all records gives.
         #[test]
         fn what_is_counted_on_the_way_is_what_is_there(

@@ -16,8 +16,11 @@ impl Level {
     /// Commands also pay for the bytes of the members that they copy, hash or unpack. At level 2, which brought deadlines,
     /// scripts and collections, some pay for the number of members only.
     pub(super) const METERED: Self = Self(3);
+    /// As in Redis, a key survives the millisecond of its expiry time. Earlier versions expire it at the start of that
+    /// millisecond, which can be before its TTL has passed.
+    pub(crate) const V4: Self = Self(4);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::METERED;
+    pub const NEWEST: Self = Self::V4;
 
     /// Why this program cannot follow a group at this level.
     pub(super) fn beyond(self) -> String {

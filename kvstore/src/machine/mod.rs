@@ -115,7 +115,7 @@ impl Machine {
                 state.start(None);
                 state.noted.client = facts.client;
                 state.is_timed = facts.time.is_some();
-                state.space.clock = state.space.clock.max(facts.time.unwrap_or_default());
+                state.advance_clock(facts.time.unwrap_or_default());
                 state.in_database(facts.database, |state| state.run(operation, operands, reply))
             }
             Err(_) if codec::is_newer(command) => {

@@ -186,9 +186,19 @@ impl State {
         Ok(())
     }
 
-    /// What time it is for who asks.
+    /// The current millisecond, from which TTLs are counted.
     pub(super) fn now(&self) -> u64 {
-        self.space.clock.max(self.asked_at.get())
+        self.space.clock.saturating_add(self.clock_lag()).max(self.asked_at.get())
+    }
+
+    /// Advances the group's clock to a command's timestamp.
+    pub(super) fn advance_clock(&mut self, timestamp: u64) {
+        self.space.clock = self.space.clock.max(timestamp.saturating_sub(self.clock_lag()));
+    }
+
+    /// From [`Level::V4`] on, the clock that expires keys shows the last millisecond that has completely passed.
+    fn clock_lag(&self) -> u64 {
+        u64::from(self.level >= Level::V4)
     }
 
     /// The keyspaces of all databases, the selected one first.

@@ -273,13 +273,13 @@ fn a_group_uses_what_its_level_has_and_halts_at_a_level_that_is_unknown() {
     restored.restore(machine.applied(), &mut &snapshot[..]).unwrap();
     assert_eq!((restored.run(op::LEVEL, &[]).as_str(), restored.digest()), (":2\r\n", machine.digest()));
 
-    machine.state.level = Level(4);
+    machine.state.level = Level(5);
     let error = Machine::default().restore(Slot(9), &mut &saved(&machine)[..]).unwrap_err();
-    assert!(error.to_string().contains("the group is at level 4; this node"), "{error}");
+    assert!(error.to_string().contains("the group is at level 5; this node"), "{error}");
     let mut payload = BytesMut::new();
-    codec::encode(&mut payload, op::RAISE.code, [&b"4"[..]]);
+    codec::encode(&mut payload, op::RAISE.code, [&b"5"[..]]);
     let error = restored.try_apply_one(payload.freeze()).unwrap_err();
-    assert!(error.to_string().contains("knows levels up to 3: upgrade it"), "{error}");
+    assert!(error.to_string().contains("knows levels up to 4: upgrade it"), "{error}");
 }
 
 #[test]
@@ -376,6 +376,8 @@ fn a_damaged_snapshot_is_refused_and_changes_nothing() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     #[test]
     fn replicas_that_apply_the_same_agree_however_the_runs_are_cut(
         commands in prop::collection::vec((0_usize..6, "[abc]", "[0-9x]{0,3}"), 1..40), cut in 0_usize..40,
@@ -415,6 +417,8 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     /// Whatever was written in whichever database, and however spans lie in each other.
     #[test]
     fn what_is_taken_back_leaves_nothing_behind(

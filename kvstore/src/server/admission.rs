@@ -22,6 +22,10 @@ impl Shared {
         if let Some(refusal) = self.gate.refusal(command.name, needed) {
             return Err(refusal);
         }
+        // Without a timestamp the command would fail on its own, inside a transaction that otherwise commits.
+        if operation.is_write() && operation.needs_time(operands) && self.gate.clock.now().is_none() {
+            return Err("LOADING the nodes have not agreed on the time yet".into());
+        }
         // It counts what it refuses.
         if command.flags.has(Flags::DENYOOM)
             && let Some(refusal) = self.room.refusal()

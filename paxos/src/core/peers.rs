@@ -9,7 +9,7 @@
 //! takes them, and is sent one only as long as its present life has shown that.
 
 use alloc::{collections::BTreeMap, vec::Vec};
-use core::time::Duration;
+use core::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
 
@@ -133,6 +133,17 @@ impl WallClock {
         }
     }
 
+    /// Bounds on what it shows at `now`, since 1970.
+    fn bounds(self, now: Time) -> Option<RangeInclusive<Duration>> {
+        // One more for readings that are rounded to whole microseconds.
+        let drift = i128::from(whole_micros(now.since(self.at) / DRIFT)) + 1;
+        let at = |offset: i128| {
+            let micros = (offset + i128::from(micros(now))).max(0);
+            Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+        };
+        Some(at(self.earliest - drift)..=at(self.latest? + drift))
+    }
+
     fn millis(self, now: Time) -> u64 {
         let middle = self.latest.map_or(self.earliest, |latest| i128::midpoint(self.earliest, latest));
         u64::try_from((middle + i128::from(micros(now))) / 1_000).unwrap_or_default()
@@ -236,6 +247,13 @@ impl Peers {
             Some((*node, Announcement { clock_millis: clock.millis(now), facts: facts.clone() }))
         };
         self.watched.iter().filter_map(announced).collect()
+    }
+
+    /// Bounds on each peer's wall clock at `now`, since 1970, for the peers with which a round trip has completed. Unlike
+    /// the estimate in [`announcements`](Self::announcements) they hold however long the heartbeats were delayed.
+    pub fn wall_clocks(&self, now: Time) -> BTreeMap<NodeId, RangeInclusive<Duration>> {
+        let bounds = |(node, peer): (&NodeId, &Peer)| Some((*node, peer.announced.as_ref()?.1.bounds(now)?));
+        self.watched.iter().filter_map(bounds).collect()
     }
 
     /// What to send now, and who has fallen silent. Does nothing before [`deadline`](Self::deadline).

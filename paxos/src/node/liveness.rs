@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     string::String,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -68,6 +69,9 @@ pub struct PeerHealth {
     /// What the peer's wall clock shows now, since 1970, as far as this node can tell; `None` as for
     /// [`announced`](Self::announced).
     pub wall_clock: Option<Duration>,
+    /// Bounds on the peer's wall clock now. Delayed heartbeats skew [`wall_clock`](Self::wall_clock) but only widen these,
+    /// so use them wherever safety depends on time. `None` until a round trip has completed.
+    pub wall_clock_bounds: Option<RangeInclusive<Duration>>,
 }
 
 pub(super) struct Liveness {
@@ -172,9 +176,9 @@ impl Liveness {
 
     pub(super) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
-        let (health, mut announcements) = {
+        let (health, mut announcements, mut wall_clocks) = {
             let peers = lock(&self.peers);
-            (peers.health(now), peers.announcements(now))
+            (peers.health(now), peers.announcements(now), peers.wall_clocks(now))
         };
         let (addresses, connected) = (lock(&self.addresses), lock(&self.connected));
         let of_peer = |(node, health): (NodeId, peers::PeerHealth)| {
@@ -188,6 +192,7 @@ impl Liveness {
                 heard_before: health.heard_before,
                 round_trip: health.round_trip,
                 wall_clock: announcement.as_ref().map(|said| Duration::from_millis(said.clock_millis)),
+                wall_clock_bounds: wall_clocks.remove(&node),
                 announced: announcement.map(|said| said.facts),
             }
         };

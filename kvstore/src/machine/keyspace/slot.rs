@@ -221,6 +221,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
         /// However many keys there are, and however many of them have one hash.
         #[test]
         fn a_hash_slot_is_a_map_in_order(

@@ -89,7 +89,7 @@ fn restore(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) 
         moment if is_moment => Some(moment),
         millis => Some(millis.saturating_add(state.time()?)),
     };
-    if deadline.is_some_and(|deadline| deadline <= state.space.clock) {
+    if deadline.is_some_and(|deadline| deadline <= state.now()) {
         if state.space.remove(key).is_some() {
             state.happened(Class::Generic, "del", key);
         }

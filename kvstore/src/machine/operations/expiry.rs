@@ -214,7 +214,7 @@ impl Conditions {
 
 /// Gives a key a deadline; if that is over, the key is gone at once.
 fn end_at(state: &mut State, key: &[u8], deadline: u64) {
-    if deadline > state.space.clock {
+    if deadline > state.now() {
         state.set_deadline(key, Some(deadline));
         state.happened(Class::Generic, "expire", key);
     } else {

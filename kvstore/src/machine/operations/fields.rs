@@ -109,7 +109,7 @@ fn expire(
     }
     let names = names(operands, "ERR Parameter `numFields` should be greater than 0")?;
     afford_rewrites(state, key, names.clone())?;
-    let clock = state.space.clock;
+    let (clock, now) = (state.space.clock, state.now());
     let told = state.change_hash(key, |tables| {
         let mut told = Vec::new();
         for name in names {
@@ -118,7 +118,7 @@ fn expire(
             told.push(match present {
                 None => MISSING,
                 Some(present) if !is_allowed(present) => REFUSED,
-                Some(_) if deadline <= clock => {
+                Some(_) if deadline <= now => {
                     tables.remove_field(name, clock);
                     REMOVED
                 }

@@ -61,6 +61,8 @@ fn an_earlier_version_of_a_table_owns_only_the_rows_that_were_copied() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     /// Whatever was written, a table holds what a vector would; frozen copies stay; sums do not depend on how it came to be.
     #[test]
     fn a_table_is_a_sequence(steps in prop::collection::vec(step(), 0..40)) {

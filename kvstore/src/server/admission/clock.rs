@@ -1,119 +1,155 @@
-//! The time that the nodes of a cluster agree on, as this node knows it.
+//! Cluster time: this node's estimate of what most voters' clocks show.
+//!
+//! Commands carry the cluster time of the node that received them, and TTLs run on it. With correct system clocks a key
+//! never expires early, because every timestamp is then the true time at which it was taken: not before the client sent
+//! the command, and never in the future.
+//!
+//! Delays and pauses cannot change that, because nothing here is a point estimate. A peer's clock is known as an interval
+//! that contains it, and a wall clock reading is bracketed by two monotonic readings. A delay only widens these intervals,
+//! and the local wall clock is used as it is whenever it lies inside them.
+//!
+//! [`Clock`] is a pure state machine; `time` feeds it readings.
 
-use std::{
-    ops::RangeInclusive,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+#[cfg(test)]
+mod tests;
 
-/// A clock that is off by less is no alarm.
-const MAX_UNNOTICED_MILLIS: u64 = 500;
+/// A time in microseconds: since 1970 on a wall clock, since an arbitrary origin on the monotonic clock.
+pub(super) type Micros = i64;
 
-/// Shows the agreed time, and moves on by itself.
-#[derive(Debug)]
-pub(in crate::server) struct Clock {
-    started: Instant,
-    /// What it would have shown when it was started, in milliseconds since 1970; 0 while nobody knows.
-    origin: AtomicU64,
-    /// How long after its start it was set last, in milliseconds.
-    set_at: Mutex<u64>,
-    /// How far this machine's wall clock is ahead of what the nodes agree on, in milliseconds.
-    ahead: AtomicI64,
+/// A peer whose clock is known less precisely than this is not counted: it could not expose a wrong clock.
+const MAX_PEER_UNCERTAINTY: Micros = 2_000_000;
+/// A sample that took longer was interrupted, and is discarded for the same reason.
+const MAX_SAMPLE_DURATION: Micros = 10_000;
+
+/// The times from `earliest` to `latest`, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Interval {
+    pub(super) earliest: Micros,
+    pub(super) latest: Micros,
 }
 
-impl Default for Clock {
-    fn default() -> Self {
-        Self {
-            started: Instant::now(),
-            origin: AtomicU64::default(),
-            set_at: Mutex::default(),
-            ahead: AtomicI64::default(),
-        }
+impl Interval {
+    const fn at(time: Micros) -> Self {
+        Self { earliest: time, latest: time }
     }
+
+    const fn widened(self, by: Micros) -> Self {
+        Self { earliest: self.earliest.saturating_sub(by), latest: self.latest.saturating_add(by) }
+    }
+
+    fn nearest_to(self, time: Micros) -> Micros {
+        time.min(self.latest).max(self.earliest)
+    }
+}
+
+/// A wall clock reading, with the monotonic clock before and after it. The process may be paused between any two of them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) before: Micros,
+    pub(super) wall: Micros,
+    pub(super) after: Micros,
+}
+
+/// The evidence for one [`Clock::synchronize`].
+#[derive(Clone, Debug)]
+pub(super) struct Sample {
+    pub(super) reading: Reading,
+    /// The number of voters, reachable or not.
+    pub(super) voters: usize,
+    /// Whether this node is one of them.
+    pub(super) is_voter: bool,
+    /// The clocks of the other reachable voters, at some instant between `reading.before` and `reading.after`.
+    pub(super) peers: Vec<Interval>,
+    /// The latest time in the log, read before `reading`; 0 if unknown.
+    pub(super) logged: Micros,
+}
+
+/// Cluster time as a function of this machine's clocks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Clock {
+    /// `None` until a majority of the voters has been heard.
+    calibration: Option<Calibration>,
+    /// How far the local wall clock is ahead of the majority; negative if it is behind.
+    skew: Micros,
+    /// Whether the last sample had two medians that disagree.
+    is_tied: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Calibration {
+    /// The bounds of cluster time minus monotonic time. A wall clock that jumps cannot take cluster time outside them.
+    offset: Interval,
+    /// A time that was already in use at the monotonic time `since`. Cluster time never steps back: while it is ahead of
+    /// the majority, it continues from here at nine tenths of its speed.
+    floor: Micros,
+    since: Micros,
 }
 
 impl Clock {
-    fn elapsed_millis(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    /// The cluster time at `reading`, once it is known.
+    pub(super) fn now(&self, reading: Reading) -> Option<Micros> {
+        let Calibration { offset, floor, since } = self.calibration?;
+        let possible = Interval {
+            earliest: reading.before.saturating_add(offset.earliest),
+            latest: reading.after.saturating_add(offset.latest),
+        };
+        let slowed = floor.saturating_add((reading.before - since).max(0) / 10 * 9);
+        Some(possible.nearest_to(reading.wall).max(slowed))
     }
 
-    /// The time in milliseconds since 1970, as soon as the nodes agree on one.
-    pub(in crate::server) fn now(&self) -> Option<u64> {
-        let origin = self.origin.load(Relaxed);
-        (origin > 0).then(|| origin.saturating_add(self.elapsed_millis()))
+    pub(super) const fn skew(&self) -> Micros {
+        self.skew
     }
 
-    /// Notes what this machine's wall clock shows while the nodes agree on this time.
-    pub(super) fn compare(&self, own: u64, agreed: u64) {
-        self.ahead.store(i64::try_from(i128::from(own) - i128::from(agreed)).unwrap_or(i64::MAX), Relaxed);
+    /// Whether the next sample should have [`Sample::logged`] to choose between two clocks.
+    pub(super) const fn needs_log(&self) -> bool {
+        self.is_tied || self.calibration.is_none()
     }
 
-    /// How far this machine's wall clock is ahead of what the nodes agree on, in milliseconds; negative if it is behind.
-    pub(in crate::server) fn ahead(&self) -> i64 {
-        self.ahead.load(Relaxed)
-    }
+    /// Follows the median of the voters' clocks. Without a majority, cluster time continues on the monotonic clock.
+    pub(super) fn synchronize(&mut self, sample: &Sample) {
+        let Some([lower, upper]) = sample.medians() else {
+            return;
+        };
+        let Reading { before, wall, after } = sample.reading;
+        let present = self.now(sample.reading).unwrap_or_default().max(sample.logged);
+        let within = |median: Interval| {
+            if median.nearest_to(wall) == wall { wall } else { median.nearest_to(present) }
+        };
+        // With an even number of clocks either median may be the wrong one. The time in use breaks the tie.
+        let [lower_time, upper_time] = [lower, upper].map(within);
+        let is_upper = upper_time.abs_diff(present) < lower_time.abs_diff(present);
+        let time = if is_upper { upper_time } else { lower_time };
 
-    /// What an operator should know of this machine's wall clock.
-    pub(in crate::server) fn alarm(&self) -> Option<String> {
-        let ahead = self.ahead();
-        let seconds = Duration::from_millis(ahead.unsigned_abs()).as_secs_f64();
-        let which = if ahead > 0 { "ahead of" } else { "behind" };
-        (ahead.unsigned_abs() >= MAX_UNNOTICED_MILLIS).then(|| {
-            format!("this machine's clock is {seconds:.1} s {which} that of most nodes, which counts for keys that expire: set it")
-        })
-    }
-
-    /// Says between which times the nodes agree that it is, and what a group's clock shows already. A time that has been shown
-    /// is not taken back: while the clock is ahead it goes on at nine tenths of its speed.
-    ///
-    /// If only two nodes are heard and their clocks disagree, the log is the third witness: the one that is nearer to it is
-    /// right. A clock that went on from the log alone would be late by as long as nobody wrote, until the third node is heard;
-    /// then it would leap, over the deadlines that were set meanwhile.
-    pub(super) fn set(&self, agreed: &RangeInclusive<u64>, shown: u64) {
-        let [low, high] = [*agreed.start(), *agreed.end()];
-        let likely = if high.abs_diff(shown) < low.abs_diff(shown) { high } else { low };
-        let elapsed = self.elapsed_millis();
-        let mut set_at = self.set_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let since = elapsed.saturating_sub(*set_at);
-        let slowed = self.now().map(|now| if now > high { now.saturating_sub(since / 10) } else { now });
-        *set_at = elapsed;
-        let time = likely.max(slowed.unwrap_or_default()).max(shown);
-        self.origin.store(time.saturating_sub(elapsed).max(1), Relaxed);
+        let offset = Interval { earliest: time.saturating_sub(after), latest: time.saturating_sub(before) };
+        self.calibration = Some(Calibration { offset, floor: present, since: after });
+        let majority = Interval { earliest: lower.earliest, latest: upper.latest };
+        self.is_tied = lower.latest < upper.earliest;
+        self.skew = wall.saturating_sub(majority.nearest_to(wall));
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clock_goes_on_where_the_nodes_leave_it_open_what_time_it_is() {
-        let clock = Clock::default();
-        clock.set(&(1_000_000..=1_000_000), 0);
-        // One of two clocks is wrong, and nobody knows which.
-        clock.set(&(1..=1_000_000_000), 0);
-        assert!(clock.now() >= Some(1_000_000));
-        clock.set(&(2_000_000..=3_000_000), 0);
-        assert!(clock.now() >= Some(2_000_000), "it is later for certain");
-        clock.set(&(1..=1), 0);
-        assert!(clock.now() >= Some(2_000_000), "no time is taken back");
-    }
-
-    #[test]
-    fn of_two_clocks_that_disagree_the_log_knows_the_right_one() {
-        let set = |agreed: RangeInclusive<u64>, shown: u64| {
-            let clock = Clock::default();
-            clock.set(&agreed, shown);
-            clock.now().expect("it was set") / 100_000 * 100_000
-        };
-        let hour = 3_600_000;
-        // Nobody had written for ten seconds.
-        assert_eq!(set(10 * hour..=13 * hour, 10 * hour - 10_000), 10 * hour, "one is ahead");
-        assert_eq!(set(7 * hour..=10 * hour, 10 * hour - 10_000), 10 * hour, "one is behind");
-        assert_eq!(set(10 * hour..=13 * hour, 10 * hour + 5), 10 * hour, "they differ by a little, too");
-        assert_eq!(set(10 * hour..=13 * hour, 0), 10 * hour, "nothing was ever written");
+impl Sample {
+    /// Bounds on the lower and the upper median of the voters' clocks, which coincide if their number is odd. `None`
+    /// without a majority of usable clocks.
+    fn medians(&self) -> Option<[Interval; 2]> {
+        // Monotonic readings are rounded down to whole microseconds.
+        let duration = self.reading.after - self.reading.before + 1;
+        let is_precise = |peer: &&Interval| peer.latest.saturating_sub(peer.earliest) <= MAX_PEER_UNCERTAINTY;
+        let peers = self.peers.iter().filter(is_precise).map(|peer| peer.widened(duration));
+        let clocks = peers.chain(self.is_voter.then_some(Interval::at(self.reading.wall)));
+        let (mut earliest, mut latest): (Vec<_>, Vec<_>) =
+            clocks.map(|clock| (clock.earliest, clock.latest)).unzip();
+        let count = earliest.len();
+        if count <= self.voters / 2 || duration > MAX_SAMPLE_DURATION {
+            return None;
+        }
+        earliest.sort_unstable();
+        latest.sort_unstable();
+        // `count > 0`, so both ranks exist.
+        Some(
+            [(count - 1) / 2, count / 2]
+                .map(|rank| Interval { earliest: earliest[rank], latest: latest[rank] }),
+        )
     }
 }

@@ -17,7 +17,10 @@ use tokio::{
     time::{Interval, MissedTickBehavior},
 };
 
-use super::{clock::Clock, facts::Facts, time::keep_time};
+use super::{
+    facts::Facts,
+    time::{ClusterClock, keep_time},
+};
 use crate::{
     machine::{
         Level,
@@ -55,7 +58,7 @@ pub struct Gate {
     in_use: watch::Sender<InUse>,
     /// Keys whose time was over, removed by the groups that this node leads.
     pub(super) expired: Counter,
-    pub(in crate::server) clock: Clock,
+    pub(in crate::server) clock: ClusterClock,
 }
 
 /// What is in use.
@@ -76,7 +79,7 @@ impl Gate {
             peers: RwLock::default(),
             in_use: watch::Sender::default(),
             expired: Counter::default(),
-            clock: Clock::default(),
+            clock: ClusterClock::default(),
         }
     }
 

@@ -29,6 +29,9 @@ fn fields_get_deadlines_and_go() {
         ("HEXPIRE missing 10 FIELDS 1 a", "*1 :-2"),
     ]);
     replica.now += 5_000;
+    // A field survives the millisecond of its expiry time.
+    replica.check(&[("SET other x", "+OK"), ("HGET h c", "$1 3")]);
+    replica.now += 1;
     replica.check(&[
         // The clock goes on with commands, and with them only.
         ("SET other x", "+OK"),
@@ -36,7 +39,7 @@ fn fields_get_deadlines_and_go() {
         ("HLEN h", ":3"),
         ("HKEYS h", "*3 $1 a $1 b $1 d"),
         ("HSETNX h c 5", ":1"),
-        ("HPTTL h FIELDS 2 b c", "*2 :5000 :-1"),
+        ("HPTTL h FIELDS 2 b c", "*2 :4999 :-1"),
         ("HDEL h a c d", ":3"),
         ("EXISTS h", ":1"),
     ]);

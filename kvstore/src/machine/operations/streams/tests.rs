@@ -23,7 +23,7 @@ fn encoded(line: &str) -> Bytes {
 
 fn state() -> State {
     let mut state = State::default();
-    (state.level, state.space.clock) = (Level::NEWEST, NOW);
+    (state.level, state.space.clock) = (Level::NEWEST, NOW - 1);
     state
 }
 
