@@ -196,6 +196,7 @@ impl Connection<'_> {
             write::error(&mut socket.answers.bytes, &format!("ERR {error}"));
             session.close = true;
         }
+        session.close |= session.is_aborted && socket.requests.is_empty();
         session.close || socket.requests.is_empty()
     }
 

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     commands::Flags,
     machine::operations::{self as op, Operation},
-    resp::{Args, write},
+    resp::{Args, is, write},
 };
 
 /// So many bytes are kept for putting together the replies that no group gives.
@@ -32,6 +32,18 @@ const MAX_IDLE_REPLY_BYTES: usize = 64 << 10;
 const MAX_BURST_COMMANDS: usize = 1024;
 /// How many keys reads may name at once, unless a single command names more.
 const MAX_READ_KEYS: usize = 256;
+
+/// The reply to every command on an [aborted](super::Session::is_aborted) connection.
+const ABORTED: &str =
+    "LOADING not executed, because it may depend on an earlier command that failed; reconnect and retry";
+
+/// Whether a command changes what later commands of its connection mean.
+fn sets_context(row: &Row, args: Args<'_>) -> bool {
+    match row.name {
+        "client" => ["CACHING", "REPLY", "TRACKING"].iter().any(|name| is(args.get(1), name)),
+        name => ["multi", "readonly", "readwrite", "select", "watch"].contains(&name),
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -124,6 +136,10 @@ impl Pipeline {
         if turn.session.close {
             return true;
         }
+        if turn.session.is_aborted {
+            self.asked.push(Answer::Refused(ABORTED.into()));
+            return true;
+        }
         let args = turn.command(at);
         let Some(index) = find(args.get(0)) else {
             if is_http(args.get(0)) {
@@ -151,7 +167,9 @@ impl Pipeline {
             let patience = turn.shared.settings.request_timeout.saturating_sub(self.started.elapsed());
             turn.shared.users.become_known(patience).await;
         }
+        let is_starting = !turn.shared.users.are_known();
         if let Err(refusal) = turn.shared.users.check(turn.session, index, args) {
+            turn.session.is_aborted = is_starting && sets_context(row, args);
             turn.shared.metrics.commands[index].failed.increment();
             self.transaction.fail();
             self.asked.push(Answer::Refused(refusal));

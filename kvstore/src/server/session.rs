@@ -45,6 +45,9 @@ pub struct Session {
     pub read_only: bool,
     /// The connection ends when its replies are written.
     pub close: bool,
+    /// A command that sets the context of later ones, such as `MULTI` or `SELECT`, failed for a transient reason. The client
+    /// may have sent those without waiting for the reply, so they are rejected, and then the connection is closed.
+    pub(super) is_aborted: bool,
     /// As said by `CLIENT REPLY`.
     pub(super) muted: Muted,
     /// As said by `CLIENT TRACKING`, if it keeps copies of values.
@@ -157,6 +160,7 @@ impl Session {
             database: 0,
             read_only: false,
             close: false,
+            is_aborted: false,
             muted: Muted::No,
             tracking: None,
             connected: Instant::now(),

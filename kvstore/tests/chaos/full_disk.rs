@@ -13,7 +13,7 @@ use kvstore::client::Client;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    alone, block_on, nodes,
+    block_on, nodes,
     run::{self, PATIENCE, Run},
 };
 
@@ -144,7 +144,6 @@ async fn store_at(run: &Run, node: usize) -> Result<(), String> {
 }
 
 fn a_disk_fills_up(storage: &str) {
-    let _alone = alone();
     for (victim, seed) in [(Victim::Follower, 1), (Victim::Leader, 2)] {
         let directory = run::directory();
         let disks = (1..=run::NODES).map(|node| SmallDisk::mount(&nodes::data_dir(directory.path(), node)));

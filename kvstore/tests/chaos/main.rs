@@ -1,11 +1,10 @@
-//! Chaos: real nodes on real disks are killed, stopped, cut off and slowed down, while clients note what they are
-//! answered, money is moved in transactions, a lock is taken, and workers wait for jobs. What they noted must be linearizable,
-//! no money made or lost, the lock held by one at a time, every job given to one worker, and in the end every node must answer
-//! and hold the same state.
+//! Chaos: real nodes on real disks are killed, paused, partitioned and slowed down under five workloads. Registers must be
+//! linearizable, list transactions strictly serializable, transfers must conserve money, a lock has one holder, and each
+//! job goes to one worker. In the end every node must answer and hold the same state.
 //!
 //! | variable | default | |
 //! |---|---|---|
-//! | `KVSTORE_CHAOS_SECONDS` | 8 | how long harm is done, in each run |
+//! | `KVSTORE_CHAOS_SECONDS` | 8 | how long faults are injected in each run |
 //! | `KVSTORE_CHAOS_SEED` | one for each storage | the first seed: which faults, and what clients ask for |
 //! | `KVSTORE_CHAOS_SEEDS` | 1 | how many seeds, one run after the other |
 
@@ -14,25 +13,18 @@ mod clients;
 mod full_disk;
 mod jobs;
 mod links;
+mod list_append;
 mod nemesis;
 mod nodes;
 mod register;
 mod replace;
+#[cfg(feature = "wal")]
+mod restarts;
 mod run;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use run::Run;
-
-/// Runs would disturb each other.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
-fn alone() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn number(variable: &str, default: u64) -> u64 {
     match std::env::var(variable) {
@@ -48,7 +40,6 @@ fn block_on(scenario: impl Future<Output = ()>) {
 }
 
 fn chaos(storage: &str, default_seed: u64) {
-    let _alone = alone();
     let first = number("KVSTORE_CHAOS_SEED", default_seed);
     let length = Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 8));
     for seed in first..first + number("KVSTORE_CHAOS_SEEDS", 1) {

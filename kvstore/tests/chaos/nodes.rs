@@ -2,7 +2,6 @@
 
 use std::{
     fs::File,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::Once,
@@ -10,25 +9,12 @@ use std::{
 };
 
 use kvstore::{client::Client, server::Report};
-use kvstore_testkit::{kvstore, missing, signal};
+use kvstore_testkit::{free_ports, kvstore, missing, signal};
 
 use crate::links::Links;
 
 /// How long a node may take to say how it is before it counts as unable to.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Ports for the nodes' whole lives come from below the range that outgoing connections are given, so that nobody takes
-/// the port of a node that is down.
-const PORTS: std::ops::Range<u16> = 15_000..30_000;
-
-fn fixed_ports(count: usize) -> Vec<u16> {
-    let mut listeners = Vec::new();
-    while listeners.len() < count {
-        listeners.extend(TcpListener::bind(("127.0.0.1", fastrand::u16(PORTS))));
-    }
-    let ports = listeners.iter().map(|listener: &TcpListener| listener.local_addr());
-    ports.map(|address| address.expect("a local address").port()).collect()
-}
 
 /// Where systems keep what gives a program another time (Debian's package is `faketime`).
 const FAKE_TIME: [&str; 3] = [
@@ -57,7 +43,7 @@ impl Nodes {
     /// Starts `founders` nodes in this directory, with room for some more.
     pub(crate) async fn start(founders: usize, spares: usize, directory: &Path, storage: &str) -> Self {
         let size = founders + spares;
-        let ports = fixed_ports(size * 3);
+        let ports = free_ports(size * 3);
         let mut addresses = ports.into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut take = || -> Vec<String> { addresses.by_ref().take(size).collect() };
         let (peers, resp, http) = (take(), take(), take());
@@ -121,6 +107,10 @@ impl Nodes {
     }
 
     pub(crate) fn start_node(&mut self, node: usize) {
+        self.start_node_with(node, &[]);
+    }
+
+    pub(crate) fn start_node_with(&mut self, node: usize, flags: &[&str]) {
         let members = self.members.iter().map(|member| {
             let member = *member;
             // The others behind their links; itself where it listens.
@@ -132,15 +122,15 @@ impl Nodes {
             format!("{member}={address}")
         });
         let cluster = members.collect::<Vec<_>>().join(",");
-        self.spawn(node, &["--cluster", &cluster]);
+        self.spawn(node, &[&["--cluster", &cluster], flags].concat());
     }
 
-    fn spawn(&mut self, node: usize, cluster: &[&str]) {
+    fn spawn(&mut self, node: usize, flags: &[&str]) {
         let (id, data_dir) = (node.to_string(), self.data_dir(node).display().to_string());
         let log = File::options().create(true).append(true).open(self.log(node));
         let mut command = kvstore(&["serve", "--id", &id]);
         command
-            .args(cluster)
+            .args(flags)
             .args(["--cluster-id", "chaos", "--storage", &self.storage])
             .args(["--resp", &self.resp[node - 1], "--http", &self.http[node - 1]])
             .args(["--data-dir", &data_dir, "--exit-with-stdin"])

@@ -6,7 +6,7 @@ use kvstore_testkit::run;
 use tokio::time::sleep;
 
 use crate::{
-    alone, block_on, number,
+    block_on, number,
     run::{NODES, PATIENCE, Run, directory},
 };
 
@@ -47,7 +47,6 @@ async fn replace_all(run: &mut Run, length: Duration) -> Result<(), String> {
 #[cfg(feature = "wal")]
 #[test]
 fn three_nodes_are_replaced_under_load_and_nothing_is_lost() {
-    let _alone = alone();
     let length = Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 4));
     block_on(async {
         let mut run =

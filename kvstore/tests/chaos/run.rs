@@ -13,7 +13,8 @@ use crate::{
     clients::{Clients, Note, Noted},
     full_disk::SmallDisk,
     jobs::Jobs,
-    nemesis::{Nemesis, none_has_ended},
+    list_append::ListAppend,
+    nemesis::{Fault, Nemesis, none_has_ended},
     nodes::Nodes,
     register::{Input, Output, Register},
 };
@@ -37,6 +38,7 @@ pub(crate) struct Run {
     clients: Clients,
     users: Users,
     jobs: Jobs,
+    lists: ListAppend,
     /// What the nodes' directories are mounted on, if on anything.
     pub(crate) disks: Vec<SmallDisk>,
     /// Kept if the run fails.
@@ -62,6 +64,7 @@ impl Run {
         let clients = Clients::start(CLIENTS, nodes.resp(), seed);
         let users = Users::start(nodes.resp(), seed);
         let jobs = Jobs::start(nodes.resp(), seed);
+        let lists = ListAppend::start(nodes.resp(), seed);
         Self {
             seed,
             storage: storage.to_owned(),
@@ -69,6 +72,7 @@ impl Run {
             clients,
             users,
             jobs,
+            lists,
             disks: Vec::new(),
             directory,
             nemesis: Nemesis::new(seed),
@@ -96,10 +100,23 @@ impl Run {
     /// Ends the run and judges it, together with what went wrong before; panics with all that is needed to find out
     /// why.
     pub(crate) async fn finish(self, outcome: Result<(), String>) {
-        let Self { seed, storage, mut nodes, clients, users, jobs, disks, directory, nemesis, started } =
-            self;
+        let Self {
+            seed,
+            storage,
+            mut nodes,
+            clients,
+            users,
+            jobs,
+            lists,
+            disks,
+            directory,
+            nemesis,
+            started,
+        } = self;
         nodes.heal();
-        let users = [users.judge().await, jobs.judge().await];
+        let clocks_were_correct = !nemesis.counts.contains_key(&Fault::Clock);
+        let users =
+            <[_; 3]>::from(tokio::join!(users.judge(clocks_were_correct), jobs.judge(), lists.judge()));
         let (noted, settled) = settle(&mut nodes, clients).await;
         drop((nodes, disks));
         let lasted = started.elapsed();

@@ -1,6 +1,11 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, as clients use them.
 
-use kvstore_testkit::Cluster;
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
+};
+
+use kvstore_testkit::{Cluster, TIMEOUT, eventually};
 use redis::{Connection, Value, cmd, pipe};
 
 fn ask(client: &mut Connection, command: &str) -> Value {
@@ -129,4 +134,57 @@ fn a_connection_may_watch_and_unwatch_for_ever() {
     for _ in 0..20 {
         assert_eq!([ask(&mut client, &watch), ask(&mut client, "UNWATCH")], [Value::Okay, Value::Okay]);
     }
+}
+
+/// Sends `first` to a node that cannot serve it, and `later` once it can. Returns the reply to `first`.
+fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) -> String {
+    let mut stream = eventually("the node listens", || TcpStream::connect(("127.0.0.1", cluster.resp[0])));
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "{first}\r\n").unwrap();
+    let mut reply = String::new();
+    BufReader::new(&stream).read_line(&mut reply).unwrap();
+    cluster.start_node(2);
+    cluster.wait_until_it_reads(1);
+    // Either may fail, because the connection is closed.
+    _ = write!(stream, "{}\r\nQUIT\r\n", later.join("\r\n"));
+    _ = stream.read_to_end(&mut Vec::new());
+    reply
+}
+
+#[test]
+fn commands_never_run_without_the_context_that_a_rejected_command_was_to_set() {
+    let mut cluster = Cluster::start(
+        2,
+        &["--storage", "wal", "--election-timeout", "200ms", "--heartbeat-interval", "40ms"],
+    );
+    eventually("a user is created", || cmd("ACL").arg(&["SETUSER", "app"]).exec(&mut cluster.connect(1)));
+    let write = "SET escaped 1";
+    for (is_starting, first, later) in [
+        (true, "MULTI", &[write, "DISCARD"][..]),
+        (true, "SELECT 1", &[write]),
+        (true, "AUTH app secret", &[write]),
+        (false, "WATCH escaped", &["MULTI", write, "EXEC"]),
+        (false, "HELLO 2 AUTH app secret", &[write]),
+    ] {
+        cluster.kill(2);
+        if is_starting {
+            cluster.kill(1);
+            cluster.start_node(1);
+        }
+        let reply = with_an_outage_between(&mut cluster, first, later);
+        assert!(reply.starts_with('-'), "{first}: {reply}");
+        let escaped =
+            eventually("a read", || cmd("EXISTS").arg("escaped").query::<bool>(&mut cluster.connect(1)));
+        assert!(!escaped, "the write after {first} was executed");
+    }
+}
+
+#[test]
+fn a_queued_select_that_fails_leaves_the_transaction_in_its_database() {
+    let cluster = Cluster::start(1, &["--storage", "memory", "--cluster-mode", "yes"]);
+    let mut client = cluster.connect(1);
+    for command in ["MULTI", "SELECT 1", "SET key 1", "EXEC"] {
+        ask(&mut client, command);
+    }
+    assert_eq!(ask(&mut client, "EXISTS key"), Value::Int(1));
 }

@@ -166,15 +166,15 @@ async fn auth(cx: &mut Context<'_>) -> Told {
 async fn authenticate(cx: &mut Context<'_>, name: &[u8], password: &[u8]) -> Told {
     cx.shared.users.become_known(cx.shared.settings.request_timeout).await;
     if !cx.shared.users.are_known() {
+        cx.session.is_aborted = true;
         return Err("LOADING this node does not know yet who may use it".into());
     }
     tokio::time::sleep(cx.shared.users.delay(cx.session)).await;
     let name = String::from_utf8_lossy(name);
-    if !cx.shared.users.admit(&name, password) {
-        // Another node may have made the user, or changed the password, just before.
-        cx.shared.refresh_users(true).await;
-    }
+    // Another node may have just created the user or changed the password.
+    let is_current = cx.shared.users.admit(&name, password) || cx.shared.refresh_users(true).await;
     if !cx.shared.users.authenticate(cx.session, &name, password) {
+        cx.session.is_aborted = !is_current;
         return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
     }
     cx.shared.clients.update(cx.session);

@@ -90,7 +90,8 @@ pub(super) fn database(arg: &[u8]) -> Result<u8, String> {
 async fn select(cx: &mut Context<'_>) -> Told {
     let database = database(cx.args.get(1))?;
     if database > 0 {
-        check("select", cx).await?;
+        // In cluster mode the error is permanent, and the same as in Redis.
+        check("select", cx).await.inspect_err(|_| cx.session.is_aborted = !cx.shared.is_cluster())?;
     }
     cx.session.database = database;
     cx.shared.clients.update(cx.session);

@@ -97,6 +97,8 @@ pub(in crate::server) struct Transaction {
     reads: Vec<Bytes>,
     /// What a queued `SELECT` selects for those behind it.
     database: Option<u8>,
+    /// Whether a queued command changes the database or the user for the commands after `EXEC`.
+    sets_context: bool,
     bytes: usize,
 }
 
@@ -182,8 +184,11 @@ impl Transaction {
                 return Err(format!("ERR '{}' cannot be part of a transaction", row.name));
             }
             if row.name == "select" {
-                self.database = databases::database(args.get(1)).ok().or(self.database);
+                // A `SELECT` that is going to fail leaves the commands after it in their database.
+                let database = databases::database(args.get(1)).ok().filter(|_| !shared.is_cluster());
+                self.database = database.or(self.database);
             }
+            self.sets_context |= ["auth", "hello", "select"].contains(&row.name);
             let mut bytes = BytesMut::new();
             write::command(&mut bytes, &args.from(0).collect::<Vec<_>>());
             return Ok(Queued::Here(row.run, bytes));
@@ -358,7 +363,9 @@ async fn exec(cx: &mut Context<'_>) -> Told {
     if !cx.transaction.is_open {
         return Err("ERR EXEC without MULTI".into());
     }
-    std::mem::take(cx.transaction).execute(cx).await
+    let transaction = std::mem::take(cx.transaction);
+    let sets_context = transaction.sets_context;
+    transaction.execute(cx).await.inspect_err(|_| cx.session.is_aborted |= sets_context)
 }
 
 fn discard(cx: &mut Context<'_>) -> Told {
@@ -371,10 +378,15 @@ fn discard(cx: &mut Context<'_>) -> Told {
 }
 
 async fn watch(cx: &mut Context<'_>) -> Told {
-    let Context { shared, args, transaction, session, .. } = cx;
-    if transaction.is_open {
+    if cx.transaction.is_open {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
+    // A transaction that is already on its way must not run unguarded. Only `CROSSSLOT` would fail in Redis too.
+    add_watched_keys(cx).await.inspect_err(|error| cx.session.is_aborted = error != CROSS_SLOT)
+}
+
+async fn add_watched_keys(cx: &mut Context<'_>) -> Told {
+    let Context { shared, args, transaction, session, .. } = cx;
     let group = shared.group_for(Keys::ALL, *args, session, false)?;
     let bytes = transaction.bytes + args.from(1).map(<[u8]>::len).sum::<usize>();
     if bytes > MAX_BYTES || transaction.watched.len() + args.len() > MAX_COUNT {

@@ -399,13 +399,15 @@ impl Shared {
         })
     }
 
-    /// Looks whether the users have changed: here, which may be a moment behind, or by asking the others.
-    pub(in crate::server) async fn refresh_users(&self, asks_others: bool) {
+    /// Looks whether the users have changed: here, which may be a moment behind, or by asking the others. Returns whether
+    /// the lookup succeeded.
+    pub(in crate::server) async fn refresh_users(&self, asks_others: bool) -> bool {
         let version = self.users.version.load(Relaxed);
-        self.learn_users(asks_others).await;
+        let succeeded = self.learn_users(asks_others).await;
         if version != self.users.version.load(Relaxed) {
             self.clients.kill(|session| !self.may_stay(session));
         }
+        succeeded
     }
 
     /// Whether a client's user is still there, and may listen to all that the client listens to.
@@ -423,9 +425,10 @@ impl Shared {
         })
     }
 
-    async fn learn_users(&self, asks_others: bool) {
+    async fn learn_users(&self, asks_others: bool) -> bool {
         if self.groups.is_empty() {
-            return self.users.learn(Some(Known::default()));
+            self.users.learn(Some(Known::default()));
+            return true;
         }
         let known = self.users.known();
         let (revision, is_first) = (known.revision.to_string(), !self.users.are_known());
@@ -440,8 +443,10 @@ impl Shared {
             Ok(Value::Array(told)) => self.users.learn(read(&told)),
             // The first level knows no users.
             Err(_) if self.knows_no_users().await => self.users.learn(Some(Known::default())),
-            _ => {}
+            Ok(_) => {}
+            Err(_) => return false,
         }
+        true
     }
 
     async fn knows_no_users(&self) -> bool {

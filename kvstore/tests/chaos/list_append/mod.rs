@@ -1,0 +1,211 @@
+//! The list-append workload: transactions append unique values to lists and read whole lists. Every read reveals the order
+//! of the appends before it, so [`history`] can check strict serializability without a search.
+//!
+//! Clients use `MULTI` and scripts, and send `SELECT` and `MULTI` without waiting for their replies.
+
+mod history;
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::BytesMut;
+use fastrand::Rng;
+use kvstore::{
+    client::{Client, ClientError, command},
+    resp::Value,
+};
+use tokio::{task::JoinHandle, time::sleep};
+
+use self::history::{Key, Outcome, Step, Transaction};
+use crate::{
+    clients::{Told, told},
+    run::PATIENCE,
+};
+
+const CLIENTS: u64 = 8;
+/// Lists in use at any time. They are replaced every second, which keeps them short.
+const KEYS_AT_ONCE: Key = 3;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest delay between a connection's first `MULTI` and the commands after it.
+const MAX_DELAY_MILLIS: u64 = 3_500;
+
+/// Reads `KEYS[i]` if `ARGV[i]` is empty, and otherwise appends to it.
+const SCRIPT: &str = "local replies = {} for i, key in ipairs(KEYS) do if ARGV[i] == '' then \
+    replies[i] = redis.call('LRANGE', key, 0, -1) else replies[i] = redis.call('RPUSH', key, ARGV[i]) end end \
+    return replies";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Exec,
+    Discard,
+    Script,
+}
+
+/// The running workload.
+pub(crate) struct ListAppend {
+    nodes: Vec<String>,
+    stop: Arc<AtomicBool>,
+    workers: Vec<JoinHandle<Vec<Transaction>>>,
+}
+
+impl ListAppend {
+    pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
+        let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
+        let spawn = |id| {
+            let random = Rng::with_seed(seed ^ 0x1157_0000 ^ id);
+            let worker =
+                Worker { random, started, is_slow: id % 2 == 0, next_value: id << 32, history: Vec::new() };
+            tokio::spawn(worker.run(nodes.to_vec(), Arc::clone(&stop)))
+        };
+        let workers = (0..CLIENTS).map(spawn).collect();
+        Self { nodes: nodes.to_vec(), stop, workers }
+    }
+
+    /// Stops the clients, reads every list, and checks the history.
+    pub(crate) async fn judge(self) -> Result<String, String> {
+        self.stop.store(true, Relaxed);
+        let mut history = Vec::new();
+        for worker in self.workers {
+            history.extend(worker.await.expect("workers do not panic"));
+        }
+        let committed = history.iter().filter(|each| matches!(each.outcome, Outcome::Committed(_))).count();
+        let keys: BTreeSet<Key> = history.iter().flat_map(|each| &each.steps).map(Step::key).collect();
+        let reads: Vec<Step> = keys.into_iter().map(|key| Step::Read(key, Vec::new())).collect();
+        history.push(read_all(&self.nodes, reads).await?);
+        history::check(&history)?;
+        if committed == 0 {
+            return Err("nothing was tested: no list transaction committed".into());
+        }
+        Ok(format!("{committed} of {} list transactions committed", history.len() - 1))
+    }
+}
+
+/// Retries a transaction of `reads` until some node commits it.
+async fn read_all(nodes: &[String], reads: Vec<Step>) -> Result<Transaction, String> {
+    let deadline = Instant::now() + PATIENCE;
+    for node in nodes.iter().cycle().take_while(|_| Instant::now() < deadline) {
+        if let Ok(mut client) = Client::connect(node, REPLY_TIMEOUT).await {
+            let read = execute(&mut client, Form::Exec, reads.clone(), Duration::ZERO).await;
+            if matches!(read.outcome, Outcome::Committed(_)) {
+                return Ok(read);
+            }
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Err("the lists cannot be read at the end".into())
+}
+
+struct Worker {
+    random: Rng,
+    started: Instant,
+    /// Whether it pauses within the first transaction of each connection, so that a starting node may become ready meanwhile.
+    is_slow: bool,
+    next_value: u64,
+    history: Vec<Transaction>,
+}
+
+impl Worker {
+    async fn run(mut self, nodes: Vec<String>, stop: Arc<AtomicBool>) -> Vec<Transaction> {
+        while !stop.load(Relaxed) {
+            let node = self.random.choice(&nodes).expect("there are nodes");
+            if let Ok(mut client) = Client::connect(node, REPLY_TIMEOUT).await {
+                let mut delay = if self.is_slow { self.random.u64(..MAX_DELAY_MILLIS) } else { 0 };
+                while !stop.load(Relaxed) && self.transact(&mut client, std::mem::take(&mut delay)).await {
+                    sleep(Duration::from_millis(self.random.u64(..20))).await;
+                }
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        self.history
+    }
+
+    /// Runs one random transaction; returns whether the connection is worth keeping.
+    async fn transact(&mut self, client: &mut Client, delay_millis: u64) -> bool {
+        let form = [Form::Exec, Form::Exec, Form::Script, Form::Discard][self.random.usize(..4)];
+        let steps = (0..self.random.u8(2..6)).map(|_| self.step()).collect();
+        let transaction = execute(client, form, steps, Duration::from_millis(delay_millis)).await;
+        let is_committed = matches!(transaction.outcome, Outcome::Committed(_));
+        self.history.push(transaction);
+        is_committed || form == Form::Discard
+    }
+
+    fn step(&mut self) -> Step {
+        let key = self.started.elapsed().as_secs() * KEYS_AT_ONCE + self.random.u64(..KEYS_AT_ONCE);
+        if self.random.bool() {
+            return Step::Read(key, Vec::new());
+        }
+        self.next_value += 1;
+        Step::Append(key, self.next_value)
+    }
+}
+
+/// Sends a transaction for database 1 in two parts, `delay` apart, and only then reads the replies.
+async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: Duration) -> Transaction {
+    let [head, tail] = commands(form, &steps);
+    let (invoked, mut last) = (Instant::now(), Value::Null);
+    let exchange = async {
+        client.exchange(&encode(&head), 0, drop).await?;
+        sleep(delay).await;
+        client.exchange(&encode(&tail), head.len() + tail.len(), |reply| last = reply).await?;
+        Ok::<_, ClientError>(last)
+    };
+    let outcome = match told(exchange.await) {
+        _ if form == Form::Discard => Outcome::Aborted,
+        Told::Unknown => Outcome::Unknown,
+        Told::Refused | Told::Answer(Value::Error(_)) => Outcome::Aborted,
+        Told::Answer(reply) => {
+            record_reads(&mut steps, &reply).unwrap_or_else(|| panic!("{steps:?} was answered {reply:?}"));
+            Outcome::Committed(Instant::now())
+        }
+    };
+    Transaction { steps, invoked, outcome }
+}
+
+/// The commands that set the context, and those that depend on it.
+fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
+    let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    if form == Form::Script {
+        let keys = steps.iter().map(|step| format!("list-{}", step.key()));
+        let values = steps.iter().map(|step| match step {
+            Step::Append(_, value) => value.to_string(),
+            Step::Read(..) => String::new(),
+        });
+        let eval = ["EVAL".to_owned(), SCRIPT.to_owned(), steps.len().to_string()];
+        return [vec![words("SELECT 1")], vec![eval.into_iter().chain(keys).chain(values).collect()]];
+    }
+    let queued = steps.iter().map(|step| match step {
+        Step::Append(key, value) => words(&format!("RPUSH list-{key} {value}")),
+        Step::Read(key, _) => words(&format!("LRANGE list-{key} 0 -1")),
+    });
+    let end = words(if form == Form::Exec { "EXEC" } else { "DISCARD" });
+    [vec![words("SELECT 1"), words("MULTI")], queued.chain([end]).collect()]
+}
+
+fn encode(commands: &[Vec<String>]) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    for words in commands {
+        command(&mut bytes, &words.iter().map(String::as_bytes).collect::<Vec<_>>());
+    }
+    bytes
+}
+
+/// Fills in what each read returned; `None` if the reply does not fit the steps.
+fn record_reads(steps: &mut [Step], reply: &Value) -> Option<()> {
+    let Value::Array(replies) = reply else { return None };
+    for (step, reply) in steps.iter_mut().zip(replies) {
+        match (step, reply) {
+            (Step::Append(..), Value::Integer(_)) => {}
+            (Step::Read(_, list), Value::Array(values)) => {
+                *list = values.iter().map(|value| value.to_text().parse().ok()).collect::<Option<_>>()?;
+            }
+            _ => return None,
+        }
+    }
+    (replies.len() == steps.len()).then_some(())
+}
