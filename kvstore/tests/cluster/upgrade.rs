@@ -1,7 +1,7 @@
 //! Nodes of an earlier release and of this one in a cluster: it is upgraded and rolled back one node after the other, under
 //! load.
 //!
-//! `KVSTORE_RELEASED` names the directory with the releases' programs; `.ci/upgrade` builds them and runs this.
+//! `KVSTORE_RELEASED` names the directory with the releases' programs; `.ci/releases` builds them.
 
 use std::{
     fs::File,
@@ -21,13 +21,13 @@ use crate::{
 
 /// Knows strings without deadlines.
 const FIRST: &str = "bf358fe";
-/// Knows all types.
-const SECOND: &str = "f5dd332";
+/// Release 0.2.0, which has all types and cluster version 3.
+const SECOND: &str = "debf896";
 
 /// The program of a release; says so if there is none.
 fn released(release: &str) -> Option<PathBuf> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
-        missing("the binary of an earlier release", "run .ci/releases, and set KVSTORE_RELEASED as it says");
+        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/releases)");
         return None;
     };
     let program = Path::new(&directory).join(format!("kvstore-{release}"));

@@ -60,11 +60,26 @@ pub(crate) const BASE: Bounds = Bounds {
     disks_lag: [false; 3],
 };
 
-/// `PAXOS_MODEL=large` chooses the second; some minutes and gigabytes each, in release.
-pub(crate) fn small_or_large(small: Bounds, large: Bounds) -> Bounds {
+/// The size of the explorations, from `PAXOS_MODEL`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Size {
+    /// The default: only the first states within the small bounds, which an unoptimized build explores in a second.
+    Quick,
+    /// Exhaustive within the small bounds; CI runs this with optimizations.
+    Small,
+    /// Exhaustive within the large bounds: minutes and gigabytes each, with optimizations.
+    Large,
+}
+
+pub(crate) fn size() -> Size {
     match std::env::var("PAXOS_MODEL").as_deref() {
-        Ok("large") => large,
-        Ok("small") | Err(_) => small,
-        Ok(other) => panic!("PAXOS_MODEL is {other:?}; it must be small or large"),
+        Ok("quick") | Err(_) => Size::Quick,
+        Ok("small") => Size::Small,
+        Ok("large") => Size::Large,
+        Ok(other) => panic!("PAXOS_MODEL is {other:?}; it must be quick, small or large"),
     }
+}
+
+pub(crate) fn small_or_large(small: Bounds, large: Bounds) -> Bounds {
+    if size() == Size::Large { large } else { small }
 }

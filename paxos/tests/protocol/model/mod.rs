@@ -9,7 +9,7 @@
 //! case), forwarded commands, reads, and the watermark's own write to the disk (a restart finds the one that was
 //! written beside a promise).
 //!
-//! `PAXOS_MODEL=large` explores larger bounds, in release:
+//! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
 //!
 //! ```text
 //! PAXOS_MODEL=large cargo test --release -p paxos --features testing --test protocol model:: -- --nocapture --test-threads=1
@@ -31,7 +31,7 @@ use paxos::{
 };
 use stateright::{Checker, Model, Property};
 
-use bounds::{BASE, Bounds, small_or_large};
+use bounds::{BASE, Bounds, Size, size, small_or_large};
 use properties::membership_in;
 use seat::{Effects, Event, Letter, Seat, Vote, fingerprint};
 
@@ -291,13 +291,22 @@ impl Model for Exploration {
     }
 }
 
+/// Where a [`Size::Quick`] search stops.
+const QUICK_TRANSITIONS: usize = 20_000;
+
 fn explore(bounds: Bounds) {
     #[cfg(paxos_planted)]
     paxos::planted::plant_by_environment();
     let model = Exploration { bounds, tables: Mutex::default() };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let began = std::time::Instant::now();
-    let checker = model.checker().threads(threads).spawn_bfs().join();
+    let checker = model.checker().threads(threads);
+    if size() == Size::Quick {
+        // A partial search can find a violation, but need not reach the states that must be reachable.
+        let checker = checker.target_state_count(QUICK_TRANSITIONS).spawn_bfs().join();
+        return Exploration::safety().iter().for_each(|property| checker.assert_no_discovery(property.name));
+    }
+    let checker = checker.spawn_bfs().join();
     println!(
         "{bounds:?}: {} states, {} transitions, depth {}, {} states of a node, {:.1} s",
         checker.unique_state_count(),
