@@ -18,7 +18,7 @@ impl Listeners {
         plain: &str,
         tls: Option<&str>,
     ) -> Result<Self, Failure> {
-        let is_off = matches!(plain, "" | "off");
+        let is_off = is_off(plain);
         if is_off && tls.is_none() {
             return Err(Failure::usage(format!(
                 "{plain_flag} off leaves no way in; give {tls_flag} host:port, too"
@@ -28,6 +28,18 @@ impl Listeners {
             plain: (!is_off).then(|| listen(plain_flag, plain)).transpose()?,
             tls: tls.map(|address| listen(tls_flag, address)).transpose()?,
         })
+    }
+
+    /// The Sentinel port, if there is one. It speaks TLS if `resp` has no plaintext port.
+    pub(super) fn sentinel(address: &str, resp: &Self) -> Result<Option<Self>, Failure> {
+        if is_off(address) {
+            return Ok(None);
+        }
+        let listener = Some(listen("--sentinel", address)?);
+        Ok(Some(match resp.plain {
+            Some(_) => Self { plain: listener, tls: None },
+            None => Self { plain: None, tls: listener },
+        }))
     }
 
     /// The address that others are told.
@@ -50,6 +62,10 @@ impl Listeners {
             _ => doors,
         })
     }
+}
+
+pub(super) fn is_off(address: &str) -> bool {
+    matches!(address, "" | "off")
 }
 
 fn listen(flag: &str, address: &str) -> Result<TcpListener, Failure> {

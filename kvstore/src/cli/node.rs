@@ -34,7 +34,7 @@ use crate::{
     http, is_everywhere,
     machine::{Copies, Machine, NodeAddresses, events::Feed},
     resp::Limits,
-    server::{self, Settings, Shared},
+    server::{self, Service, Settings, Shared},
     tls::{Doors, NodeTls},
 };
 
@@ -56,7 +56,7 @@ const MAX_HTTP_GOODBYE: Duration = Duration::from_secs(1);
 struct Started {
     node: Arc<Node>,
     shared: Arc<Shared>,
-    resp: Doors,
+    service: Service,
     http: Doors,
     facts: Facts,
     data_dir: PathBuf,
@@ -94,6 +94,7 @@ async fn start(plan: Plan) -> Result<Started, Failure> {
     };
     let mut tls = NodeTls::new(plan.security.clone(), plan.resp.plain.is_none());
     tls.clients = reachable_with_tls(&plan, &addresses.resp, &facts.peer).map_err(failed)?;
+    let sentinel_address = reachable_sentinel(&plan, &facts.peer).map_err(failed)?;
     let introduction = Introduction {
         groups: facts.groups,
         name: facts.name.clone(),
@@ -127,11 +128,17 @@ async fn start(plan: Plan) -> Result<Started, Failure> {
     let feed = Feed::default();
     let groups = add_groups(&facts, &node, &copies, &feed).await?;
 
-    let resp = plan.resp.open(plan.client_auth, RESP_WITHOUT_TLS).map_err(failed)?;
+    let open_resp = |listeners: Listeners| listeners.open(plan.client_auth, RESP_WITHOUT_TLS).map_err(failed);
+    let service = Service {
+        data: open_resp(plan.resp)?,
+        sentinel: plan.sentinel.map_or(Ok(Doors::new(None)), open_resp)?,
+        quorum_loss_timeout: plan.quorum_loss_timeout,
+    };
     let http = plan.http.open(false, HTTP_WITHOUT_TLS).map_err(failed)?;
     tracing::info!(
         node = plan.id,
         resp = addresses.resp,
+        sentinel = sentinel_address,
         http = addresses.http,
         storage = plan.backend.name(),
         groups = facts.groups,
@@ -155,15 +162,19 @@ async fn start(plan: Plan) -> Result<Started, Failure> {
     shared.give_backups(copies);
     shared.listen_to(feed);
     shared.secure(tls);
-    Ok(Started { node, shared, resp, http, facts, data_dir: plan.data_dir })
+    if let Some(address) = sentinel_address {
+        shared.advertise_sentinel(address);
+    }
+    Ok(Started { node, shared, service, http, facts, data_dir: plan.data_dir })
 }
 
 /// Serves until the node is told to stop or something fails; then says what. Ends in order: clients are sent elsewhere,
 /// those that are here have their replies, the groups are handed over and the store is closed. HTTP tells of it until then.
 async fn serve(started: Started, stopping: &mut Stopping) -> Option<String> {
-    let Started { node, shared, resp, http, facts, data_dir } = started;
+    let Started { node, shared, service, http, facts, data_dir } = started;
     let (stop_clients, stop_http) = (watch::Sender::new(false), watch::Sender::new(false));
-    let mut clients = tokio::spawn(server::serve(resp, Arc::clone(&shared), stop_clients.subscribe()));
+    let mut clients =
+        tokio::spawn(server::serve_with(service, Arc::clone(&shared), stop_clients.subscribe()));
     let mut http =
         tokio::spawn(http::serve(http, Arc::clone(&shared), Arc::downgrade(&node), stop_http.subscribe()));
     let mut helpers = JoinSet::new();
@@ -253,6 +264,18 @@ fn reachable_with_tls(plan: &Plan, resp: &str, peer_address: &str) -> std::io::R
     Ok(Some(match (&plan.advertise_tls_resp, host) {
         _ if plan.resp.plain.is_none() => resp.to_owned(),
         (Some(said), _) => said.clone(),
+        (None, Some(host)) => format!("{host}:{}", bound.port()),
+        (None, None) => reachable(bound, peer_address),
+    }))
+}
+
+/// Where clients reach the Sentinel port, if there is one.
+fn reachable_sentinel(plan: &Plan, peer_address: &str) -> std::io::Result<Option<String>> {
+    let Some(listeners) = &plan.sentinel else { return Ok(None) };
+    let bound = listeners.local_addr()?;
+    let host = plan.advertise_resp.as_ref().and_then(|resp| resp.rsplit_once(':')).map(|(host, _)| host);
+    Ok(Some(match (&plan.advertise_sentinel, host) {
+        (Some(advertised), _) => advertised.clone(),
         (None, Some(host)) => format!("{host}:{}", bound.port()),
         (None, None) => reachable(bound, peer_address),
     }))

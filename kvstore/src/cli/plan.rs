@@ -72,6 +72,7 @@ pub(super) struct Plan {
     /// Where clients reach this node, if that was said apart.
     pub(super) advertise_resp: Option<String>,
     pub(super) advertise_tls_resp: Option<String>,
+    pub(super) advertise_sentinel: Option<String>,
     pub(super) advertise_http: Option<String>,
     /// The cluster's name, if it was given one.
     pub(super) cluster_name: Option<String>,
@@ -88,7 +89,9 @@ pub(super) struct Plan {
     pub(super) shutdown: Shutdown,
     pub(super) election_timeout: Duration,
     pub(super) heartbeat_interval: Duration,
+    pub(super) quorum_loss_timeout: Option<Duration>,
     pub(super) resp: Listeners,
+    pub(super) sentinel: Option<Listeners>,
     pub(super) http: Listeners,
     pub(super) security: Security,
     pub(super) client_auth: bool,

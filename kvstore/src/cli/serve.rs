@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::{
     Exit, Failure, directory,
-    listeners::Listeners,
+    listeners::{Listeners, is_off},
     node,
     plan::{Plan, ScrubOptions, SnapshotOptions, backend},
 };
@@ -59,6 +59,16 @@ pub(super) struct ServeOptions {
     /// --tls-resp]
     #[arg(long, env = "KVSTORE_ADVERTISE_TLS_RESP")]
     advertise_tls_resp: Option<String>,
+    /// Where to serve a dedicated Sentinel port, such as 0.0.0.0:26379, for clients that need
+    /// redis_mode:sentinel or check the role of replicas; followers then report role:slave. It speaks TLS with
+    /// --resp off. SENTINEL also works at --resp without it
+    #[allow(clippy::doc_markdown, reason = "this is the help text")]
+    #[arg(long, env = "KVSTORE_SENTINEL", default_value = "off")]
+    sentinel: String,
+    /// Where clients reach --sentinel, host:port, if that is not where it listens [default: the host of
+    /// --advertise-resp, with the port of --sentinel]
+    #[arg(long, env = "KVSTORE_ADVERTISE_SENTINEL")]
+    advertise_sentinel: Option<String>,
     /// Where to serve HTTP (off: only at --tls-http): /livez /readyz /metrics /status
     #[arg(long, env = "KVSTORE_HTTP", default_value = "127.0.0.1:7201")]
     http: String,
@@ -94,6 +104,10 @@ pub(super) struct ServeOptions {
     /// Without a sign of life from the leader for this long, another node is elected
     #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = crate::input::duration, default_value = "500ms")]
     election_timeout: Duration,
+    /// After this long without a majority, and so without a leader, the node names no master and disconnects
+    /// its clients, so that they move to another node; 0: never [default: twice --election-timeout plus 2s]
+    #[arg(long, env = "KVSTORE_QUORUM_LOSS_TIMEOUT", value_parser = crate::input::duration)]
+    quorum_loss_timeout: Option<Duration>,
     /// How often a leader gives signs of life
     #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = crate::input::duration, default_value = "100ms")]
     heartbeat_interval: Duration,
@@ -164,6 +178,15 @@ fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
     let is_told = |peer: &&String| !is_everywhere(peer);
     let peer = options.advertise_peer.as_ref().or(options.peer.as_ref().filter(is_told));
     check_times(options.heartbeat_interval, options.election_timeout)?;
+    if let Some(timeout) = options.quorum_loss_timeout
+        && !timeout.is_zero()
+        && timeout < options.election_timeout
+    {
+        return Err(Failure::usage(format!(
+            "--quorum-loss-timeout {timeout:?} would disconnect clients at every election; it must be at least \
+             --election-timeout, or 0 for never"
+        )));
+    }
     if options.scrub.interval.is_zero() {
         return Err(Failure::usage(
             "--scrub-interval 0s is out of range; write 1h, say, or turn the scrub off with --scrub-bytes-per-second 0",
@@ -173,6 +196,7 @@ fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
     serving.access.read().map_err(|why| Failure::usage(format!("--password-file {why}")))?;
     let backend = backend(options.storage.as_deref())?;
     let security = options.tls.security().map_err(Failure::usage)?;
+    let resp = Listeners::new(["--resp", "--tls-resp"], &options.resp, options.tls.resp.as_deref())?;
     Ok(Plan {
         id: options.id,
         cluster_name: options.cluster_id.clone(),
@@ -183,6 +207,7 @@ fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
         listen: options.peer.clone().filter(|listen| Some(listen) != peer),
         advertise_resp: options.advertise_resp.clone(),
         advertise_tls_resp: options.advertise_tls_resp.clone(),
+        advertise_sentinel: options.advertise_sentinel.clone(),
         advertise_http: options.advertise_http.clone(),
         backend,
         data_dir: options.data_dir.clone(),
@@ -197,7 +222,9 @@ fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
         shutdown: options.shutdown_command,
         election_timeout: options.election_timeout,
         heartbeat_interval: options.heartbeat_interval,
-        resp: Listeners::new(["--resp", "--tls-resp"], &options.resp, options.tls.resp.as_deref())?,
+        quorum_loss_timeout: options.quorum_loss_timeout,
+        sentinel: Listeners::sentinel(&options.sentinel, &resp)?,
+        resp,
         http: Listeners::new(["--http", "--tls-http"], &options.http, options.tls.http.as_deref())?,
         security,
         client_auth: options.tls.client_auth,
@@ -211,6 +238,7 @@ fn check_addresses(options: &ServeOptions) -> Result<(), Failure> {
         ("--advertise-peer", &options.advertise_peer),
         ("--advertise-resp", &options.advertise_resp),
         ("--advertise-tls-resp", &options.advertise_tls_resp),
+        ("--advertise-sentinel", &options.advertise_sentinel),
         ("--advertise-http", &options.advertise_http),
     ];
     let advertised = advertised.into_iter().filter_map(|(flag, address)| Some((flag, address.as_ref()?)));
@@ -228,7 +256,12 @@ fn check_addresses(options: &ServeOptions) -> Result<(), Failure> {
             )));
         }
     }
-    let is_beside = options.tls.resp.is_some() && !matches!(&options.resp[..], "" | "off");
+    if options.advertise_sentinel.is_some() && is_off(&options.sentinel) {
+        return Err(Failure::usage(
+            "--advertise-sentinel needs --sentinel host:port, the address to listen on",
+        ));
+    }
+    let is_beside = options.tls.resp.is_some() && !is_off(&options.resp);
     if options.advertise_tls_resp.is_some() && !is_beside {
         return Err(Failure::usage(
             "--advertise-tls-resp needs --tls-resp beside --resp; of a node with one of them --advertise-resp says where it is",

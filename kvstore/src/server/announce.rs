@@ -22,6 +22,8 @@ const RETRY: Duration = Duration::from_millis(500);
 /// A node that clients reach with TLS, too, says so in a second entry, under its id with this bit: to releases that do not
 /// look for it there it is a node of which they never hear.
 const WITH_TLS: u64 = 1 << 62;
+/// Likewise for the entry with a node's Sentinel port.
+const SENTINEL_PORT: u64 = 0b11 << 61;
 
 /// Keeps the directory of nodes up to date and this node's entries in it; runs as long as the server.
 pub async fn announce(shared: Arc<Shared>) {
@@ -93,6 +95,7 @@ impl Shared {
         *known = directory;
         drop(known);
         if is_new {
+            self.view.notify();
             // Clients that wait here and should wait elsewhere can be told where.
             self.watches.wake_all();
         }
@@ -110,8 +113,19 @@ impl Shared {
         {
             entries.push((node | WITH_TLS, with_tls));
         }
+        let sentinel = self.sentinel_address.get();
+        if node & SENTINEL_PORT == 0
+            && (sentinel.is_some() || directory.contains_key(&(node | SENTINEL_PORT)))
+        {
+            entries.push((node | SENTINEL_PORT, sentinel.cloned().unwrap_or_default()));
+        }
         entries.retain(|(id, addresses)| directory.get(id) != Some(addresses));
         entries
+    }
+
+    /// The address of a node's Sentinel port, if it has announced one.
+    pub(super) fn sentinel_port_of(&self, node: NodeId) -> Option<NodeAddresses> {
+        self.addresses_of(NodeId(node.0 | SENTINEL_PORT)).filter(|addresses| !addresses.resp.is_empty())
     }
 
     /// Where this node is reached by clients that come through such a door, or would if they did.

@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    sentinel::Port,
     session::{End, Line, Session},
     waits::Unblock,
 };
@@ -31,11 +32,17 @@ pub struct Clients {
 
 impl Clients {
     /// Somebody at `peer` has reached this node at its address `own`.
-    pub(super) fn connect(&self, peer: SocketAddr, own: Option<SocketAddr>, door: Door) -> Session {
-        let session = Session::new(self.last_id.fetch_add(1, Relaxed) + 1, peer, own, door);
+    pub(super) fn connect(
+        &self,
+        peer: SocketAddr,
+        own: Option<SocketAddr>,
+        door: Door,
+        port: Port,
+    ) -> Session {
+        let session = Session::new(self.last_id.fetch_add(1, Relaxed) + 1, peer, own, door, port);
         self.update(&session);
-        if self.are_stopping() {
-            session.line.called.notify_one();
+        if self.is_stopping.load(Relaxed) {
+            session.line.drain();
         }
         session
     }
@@ -97,11 +104,7 @@ impl Clients {
     /// Has every connection end as soon as what has come over it is answered.
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Relaxed);
-        self.lock().values().for_each(|session| session.line.call());
-    }
-
-    pub(super) fn are_stopping(&self) -> bool {
-        self.is_stopping.load(Relaxed)
+        self.lock().values().for_each(|session| session.line.drain());
     }
 
     /// Disconnects the clients that are meant; how many.
@@ -174,7 +177,7 @@ mod tests {
     #[test]
     fn when_too_much_waits_for_all_the_one_ends_for_which_most_does() {
         let clients = Clients::default();
-        let connect = || clients.connect("127.0.0.1:50000".parse().unwrap(), None, Door::Plain);
+        let connect = || clients.connect("127.0.0.1:50000".parse().unwrap(), None, Door::Plain, Port::Data);
         let (small, large, last) = (connect(), connect(), connect());
         clients.note_waiting(&small, 10, 10, 100);
         clients.note_waiting(&large, 30, 30, 100);

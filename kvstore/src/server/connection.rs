@@ -15,6 +15,7 @@ use tokio::{
 use super::{
     Session, Shared,
     pipeline::Pipeline,
+    sentinel::Port,
     session::End,
     socket::{Event, MAX_STANDSTILL, Socket},
 };
@@ -33,13 +34,13 @@ const MAX_FOUND_COMMANDS: usize = 1024;
 const LAST_CALL: Duration = Duration::from_millis(200);
 
 /// Serves one client until it leaves or breaks the protocol, or this is dropped.
-pub(super) async fn serve(guest: Guest, peer: SocketAddr, shared: Arc<Shared>) {
+pub(super) async fn serve(guest: Guest, peer: SocketAddr, port: Port, shared: Arc<Shared>) {
     let door = guest.door();
     let stream = match guest.enter().await {
         Ok(stream) => stream,
         Err(error) => return shared.tls().turn_away(peer, &error),
     };
-    let session = shared.clients.connect(peer, stream.socket().local_addr().ok(), door);
+    let session = shared.clients.connect(peer, stream.socket().local_addr().ok(), door, port);
     let client = session.id;
     tracing::debug!(client, %peer, "connected");
     let mut connection = Connection {
@@ -130,7 +131,7 @@ impl Connection<'_> {
                 continue;
             }
             self.note_waiting();
-            is_over = is_done && self.shared.clients.are_stopping();
+            is_over = is_done && line.is_draining();
             let is_answered = is_done && self.socket.is_empty();
             let exchange = self.exchange(is_held_up, called.as_mut());
             let event = if is_over {

@@ -3,6 +3,7 @@
 mod admission;
 mod announce;
 mod answers;
+mod availability;
 mod clients;
 pub mod commands;
 mod connection;
@@ -18,6 +19,7 @@ mod pubsub;
 mod repeats;
 mod room;
 mod routing;
+mod sentinel;
 mod session;
 mod slowlog;
 mod socket;
@@ -161,6 +163,9 @@ pub struct Shared {
     leaders: Vec<watch::Receiver<Option<Ballot>>>,
     directory: RwLock<BTreeMap<u64, NodeAddresses>>,
     view: view::View,
+    availability: availability::AtomicAvailability,
+    /// Where clients reach this node's Sentinel port, if it has one.
+    sentinel_address: OnceLock<NodeAddresses>,
     /// Only a node that made its groups' machines for it gives any.
     backups: OnceLock<Backups>,
     pause: pause::Pause,
@@ -186,6 +191,8 @@ impl Shared {
         Arc::new(Self {
             shards: Shards::new(u16::try_from(groups.len()).unwrap_or(Shards::MAX_GROUPS)),
             view: view::View::new(groups.len()),
+            availability: availability::AtomicAvailability::default(),
+            sentinel_address: OnceLock::new(),
             leaders: groups.iter().map(Group::leader).collect(),
             writers: groups.iter().cloned().map(writer::Writer::new).collect(),
             groups,
@@ -218,6 +225,11 @@ impl Shared {
     /// Says how this node uses TLS, once; else it does not.
     pub fn secure(&self, tls: NodeTls) {
         let _ = self.tls.set(tls);
+    }
+
+    /// Sets where clients reach this node's Sentinel port, once, before the node announces itself.
+    pub(crate) fn advertise_sentinel(&self, address: String) {
+        let _ = self.sentinel_address.set(NodeAddresses { resp: address, http: String::new() });
     }
 
     /// How this node uses TLS.
@@ -260,12 +272,29 @@ impl AsRef<NodeTls> for Shared {
 
 /// Serves clients that come through `doors` until `stop` becomes true or its sender is gone. Then what they have sent is
 /// answered before their connections end; to end the rest at once, drop this.
-pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let doors = doors.into();
+pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, stop: watch::Receiver<bool>) {
+    let service = Service { data: doors.into(), sentinel: Doors::new(None), quorum_loss_timeout: None };
+    serve_with(service, shared, stop).await;
+}
+
+/// Where clients are served, and when they are sent away.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) data: Doors,
+    pub(crate) sentinel: Doors,
+    /// How long the node may be without a leader before it disconnects its clients; zero: without limit.
+    pub(crate) quorum_loss_timeout: Option<Duration>,
+}
+
+/// As [`serve`], with a Sentinel port and a quorum loss timeout.
+pub(crate) async fn serve_with(service: Service, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+    // By default, longer than a command waits for an election.
+    let quorum_loss_timeout =
+        service.quorum_loss_timeout.unwrap_or(shared.settings.request_timeout + Duration::from_secs(1));
     let mut connections = JoinSet::new();
     let served = async {
         tokio::select! {
-            () = accept(doors, &shared, &mut connections) => {}
+            () = accept(service, &shared, &mut connections) => {}
             _ = stop.wait_for(|stop| *stop) => {}
         }
         shared.clients.stop();
@@ -275,6 +304,8 @@ pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, mut stop: watch
         () = served => {}
         () = shared.turns.renew() => {}
         () = shared.watch_groups() => {}
+        () = availability::watch(&shared, quorum_loss_timeout) => {}
+        () = sentinel::publish_events(&shared) => {}
         () = admission::watch(&shared) => {}
         () = events::watch(&shared) => {}
         () = commands::users::watch(&shared) => {}
@@ -283,10 +314,11 @@ pub async fn serve(doors: impl Into<Doors>, shared: Arc<Shared>, mut stop: watch
 }
 
 /// Accepts clients, for ever.
-async fn accept(doors: Doors, shared: &Arc<Shared>, connections: &mut JoinSet<()>) {
+async fn accept(service: Service, shared: &Arc<Shared>, connections: &mut JoinSet<()>) {
     loop {
-        let accepted = tokio::select! {
-            accepted = doors.accept() => accepted,
+        let (accepted, port) = tokio::select! {
+            accepted = service.data.accept() => (accepted, sentinel::Port::Data),
+            accepted = service.sentinel.accept() => (accepted, sentinel::Port::Sentinel),
             Some(_) = connections.join_next() => continue,
         };
         let (guest, peer) = match accepted {
@@ -311,7 +343,7 @@ async fn accept(doors: Doors, shared: &Arc<Shared>, connections: &mut JoinSet<()
             continue;
         }
         let shared = Arc::clone(shared);
-        connections.spawn(connection::serve(guest, peer, shared));
+        connections.spawn(connection::serve(guest, peer, port, shared));
     }
 }
 

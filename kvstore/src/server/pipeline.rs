@@ -13,9 +13,11 @@ use bytes::BytesMut;
 use self::burst::{Burst, Failure, Reply};
 pub(super) use self::turn::Turn;
 use super::{
+    availability,
     commands::{COMMANDS, Context, Row, Run, blocking, find, pubsub, scripts, transaction::Transaction},
     metrics::Alike,
     repeats::Progress,
+    sentinel,
     texts::wrong_arity,
     tracking::{choice::Choice, read_keys},
     unknown::{is_http, unknown_command},
@@ -175,7 +177,10 @@ impl Pipeline {
             self.asked.push(Answer::Refused(refusal));
             return true;
         }
-        if let Some(refusal) = pubsub::refusal(turn.session, row, args) {
+        let refusal = sentinel::refusal(turn.session, row)
+            .or_else(|| pubsub::refusal(turn.session, row, args))
+            .or_else(|| availability::refusal(turn.shared, turn.session, row));
+        if let Some(refusal) = refusal {
             turn.shared.metrics.commands[index].failed.increment();
             self.asked.push(Answer::Refused(self.transaction.refuse(row, refusal)));
             return true;
@@ -188,9 +193,8 @@ impl Pipeline {
             if !self.finish(turn).await {
                 return false;
             }
-            let (clients, line) = (&turn.shared.clients, &turn.session.line);
             let may_write = row.changes() || row.name == "exec";
-            turn.shared.pause.wait(may_write, || clients.are_stopping() || line.end().is_some()).await;
+            turn.shared.pause.wait(may_write, || turn.session.line.is_closing()).await;
         }
         if self.transaction.takes(row) {
             turn.shared.show(turn.session, row, args);

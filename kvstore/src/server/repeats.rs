@@ -1,6 +1,6 @@
 //! Errors that have a client send its whole pipeline again.
 //!
-//! Client libraries take `LOADING` and `CLUSTERDOWN` as "nothing is done here now, try again soon", and repeat all that
+//! Some client libraries take `LOADING` and `CLUSTERDOWN` as "nothing is done here now, try again soon", and repeat all that
 //! they had sent together, whichever command was told so. So these errors may only be told while nothing of a pipeline
 //! has changed anything, and once one is told nothing behind it may happen.
 

@@ -41,12 +41,13 @@ impl Shared {
         if self.groups.len() > 1 && keys.any(|key| self.shards.group_of(key) != group) {
             return Err(CROSS_SLOT.into());
         }
+        if self.settings.route == Route::Forward {
+            return if self.view.is_left(group) { Err(self.not_a_member(group)) } else { Ok(group) };
+        }
         // The shards deal the keys out to the groups that there are.
-        let is_redirected =
-            || self.settings.route == Route::Redirect && !stays && !self.groups[group].is_leader();
         let elsewhere = if self.view.is_left(group) {
             self.member_to_ask(group, session.door)
-        } else if is_redirected() {
+        } else if !stays && !self.groups[group].is_leader() {
             // A leader that the client does not reach is reached through this node.
             self.leader(group).and_then(|leader| self.reached(leader.node, session.door))
         } else {
@@ -60,10 +61,21 @@ impl Shared {
 
     /// What the client is told of its command for this key when this node is being taken out of the group, and has not done it.
     pub(super) fn leaving(&self, group: usize, key: &[u8], door: Door) -> String {
+        if self.settings.route == Route::Forward {
+            return self.not_a_member(group);
+        }
         match self.member_to_ask(group, door) {
             Some(addresses) => moved(key, &addresses),
             None => self.propose_error(&ProposeError::Leaving),
         }
+    }
+
+    /// The error in place of `-MOVED` under [`Route::Forward`], whose clients need not understand redirects.
+    fn not_a_member(&self, group: usize) -> String {
+        let code = self.unavailable();
+        format!(
+            "{code} this node is removed from group {group}: use another node; the command did not happen"
+        )
     }
 
     /// What the client is told of its write to a group, for this key, that has no reply.
@@ -132,14 +144,12 @@ impl Shared {
 
     /// Whether this node has found half of the voters dead, or more.
     fn misses_majority(&self) -> bool {
-        let Some(group) = self.groups.first() else { return false };
-        let voters: Vec<_> = group.membership().borrow().voters().collect();
-        let dead = self.silent_nodes().into_iter().filter(|node| voters.contains(node));
-        !voters.is_empty() && 2 * dead.count() >= voters.len()
+        let (heard, all) = self.voters_heard();
+        all > 0 && heard <= all / 2
     }
 
     /// The code of the error that tells a client to try again soon.
-    fn unavailable(&self) -> &'static str {
+    pub(super) fn unavailable(&self) -> &'static str {
         match self.settings.route {
             Route::Forward => "LOADING",
             Route::Redirect => "CLUSTERDOWN",

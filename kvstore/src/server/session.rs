@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Instant,
 };
@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{Mutex, Notify};
 
 use super::{
-    commands::users::access::Access, outbox::Outbox, pubsub::subscriptions::Subscriptions,
+    commands::users::access::Access, outbox::Outbox, pubsub::subscriptions::Subscriptions, sentinel::Port,
     tracking::choice::Choice, waits::Wait,
 };
 use crate::{backup::running::Running, resp::write, tls::Door};
@@ -31,6 +31,7 @@ pub struct Session {
     pub is_local: bool,
     /// How it has come: it is told addresses where it can come in the same way.
     pub door: Door,
+    pub(super) port: Port,
     /// As given by `CLIENT SETNAME`.
     pub name: String,
     /// As given by `CLIENT SETINFO`: the library's name and version.
@@ -68,6 +69,7 @@ pub(super) struct Line {
     /// How much it listens to.
     pub(super) subscriptions: Subscriptions,
     end: OnceLock<End>,
+    is_draining: AtomicBool,
     /// The connection's task is to look at what others want of it, although its client has sent nothing.
     pub(super) called: Notify,
     /// Whether the client waits in a blocking command.
@@ -109,6 +111,22 @@ impl Line {
         self.call();
     }
 
+    /// Has the connection closed once the commands that have arrived are answered. Blocked commands get no
+    /// reply.
+    pub(super) fn drain(&self) {
+        self.is_draining.store(true, Relaxed);
+        self.call();
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.load(Relaxed)
+    }
+
+    /// Whether the connection is about to close, so that no command should keep waiting.
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_draining() || self.end().is_some()
+    }
+
     /// Has the connection's task look at what others want of it.
     pub(super) fn call(&self) {
         self.called.notify_one();
@@ -146,13 +164,14 @@ pub(super) enum End {
 
 impl Session {
     /// Somebody at `peer` has reached this node at its address `own`.
-    pub(super) fn new(id: u64, peer: SocketAddr, own: Option<SocketAddr>, door: Door) -> Self {
+    pub(super) fn new(id: u64, peer: SocketAddr, own: Option<SocketAddr>, door: Door, port: Port) -> Self {
         Self {
             id,
             peer,
             own,
             is_local: is_local(peer, own),
             door,
+            port,
             name: String::new(),
             library: Default::default(),
             resp3: false,
@@ -167,6 +186,11 @@ impl Session {
             backup: Arc::default(),
             line: Arc::default(),
         }
+    }
+
+    /// Whether `CLIENT SETINFO` has named one of these libraries. Frameworks append their own name.
+    pub(super) fn uses_library(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.library.0.starts_with(name))
     }
 
     /// Appends a reply, which is in version 3 of the protocol, in the client's version.

@@ -13,13 +13,33 @@ use std::{
 };
 
 use bytes::BytesMut;
-use paxos::{NodeId, node::Group};
+use paxos::NodeId;
 
-use super::{ClusterMode, Route, Shared, view::members};
+use super::{ClusterMode, Route, Session, Shared, availability, sentinel::Port, view::members};
 use crate::{machine::NodeAddresses, resp::write, shards::HASH_SLOTS, tls::Door};
 
 /// What a server says that is no part of a cluster.
 pub(super) const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+
+/// Libraries that look at a node's role only to verify what a Sentinel has told them.
+const CHECK_ROLE_ONLY_WITH_SENTINEL: [&str; 1] = ["ioredis"];
+
+/// A node's role in Redis' replication.
+#[derive(Debug)]
+pub(super) enum Role {
+    Master,
+    /// With the address of its master, if it names one.
+    Replica(Option<NodeAddresses>),
+}
+
+impl Role {
+    pub(super) const fn name(&self) -> &'static str {
+        match self {
+            Self::Master => "master",
+            Self::Replica(_) => "slave",
+        }
+    }
+}
 
 /// Hash slots that follow each other and belong to the same nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,7 +56,7 @@ struct SlotRange {
 pub(super) struct Topology {
     ranges: Vec<SlotRange>,
     pub(super) addresses: BTreeMap<NodeId, NodeAddresses>,
-    silent: BTreeSet<NodeId>,
+    pub(super) silent: BTreeSet<NodeId>,
 }
 
 /// A node's name: as long as Redis Cluster's.
@@ -59,22 +79,38 @@ impl Shared {
         self.options.cluster_mode != ClusterMode::No
     }
 
-    /// Whether clients that come through such a door take this node for a master, and write through it: in a cluster if it leads
-    /// anything, or stands in for a leader that they do not reach; else always.
-    pub(super) fn is_master(&self, door: Door) -> bool {
-        !(self.is_cluster() || self.settings.route == Route::Redirect)
-            || self.groups.iter().any(Group::is_leader)
-            || self.topology(true, door).masters().contains(&self.settings.node)
+    /// Whether each group's leader is the master of its slots, as opposed to one master for all slots.
+    pub(super) fn has_master_per_group(&self) -> bool {
+        self.is_cluster() || self.settings.route == Route::Redirect
     }
 
-    /// What Redis calls that.
-    pub(super) fn role(&self, door: Door) -> &'static str {
-        if self.is_master(door) { "master" } else { "slave" }
+    /// The role that this node reports to a client.
+    ///
+    /// A follower forwards writes, so by default it reports `master`: some clients that are given one address
+    /// refuse to write to a replica. Where clients discover the master, it reports the role under which
+    /// `CLUSTER` and `SENTINEL` list it.
+    pub(super) fn role(&self, session: &Session) -> Role {
+        let by_leader = self.has_master_per_group();
+        let is_discovered = by_leader
+            || self.sentinel_address.get().is_some()
+            || session.uses_library(&CHECK_ROLE_ONLY_WITH_SENTINEL);
+        if !is_discovered && self.availability.is_serving() {
+            return Role::Master;
+        }
+        let (own, topology) = (self.settings.node, self.advertised_topology(by_leader, session.door));
+        if topology.masters().contains(&own) {
+            return Role::Master;
+        }
+        Role::Replica(topology.master_of(own).and_then(|master| topology.addresses.get(&master).cloned()))
     }
 
-    /// What Redis calls this kind of server.
-    pub(super) fn mode(&self) -> &'static str {
-        if self.is_cluster() { "cluster" } else { "standalone" }
+    /// The `redis_mode` that this node reports to a client.
+    pub(super) fn mode(&self, session: &Session) -> &'static str {
+        match session.port {
+            Port::Sentinel => "sentinel",
+            Port::Data if self.is_cluster() => "cluster",
+            Port::Data => "standalone",
+        }
     }
 
     /// The groups whose keys this node tells of when it is asked for all: in a cluster those whose master it is, or the node that
@@ -90,16 +126,24 @@ impl Shared {
             .collect()
     }
 
-    /// The address of the master that this node is said to follow; `None` if it is one.
-    pub(super) fn followed_master(&self, door: Door) -> Option<NodeAddresses> {
-        let topology = self.topology(true, door);
-        let master = topology.master_of(self.settings.node)?;
-        topology.addresses.get(&master).cloned()
+    /// The [topology](Self::topology) for clients that look for a master. An unavailable node names none: its
+    /// view is stale.
+    pub(super) fn advertised_topology(&self, by_leader: bool, door: Door) -> Topology {
+        let mut topology = self.topology(by_leader, door);
+        if !self.availability.is_serving() {
+            topology.ranges.clear();
+        }
+        topology
+    }
+
+    /// Why this node names no master, if it does not.
+    pub(super) fn why_no_master(&self) -> &'static str {
+        availability::reason(self.availability.get()).unwrap_or("no leader has been elected yet: try again")
     }
 
     /// Where the slots are for clients that come through such a door: with their leaders, or all of them with the leader of
     /// the first group.
-    pub(super) fn topology(&self, by_leader: bool, door: Door) -> Topology {
+    fn topology(&self, by_leader: bool, door: Door) -> Topology {
         let mut topology = Topology { silent: self.silent_nodes(), ..Topology::default() };
         topology.addresses.insert(self.settings.node, self.own_addresses(door));
         for (index, group) in self.groups.iter().enumerate().take(if by_leader { usize::MAX } else { 1 }) {
@@ -177,7 +221,13 @@ impl Topology {
     }
 
     fn master_at(&self, slot: u16) -> Option<NodeId> {
-        self.ranges.iter().find(|range| (range.first..=range.last).contains(&slot)).map(|range| range.master)
+        self.nodes_at(slot).map(|(master, _)| master)
+    }
+
+    /// The master and the replicas of a slot.
+    pub(super) fn nodes_at(&self, slot: u16) -> Option<(NodeId, &[NodeId])> {
+        let range = self.ranges.iter().find(|range| (range.first..=range.last).contains(&slot))?;
+        Some((range.master, &range.replicas))
     }
 
     fn led_by(&self, node: NodeId) -> impl Iterator<Item = &SlotRange> {
@@ -202,6 +252,7 @@ impl Topology {
         let myself = if node == own { "myself," } else { "" };
         let (kind, follows) = match self.master_of(node) {
             Some(master) => ("slave", id(master)),
+            None if self.ranges.is_empty() => ("slave", "-".to_owned()),
             None => ("master", "-".to_owned()),
         };
         let (fail, link) =

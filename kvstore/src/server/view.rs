@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::future::join_all;
 use paxos::{Node, NodeId, core::Standing, node::Group};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 use super::{Shared, status::LeaderChange};
 use crate::{machine::NodeAddresses, tls::Door};
@@ -28,6 +28,7 @@ pub(super) struct View {
     node: OnceLock<Weak<Node>>,
     /// The last changes, the newest last.
     changes: Mutex<VecDeque<LeaderChange>>,
+    updates: watch::Sender<()>,
 }
 
 /// What this node last knew of a group.
@@ -45,7 +46,17 @@ impl View {
             groups: (0..groups).map(|_| Seen::default()).collect(),
             node: OnceLock::new(),
             changes: Mutex::default(),
+            updates: watch::Sender::new(()),
         }
+    }
+
+    /// Signals every change of a leader, a membership, a node's addresses or this node's availability.
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+        self.updates.subscribe()
+    }
+
+    pub(super) fn notify(&self) {
+        self.updates.send_replace(());
     }
 
     /// The last changes of leaders, the newest last.
@@ -99,7 +110,10 @@ impl Shared {
                 self.view.note_leader(index, ballot.node);
             }
             membership.mark_unchanged();
+            // A busy group may take long to report its status, and a new leader must count at once.
+            self.view.notify();
             seen.is_left.store(group.status().await.replica.standing == Standing::Removed, Relaxed);
+            self.view.notify();
             // Clients that wait here may have to wait elsewhere now.
             self.watches.wake_all();
             tokio::select! {
@@ -116,7 +130,7 @@ impl Shared {
     pub(super) async fn wait_for_leaders(&self) {
         let unknown = (0..self.groups.len()).filter(|group| self.last_leader(*group).is_none());
         let leaders: Vec<_> = unknown.map(|group| self.leaders[group].clone()).collect();
-        if !leaders.is_empty() {
+        if !leaders.is_empty() && self.availability.is_serving() {
             let known = leaders.into_iter().map(|mut leader| async move {
                 // An error says that the group has ended.
                 let _ = leader.wait_for(Option::is_some).await;
@@ -136,6 +150,14 @@ impl Shared {
         let peers = self.node().map(|node| node.peers());
         let silent = peers.into_iter().flatten().filter(|peer| peer.alive == Some(false));
         silent.map(|peer| peer.node).collect()
+    }
+
+    /// How many voters of the first group this node hears, itself included, and how many there are.
+    pub(super) fn voters_heard(&self) -> (usize, usize) {
+        let Some(group) = self.groups.first() else { return (0, 0) };
+        let voters: Vec<_> = group.membership().borrow().voters().collect();
+        let silent = self.silent_nodes();
+        (voters.iter().filter(|voter| !silent.contains(voter)).count(), voters.len())
     }
 
     /// Where clients reach a member of a group that serves its keys, when this node does not: the leader, if it is known.

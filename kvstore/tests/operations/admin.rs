@@ -135,6 +135,7 @@ impl Load {
     /// Writes at a node.
     fn at(cluster: &Cluster, node: usize) -> Self {
         let mut client = cluster.connect(node);
+        let address = ("127.0.0.1", cluster.resp[node - 1]);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let writer = std::thread::spawn(move || {
@@ -143,6 +144,10 @@ impl Load {
                 let set = redis::cmd("SET").arg(format!("key-{written}")).arg(written).exec(&mut client);
                 match set {
                     Ok(()) => written += 1,
+                    // A removed node disconnects its clients.
+                    Err(error) if error.is_connection_dropped() => {
+                        client = redis::Client::open(address).unwrap().get_connection().unwrap();
+                    }
                     Err(error) => {
                         errors.push(format!("{} {error}", error.code().unwrap_or_default()));
                         std::thread::sleep(Duration::from_millis(1));
@@ -160,8 +165,7 @@ impl Load {
         let (written, errors) = self.writer.join().expect("the writer does not panic");
         assert!(written > 0);
         for error in &errors {
-            // A node that was removed sends its clients on.
-            assert!(["LOADING", "BUSY", "MOVED"].iter().any(|code| error.starts_with(code)), "{error}");
+            assert!(["LOADING", "BUSY"].iter().any(|code| error.starts_with(code)), "{error}");
         }
         let mut client = cluster.connect(node);
         for key in 0..written {

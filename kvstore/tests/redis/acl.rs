@@ -162,6 +162,7 @@ fn a_node_that_starts_without_a_majority_asks_for_the_password_and_tells_what_to
     });
     cluster.kill(1);
     cluster.start_node(1);
+    eventually("it listens", || http::get(cluster.http[0], "/livez"));
     let get = |login| http_status(cluster.http[0], "/status", login);
     eventually("it serves HTTP", || if get(Some("default:word")) == 200 { Ok(()) } else { Err(()) });
     assert_eq!([get(None), get(Some("nobody:word"))], [401, 401]);

@@ -265,13 +265,13 @@ fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
     assert_eq!(ask::<i64>(&mut client, "RPUSH queue 1").unwrap(), 1);
     assert_eq!(ask::<i64>(&mut client, "LLEN queue").unwrap(), 1);
 
-    // A node that is removed sends those who wait elsewhere.
+    // A removed node releases its blocked clients, without a redirect.
     let waiting = ["BLPOP nothing 0", "BLPOP nothing 0", "XREAD BLOCK 0 STREAMS nothing $"]
         .map(|command| waits(&cluster, 2, command));
     ask::<()>(&mut client, "KV.MEMBER REMOVE 2").unwrap();
     for answer in waiting {
         let error = answer.join().unwrap().unwrap_err();
-        assert_eq!(error.kind(), redis::ErrorKind::Server(redis::ServerErrorKind::Moved), "{error}");
+        assert!(error.is_connection_dropped() || error.code() == Some("LOADING"), "{error}");
     }
 
     // A node that stops does not wait for those who wait.
@@ -283,7 +283,7 @@ fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
 /// It would wait for what others are given elsewhere.
 #[test]
 fn a_client_of_a_node_that_is_cut_off_is_told() {
-    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let mut cluster = Cluster::start(3, &["--storage", "memory", "--quorum-loss-timeout", "0"]);
     let mut client = cluster.connect(1);
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     // So all nodes know the commands.

@@ -16,7 +16,8 @@
 //! - No write is missed. The keys are watched before the first look, a snapshot that replaces the state wakes everybody, and nobody is
 //!   told that there is nothing before a linearizable look has shown it. The leader has no part in a wait, so it goes on when another
 //!   node leads.
-//! - A node that stops ends the connections of those who wait, and one that no longer serves their keys sends them elsewhere.
+//! - A node that stops or becomes [unavailable](crate::server::availability) closes the connections of blocked
+//!   clients. One that leaves only their group replies with an error.
 //!
 //! Every operation with [`Flags::BLOCKING`](crate::commands::Flags::BLOCKING) is carried out so.
 
@@ -208,7 +209,7 @@ impl Waiter<'_> {
             self.look(self.shared.settings.read).await
         });
         loop {
-            if cx.shared.clients.are_stopping() || line.end().is_some() {
+            if line.is_closing() {
                 break;
             }
             match waiting.unblocked() {
@@ -243,9 +244,7 @@ impl Waiter<'_> {
 
     /// The answer, if there is something for it since this node has applied more.
     async fn again(&self, cx: &mut Context<'_>, watch: &Watch<'_>) -> Result<Option<Bytes>, String> {
-        let line = &cx.session.line;
-        let is_over = || cx.shared.clients.are_stopping() || line.end().is_some();
-        cx.shared.pause.wait(self.operation.is_write(), is_over).await;
+        cx.shared.pause.wait(self.operation.is_write(), || cx.session.line.is_closing()).await;
         self.find_group(cx)?;
         if !self.operation.is_write() {
             return self.read(HERE).await;

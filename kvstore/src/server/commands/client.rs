@@ -12,7 +12,7 @@ use super::{
 use crate::{
     resp::{Args, is, number, write},
     server::{
-        Session, Shared,
+        Session, Shared, availability,
         pubsub::subscriptions::Kind,
         session::Muted,
         texts::{SYNTAX_ERROR, ok, shown},
@@ -98,7 +98,15 @@ fn client(cx: &mut Context<'_>) -> Told {
             Ok(())
         }
         "reply" => mute(session, args.get(2), reply),
-        "setinfo" => set_info(shared, session, *args, reply),
+        "setinfo" => {
+            set_info(shared, session, *args, reply)?;
+            if availability::fails_handshake(shared, session) {
+                // No reply: libraries ignore an error here.
+                reply.clear();
+                session.close = true;
+            }
+            Ok(())
+        }
         "setname" => set_name(shared, session, args.get(2), reply),
         _ => {
             tell(name, session, reply);

@@ -53,7 +53,7 @@ async fn cluster(cx: &mut Context<'_>) -> Told {
         return Ok(());
     };
     shared.wait_for_leaders().await;
-    let topology = shared.topology(shared.is_cluster() || name == "leaders", session.door);
+    let topology = shared.advertised_topology(shared.is_cluster() || name == "leaders", session.door);
     match name {
         "countkeysinslot" => {
             let keys = keys_in_slot(shared, slot(args.get(2))?, usize::MAX).await?;
@@ -86,6 +86,10 @@ async fn cluster(cx: &mut Context<'_>) -> Told {
             for line in &lines {
                 write::bulk(reply, line.as_bytes());
             }
+        }
+        // After an error clients ask the next node; an empty list they would take for the new slot map.
+        "leaders" | "shards" | "slots" if topology.masters().is_empty() => {
+            return Err(format!("CLUSTERDOWN {}", shared.why_no_master()));
         }
         "shards" => topology.shards(reply),
         _ => topology.slots(reply),

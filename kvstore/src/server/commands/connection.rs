@@ -10,9 +10,10 @@ use super::{
 use crate::{
     resp::{is, number, write},
     server::{
+        sentinel::{Port, master_names},
         session::Muted,
         texts::{SYNTAX_ERROR, ok, shown, texts, wrong_arity},
-        topology::NO_CLUSTER,
+        topology::{NO_CLUSTER, Role},
     },
 };
 
@@ -192,14 +193,21 @@ fn role(cx: &mut Context<'_>) -> Told {
     let (shared, reply) = (cx.shared, &mut *cx.reply);
     let group = shared.groups.first();
     let applied = group.map_or(0, |group| group.metrics().applied_index.get());
-    if shared.is_master(cx.session.door) {
+    if cx.session.port == Port::Sentinel {
+        let names = master_names(shared);
+        write::array(reply, 2);
+        texts(reply, &["sentinel"]);
+        write::array(reply, names.len());
+        texts(reply, &names);
+        return Ok(());
+    }
+    let Role::Replica(leader) = shared.role(cx.session) else {
         write::array(reply, 3);
         texts(reply, &["master"]);
         write::count(reply, applied);
         write::array(reply, 0);
         return Ok(());
-    }
-    let leader = shared.followed_master(cx.session.door);
+    };
     let link = if leader.is_some() { "connected" } else { "connect" };
     let leader = leader.unwrap_or_default();
     let (host, port) = leader.for_clients();
@@ -254,13 +262,18 @@ async fn hello(cx: &mut Context<'_>) -> Told {
     cx.session.resp3 = resp3;
     cx.shared.clients.update(cx.session);
     let reply = &mut *cx.reply;
-    write::map(reply, 7);
+    let has_role = cx.session.port == Port::Data;
+    write::map(reply, 6 + usize::from(has_role));
     // Some clients look at the name before they keep copies of values; INFO says whose server it is.
     texts(reply, &["server", "redis", "version", super::info::REDIS_VERSION, "proto"]);
     write::integer(reply, if resp3 { 3 } else { 2 });
     texts(reply, &["id"]);
     write::count(reply, cx.session.id);
-    texts(reply, &["mode", cx.shared.mode(), "role", cx.shared.role(cx.session.door), "modules"]);
+    texts(reply, &["mode", cx.shared.mode(cx.session)]);
+    if has_role {
+        texts(reply, &["role", cx.shared.role(cx.session).name()]);
+    }
+    texts(reply, &["modules"]);
     write::array(reply, 0);
     Ok(())
 }

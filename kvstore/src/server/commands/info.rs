@@ -4,11 +4,17 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::LazyLock};
 
 use paxos::{Slot, node::Read};
 
-use super::{ALWAYS, Context, Row, Run, Told};
+use super::{ALWAYS, Context, Row, Run, Told, sentinel::other_sentinels};
 use crate::{
     machine::{DATABASES, operations as op},
     resp::{Args, Value, is, write},
-    server::{Session, Shared, metrics::process_usage, pubsub::subscriptions::Kind},
+    server::{
+        Session, Shared,
+        metrics::process_usage,
+        pubsub::subscriptions::Kind,
+        sentinel::{Instances, Port, master_names},
+        topology::Role,
+    },
     tls::Door,
 };
 
@@ -37,13 +43,20 @@ const SECTIONS: [&str; 10] = [
     "Keyspace",
 ];
 
+/// The sections on the Sentinel port.
+const SENTINEL_SECTIONS: [&str; 5] = ["Server", "Clients", "Stats", "CPU", "Sentinel"];
+
 /// The sections asked for; how often each command was called only if everything is.
 async fn text(shared: &Shared, args: Args<'_>, session: &Session) -> String {
     let asks_for = |words: &[&str]| args.from(1).any(|name| words.iter().any(|word| is(name, word)));
     let everything = asks_for(&["all", "everything"]);
     let usual = args.len() == 1 || asks_for(&["default"]);
     let mut text = String::new();
-    for section in SECTIONS {
+    let sections = match session.port {
+        Port::Data => &SECTIONS[..],
+        Port::Sentinel => &SENTINEL_SECTIONS,
+    };
+    for &section in sections {
         let is_wanted = everything || asks_for(&[section]) || (usual && section != "Commandstats");
         if !is_wanted {
             continue;
@@ -98,13 +111,13 @@ async fn facts(section: &str, shared: &Shared, session: &Session) -> Vec<(&'stat
     match section {
         "Server" => vec![
             ("redis_version", text(REDIS_VERSION)),
-            ("redis_mode", text(shared.mode())),
+            ("redis_mode", text(shared.mode(session))),
             ("kvstore_version", text(env!("CARGO_PKG_VERSION"))),
             ("os", text(std::env::consts::OS)),
             ("arch_bits", usize::BITS.to_string()),
             ("process_id", std::process::id().to_string()),
             ("run_id", RUN_ID.clone()),
-            ("tcp_port", text(settings.addresses.for_clients().1)),
+            ("tcp_port", tcp_port(shared, session)),
             ("uptime_in_seconds", shared.uptime().as_secs().to_string()),
             ("uptime_in_days", (shared.uptime().as_secs() / 86_400).to_string()),
             ("kvstore_node_id", settings.node.to_string()),
@@ -143,7 +156,8 @@ async fn facts(section: &str, shared: &Shared, session: &Session) -> Vec<(&'stat
         }
         "Persistence" => vec![("loading", text("0")), ("aof_enabled", text("1"))],
         "Stats" => stats(shared),
-        "Replication" => replication(shared, session.door),
+        "Replication" => replication(shared, session),
+        "Sentinel" => sentinel(shared, session),
         "CPU" => {
             let seconds = process_usage().map_or(0.0, |(seconds, _)| seconds);
             // What the kernel did for the node is in the second number.
@@ -207,10 +221,32 @@ async fn keyspace(shared: &Shared, door: Door) -> Vec<(&'static str, String)> {
     told.collect()
 }
 
-fn replication(shared: &Shared, door: Door) -> Vec<(&'static str, String)> {
-    let mut facts = vec![("role", shared.role(door).to_owned())];
-    if !shared.is_master(door) {
-        let master = shared.followed_master(door);
+fn tcp_port(shared: &Shared, session: &Session) -> String {
+    let sentinel = shared.sentinel_address.get().filter(|_| session.port == Port::Sentinel);
+    sentinel.unwrap_or(&shared.settings.addresses).for_clients().1.to_owned()
+}
+
+fn sentinel(shared: &Shared, session: &Session) -> Vec<(&'static str, String)> {
+    let mut masters = Vec::new();
+    if let Some(Instances { master, replicas }) = Instances::of(shared, session.door) {
+        let status = if master.is_down { "sdown" } else { "ok" };
+        let (address, slaves) = (master.address(), replicas.len());
+        let sentinels = other_sentinels(shared, session).len() + 1;
+        for (field, name) in ["master0", "master1"].into_iter().zip(master_names(shared)) {
+            let value = format!(
+                "name={name},status={status},address={address},slaves={slaves},sentinels={sentinels}"
+            );
+            masters.push((field, value));
+        }
+    }
+    [vec![("sentinel_masters", masters.len().to_string()), ("sentinel_tilt", "0".to_owned())], masters]
+        .concat()
+}
+
+fn replication(shared: &Shared, session: &Session) -> Vec<(&'static str, String)> {
+    let role = shared.role(session);
+    let mut facts = vec![("role", role.name().to_owned())];
+    if let Role::Replica(master) = role {
         let link = if master.is_some() { "up" } else { "down" };
         let master = master.unwrap_or_default();
         let (host, port) = master.for_clients();

@@ -1,19 +1,21 @@
 //! `SENTINEL`: where the leader is, for clients that look for a master.
 
-use std::collections::BTreeSet;
-
 use bytes::BytesMut;
-use paxos::{NodeId, node::Group};
+use paxos::NodeId;
 
 use super::{
     ALWAYS, Context, Flags, Row, Run, Told,
     subcommands::{Subcommand, named},
 };
 use crate::{
-    machine::NodeAddresses,
     resp::{is, write},
-    server::{Shared, texts::texts, topology::id},
-    tls::Door,
+    server::{
+        Session, Shared,
+        sentinel::{Instance, Instances, Port, master_names},
+        texts::texts,
+        topology::id,
+        view::members,
+    },
 };
 
 pub(super) const ROWS: &[Row] = &[Row::new(
@@ -37,148 +39,132 @@ const KNOWN: &[Subcommand] = &[
     Subcommand::new("slaves", 3, "<master-name>", "As REPLICAS"),
 ];
 
-/// The name that nearly everybody gives a master, beside the cluster's own.
-const USUAL_NAME: &str = "mymaster";
-
 async fn sentinel(cx: &mut Context<'_>) -> Told {
     let Context { shared, args, reply, session, .. } = cx;
-    let Some(name) = named("sentinel", KNOWN, *args, reply) else {
+    let Some(subcommand) = named("sentinel", KNOWN, *args, reply) else {
         return Ok(());
     };
-    let mut names = vec![USUAL_NAME, &shared.settings.cluster];
-    names.dedup();
-    let master = names.iter().find(|name| is(args.get(2), name));
-    match (name, master) {
-        ("masters" | "myid", _) | (_, Some(_)) => {}
-        ("get-master-addr-by-name", None) => {
-            write::null(reply);
-            return Ok(());
-        }
-        _ => return Err(format!("ERR No such master with that name; there is {}", names.join(", or "))),
+    if subcommand == "myid" {
+        write::bulk(reply, id(shared.settings.node).as_bytes());
+        return Ok(());
     }
     shared.wait_for_leaders().await;
-    let nodes = Nodes::of(shared, session.door);
-    match name {
-        "get-master-addr-by-name" => {
-            let (host, port) = nodes.leader.1.for_clients();
-            write::array(reply, 2);
-            texts(reply, &[host, port]);
-        }
-        "master" => nodes.describe_leader(master.unwrap_or(&USUAL_NAME), reply),
-        "masters" => {
+    let names = master_names(shared);
+    let name = names.iter().find(|name| is(args.get(2), name));
+    let sentinels = other_sentinels(shared, session);
+    match (subcommand, name, Instances::of(shared, session.door)) {
+        ("masters", _, None) => write::array(reply, 0),
+        ("masters", _, Some(instances)) => {
             write::array(reply, names.len());
-            for name in names {
-                nodes.describe_leader(name, reply);
+            for name in &names {
+                describe_master(name, &instances, sentinels.len(), reply);
             }
         }
-        "myid" => write::bulk(reply, id(shared.settings.node).as_bytes()),
-        "ckquorum" => {
-            let all = nodes.others.len() + 1;
-            let heard = all - nodes.others.iter().filter(|(node, _)| nodes.silent.contains(node)).count();
-            if heard <= all / 2 {
-                return Err(format!("NOQUORUM {heard} of {all} nodes answer, a majority is needed"));
-            }
-            write::simple(
-                reply,
-                &format!("OK {heard} usable Sentinels. Quorum and failover authorization can be reached"),
-            );
+        ("get-master-addr-by-name", Some(_), Some(Instances { master, .. })) => {
+            write::array(reply, 2);
+            texts(reply, &[&master.host, &master.port]);
         }
-        "sentinels" => {
-            let own = shared.settings.node;
-            let all = [&nodes.leader].into_iter().chain(&nodes.others);
-            let others: Vec<_> = all.filter(|(node, _)| *node != own).collect();
-            write::array(reply, others.len());
-            for other in others {
-                let facts = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
-                nodes.describe(None, other, "sentinel", &facts, reply);
+        ("get-master-addr-by-name", ..) => write::null(reply),
+        (_, None, _) => {
+            return Err(format!("ERR No such master with that name; there is {}", names.join(", or ")));
+        }
+        ("ckquorum", ..) => check_quorum(shared, reply)?,
+        ("sentinels", ..) => {
+            write::array(reply, sentinels.len());
+            let fields = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
+            for sentinel in &sentinels {
+                describe(&sentinel.address(), sentinel, "sentinel", &fields, reply);
             }
         }
-        _ => {
-            write::array(reply, nodes.others.len());
-            let (host, port) = nodes.leader.1.for_clients();
-            for other in &nodes.others {
-                let facts = [
-                    ("master-link-down-time", "0"),
-                    ("master-link-status", "ok"),
-                    ("master-host", host),
-                    ("master-port", port),
-                    ("slave-priority", "100"),
-                    ("slave-repl-offset", "0"),
-                ];
-                nodes.describe(None, other, "slave", &facts, reply);
-            }
-        }
+        // An error makes node-redis ask the next Sentinel; after a master flagged `s_down` it asks this one
+        // again.
+        (_, _, None) => return Err(format!("ERR {}", shared.why_no_master())),
+        ("master", Some(name), Some(instances)) => describe_master(name, &instances, sentinels.len(), reply),
+        (_, _, Some(instances)) => describe_replicas(&instances, reply),
     }
     Ok(())
 }
 
-type Node = (NodeId, NodeAddresses);
-
-/// The nodes that have told where clients reach them.
-struct Nodes {
-    /// This node itself if it knows no leader.
-    leader: Node,
-    others: Vec<Node>,
-    silent: BTreeSet<NodeId>,
+/// The other members, at the kind of port to which the client is connected.
+pub(super) fn other_sentinels(shared: &Shared, session: &Session) -> Vec<Instance> {
+    let silent = shared.silent_nodes();
+    let instance = |node: NodeId| {
+        let data = shared.reached(node, session.door)?;
+        let addresses = match session.port {
+            Port::Data => data,
+            Port::Sentinel => shared.sentinel_port_of(node)?,
+        };
+        Some(Instance::new(node, &addresses, silent.contains(&node)))
+    };
+    let all = shared.groups.first().into_iter().flat_map(members);
+    all.filter(|node| *node != shared.settings.node).filter_map(instance).collect()
 }
 
-impl Nodes {
-    fn of(shared: &Shared, door: Door) -> Self {
-        let found = |node: NodeId| Some((node, shared.reached(node, door)?));
-        let own = || (shared.settings.node, shared.own_addresses(door));
-        let leader = shared.last_leader(0).and_then(found).unwrap_or_else(own);
-        let membership = shared.groups.first().map(Group::membership);
-        let members: Vec<NodeId> = membership
-            .map(|membership| membership.borrow().members.iter().map(|member| member.node).collect())
-            .unwrap_or_default();
-        let others = members.into_iter().filter(|node| *node != leader.0).filter_map(found).collect();
-        Self { leader, others, silent: shared.silent_nodes() }
+fn check_quorum(shared: &Shared, reply: &mut BytesMut) -> Told {
+    let (heard, all) = shared.voters_heard();
+    if heard <= all / 2 {
+        return Err(format!("NOQUORUM {heard} of {all} voters answer, a majority is needed"));
     }
-
-    fn describe_leader(&self, name: &str, reply: &mut BytesMut) {
-        let others = self.others.len().to_string();
-        let facts = [
-            ("config-epoch", "0"),
-            ("num-slaves", &others[..]),
-            ("num-other-sentinels", &others),
-            ("quorum", "1"),
-            ("failover-timeout", "1000"),
-            ("parallel-syncs", "1"),
-        ];
-        self.describe(Some(name), &self.leader, "master", &facts, reply);
+    if !shared.availability.is_serving() {
+        return Err(format!("NOQUORUM {}", shared.why_no_master()));
     }
+    write::simple(
+        reply,
+        &format!("OK {heard} usable Sentinels. Quorum and failover authorization can be reached"),
+    );
+    Ok(())
+}
 
-    /// Facts about a node, under the names that Redis Sentinel gives them.
-    fn describe(
-        &self,
-        name: Option<&str>,
-        (node, addresses): &Node,
-        role: &str,
-        more: &[(&str, &str)],
-        reply: &mut BytesMut,
-    ) {
-        let (host, port) = addresses.for_clients();
-        let (address, own) = (format!("{host}:{port}"), id(*node));
-        let flags = format!("{role}{}", if self.silent.contains(node) { ",s_down,disconnected" } else { "" });
-        let facts = [
-            ("name", name.unwrap_or(&address)),
-            ("ip", host),
-            ("port", port),
-            ("runid", &own),
-            ("flags", &flags),
-            ("link-pending-commands", "0"),
-            ("link-refcount", "1"),
-            ("last-ping-sent", "0"),
-            ("last-ok-ping-reply", "0"),
-            ("last-ping-reply", "0"),
-            ("down-after-milliseconds", "1000"),
-            ("info-refresh", "0"),
-            ("role-reported", role),
-            ("role-reported-time", "0"),
-        ];
-        write::map(reply, facts.len() + more.len());
-        for (fact, value) in facts.iter().chain(more) {
-            texts(reply, &[fact, value]);
-        }
+fn describe_master(name: &str, instances: &Instances, other_sentinels: usize, reply: &mut BytesMut) {
+    let [replicas, sentinels] = [instances.replicas.len(), other_sentinels].map(|count| count.to_string());
+    let fields = [
+        ("config-epoch", "0"),
+        ("num-slaves", &replicas[..]),
+        ("num-other-sentinels", &sentinels),
+        ("quorum", "1"),
+        ("failover-timeout", "1000"),
+        ("parallel-syncs", "1"),
+    ];
+    describe(name, &instances.master, "master", &fields, reply);
+}
+
+fn describe_replicas(Instances { master, replicas }: &Instances, reply: &mut BytesMut) {
+    let fields = [
+        ("master-link-down-time", "0"),
+        ("master-link-status", "ok"),
+        ("master-host", &master.host[..]),
+        ("master-port", &master.port),
+        ("slave-priority", "100"),
+        ("slave-repl-offset", "0"),
+    ];
+    write::array(reply, replicas.len());
+    for replica in replicas {
+        describe(&replica.address(), replica, "slave", &fields, reply);
+    }
+}
+
+/// Writes the fields that Redis Sentinel reports for every instance, and `more`.
+fn describe(name: &str, instance: &Instance, role: &str, more: &[(&str, &str)], reply: &mut BytesMut) {
+    let run_id = id(instance.node);
+    let flags = format!("{role}{}", if instance.is_down { ",s_down,disconnected" } else { "" });
+    let fields = [
+        ("name", name),
+        ("ip", &instance.host),
+        ("port", &instance.port),
+        ("runid", &run_id),
+        ("flags", &flags),
+        ("link-pending-commands", "0"),
+        ("link-refcount", "1"),
+        ("last-ping-sent", "0"),
+        ("last-ok-ping-reply", "0"),
+        ("last-ping-reply", "0"),
+        ("down-after-milliseconds", "1000"),
+        ("info-refresh", "0"),
+        ("role-reported", role),
+        ("role-reported-time", "0"),
+    ];
+    write::map(reply, fields.len() + more.len());
+    for (field, value) in fields.iter().chain(more) {
+        texts(reply, &[field, value]);
     }
 }

@@ -65,8 +65,7 @@ async fn wait_for_replicas(cx: &Context<'_>, wanted: &[u8], timeout: &[u8]) -> R
     loop {
         let have = cx.shared.replicas_with(&written).await;
         let is_late = until.is_some_and(|until| Instant::now() >= until);
-        let is_over = cx.shared.clients.are_stopping() || cx.session.line.end().is_some();
-        if have >= wanted || is_late || is_over {
+        if have >= wanted || is_late || cx.session.line.is_closing() {
             return Ok(have);
         }
         tokio::time::sleep(LOOK).await;

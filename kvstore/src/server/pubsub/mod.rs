@@ -113,16 +113,32 @@ impl PubSub {
 
     /// Gives a message to the subscribers of this node; to how many.
     pub(super) fn deliver(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> u64 {
+        self.deliver_if(|_| true, is_sharded, channel, message)
+    }
+
+    /// As [`deliver`](Self::deliver), to the subscribers among these clients only.
+    pub(super) fn deliver_to(&self, clients: &BTreeSet<u64>, channel: &[u8], message: &[u8]) {
+        self.deliver_if(|client| clients.contains(&client), false, channel, message);
+    }
+
+    fn deliver_if(
+        &self,
+        is_recipient: impl Fn(u64) -> bool,
+        is_sharded: bool,
+        channel: &[u8],
+        message: &[u8],
+    ) -> u64 {
         let listeners = self.listeners.read().unwrap_or_else(PoisonError::into_inner);
         let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
         let mut count = 0;
         if let Some(lines) = listeners.by_name[kind as usize].get(channel) {
-            count += give(lines, &encoded(kind, &[channel, message]));
+            count += give(lines, &is_recipient, &encoded(kind, &[channel, message]));
         }
         if !is_sharded {
             for (pattern, lines) in &listeners.by_name[Kind::Pattern as usize] {
                 if matches_within(pattern, channel, &mut { MAX_PATTERN_STEPS }).unwrap_or_default() {
-                    count += give(lines, &encoded(Kind::Pattern, &[pattern, channel, message]));
+                    count +=
+                        give(lines, &is_recipient, &encoded(Kind::Pattern, &[pattern, channel, message]));
                 }
             }
         }
@@ -192,10 +208,16 @@ impl Listeners {
     }
 }
 
-/// Sends something to all of them; how many there are. Who does not keep up loses his connection.
-fn give(lines: &BTreeMap<u64, Arc<Line>>, push: &Bytes) -> u64 {
-    lines.values().filter(|line| !line.push(push)).for_each(|line| line.end_it(End::Behind));
-    lines.len() as u64
+/// Pushes a message to the recipients and returns their number. A client that does not keep up is disconnected.
+fn give(lines: &BTreeMap<u64, Arc<Line>>, is_recipient: impl Fn(u64) -> bool, push: &Bytes) -> u64 {
+    let mut count = 0;
+    for (_, line) in lines.iter().filter(|(client, _)| is_recipient(**client)) {
+        if !line.push(push) {
+            line.end_it(End::Behind);
+        }
+        count += 1;
+    }
+    count
 }
 
 /// A message as subscribers get it.

@@ -170,8 +170,8 @@ fn all_answers_agree_on_what_the_server_is() {
 }
 
 #[test]
-fn a_node_that_was_removed_sends_clients_to_the_leader() {
-    let cluster = Cluster::start(3, &["--storage", "memory"]);
+fn a_removed_node_that_redirects_sends_clients_to_the_leader() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--route", "redirect"]);
     let leader = cluster.leader();
     let removed = leader % 3 + 1;
     let endpoints = format!("127.0.0.1:{}", cluster.resp[leader - 1]);

@@ -1,5 +1,9 @@
 use super::{super::find, *};
-use crate::{resp::Parser, server::clients::Clients, tls::Door};
+use crate::{
+    resp::Parser,
+    server::{clients::Clients, sentinel::Port},
+    tls::Door,
+};
 
 fn set(users: &Users, session: &mut Session) -> Result<(), String> {
     let (mut buffer, mut parser) = (b"SET a 1\r\n".to_vec(), Parser::default());
@@ -10,7 +14,8 @@ fn set(users: &Users, session: &mut Session) -> Result<(), String> {
 #[test]
 fn protected_mode_keeps_out_a_stranger_that_has_connected_before_the_users_were_known() {
     let users = Users::new(&Secret::default(), true);
-    let mut neighbour = Clients::default().connect("127.0.0.1:1".parse().unwrap(), None, Door::Plain);
+    let mut neighbour =
+        Clients::default().connect("127.0.0.1:1".parse().unwrap(), None, Door::Plain, Port::Data);
     let mut stranger = Session { is_local: false, ..neighbour.clone() };
     assert!(set(&users, &mut stranger).unwrap_err().starts_with("LOADING"));
 

@@ -1,0 +1,12 @@
+//! The cluster as Redis Sentinel would describe it: the leader of the first group is the master, the other
+//! nodes are its replicas, and every node is a Sentinel.
+
+mod events;
+mod instances;
+mod port;
+
+pub(super) use self::{
+    events::publish_events,
+    instances::{Instance, Instances, master_names},
+    port::{Port, refusal},
+};

@@ -1,0 +1,249 @@
+//! How clients find another node when theirs loses the leadership, is cut off, or is removed.
+
+use std::{
+    collections::BTreeSet,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+};
+
+use kvstore_testkit::{
+    Cluster, TIMEOUT, eventually, run, signal,
+    wire::{Client, Reply, command},
+};
+
+const NAMES: [&str; 2] = ["mymaster", "shop"];
+
+/// Three nodes that know each other's addresses.
+fn start(flags: &[&str]) -> Cluster {
+    let cluster = Cluster::start(3, &[&["--storage", "memory", "--cluster-id", "shop"], flags].concat());
+    for port in &cluster.resp {
+        eventually("the addresses are known", || expect(ports(*port, "sentinels").len(), &2));
+    }
+    cluster
+}
+
+fn expect<T: PartialEq>(actual: T, expected: &T) -> Result<(), T> {
+    if actual == *expected { Ok(()) } else { Err(actual) }
+}
+
+fn text(reply: &Reply) -> String {
+    let bytes = if reply.text.is_empty() { &reply.line } else { &reply.text };
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn ask(port: u16, line: &str) -> Reply {
+    Client::of_node(port).ask(command(line))
+}
+
+/// The ports that `SENTINEL replicas` or `SENTINEL sentinels` lists.
+fn ports(port: u16, subcommand: &str) -> BTreeSet<u16> {
+    let port_of = |instance: &Reply| {
+        let field = instance.items.chunks(2).find(|field| field[0].text == b"port").unwrap();
+        text(&field[1]).parse().unwrap()
+    };
+    ask(port, &format!("SENTINEL {subcommand} mymaster")).items.iter().map(port_of).collect()
+}
+
+fn master(port: u16) -> Option<u16> {
+    ask(port, "SENTINEL get-master-addr-by-name mymaster")
+        .items
+        .get(1)
+        .map(|port| text(port).parse().unwrap())
+}
+
+fn sentinel_port(cluster: &Cluster, node: usize) -> u16 {
+    let log = cluster.log(node);
+    let (_, address) = log.split_once("sentinel=\"127.0.0.1:").expect("the log has the Sentinel port");
+    address.split('"').next().unwrap().parse().unwrap()
+}
+
+fn subscribe_to_all(port: u16) -> Client {
+    let mut client = Client::of_node(port);
+    client.ask(command("PSUBSCRIBE *"));
+    client
+}
+
+/// Reads events until all of `expected`, each a channel and a message, have arrived.
+fn await_events(subscriber: &mut Client, expected: impl IntoIterator<Item = String>) {
+    let mut missing: BTreeSet<String> = expected.into_iter().collect();
+    while !missing.is_empty() {
+        let push = subscriber.reply();
+        missing.remove(&format!("{} {}", text(&push.items[2]), text(&push.items[3])));
+    }
+}
+
+fn send(port: u16, commands: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(commands.as_bytes()).unwrap();
+    stream
+}
+
+fn read_until_closed(mut stream: TcpStream) -> String {
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).expect("the node closes the connection");
+    replies
+}
+
+/// An idle client, a blocked one and a subscriber, with all that each of them is to receive.
+fn waiting_clients(port: u16) -> [(TcpStream, &'static str); 3] {
+    let clients = [
+        (send(port, "PING\r\n"), "+PONG\r\n"),
+        (send(port, "XREAD BLOCK 0 STREAMS events $\r\n"), ""),
+        (send(port, "SUBSCRIBE news\r\n"), "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n"),
+    ];
+    eventually("the clients wait", || {
+        let info = text(&ask(port, "INFO clients"));
+        let are_waiting = info.contains("blocked_clients:1\r") && info.contains("pubsub_clients:1\r");
+        if are_waiting { Ok(()) } else { Err(info) }
+    });
+    clients
+}
+
+/// The node serves operators, names no master, and sends applications away.
+fn assert_unavailable(port: u16, reason: &str) {
+    let mut operator = Client::of_node(port);
+    let mut ask = |line: &str| operator.ask(command(line));
+    assert_eq!(text(&ask("PING")), "+PONG\r\n");
+    assert!(!ask("KV.STATUS").is_error());
+    assert_eq!(text(&ask("ROLE").items[0]), "slave");
+    let info = text(&ask("INFO replication"));
+    assert!(info.contains("role:slave\r") && info.contains("master_link_status:down\r"), "{info}");
+    assert!(ask("SENTINEL get-master-addr-by-name mymaster").is_null());
+    assert_eq!(text(&ask("SENTINEL masters")), "*0\r\n");
+    for line in ["SENTINEL master shop", "SENTINEL replicas shop", "CLUSTER SLOTS", "CLUSTER SHARDS"] {
+        let reply = ask(line);
+        assert!(reply.is_error() && text(&reply).contains(reason), "{line}: {reply}");
+    }
+    assert!(!text(&ask("CLUSTER NODES")).contains("master"));
+    assert!(text(&ask("CLUSTER INFO")).contains("cluster_state:fail"));
+
+    for line in ["GET key\r\n", "SET key 1\r\n", "BLPOP queue 0\r\n", "PUBLISH news 1\r\n"] {
+        let reply = read_until_closed(send(port, line));
+        assert!(reply.starts_with("-LOADING") && reply.contains(reason), "{line}: {reply}");
+    }
+    assert!(read_until_closed(send(port, "SUBSCRIBE news\r\n")).ends_with("news\r\n:1\r\n"));
+    for library in ["jedis", "node-redis(app)"] {
+        assert_eq!(read_until_closed(send(port, &format!("CLIENT SETINFO LIB-NAME {library}\r\n"))), "");
+    }
+    assert_eq!(text(&ask("CLIENT SETINFO LIB-NAME redis-py")), "+OK\r\n");
+    assert_eq!(text(&ask("PING")), "+PONG\r\n", "the operator is still connected");
+}
+
+#[test]
+fn every_node_publishes_a_failover_under_both_master_names() {
+    let mut cluster = start(&["--quorum-loss-timeout", "0"]);
+    let leader = cluster.leader();
+    let old = cluster.resp[leader - 1];
+    let others: Vec<u16> = cluster.resp.iter().copied().filter(|port| *port != old).collect();
+    let mut subscribers: Vec<Client> = others.iter().map(|port| subscribe_to_all(*port)).collect();
+    cluster.kill(leader);
+    let new = cluster.resp[cluster.leader() - 1];
+    for (subscriber, port) in subscribers.iter_mut().zip(others) {
+        let events = NAMES.map(|name| {
+            [
+                format!("+switch-master {name} 127.0.0.1 {old} 127.0.0.1 {new}"),
+                format!("+sdown slave 127.0.0.1:{old} 127.0.0.1 {old} @ {name} 127.0.0.1 {new}"),
+            ]
+        });
+        await_events(subscriber, events.concat());
+        assert_eq!(master(port), Some(new));
+    }
+}
+
+#[test]
+fn the_sentinel_port_is_a_sentinel_and_its_replicas_report_their_role() {
+    let cluster = start(&["--sentinel", "127.0.0.1:0"]);
+    let [own, second, third] = [1, 2, 3].map(|node| sentinel_port(&cluster, node));
+    eventually("the Sentinels are listed", || expect(ports(own, "sentinels"), &[second, third].into()));
+    let info = text(&ask(own, "INFO"));
+    for line in ["redis_mode:sentinel\r", "sentinel_masters:2\r", &format!("tcp_port:{own}\r")] {
+        assert!(info.contains(line) && !info.contains("role:"), "{line} in {info}");
+    }
+    assert_eq!(ask(own, "ROLE").to_string(), r#"*2 ($8 "sentinel") (*2 ($8 "mymaster") ($4 "shop"))"#);
+    assert!(ask(own, "HELLO 2").to_string().contains(r#"($4 "mode") ($8 "sentinel") ($7 "modules")"#));
+    for line in ["GET key", "MULTI", "KV.STATUS", "CLUSTER SLOTS"] {
+        assert!(text(&ask(own, line)).starts_with("-ERR unknown command"), "{line}");
+    }
+
+    let mut subscriber = subscribe_to_all(own);
+    let leader = cluster.leader();
+    let next = leader % 3 + 1;
+    let (old, new) = (cluster.resp[leader - 1], cluster.resp[next - 1]);
+    assert!(!ask(old, &format!("KV.LEADER TRANSFER {next}")).is_error());
+    await_events(&mut subscriber, [format!("+switch-master shop 127.0.0.1 {old} 127.0.0.1 {new}")]);
+    eventually("the master reports its role", || expect(text(&ask(new, "ROLE").items[0]), &"master".into()));
+    let replicas = ports(own, "replicas");
+    assert_eq!(replicas.len(), 2);
+    for replica in replicas {
+        let expected = format!("role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{new}\r\n");
+        eventually("the replica names the master", || {
+            let info = text(&ask(replica, "INFO replication"));
+            if info.contains(&expected) { Ok(()) } else { Err(info) }
+        });
+        assert_eq!(text(&ask(replica, "SET key 1")), "+OK\r\n", "a replica still forwards writes");
+    }
+}
+
+#[test]
+fn without_a_sentinel_port_a_follower_is_a_replica_only_to_ioredis() {
+    let cluster = start(&[]);
+    let mut client = Client::of_node(cluster.resp[cluster.leader() % 3]);
+    assert!(text(&client.ask(command("INFO replication"))).contains("role:master\r"));
+    client.ask(command("CLIENT SETINFO LIB-NAME ioredis"));
+    assert!(text(&client.ask(command("INFO replication"))).contains("role:slave\r"));
+}
+
+#[test]
+fn a_node_without_a_majority_sends_its_clients_away_until_the_majority_returns() {
+    let cluster = start(&[]);
+    let leader = cluster.leader();
+    let port = cluster.resp[leader - 1];
+    let others = || (1..=3).filter(|node| *node != leader);
+    let clients = waiting_clients(port);
+    others().for_each(|node| signal(cluster.pid(node), "-STOP"));
+    for (client, expected) in clients {
+        assert_eq!(read_until_closed(client), expected);
+    }
+    assert_unavailable(port, "no majority");
+    assert!(text(&ask(port, "SENTINEL ckquorum shop")).starts_with("-NOQUORUM 1 of 3"));
+
+    others().for_each(|node| signal(cluster.pid(node), "-CONT"));
+    cluster.wait_until_it_reads(leader);
+    assert!(ask(port, "GET key").is_null(), "the refused write did not happen");
+    assert_eq!(text(&ask(port, "ROLE").items[0]), "master");
+    assert!(master(port).is_some());
+}
+
+#[test]
+fn a_removed_node_sends_its_clients_away_without_a_redirect() {
+    let cluster = start(&[]);
+    let removed = cluster.leader();
+    let port = cluster.resp[removed - 1];
+    let [idle, (blocked, _), subscriber] = waiting_clients(port);
+    let output =
+        run(&["member", "remove", &removed.to_string(), "--endpoints", &format!("127.0.0.1:{port}")]);
+    assert!(output.status.success(), "{output:?}");
+    for (client, expected) in [idle, subscriber] {
+        assert_eq!(read_until_closed(client), expected);
+    }
+    // It may be woken before the connection is closed.
+    let reply = read_until_closed(blocked);
+    assert!(reply.is_empty() || reply.starts_with("-LOADING"), "{reply}");
+    assert_unavailable(port, "removed");
+}
+
+#[test]
+fn a_node_that_has_left_one_group_serves_the_others_and_does_not_redirect() {
+    let cluster = start(&["--groups", "2"]);
+    let port = cluster.resp[0];
+    let output = run(&["member", "remove", "1", "--group", "1", "--endpoints", &format!("127.0.0.1:{port}")]);
+    assert!(output.status.success(), "{output:?}");
+    // The hash slots of `bar` and `foo` are 5061 and 12182.
+    eventually("the node knows that it has left", || {
+        let reply = text(&ask(port, "GET foo"));
+        assert!(!reply.starts_with("-MOVED"), "{reply}");
+        if reply.starts_with("-LOADING this node is removed from group 1") { Ok(()) } else { Err(reply) }
+    });
+    assert_eq!(text(&ask(port, "SET bar 1")), "+OK\r\n");
+}
