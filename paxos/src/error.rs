@@ -44,6 +44,13 @@ pub enum ProposeError {
     /// Did not happen: the node is stopping or has halted.
     #[error("the node has stopped: {0}")]
     Stopped(String),
+    /// Not executed: the node rejected a remote client's command, for example because it cannot decode it.
+    /// Retrying does not help.
+    #[error("invalid command: {0}")]
+    Invalid(String),
+    /// Not executed: a remote client could not send the command to any node.
+    #[error("no node is reachable: {0}")]
+    Unreachable(String),
     /// Happened, but its reply cannot be given: a typed service's reply does not come back from its bytes.
     #[error("the command has happened, but its reply is lost: {0}")]
     ReplyLost(String),
@@ -88,6 +95,17 @@ pub enum ReadError {
     /// The node is stopping or has halted.
     #[error("the node has stopped: {0}")]
     Stopped(String),
+    /// A remote client's query, or the answer to it, exceeds the node's limit.
+    #[error("the query or its answer has {bytes} bytes, but the limit is {max}")]
+    TooLarge {
+        /// The size of the query or answer.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// A remote client could not reach any node.
+    #[error("no node is reachable: {0}")]
+    Unreachable(String),
 }
 
 /// Why leadership was not handed over.

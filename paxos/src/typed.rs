@@ -84,7 +84,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::codec::{Fault, MAX_LEVELS, SHALLOW};
-pub use self::group::{TypedError, TypedGroup, decode_reply, encode_command, encode_query};
+pub use self::group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query};
 use crate::{
     snapshot::{ReadBack, joined, on_deep_stack},
     state_machine::{ApplyCommand, Chosen, MachineError, QueryError, SnapshotSource, StateMachine},

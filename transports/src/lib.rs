@@ -4,12 +4,15 @@
 //! |---|---|---|
 //! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, loss and delay on request |
 //! | `tcp` | [`tcp::Tcp`] | nodes on different machines |
+//! | `tcp` | [`client::Client`] | processes outside the cluster |
 //! | `tls` | [`tcp::Security`] | the same with TLS, where certificates say who is a node |
 //!
-//! Both pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
+//! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "tcp")]
+pub mod client;
 #[cfg(feature = "in-process")]
 pub mod in_process;
 #[cfg(feature = "tcp")]

@@ -24,9 +24,9 @@ impl Session {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum PeerTls {}
+pub(crate) enum MutualTls {}
 
-impl PeerTls {
+impl MutualTls {
     pub(crate) fn is_required(&self) -> bool {
         match *self {}
     }
@@ -39,7 +39,11 @@ impl PeerTls {
         match *self {}
     }
 
-    pub(crate) fn objection(&self, _: &Stream) -> Option<String> {
+    pub(crate) fn check_is_node(&self, _: &Stream, _: Option<&Self>) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn can_tell_nodes_from(&self, _: &Self) -> bool {
         match *self {}
     }
 }

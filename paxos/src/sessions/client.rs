@@ -279,9 +279,7 @@ impl<P: Proposer> Inner<P> {
             let (at, mut outcomes) = self.attempt(vec![command().encode()], deadline).await;
             match outcomes.pop().unwrap_or(Err(ProposeError::Unknown)) {
                 Ok(bytes) => return Answer::decode(&bytes).ok_or_else(no_answer),
-                Err(error)
-                    if matches!(error, ProposeError::TooLarge { .. }) || Instant::now() >= deadline =>
-                {
+                Err(error) if is_permanent(&error) || Instant::now() >= deadline => {
                     return Err(SessionError::NotExecuted(error));
                 }
                 Err(error) => self.pause(at, attempt, &error, deadline).await,
@@ -406,7 +404,7 @@ fn judge(
     let settled = |result| (None, Some(result));
     let answer = match outcome {
         Ok(bytes) => Answer::decode(&bytes),
-        Err(error @ ProposeError::TooLarge { .. }) => {
+        Err(error) if is_permanent(&error) => {
             item.last = error;
             return settled(Err(item.give_up()));
         }
@@ -428,6 +426,11 @@ fn judge(
         Some(other) => settled(Err(misfit(&other))),
         None => settled(Err(no_answer())),
     }
+}
+
+/// Whether every retry of the command would fail in the same way.
+const fn is_permanent(error: &ProposeError) -> bool {
+    matches!(error, ProposeError::TooLarge { .. } | ProposeError::Invalid(_))
 }
 
 fn misfit(answer: &Answer) -> SessionError {

@@ -2,6 +2,8 @@
 
 use std::marker::PhantomData;
 
+use serde::{Serialize, de::DeserializeOwned};
+
 use super::{
     client::{ClientOptions, SessionClient, SessionError},
     proposer::Proposer,
@@ -35,12 +37,28 @@ impl<M: TypedStateMachine, P: Proposer> TypedSessionClient<M, P> {
         &self.client
     }
 
-    /// As [`SessionClient::call`]. A command that is refused or not understood is a [`Misfit`](SessionError::Misfit): it
-    /// changed nothing. A reply that cannot be read is [lost](SessionError::ReplyDropped).
+    /// See [`SessionClient::call_typed`].
     pub async fn call(&self, command: &M::Command) -> Result<M::Reply, SessionError> {
+        self.client.call_typed(command).await
+    }
+}
+
+impl<P: Proposer> SessionClient<P> {
+    /// Like [`call`](Self::call), for any machine with [typed](crate::typed) commands and replies.
+    ///
+    /// # Errors
+    ///
+    /// A command that cannot be encoded, or that the machine cannot decode, changes nothing and fails with
+    /// [`Misfit`](SessionError::Misfit). A reply that cannot be decoded fails with
+    /// [`ReplyDropped`](SessionError::ReplyDropped).
+    pub async fn call_typed<C, R>(&self, command: &C) -> Result<R, SessionError>
+    where
+        C: Serialize + DeserializeOwned,
+        R: DeserializeOwned,
+    {
         let misfit = |error: TypedError| SessionError::Misfit(std::format!("{error}"));
         let command = encode_command(command).map_err(misfit)?;
-        let reply = self.client.call(command).await?;
+        let reply = self.call(command).await?;
         decode_reply(&reply).map_err(|error| match error {
             TypedError::Propose(ProposeError::ReplyLost(_)) => SessionError::ReplyDropped,
             error => misfit(error),

@@ -51,6 +51,12 @@ pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<By
     }
 }
 
+/// Decodes a command as every replica would. Use it to check bytes from another process before proposing
+/// them: a command in the log that the replicas cannot decode halts the group.
+pub fn decode_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, TypedError> {
+    read_command(bytes).map_err(|error| TypedError::Malformed(error.to_string()))
+}
+
 /// The bytes of a query, as [`TypedGroup::query`] asks them.
 pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
     let bytes = codec::encode(query).map_err(|error| TypedError::Malformed(error.to_string()))?;

@@ -26,12 +26,12 @@ use std::io;
 
 use bytes::{Buf, BufMut};
 use paxos::{ClusterId, Identity, NodeId, StorageId, transport::Lane, wire};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::Stream;
 
 const HELLO: &[u8; 4] = b"PxHi";
-const WELCOME: &[u8; 4] = b"PxOk";
+pub(crate) const WELCOME: &[u8; 4] = b"PxOk";
 const REFUSAL: &[u8; 4] = b"PxNo";
 const QUESTION: &[u8; 4] = b"PxWh";
 const ANSWER: &[u8; 4] = b"PxMe";
@@ -102,7 +102,7 @@ pub(super) struct Caller {
 
 /// Why there is no connection.
 #[derive(Debug)]
-pub(super) enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// The connection broke before the handshake was over.
     Io(io::Error),
     /// One of the two sides does not want the other.
@@ -167,11 +167,15 @@ pub(super) async fn call(
 
 /// Hears whether the called side lets this one in.
 async fn hear_welcome(stream: &mut Stream, to: NodeId) -> Result<(), HandshakeError> {
-    hear_from(&format!("node {to}"), stream, WELCOME).await
+    expect(&format!("node {to}"), stream, WELCOME).await
 }
 
 /// Hears the expected word from somebody, or why it is not said.
-async fn hear_from(whom: &str, stream: &mut Stream, expected: &[u8; 4]) -> Result<(), HandshakeError> {
+pub(crate) async fn expect(
+    whom: &str,
+    stream: &mut (impl AsyncRead + Unpin),
+    expected: &[u8; 4],
+) -> Result<(), HandshakeError> {
     let mut magic = [0; 4];
     stream.read_exact(&mut magic).await?;
     if magic == *REFUSAL {
@@ -189,7 +193,7 @@ async fn hear_from(whom: &str, stream: &mut Stream, expected: &[u8; 4]) -> Resul
 /// Asks who listens at the other end.
 pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     stream.write_all(QUESTION).await?;
-    hear_from("it", stream, ANSWER).await?;
+    expect("it", stream, ANSWER).await?;
     let cluster = ClusterId(stream.read_u64_le().await?);
     let node = NodeId(stream.read_u64_le().await?);
     let length = usize::from(stream.read_u16_le().await?);
@@ -230,7 +234,7 @@ pub(super) async fn answer(
 }
 
 /// Tells a caller why it is refused.
-pub(super) async fn refuse<T>(stream: &mut Stream, why: String) -> Result<T, HandshakeError> {
+pub(crate) async fn refuse<T>(stream: &mut Stream, why: String) -> Result<T, HandshakeError> {
     let mut refusal = Vec::new();
     refusal.put_slice(REFUSAL);
     let text = &why.as_bytes()[..why.len().min(MAX_REFUSAL_BYTES)];

@@ -1,6 +1,6 @@
 //! Connections that others dialled: frames come in.
 
-use std::{net::SocketAddr, pin::pin, sync::Arc};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
 use bytes::BytesMut;
 use paxos::{
@@ -10,7 +10,7 @@ use paxos::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
     time::timeout,
 };
 use tokio_util::codec::Decoder;
@@ -23,6 +23,7 @@ use super::{
     shared::{PeerState, Shared},
     silence::{Listening, signs_of_life},
 };
+use crate::client;
 
 /// A buffer with less room than this, in bytes, is exchanged before the next read.
 const MIN_READ_BYTES: usize = 4 << 10;
@@ -63,39 +64,82 @@ enum End {
     InboxClosed,
 }
 
+/// An incoming connection after the handshake.
+enum Admitted {
+    Peer(Stream, Caller),
+    Client(client::Accepted),
+    /// The caller only asked for this node's introduction.
+    Probe,
+}
+
 async fn serve(
     shared: Arc<Shared>,
     socket: TcpStream,
     remote: SocketAddr,
     inbox: Inbox,
-    _slot: OwnedSemaphorePermit,
+    slot: OwnedSemaphorePermit,
 ) {
-    // Both only make things faster.
+    // Only latency suffers if this fails.
     let _ = socket.set_nodelay(true);
-    let mut news = shared.who.news();
+    // Subscribed before the handshake, so that no change after the caller's verification is missed.
+    let news = shared.who.news();
+    match timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await {
+        Ok(Ok(Admitted::Peer(stream, caller))) => {
+            serve_peer(&shared, stream, caller, remote, &inbox, news).await
+        }
+        Ok(Ok(Admitted::Client(client))) => {
+            // Clients have their own limit, so that they cannot use up the connections of peers.
+            drop(slot);
+            let error = client.run().await;
+            if error.kind() == io::ErrorKind::InvalidData {
+                shared.refuse_stranger(remote, &format!("protocol violation by a client: {error}"));
+            } else {
+                debug!(%remote, "client connection ended: {error}");
+            }
+        }
+        Ok(Ok(Admitted::Probe)) => {}
+        Ok(Err(HandshakeError::Refused(why))) => shared.refuse_stranger(remote, &why),
+        Ok(Err(HandshakeError::Io(error))) => {
+            shared.refuse_stranger(remote, &format!("the handshake failed: {error}"));
+        }
+        Err(_) => shared.refuse_stranger(remote, "the handshake timed out"),
+    }
+}
+
+async fn admit(
+    shared: &Shared,
+    socket: TcpStream,
+    remote: SocketAddr,
+    inbox: &Inbox,
+) -> Result<Admitted, HandshakeError> {
+    let clients = shared.clients.get();
+    if client::is_client(&socket).await? {
+        return client::Accepted::handshake(clients, socket, inbox.identity.cluster)
+            .await
+            .map(Admitted::Client);
+    }
     let me = shared.who.me(inbox.identity);
     let recognise = async |caller: Caller| shared.recognise(inbox.identity.node, caller, remote).await;
-    let greeting = async {
-        let mut stream = shared.security.admit(socket).await?;
-        let caller = handshake::answer(&mut stream, me, &shared.config.introduction, recognise).await?;
-        Ok(caller.map(|caller| (stream, caller)))
-    };
-    let (mut stream, caller) = match timeout(shared.config.handshake_timeout, greeting).await {
-        Ok(Ok(Some(admitted))) => admitted,
-        Ok(Ok(None)) => return,
-        Ok(Err(HandshakeError::Refused(why))) => return shared.refuse_stranger(remote, &why),
-        Ok(Err(HandshakeError::Io(error))) => {
-            return shared.refuse_stranger(remote, &format!("it broke off the handshake: {error}"));
-        }
-        Err(_) => return shared.refuse_stranger(remote, "it did not finish the handshake in time"),
-    };
+    let mut stream = shared.security.admit(socket, clients.and_then(client::Server::tls)).await?;
+    let caller = handshake::answer(&mut stream, me, &shared.config.introduction, recognise).await?;
+    Ok(caller.map_or(Admitted::Probe, |caller| Admitted::Peer(stream, caller)))
+}
+
+async fn serve_peer(
+    shared: &Shared,
+    mut stream: Stream,
+    caller: Caller,
+    remote: SocketAddr,
+    inbox: &Inbox,
+    mut news: watch::Receiver<()>,
+) {
     let _in_the_clear = shared.security.note(&stream);
     let peer = shared.peer(caller.node);
     if let Some(peer) = &peer {
         peer.has_called.notify_one();
     }
     let (id, superseded) = shared.register(caller.node, caller.lane);
-    let mut carried = pin!(carry(&shared, &mut stream, caller, &inbox, peer.as_deref(), superseded));
+    let mut carried = pin!(carry(shared, &mut stream, caller, inbox, peer.as_deref(), superseded));
     let end = loop {
         tokio::select! {
             biased;

@@ -19,14 +19,15 @@
 //! * With [`Security::tls`] all of this is inside TLS, and both sides have shown a certificate before anything else.
 //! * A broken connection is dialled again with exponential backoff and jitter, sooner when the peer itself calls.
 
+pub(crate) mod backoff;
 mod codec;
-mod handshake;
+pub(crate) mod handshake;
 mod identity;
 mod inbound;
 mod outbound;
 mod queue;
 mod recognition;
-mod security;
+pub(crate) mod security;
 mod shared;
 mod silence;
 mod stream;
@@ -50,6 +51,7 @@ pub use self::{
     security::Security,
     stream::Stream,
 };
+use crate::client::{Server, ServerConfig};
 
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,6 +180,22 @@ impl Tcp {
         self.local_addr
     }
 
+    /// Accepts [clients](crate::client) on this transport's address; by default they are refused. Call this
+    /// before the node starts, then offer groups with [`Server::serve`].
+    ///
+    /// # Errors
+    ///
+    /// A limit is out of range, this was called before, or the TLS settings are unsafe: clients must use TLS
+    /// if and only if peers must, and a client's certificate must not pass as a node's.
+    pub fn accept_clients(&self, config: ServerConfig) -> Result<Server, TransportError> {
+        let peers = self.shared.security.tls.as_ref();
+        let server = Server::new(config, peers).map_err(TransportError::Configuration)?;
+        match self.shared.clients.set(server.clone()) {
+            Ok(()) => Ok(server),
+            Err(_) => Err(TransportError::Misuse("`accept_clients` was called twice".into())),
+        }
+    }
+
     /// Keeps connections to all peers from now on.
     fn connect(&self) {
         for (peer, inbox) in self.shared.peers_without_task() {
@@ -187,7 +205,7 @@ impl Tcp {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

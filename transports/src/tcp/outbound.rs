@@ -6,7 +6,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use paxos::transport::{Inbox, Incoming, Lane};
@@ -18,7 +17,8 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    Stream, TcpConfig,
+    Stream,
+    backoff::Backoff,
     handshake::{self, HandshakeError, RunId},
     queue::Written,
     shared::{PeerState, Reached, Shared},
@@ -32,7 +32,7 @@ pub(super) async fn keep_connected(
     inbox: Inbox,
     mut address: watch::Receiver<Option<String>>,
 ) {
-    let mut backoff = Backoff::new(&shared.config);
+    let mut backoff = Backoff::new(shared.config.min_backoff, shared.config.max_backoff);
     let mut last_failure = String::new();
     loop {
         let Some(target) = address.borrow_and_update().clone() else {
@@ -78,29 +78,6 @@ pub(super) async fn keep_connected(
             // Noticed again at the top of the loop.
             _ = address.wait_for(|now| now.as_ref() != Some(&target)) => {}
         }
-    }
-}
-
-/// Waits between attempts: longer each time, up to a bound, and never in step with others.
-struct Backoff {
-    min: Duration,
-    max: Duration,
-    current: Duration,
-}
-
-impl Backoff {
-    fn new(config: &TcpConfig) -> Self {
-        Self { min: config.min_backoff, max: config.max_backoff, current: config.min_backoff }
-    }
-
-    fn reset(&mut self) {
-        self.current = self.min;
-    }
-
-    fn next(&mut self) -> Duration {
-        let wait = self.current.mul_f64(0.5 + 0.5 * fastrand::f64());
-        self.current = (self.current * 2).min(self.max);
-        wait
     }
 }
 

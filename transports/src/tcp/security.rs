@@ -17,14 +17,14 @@ use super::{
     handshake::{self, HandshakeError},
     shared::Warnings,
 };
-use crate::tls::PeerTls;
+use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, TlsError};
 
 /// How a node reaches the others, and they reach it. The default is in the clear. Clones count together.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    tls: Option<PeerTls>,
+    pub(super) tls: Option<MutualTls>,
     in_the_clear: Arc<AtomicUsize>,
     warnings: Arc<Warnings>,
 }
@@ -51,7 +51,7 @@ impl Security {
     /// The credentials lack a certificate or authorities, or no certificate can have this name.
     #[cfg(feature = "tls")]
     pub fn tls(credentials: Credentials, name: Option<String>, is_required: bool) -> Result<Self, TlsError> {
-        Ok(Self { tls: Some(PeerTls::new(credentials, name, is_required)?), ..Self::default() })
+        Ok(Self { tls: Some(MutualTls::new(credentials, name, is_required)?), ..Self::default() })
     }
 
     /// How many connections with other nodes are open in the clear. When that is 0 on every node of a cluster, TLS can be
@@ -118,7 +118,11 @@ impl Security {
     }
 
     /// Lets somebody in who has called, as far as the connection goes.
-    pub(super) async fn admit(&self, socket: TcpStream) -> Result<Stream, HandshakeError> {
+    pub(super) async fn admit(
+        &self,
+        socket: TcpStream,
+        clients: Option<&MutualTls>,
+    ) -> Result<Stream, HandshakeError> {
         let Some(tls) = &self.tls else {
             return Ok(socket.into());
         };
@@ -129,7 +133,7 @@ impl Security {
                 .accept(socket)
                 .await
                 .map_err(|error| HandshakeError::Refused(format!("no connection with TLS: {error}")))?;
-            let objection = tls.objection(&stream);
+            let objection = tls.check_is_node(&stream, clients).err();
             (stream, objection)
         } else {
             let is_refused = tls.is_required();
@@ -153,7 +157,7 @@ impl Security {
     }
 }
 
-async fn connect(address: &str) -> io::Result<TcpStream> {
+pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     Ok(socket)

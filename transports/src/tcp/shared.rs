@@ -5,7 +5,7 @@ use std::{
     future::Future,
     net::{SocketAddr, TcpListener},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -30,6 +30,7 @@ use super::{
     locked,
     queue::{LaneQueue, Written},
 };
+use crate::client::Server;
 
 /// A peer, once known, is remembered for ever, without an address when it is none any more: so there is one task per
 /// peer at any time, and its events come in order.
@@ -166,6 +167,8 @@ type Inbound = BTreeMap<(NodeId, Lane), (u64, oneshot::Sender<()>)>;
 pub(super) struct Shared {
     pub(super) config: TcpConfig,
     pub(super) security: Security,
+    /// Set if the node accepts clients.
+    pub(super) clients: OnceLock<Server>,
     pub(super) totals: Counters,
     pub(super) warnings: Warnings,
     pub(super) running: AtomicBool,
@@ -182,6 +185,7 @@ impl Shared {
         Self {
             config,
             security,
+            clients: OnceLock::new(),
             totals: Counters::default(),
             warnings: Warnings::default(),
             running: AtomicBool::new(false),

@@ -37,9 +37,10 @@ impl Stream {
         Self { socket, tls: Some(Box::new(Mutex::new(session))) }
     }
 
+    /// The other side's certificate, followed by its intermediate certificates.
     #[cfg(feature = "tls")]
-    pub(crate) fn has_certificate_for(&self, name: &str) -> bool {
-        self.tls.as_deref().is_some_and(|tls| locked(tls).is_for(name))
+    pub(crate) fn peer_certificates(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
+        self.tls.as_deref().map(|tls| locked(tls).peer_certificates().to_vec()).unwrap_or_default()
     }
 
     /// The connection below, for its addresses and options.

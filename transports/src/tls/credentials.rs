@@ -11,8 +11,8 @@ use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
     client::verify_server_name,
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-    server::{ParsedCertificate, WebPkiClientVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::net::TcpStream;
 
@@ -68,6 +68,8 @@ pub struct Credentials {
 #[derive(Debug)]
 struct Loaded {
     contents: Vec<Vec<u8>>,
+    chain: Vec<CertificateDer<'static>>,
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
     serve_all: Option<Arc<ServerConfig>>,
     serve_certified: Option<Arc<ServerConfig>>,
     connect: Option<Arc<ClientConfig>>,
@@ -126,7 +128,7 @@ impl Credentials {
     pub async fn connect(&self, socket: TcpStream, host: &str) -> io::Result<Stream> {
         let config = self.current().connect.clone();
         let config = config.ok_or_else(|| TlsError("no authorities are given to trust".into()))?;
-        let connection = ClientConnection::new(config, name(host)?).map_err(io::Error::other)?;
+        let connection = ClientConnection::new(config, server_name(host)?).map_err(io::Error::other)?;
         let session = Session::begin(connection, &socket).await?;
         Ok(Stream::with_tls(socket, session))
     }
@@ -139,21 +141,34 @@ impl Credentials {
     pub fn can_accept(&self, callers: Callers) -> bool {
         self.current().serves(callers).is_some()
     }
-}
 
-impl Session {
-    /// Whether the certificate that the other side has shown is for this name.
-    pub(crate) fn is_for(&self, host: &str) -> bool {
-        let is_for = |certificate: &CertificateDer<'_>| {
-            let certificate = ParsedCertificate::try_from(certificate).ok()?;
-            verify_server_name(&certificate, &name(host).ok()?).ok()
+    /// The own certificate, followed by its intermediate certificates.
+    pub(super) fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.current().chain.clone()
+    }
+
+    /// Whether a caller that presents `chain` would be accepted as [`Callers::Certified`].
+    pub(super) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let loaded = self.current();
+        let (Some(verifier), Some((certificate, intermediates))) = (&loaded.verifier, chain.split_first())
+        else {
+            return false;
         };
-        self.certificate().and_then(is_for).is_some()
+        verifier.verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok()
     }
 }
 
+/// Whether the first certificate of `chain` is valid for `host`.
+pub(super) fn is_valid_for(chain: &[CertificateDer<'_>], host: &str) -> bool {
+    let certificate = chain.first().and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+    let (Some(certificate), Ok(name)) = (certificate, server_name(host)) else {
+        return false;
+    };
+    verify_server_name(&certificate, &name).is_ok()
+}
+
 /// A name or an address as certificates have them.
-pub(crate) fn name(host: &str) -> Result<ServerName<'static>, TlsError> {
+pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(bare.to_owned())
         .map_err(|_| TlsError(format!("'{host}' is no name that a certificate can have")))
@@ -198,19 +213,19 @@ impl Loaded {
             };
             TlsError(format!("{} and {} do not serve: {why}", path.display(), key.display()))
         };
+        let verifier = roots.as_ref().map(|roots| {
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider)).build()
+        });
+        let verifier = verifier.transpose().map_err(|error| TlsError(format!("invalid CA file: {error}")))?;
         let serve = |callers| {
             let Some((chain, key)) = &own else { return Ok(None) };
             let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
             let builder = builder.with_safe_default_protocol_versions()?;
-            let builder = match (callers, &roots) {
+            let builder = match (callers, &verifier) {
                 (Callers::All, _) => builder.with_no_client_auth(),
                 (Callers::Certified, None) => return Ok(None),
-                (Callers::Certified, Some(roots)) => {
-                    let verifier =
-                        WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider));
-                    let verifier =
-                        verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-                    builder.with_client_cert_verifier(verifier)
+                (Callers::Certified, Some(verifier)) => {
+                    builder.with_client_cert_verifier(Arc::clone(verifier))
                 }
             };
             builder.with_single_cert(chain.clone(), key.clone_key()).map(|config| Some(Arc::new(config)))
@@ -230,6 +245,8 @@ impl Loaded {
             serve_all: serve(Callers::All).map_err(unusable)?,
             serve_certified: serve(Callers::Certified).map_err(unusable)?,
             connect: connect().map_err(unusable)?,
+            chain: own.map(|(chain, _)| chain).unwrap_or_default(),
+            verifier,
             expiry,
             contents,
         })

@@ -5,8 +5,8 @@
 
 mod credentials;
 mod expiry;
-mod peers;
+mod mutual;
 mod session;
 
 pub use self::credentials::{Callers, CredentialFiles, Credentials, TlsError};
-pub(crate) use self::{peers::PeerTls, session::Session};
+pub(crate) use self::{mutual::MutualTls, session::Session};

@@ -47,9 +47,8 @@ impl Session {
         }
     }
 
-    /// The certificate that the other side has shown.
-    pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
-        self.connection.peer_certificates()?.first()
+    pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
     }
 
     /// Reads what has come; nothing at the end. `WouldBlock` only when the socket has said so.

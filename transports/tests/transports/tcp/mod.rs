@@ -1,5 +1,6 @@
 //! What TCP adds to the conformance suite: strangers, damage, vanished peers, bounds.
 
+mod client;
 mod doubles;
 #[cfg(feature = "tls")]
 mod tls;

@@ -10,9 +10,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::*;
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
+pub(crate) type Authority = CertifiedIssuer<'static, KeyPair>;
 
-fn authority() -> Authority {
+pub(crate) fn authority() -> Authority {
     static NUMBER: Mutex<u64> = Mutex::new(0);
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     let mut number = NUMBER.lock().unwrap();

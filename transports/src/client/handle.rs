@@ -1,0 +1,170 @@
+//! The untyped client: a [`SessionClient`] that proposes over the current connection.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use paxos::{
+    NodeId, ProposeError, Read, ReadError,
+    sessions::{Proposer, SessionClient, SessionError},
+    transport::Peer,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    ClientConfig,
+    connection::Connection,
+    protocol::{Failure, Operation},
+    routing::{self, Route},
+};
+
+/// Extra time for a node to report how a proposal timed out. It must be less than what [`SessionClient`]
+/// allows, or the proposal would be cancelled before a silent node is abandoned.
+const RESPONSE_GRACE: Duration = Duration::from_millis(50);
+const READ_RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Why [`Client::connect`] failed. The message gives the last error for each address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectError(String);
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cannot connect to the cluster: {}", self.0)
+    }
+}
+
+impl std::error::Error for ConnectError {}
+
+/// A client of one group, for commands and queries as bytes. See the [module documentation](super).
+///
+/// Clones share one connection and one session, and any number of requests may run concurrently. Concurrent
+/// commands may be applied in any order.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub(super) session: SessionClient<Remote>,
+    remote: Remote,
+    deadline: Duration,
+}
+
+impl Client {
+    /// Connects to a member of the group. Retries until the deadline, so the nodes may still be starting.
+    /// From then on the client reconnects by itself, in a task on the current tokio runtime.
+    pub async fn connect(config: ClientConfig) -> Result<Self, ConnectError> {
+        if config.seeds.is_empty() {
+            return Err(ConnectError("no seed address was given".into()));
+        }
+        let options = config.options;
+        let remote = Remote(routing::spawn(config));
+        remote.connection(options.deadline).await.map_err(ConnectError)?;
+        Ok(Self {
+            session: SessionClient::new([remote.clone()], options),
+            remote,
+            deadline: options.deadline,
+        })
+    }
+
+    /// Replicates a command and returns the state machine's reply. The command is retried across failures
+    /// until the deadline, and takes effect at most once.
+    ///
+    /// # Errors
+    ///
+    /// The error says whether the command may have been executed; see [`SessionError::is_definite`].
+    pub async fn call(&self, command: impl Into<Bytes>) -> Result<Bytes, SessionError> {
+        self.session.call(command).await
+    }
+
+    /// Runs a query, and retries it on other nodes until the deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`Failed`](ReadError::Failed) and [`TooLarge`](ReadError::TooLarge) are returned at once. At the
+    /// deadline, the error of the last attempt is returned.
+    pub async fn query(&self, read: Read, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
+        let query = query.into();
+        let start = Instant::now();
+        let remaining = || self.deadline.saturating_sub(start.elapsed());
+        loop {
+            let connection = self.remote.connection(remaining()).await.map_err(ReadError::Unreachable)?;
+            // A query may be slow, so it has no timeout per attempt. Heartbeats detect a dead node.
+            let answer = timeout(remaining(), connection.execute(read.into(), query.clone())).await;
+            let failure = match answer.unwrap_or(Err(Failure::Expired)) {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            let calls_for_failover = failure.calls_for_failover();
+            let error = ReadError::from(failure);
+            let pause = match error {
+                ReadError::Overloaded { retry_after } => retry_after,
+                _ if calls_for_failover => {
+                    connection.abandon(error.to_string());
+                    READ_RETRY_PAUSE
+                }
+                _ => return Err(error),
+            };
+            if pause >= remaining() {
+                return Err(error);
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Ends the session, which the group otherwise keeps until it expires. A later call opens a new one.
+    pub async fn close(&self) -> Result<(), SessionError> {
+        self.session.close().await
+    }
+
+    /// The node that currently receives this client's requests, usually the leader.
+    pub fn connected_to(&self) -> Option<NodeId> {
+        self.remote.0.borrow().usable().map(|connection| connection.node)
+    }
+
+    /// The latest known members of the group. Their addresses are good seeds for the next start.
+    pub fn members(&self) -> Vec<Peer> {
+        self.remote.0.borrow().members.iter().cloned().map(|(node, address)| Peer { node, address }).collect()
+    }
+}
+
+/// The whole group as a single [`Proposer`]. Each attempt goes to the node that the routing task has chosen.
+#[derive(Clone, Debug)]
+pub(super) struct Remote(watch::Receiver<Route>);
+
+impl Remote {
+    /// Waits up to `limit` for a usable connection.
+    async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, String> {
+        let mut route = self.0.clone();
+        let _ = timeout(limit, route.wait_for(|route| route.usable().is_some())).await;
+        route.borrow().connection.clone()
+    }
+}
+
+impl Proposer for Remote {
+    async fn propose(&self, command: Bytes, limit: Duration) -> Result<Bytes, ProposeError> {
+        let start = Instant::now();
+        let connection = self.connection(limit).await.map_err(ProposeError::Unreachable)?;
+        let limit = limit.saturating_sub(start.elapsed());
+        if limit.is_zero() {
+            return Err(ProposeError::Expired);
+        }
+        let reply = connection.execute(Operation::Propose { timeout: limit }, command);
+        let reply = timeout(limit.saturating_add(RESPONSE_GRACE), reply).await;
+        reply.unwrap_or(Err(Failure::Unknown)).map_err(|failure| {
+            let calls_for_failover = failure.calls_for_failover();
+            let error = ProposeError::from(failure);
+            if calls_for_failover {
+                connection.abandon(error.to_string());
+            }
+            error
+        })
+    }
+
+    /// [`Client`] has no batch call, so `commands` always holds a single command.
+    async fn propose_all(&self, commands: Vec<Bytes>, limit: Duration) -> Vec<Result<Bytes, ProposeError>> {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for command in commands {
+            outcomes.push(self.propose(command, limit).await);
+        }
+        outcomes
+    }
+}

@@ -1,0 +1,65 @@
+//! A client for processes outside the cluster, and the [`Server`] that answers it on each node.
+//!
+//! The client connects to the nodes' ordinary [`Tcp`](crate::Tcp) addresses. It finds the leader, follows
+//! membership changes, and retries through failovers. Every command takes effect exactly once, so the group
+//! must run a machine with [sessions](paxos::sessions).
+//!
+//! ```
+//! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, Read, sessions::Sessions, typed::Typed};
+//! use paxos_transports::client::{ClientConfig, ServerConfig, TypedClient};
+//! use paxos_transports::{Tcp, TcpConfig};
+//! # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! # struct Counter(i64);
+//! # impl paxos::typed::TypedStateMachine for Counter {
+//! #     type Command = i64; type Reply = i64; type Query = (); type Answer = i64;
+//! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
+//! #     fn query(&self, (): ()) -> i64 { self.0 }
+//! # }
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = ClusterId::from_name("example");
+//! # let storage = paxos_backends::Memory::volatile(paxos::storage::Owner { cluster, node: NodeId(1) });
+//!
+//! // On each node:
+//! let tcp = Tcp::bind(TcpConfig::new("127.0.0.1:0"))?;
+//! let address = tcp.local_addr().to_string();
+//! let server = tcp.accept_clients(ServerConfig::default())?;
+//! let node = Node::builder(storage, tcp).spawn().await?;
+//! let members = Membership::new([Member::voter(NodeId(1), &address)]);
+//! let machine = Sessions::new(Typed::new(Counter::default()));
+//! server.serve::<i64>(node.add_group(GroupId(1), members, machine).await?);
+//!
+//! // In the client process:
+//! let config = ClientConfig::new(cluster, GroupId(1), [address]);
+//! let counter = TypedClient::<i64, i64, (), i64>::connect(config).await?;
+//! assert_eq!(counter.call(&5).await?, 5);
+//! assert_eq!(counter.query(Read::Linearizable, &()).await?, 5);
+//! # Ok(node.shutdown().await?)
+//! # }
+//! ```
+//!
+//! # Security
+//!
+//! A client connection carries only commands and queries for one group. It cannot carry peer messages or
+//! change the membership. Without TLS, however, nothing is authenticated: any process that reaches the port
+//! can open a peer connection. On an untrusted network, require TLS between the nodes and use
+//! [`ServerConfig::with_tls`], which also keeps client certificates from being accepted as a peer's.
+//!
+//! All clients have the same rights, and are trusted not to interfere with each other's sessions.
+
+mod config;
+mod connection;
+mod framing;
+mod handle;
+mod protocol;
+mod routing;
+mod server;
+mod typed;
+
+pub(crate) use self::server::{Accepted, is_client};
+pub use self::{
+    config::{ClientConfig, ServerConfig},
+    handle::{Client, ConnectError},
+    server::Server,
+    typed::TypedClient,
+};

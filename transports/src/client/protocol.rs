@@ -1,0 +1,185 @@
+//! The messages between a client and a node.
+//!
+//! ```text
+//! client: MAGIC, version u8, uses TLS u8
+//! node:   "PxOk", or a refusal as in the peer handshake
+//!         (TLS handshake, if requested)
+//! client: Hello
+//! node:   Result<Welcome, String>
+//! client: Request...
+//! node:   Response...
+//! ```
+//!
+//! The plaintext preamble lets the node choose the clients' CAs before the TLS handshake. Everything from
+//! `Hello` on is [framed](super::framing) CBOR. Responses may arrive in any order. Receivers ignore unknown
+//! fields; a new variant needs a new [`VERSION`].
+
+use std::time::Duration;
+
+use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+/// Its first byte differs from that of the peer handshake and of TLS, so one peeked byte identifies a client.
+pub(super) const MAGIC: [u8; 4] = *b"\xC1PxC";
+pub(super) const VERSION: u8 = 1;
+
+/// Each side sends a message at least this often, so that silence means failure.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Upper bound on a message without its payload. The largest is a [`View`] of a full membership.
+pub(super) const MAX_OVERHEAD_BYTES: usize = 1024 + paxos::MAX_MEMBERS * (paxos::MAX_ADDRESS_BYTES + 16);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub(super) cluster: ClusterId,
+    pub(super) group: GroupId,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Welcome {
+    pub(super) max_request_bytes: usize,
+    pub(super) max_response_bytes: usize,
+    pub(super) max_requests_in_flight: usize,
+    pub(super) view: View,
+}
+
+/// What `node` knows about the group. Sent whenever it changes, and as the node's heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct View {
+    pub(super) node: NodeId,
+    pub(super) leader: Option<NodeId>,
+    /// The version of the membership.
+    pub(super) version: u64,
+    pub(super) members: Vec<(NodeId, String)>,
+}
+
+impl View {
+    pub(super) fn address_of(&self, node: NodeId) -> Option<&str> {
+        self.members.iter().find(|(member, _)| *member == node).map(|(_, address)| address.as_str())
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Heartbeat,
+    Execute { id: u64, operation: Operation, payload: ByteBuf },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Operation {
+    Propose { timeout: Duration },
+    LinearizableRead,
+    LeaseRead,
+    StaleRead { at_least: Slot },
+}
+
+impl From<Read> for Operation {
+    fn from(read: Read) -> Self {
+        match read {
+            Read::Lease => Self::LeaseRead,
+            Read::Stale { at_least } => Self::StaleRead { at_least },
+            // The strongest level satisfies any level that is added later.
+            _ => Self::LinearizableRead,
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Response {
+    View(View),
+    Done { id: u64, result: Result<ByteBuf, Failure> },
+}
+
+/// The wire form of [`ProposeError`] and [`ReadError`], which may gain variants that a client does not know.
+///
+/// Every variant except `Unknown` guarantees that a command was not executed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Failure {
+    NotLeader {
+        leader: Option<NodeId>,
+    },
+    Overloaded {
+        retry_after: Duration,
+    },
+    TooLarge {
+        bytes: usize,
+        max: usize,
+    },
+    Expired,
+    Leaving,
+    Stopped(String),
+    /// The command is invalid, or the query failed.
+    Rejected(String),
+    /// The request was never sent. Only the client produces this.
+    Unreachable(String),
+    Unknown,
+}
+
+impl Failure {
+    /// Whether the same request may succeed on another node.
+    pub(super) const fn calls_for_failover(&self) -> bool {
+        !matches!(self, Self::Overloaded { .. } | Self::TooLarge { .. } | Self::Rejected(_))
+    }
+}
+
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { leader } => Self::NotLeader { leader },
+            ProposeError::Overloaded { retry_after } => Self::Overloaded { retry_after },
+            ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+            ProposeError::Expired => Self::Expired,
+            ProposeError::Leaving => Self::Leaving,
+            ProposeError::Stopped(why) => Self::Stopped(why),
+            other if other.is_definite() => Self::Stopped(other.to_string()),
+            _ => Self::Unknown,
+        }
+    }
+}
+
+impl From<Failure> for ProposeError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::NotLeader { leader } => Self::NotLeader { leader },
+            Failure::Overloaded { retry_after } => Self::Overloaded { retry_after },
+            Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+            Failure::Expired => Self::Expired,
+            Failure::Leaving => Self::Leaving,
+            Failure::Stopped(why) => Self::Stopped(why),
+            Failure::Rejected(why) => Self::Invalid(why),
+            Failure::Unreachable(why) => Self::Unreachable(why),
+            Failure::Unknown => Self::Unknown,
+        }
+    }
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NotLeader { leader } => Self::NotLeader { leader },
+            ReadError::Overloaded { retry_after } => Self::Overloaded { retry_after },
+            ReadError::Expired => Self::Expired,
+            ReadError::Left => Self::Leaving,
+            ReadError::Stopped(why) => Self::Stopped(why),
+            ReadError::Failed(why) => Self::Rejected(why),
+            other => Self::Stopped(other.to_string()),
+        }
+    }
+}
+
+impl From<Failure> for ReadError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::NotLeader { leader } => Self::NotLeader { leader },
+            Failure::Overloaded { retry_after } => Self::Overloaded { retry_after },
+            Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+            Failure::Expired => Self::Expired,
+            Failure::Leaving => Self::Left,
+            Failure::Stopped(why) => Self::Stopped(why),
+            Failure::Rejected(why) => Self::Failed(why),
+            Failure::Unreachable(why) => Self::Unreachable(why),
+            Failure::Unknown => Self::Unreachable("the connection broke before the answer arrived".into()),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The node's side: admits clients and passes their requests to a [`Group`].
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use paxos::{
+    ClusterId, Group, GroupId, Read,
+    sessions::{Answer, Command},
+    typed::{TypedError, decode_command},
+};
+use serde::de::DeserializeOwned;
+use serde_bytes::ByteBuf;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::JoinSet,
+    time::{MissedTickBehavior, interval},
+};
+
+use super::{
+    ServerConfig,
+    framing::{Reader, Writer, framed},
+    protocol::{
+        Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response, VERSION, View, Welcome,
+    },
+};
+use crate::{
+    tcp::{
+        Stream,
+        handshake::{self, HandshakeError},
+        locked,
+    },
+    tls::MutualTls,
+};
+
+/// A client that sends nothing, or reads nothing, for this long is disconnected.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Caps the timeout that a client asks for. The client retries if it has more time.
+const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Chooses the groups that a node offers to clients; see [`Tcp::accept_clients`](crate::Tcp::accept_clients).
+///
+/// Clients are served until the node stops, even if this handle is dropped.
+#[derive(Clone, Debug)]
+pub struct Server(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    config: ServerConfig,
+    connection_slots: Arc<Semaphore>,
+    services: Mutex<BTreeMap<GroupId, Service>>,
+}
+
+#[derive(Clone, Debug)]
+struct Service {
+    group: Group,
+    validate: fn(&[u8]) -> Result<(), TypedError>,
+}
+
+impl Server {
+    /// Offers a group that runs a typed machine with sessions, whose command type is `C`.
+    ///
+    /// A command that does not decode as `C` is rejected before it reaches the log, where it would halt the
+    /// group on every node.
+    pub fn serve<C: DeserializeOwned>(&self, group: Group) {
+        self.add(Service { group, validate: |command| decode_command::<C>(command).map(drop) });
+    }
+
+    /// Offers a group that runs a machine with sessions, without checking commands. The machine must
+    /// tolerate arbitrary bytes.
+    pub fn serve_untyped(&self, group: Group) {
+        self.add(Service { group, validate: |_| Ok(()) });
+    }
+
+    /// The number of connected clients.
+    pub fn connections(&self) -> usize {
+        self.0.config.max_connections - self.0.connection_slots.available_permits()
+    }
+
+    pub(crate) fn new(config: ServerConfig, peers: Option<&MutualTls>) -> Result<Self, String> {
+        config.check(peers)?;
+        let connection_slots = Arc::new(Semaphore::new(config.max_connections));
+        Ok(Self(Arc::new(Inner { config, connection_slots, services: Mutex::default() })))
+    }
+
+    pub(crate) fn tls(&self) -> Option<&MutualTls> {
+        self.0.config.tls.as_ref()
+    }
+
+    fn add(&self, service: Service) {
+        locked(&self.0.services).insert(service.group.id(), service);
+    }
+
+    fn check_preamble(&self, [magic @ .., version, uses_tls]: [u8; 6]) -> Result<(), String> {
+        if magic != MAGIC {
+            return Err("the caller is neither a node nor a client".into());
+        }
+        if version != VERSION {
+            return Err(format!("the client uses protocol version {version}, this node version {VERSION}"));
+        }
+        match (uses_tls != 0, self.tls().is_some()) {
+            (false, true) => Err("this node requires TLS from clients".into()),
+            (true, false) => Err("the client uses TLS, but this node accepts only plaintext clients".into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn admit(&self, hello: &Hello, cluster: ClusterId) -> Result<(Service, OwnedSemaphorePermit), String> {
+        if hello.cluster != cluster {
+            return Err(format!("the client wants cluster {}, this is cluster {cluster}", hello.cluster));
+        }
+        let service = locked(&self.0.services).get(&hello.group).cloned();
+        let service = service.ok_or_else(|| format!("group {} is not served to clients", hello.group))?;
+        service.check_running()?;
+        let slot =
+            self.0.connection_slots.clone().try_acquire_owned().map_err(|_| {
+                format!("too many clients: max_connections is {}", self.0.config.max_connections)
+            })?;
+        Ok((service, slot))
+    }
+}
+
+/// Whether an incoming connection is from a client rather than a peer. Consumes nothing.
+pub(crate) async fn is_client(socket: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    socket.peek(&mut first).await?;
+    Ok(MAGIC.starts_with(&first))
+}
+
+/// A client connection that has completed the handshake.
+pub(crate) struct Accepted {
+    server: Server,
+    service: Service,
+    reader: Reader,
+    writer: Writer,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Accepted {
+    /// Performs the handshake. `server` is `None` on a node that does not accept clients.
+    pub(crate) async fn handshake(
+        server: Option<&Server>,
+        mut socket: TcpStream,
+        cluster: ClusterId,
+    ) -> Result<Self, HandshakeError> {
+        let mut preamble = [0; 6];
+        socket.read_exact(&mut preamble).await?;
+        let Some(server) = server else {
+            return handshake::refuse(&mut socket.into(), "this node does not accept clients".into()).await;
+        };
+        if let Err(why) = server.check_preamble(preamble) {
+            return handshake::refuse(&mut socket.into(), why).await;
+        }
+        socket.write_all(handshake::WELCOME).await?;
+        let stream = match server.tls() {
+            Some(tls) => tls.accept(socket).await?,
+            None => Stream::from(socket),
+        };
+        let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
+        let (service, slot) = match server.admit(&reader.receive(0).await?, cluster) {
+            Ok(admitted) => admitted,
+            Err(why) => {
+                writer.send(&Err::<Welcome, _>(&why)).await?;
+                return Err(HandshakeError::Refused(why));
+            }
+        };
+        let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } =
+            server.0.config;
+        let welcome =
+            Welcome { max_request_bytes, max_response_bytes, max_requests_in_flight, view: service.view() };
+        writer.send(&Ok::<_, String>(welcome)).await?;
+        Ok(Self { server: server.clone(), service, reader, writer, _slot: slot })
+    }
+
+    /// Serves requests until the connection ends. `InvalidData` means that the client broke the protocol.
+    pub(crate) async fn run(self) -> io::Error {
+        let config = &self.server.0.config;
+        // A request reserves its place in this channel before it is read, which bounds the requests in flight
+        // together with the responses that the client has not read yet.
+        let (responses, outbox) = mpsc::channel(config.max_requests_in_flight);
+        let Err(error) = tokio::select! {
+            end = self.service.read_requests(self.reader, responses, config) => end,
+            end = self.service.write_responses(self.writer, outbox) => end,
+        };
+        error
+    }
+}
+
+impl Service {
+    async fn read_requests(
+        &self,
+        mut reader: Reader,
+        responses: mpsc::Sender<Response>,
+        config: &ServerConfig,
+    ) -> io::Result<Infallible> {
+        let ServerConfig { max_request_bytes, max_response_bytes, .. } = *config;
+        let mut running = JoinSet::new();
+        loop {
+            let slot = responses.clone().reserve_owned().await.map_err(io::Error::other)?;
+            let Request::Execute { id, operation, payload } = reader.receive(max_request_bytes).await? else {
+                continue;
+            };
+            if payload.len() > max_request_bytes {
+                let failure = Failure::TooLarge { bytes: payload.len(), max: max_request_bytes };
+                slot.send(Response::Done { id, result: Err(failure) });
+                continue;
+            }
+            while running.try_join_next().is_some() {}
+            let service = self.clone();
+            running.spawn(async move {
+                let result = service.execute(operation, payload.into_vec().into(), max_response_bytes).await;
+                slot.send(Response::Done { id, result: result.map(ByteBuf::from) });
+            });
+        }
+    }
+
+    async fn write_responses(
+        &self,
+        mut writer: Writer,
+        mut outbox: mpsc::Receiver<Response>,
+    ) -> io::Result<Infallible> {
+        let (mut leader, mut membership) = (self.group.leader(), self.group.membership());
+        let mut heartbeat = interval(HEARTBEAT_INTERVAL);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let response = tokio::select! {
+                Some(response) = outbox.recv() => response,
+                Ok(()) = leader.changed() => Response::View(self.view()),
+                Ok(()) = membership.changed() => Response::View(self.view()),
+                _ = heartbeat.tick() => {
+                    self.check_running().map_err(io::Error::other)?;
+                    Response::View(self.view())
+                }
+            };
+            writer.queue(&response).await?;
+            if outbox.is_empty() {
+                writer.flush().await?;
+            }
+        }
+    }
+
+    async fn execute(&self, operation: Operation, payload: Bytes, max: usize) -> Result<Bytes, Failure> {
+        let read = match operation {
+            Operation::Propose { timeout } => {
+                self.check_command(&payload).map_err(Failure::Rejected)?;
+                let reply = self.group.propose_within(payload, timeout.min(MAX_PROPOSAL_TIMEOUT)).await?;
+                // The command was executed, so an oversized reply must not be reported as a failure.
+                return Ok(if reply.len() > max { Answer::ReplyDropped.encode() } else { reply });
+            }
+            Operation::LinearizableRead => Read::Linearizable,
+            Operation::LeaseRead => Read::Lease,
+            Operation::StaleRead { at_least } => Read::Stale { at_least },
+        };
+        let answer = self.group.query(read, payload).await?;
+        if answer.len() > max { Err(Failure::TooLarge { bytes: answer.len(), max }) } else { Ok(answer) }
+    }
+
+    fn check_command(&self, command: &Bytes) -> Result<(), String> {
+        match Command::decode(command) {
+            Some(Command::Call(_, payload)) => (self.validate)(&payload).map_err(|error| error.to_string()),
+            Some(Command::Open { .. } | Command::Close { .. }) => Ok(()),
+            Some(Command::Bare(_)) | None => Err("remote commands must belong to a session".into()),
+        }
+    }
+
+    fn check_running(&self) -> Result<(), String> {
+        self.group.halted().map_or(Ok(()), |why| Err(format!("group {} has stopped: {why}", self.group.id())))
+    }
+
+    fn view(&self) -> View {
+        let leader = self.group.leader().borrow().map(|ballot| ballot.node);
+        let membership = self.group.membership().borrow().clone();
+        let members = membership.members.into_iter().map(|member| (member.node, member.address)).collect();
+        View { node: self.group.node(), leader, version: membership.version, members }
+    }
+}
