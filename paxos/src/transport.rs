@@ -1,7 +1,7 @@
 //! The `Transport` trait: how nodes reach each other.
 //!
-//! A transport moves opaque frames between nodes, as well as it can and never by waiting: the protocol expects loss,
-//! repetition and reordering, and feeds refusals into its flow control.
+//! A transport moves opaque frames between nodes, best effort and without blocking. The protocol tolerates
+//! loss, duplication and reordering, and uses refused sends for flow control.
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
@@ -13,54 +13,53 @@ pub use crate::wire::{Frames, Lane, Outgoing};
 /// Where a node can be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Who.
+    /// The node's id.
     pub node: NodeId,
-    /// What that means is the transport's business (for TCP: `host:port`).
+    /// An address in the transport's own format (`host:port` for TCP).
     pub address: String,
 }
 
-/// Another process that runs as a node of the cluster, beside the one that the members look for: on a copy of its disk, as a
-/// rule.
+/// A second process that runs with a member's identity, usually from a copy of its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Double {
-    /// As which node.
+    /// The duplicated node.
     pub node: NodeId,
-    /// Where the members look for the node, and find it.
+    /// The node's address in the membership, where the original responds.
     pub original: String,
-    /// Where the copy is, as far as that shows.
+    /// The duplicate's address, as far as it is known.
     pub copy: String,
-    /// It is this very process that runs on the copy.
+    /// Whether this process is the duplicate.
     pub is_here: bool,
 }
 
 impl Double {
-    /// A copy of the node that is at `original`.
+    /// A duplicate of the node at `original`.
     pub fn new(node: NodeId, original: impl Into<String>, copy: impl Into<String>) -> Self {
         Self { node, original: original.into(), copy: copy.into(), is_here: false }
     }
 
-    /// The same; it is this process that runs on the copy.
+    /// Marks this process as the duplicate.
     #[must_use]
     pub fn here(self) -> Self {
         Self { is_here: true, ..self }
     }
 }
 
-/// Why a message was refused. The node tells the protocol, which sends again when it makes sense.
+/// Why a frame was refused. The node reports it to the protocol, which resends when appropriate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// The queue to this peer holds as many bytes as it may.
+    /// The queue to this peer has reached its byte limit.
     #[error("the queue to this peer is full")]
     Full,
     /// There is no connection to this peer now.
     #[error("this peer is not connected")]
     NotConnected,
-    /// The frame is larger than this transport carries; it will never be accepted.
+    /// The frame exceeds the transport's size limit, so retrying cannot succeed.
     #[error("the frame is larger than this transport carries")]
     TooLarge,
-    /// This node is not among the peers.
+    /// The destination is not one of the peers.
     #[error("no such peer")]
     UnknownPeer,
     /// The transport is closed or not started.
@@ -77,28 +76,29 @@ pub enum TransportError {
     Listen {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The operating system's error.
         cause: Arc<std::io::Error>,
     },
-    /// An address or option makes no sense.
+    /// An address or option is invalid.
     #[error("{0}")]
     Configuration(String),
     /// `start` was called twice, or after `close`.
-    #[error("transport used wrongly: {0}")]
+    #[error("invalid use of the transport: {0}")]
     Misuse(String),
 }
 
-/// What a transport hands to its node.
+/// An event that a transport delivers to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incoming {
-    /// Frames of one peer of the same cluster, on one lane, in the order in which it sent them. Best all that have
-    /// arrived by now: to hand them over one by one costs more.
+    /// Frames from one peer of the same cluster, on one lane, in the order sent. Delivering all available
+    /// frames in one event is cheaper than delivering them one by one.
     Frames(Frames),
-    /// A connection to this peer has been made, and frames can be sent to it. Frames *of* that peer may arrive earlier.
+    /// A connection to this peer is established, so frames can be sent to it. Frames *from* the peer may
+    /// arrive earlier.
     Connected(NodeId),
-    /// The connection to this peer broke, or it is no peer any more: frames to it are refused, and what waited for it
-    /// is lost. Delivered at once when a peer's process ends; the protocol takes it as a hint that it did. Follows a
-    /// `Connected` of the same peer.
+    /// The connection to this peer broke, or the peer was removed. Queued frames are lost and new ones are
+    /// refused. Always follows a `Connected` for the same peer. Delivered immediately when the peer's process
+    /// exits, so the protocol treats it as a hint of a crash.
     Disconnected(NodeId),
 }
 
@@ -107,29 +107,30 @@ pub enum Incoming {
 #[error("the node is shutting down")]
 pub struct InboxClosed;
 
-/// Takes what a transport received. Implemented by the node (and by test harnesses).
+/// Receives a transport's events. Implemented by the node and by test harnesses.
 #[async_trait]
 pub trait Deliver: Send + Sync + 'static {
-    /// Hands over one event. Waits while the node is busy: that is the backpressure on the remote, so a transport must
-    /// not read further from that connection meanwhile. On return all frames of the event have been taken or dropped.
+    /// Delivers one event, and waits while the node is busy. The transport must not read from that connection
+    /// meanwhile, so that backpressure reaches the sender. On return, every frame of the event has been
+    /// accepted or dropped.
     async fn deliver(&self, incoming: Incoming) -> Result<(), InboxClosed>;
 }
 
-/// The node's end of a transport; cloned freely.
+/// The node's end of a transport. Cheap to clone.
 #[derive(Clone)]
 pub struct Inbox {
-    /// Who this node is; what a handshake tells the other side.
+    /// This node's identity, which handshakes send to the other side.
     pub identity: Identity,
     target: Arc<dyn Deliver>,
 }
 
 impl Inbox {
-    /// An inbox of the node `identity` that hands everything to `target`.
+    /// An inbox for the node `identity` that forwards every event to `target`.
     pub fn new(identity: Identity, target: Arc<dyn Deliver>) -> Self {
         Self { identity, target }
     }
 
-    /// Hands one event to the node; see [`Deliver::deliver`].
+    /// Delivers one event to the node; see [`Deliver::deliver`].
     pub async fn deliver(&self, incoming: Incoming) -> Result<(), InboxClosed> {
         self.target.deliver(incoming).await
     }
@@ -141,18 +142,18 @@ impl core::fmt::Debug for Inbox {
     }
 }
 
-/// What a transport has counted since it started, per peer or over all (see [`Transport::counters`]).
+/// A transport's counters since it started, per peer or in total; see [`Transport::counters`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransportCounters {
-    /// Bytes of frames handed to the system.
+    /// Bytes of frames written to the operating system.
     pub sent_bytes: u64,
-    /// Bytes of frames received whole.
+    /// Bytes of complete frames received.
     pub received_bytes: u64,
     /// Frames that [`Transport::send`] refused.
     pub refused_sends: u64,
-    /// Connections or frames of strangers, and damaged or oversized frames.
+    /// Rejected connections and frames: unauthorized, corrupt or oversized.
     pub refused_strangers: u64,
-    /// Connections made, over all peers.
+    /// Connections established.
     pub connects: u64,
 }
 
@@ -160,63 +161,64 @@ pub struct TransportCounters {
 ///
 /// # Calls
 ///
-/// The node calls [`start`](Self::start) once, then [`set_peers`](Self::set_peers), [`send`](Self::send) and
-/// [`send_all`](Self::send_all) from any thread inside a tokio runtime, not always the one of `start`, any number at once,
-/// and [`close`](Self::close) last.
+/// The node calls [`start`](Self::start) once and [`close`](Self::close) last. In between, it calls
+/// [`set_peers`](Self::set_peers), [`send`](Self::send) and [`send_all`](Self::send_all) concurrently, from
+/// any thread inside a tokio runtime, which need not be the runtime that ran `start`.
 ///
-/// # Promises
+/// # Guarantees
 ///
-/// As long as a connection lasts, accepted frames of one lane arrive whole, once and in order; control frames overtake
-/// bulk frames that wait. What waits for one peer is bounded in bytes, and a peer that reads nothing disturbs no other.
-/// When a connection breaks, what was under way is lost. The protocol needs less: it is safe whatever is lost, repeated
-/// or reordered, but slow.
+/// While a connection lasts, the accepted frames of a lane arrive complete, once and in order. Control frames
+/// overtake queued bulk frames. Each peer's queue is bounded in bytes, and a peer that stops reading does not
+/// affect the others. When a connection breaks, frames in flight are lost. The protocol needs these
+/// guarantees only for performance: it is safe under any loss, duplication or reordering.
 ///
 /// `paxos::testing::transport` (feature `testing`) checks all of it.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Begins to listen and to deliver. On return this node can be reached.
+    /// Starts listening and delivering. On return, this node is reachable.
     async fn start(&self, inbox: Inbox) -> Result<(), TransportError>;
 
-    /// Queues a frame for a peer. Never waits: a full queue, a missing connection or an unknown peer refuses. `Ok` does
-    /// not mean that it arrives.
+    /// Queues a frame for a peer without blocking. Fails if the queue is full, or the peer is unknown or not
+    /// connected. `Ok` does not guarantee delivery.
     fn send(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError>;
 
-    /// Sends several frames as [`send`](Self::send) does, in order; returns which of them were refused, by their places in
-    /// ascending order.
+    /// Sends several frames in order, like [`send`](Self::send). Returns the indexes of the refused frames in
+    /// ascending order, with their errors.
     ///
-    /// The node calls this once for all messages of a turn of its groups, and on its storage thread once for all that
-    /// waited for a write. A transport whose own tasks would have to be woken first should hand the frames to the system
-    /// right here, as far as that is possible without waiting.
+    /// The node calls this once per event-loop iteration, and on its storage thread once for all messages
+    /// that waited for a write. To avoid waking its own tasks, a transport should write the frames here, as
+    /// far as it can without blocking.
     fn send_all(&self, frames: &[(NodeId, Outgoing)]) -> Vec<(usize, SendError)> {
         let refused =
             |(at, (to, frame)): (usize, &(NodeId, Outgoing))| Some((at, self.send(*to, frame).err()?));
         frames.iter().enumerate().filter_map(refused).collect()
     }
 
-    /// The largest frame that [`send`](Self::send) takes, in bytes. A node refuses to start when its own bounds allow
-    /// larger ones, because a frame that never gets through would block its group for good.
+    /// The largest frame that [`send`](Self::send) accepts, in bytes. A node refuses to start if its
+    /// configuration allows larger frames, because an undeliverable frame would block its group permanently.
     fn max_frame_bytes(&self) -> usize {
         crate::wire::MAX_FRAME_BYTES
     }
 
-    /// Replaces the set of peers: connects to new ones, forgets those that are gone, follows changed addresses. The
-    /// node's own id may be in it and is ignored.
+    /// Replaces the set of peers: connects to new ones, drops removed ones and follows address changes. An
+    /// entry for this node itself is ignored.
     fn set_peers(&self, peers: &[Peer]);
 
-    /// What has been counted so far with this peer, or over all for `None`.
+    /// The counters for one peer, or the totals for `None`.
     fn counters(&self, peer: Option<NodeId>) -> TransportCounters {
         let _ = peer;
         TransportCounters::default()
     }
 
-    /// Processes that run on copies of nodes' disks, as far as this transport can tell them from the nodes; those that have
-    /// not been seen for a minute are left out. Their frames must not be delivered: a copy uses the ballots of the original. A
-    /// node that is told to be one itself ([`Double::is_here`]) halts.
+    /// The duplicate processes that this transport has detected in the last minute. Their frames must not be
+    /// delivered, because a duplicate reuses the original's ballots. A node halts if it is reported as a
+    /// duplicate itself ([`Double::is_here`]).
     fn doubles(&self) -> Vec<Double> {
         Vec::new()
     }
 
-    /// Stops everything that `start` began and waits for it. Queued frames may be lost. Nothing is delivered after.
+    /// Stops all tasks that `start` spawned and waits for them. Queued frames may be lost. Nothing is
+    /// delivered afterwards.
     async fn close(&self) {}
 }
 

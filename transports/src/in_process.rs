@@ -1,7 +1,7 @@
-//! Nodes of one process, connected by queues, with partitions, loss, repetition and delay on request.
+//! An in-memory network for nodes in one process, with optional partitions, loss, duplication and delay.
 //!
-//! A [`Network`] makes one transport per node. It is a whole network in memory, so tests of clusters can cut and heal
-//! it; it also serves programs that run several nodes side by side.
+//! A [`Network`] creates one transport per node. Tests can partition and heal it, and programs can use it to
+//! embed several nodes.
 //!
 //! ```
 //! use paxos::NodeId;
@@ -33,14 +33,14 @@ use paxos::{
 };
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 
-/// How the frames of a network fare. The default loses, repeats and delays nothing.
+/// Faults to inject. The default is none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Faults {
-    /// The share of frames that vanish, 0 to 1.
+    /// The fraction of frames that are dropped, from 0 to 1.
     pub drop_rate: f64,
-    /// The share of frames that arrive twice, 0 to 1.
+    /// The fraction of frames that are delivered twice, from 0 to 1.
     pub duplicate_rate: f64,
-    /// How long frames are under way, drawn evenly from this range. The frames of one lane never overtake each other.
+    /// Each frame's delay is drawn uniformly from this range. Frames of one lane stay in order.
     pub delay: Range<Duration>,
 }
 
@@ -50,7 +50,7 @@ impl Default for Faults {
     }
 }
 
-/// A network in memory. Cloning gives another handle of the same network.
+/// An in-memory network. Clones refer to the same network.
 #[derive(Clone, Debug)]
 pub struct Network {
     state: Arc<Mutex<State>>,
@@ -63,7 +63,7 @@ impl Default for Network {
 }
 
 impl Network {
-    /// The bound of the queue from one node to another, per lane, in bytes, unless another one is set.
+    /// The default limit on the queue between two nodes, per lane, in bytes.
     pub const DEFAULT_QUEUE_BYTES: usize = 8 << 20;
 
     /// A network without faults.
@@ -85,9 +85,13 @@ impl Network {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// The transport of a node, not started yet. A node that was closed or dropped may get a new one.
+    /// Creates a node's transport. A node whose transport was closed or dropped may get a new one.
     pub fn transport(&self, node: NodeId) -> InProcess {
-        InProcess { network: self.clone(), node, life: Mutex::new(Life::New { peers: BTreeSet::new() }) }
+        InProcess {
+            network: self.clone(),
+            node,
+            lifecycle: Mutex::new(Lifecycle::New { peers: BTreeSet::new() }),
+        }
     }
 
     /// Bounds the queue from one node to another, per lane, in bytes.
@@ -95,19 +99,19 @@ impl Network {
         self.lock().queue_bytes = queue_bytes;
     }
 
-    /// Changes how frames fare from now on; those under way keep what was drawn for them.
+    /// Sets the faults for future frames. Frames in flight are unaffected.
     pub fn set_faults(&self, faults: Faults) {
         self.lock().faults = faults;
     }
 
-    /// Breaks the connection between two nodes, in both directions; both are told.
+    /// Disconnects two nodes in both directions, and notifies both.
     pub fn cut(&self, one: NodeId, other: NodeId) {
         let mut state = self.lock();
         state.cuts.insert(pair(one, other));
         state.reconnect();
     }
 
-    /// Loses everything that `from` sends to `to`, silently: nobody is told, and the other direction works.
+    /// Silently drops everything that `from` sends to `to`. The other direction keeps working.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
         self.lock().losses.insert((from, to));
     }
@@ -135,7 +139,7 @@ impl Network {
         state.reconnect();
     }
 
-    /// Undoes all cuts. Faults stay.
+    /// Removes all cuts. Injected [`Faults`] remain.
     pub fn heal(&self) {
         let mut state = self.lock();
         state.cuts.clear();
@@ -169,7 +173,7 @@ struct State {
 struct Running {
     inbox: Inbox,
     peers: BTreeSet<NodeId>,
-    /// Connections made and broken, to be delivered before any frame. At most one per peer and change of the network.
+    /// Connection events, delivered before any frame. At most one per peer for each change of the network.
     events: VecDeque<Incoming>,
     wake: Arc<Notify>,
     counters: BTreeMap<NodeId, TransportCounters>,
@@ -187,7 +191,7 @@ struct LaneQueue {
 }
 
 impl State {
-    /// Makes and breaks connections until they are what nodes, peers and cuts say.
+    /// Reconciles `links` with the running nodes, their peers and the cuts.
     fn reconnect(&mut self) {
         let mut wanted = BTreeSet::new();
         for (from, running) in &self.nodes {
@@ -204,18 +208,18 @@ impl State {
         let broken: Vec<_> = self.links.keys().copied().filter(|link| !wanted.contains(link)).collect();
         for (from, to) in broken {
             self.links.remove(&(from, to));
-            self.tell(from, Incoming::Disconnected(to));
+            self.notify(from, Incoming::Disconnected(to));
         }
         for (from, to) in wanted {
             if let Entry::Vacant(link) = self.links.entry((from, to)) {
                 link.insert(Link::default());
                 self.count(from, to, |counters| counters.connects += 1);
-                self.tell(from, Incoming::Connected(to));
+                self.notify(from, Incoming::Connected(to));
             }
         }
     }
 
-    fn tell(&mut self, node: NodeId, event: Incoming) {
+    fn notify(&mut self, node: NodeId, event: Incoming) {
         if let Some(running) = self.nodes.get_mut(&node) {
             running.events.push_back(event);
             running.wake.notify_one();
@@ -235,7 +239,7 @@ impl State {
         }
         let link = self.links.get_mut(&(from, to)).ok_or(SendError::NotConnected)?;
         let queue = &mut link.lanes[message.lane() as usize];
-        // An empty queue takes a frame of any size, or a large one would never get through.
+        // An empty queue accepts any frame, or a large one could never be sent.
         if queue.bytes > 0 && queue.bytes + message.len() > self.queue_bytes {
             return Err(SendError::Full);
         }
@@ -255,8 +259,8 @@ impl State {
         Ok(())
     }
 
-    /// What `node` receives next, or when to ask again.
-    fn receive(&mut self, node: NodeId, turn: &mut u64) -> Result<(Inbox, Incoming), Option<Instant>> {
+    /// The next event for `node`, or the time at which to check again.
+    fn receive(&mut self, node: NodeId, last_served: &mut u64) -> Result<(Inbox, Incoming), Option<Instant>> {
         let running = self.nodes.get_mut(&node).ok_or(None)?;
         if let Some(event) = running.events.pop_front() {
             return Ok((running.inbox.clone(), event));
@@ -265,10 +269,10 @@ impl State {
         let now = Instant::now();
         let mut next: Option<Instant> = None;
         for lane in Lane::ALL {
-            // Peers take turns: the search begins behind the one that was served last.
+            // Round robin: start after the peer that was served last.
             let mut senders: Vec<NodeId> =
                 self.links.keys().filter(|(_, to)| *to == node).map(|(from, _)| *from).collect();
-            let served = senders.partition_point(|sender| sender.0 <= *turn);
+            let served = senders.partition_point(|sender| sender.0 <= *last_served);
             senders.rotate_left(served);
             for from in senders {
                 let Some(link) = self.links.get_mut(&(from, node)) else {
@@ -282,7 +286,7 @@ impl State {
                     Some(_) => {
                         let (_, frame) = queue.frames.pop_front().expect("the queue has a front");
                         queue.bytes -= frame.len();
-                        *turn = from.0;
+                        *last_served = from.0;
                         let bytes = frame.len() as u64;
                         self.count(node, from, |counters| counters.received_bytes += bytes);
                         return Ok((inbox, Incoming::Frames(frame)));
@@ -300,26 +304,26 @@ impl State {
 pub struct InProcess {
     network: Network,
     node: NodeId,
-    life: Mutex<Life>,
+    lifecycle: Mutex<Lifecycle>,
 }
 
 #[derive(Debug)]
-enum Life {
+enum Lifecycle {
     New { peers: BTreeSet<NodeId> },
     Started(JoinHandle<()>),
     Closed,
 }
 
 impl InProcess {
-    fn life(&self) -> MutexGuard<'_, Life> {
-        self.life.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lifecycle(&self) -> MutexGuard<'_, Lifecycle> {
+        self.lifecycle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the node off the network; returns the task that delivers, if there is one.
+    /// Removes the node from the network and returns its delivery task, if any.
     fn leave(&self) -> Option<JoinHandle<()>> {
-        let task = match std::mem::replace(&mut *self.life(), Life::Closed) {
-            Life::Started(task) => task,
-            Life::New { .. } | Life::Closed => return None,
+        let task = match std::mem::replace(&mut *self.lifecycle(), Lifecycle::Closed) {
+            Lifecycle::Started(task) => task,
+            Lifecycle::New { .. } | Lifecycle::Closed => return None,
         };
         task.abort();
         let mut state = self.network.lock();
@@ -330,9 +334,9 @@ impl InProcess {
 }
 
 async fn deliver_all(network: Network, node: NodeId, wake: Arc<Notify>) {
-    let mut turn = 0;
+    let mut last_served = 0;
     loop {
-        let received = network.lock().receive(node, &mut turn);
+        let received = network.lock().receive(node, &mut last_served);
         match received {
             Ok((inbox, incoming)) => {
                 if inbox.deliver(incoming).await.is_err() {
@@ -359,8 +363,8 @@ impl Transport for InProcess {
                 self.node, inbox.identity.node
             )));
         }
-        let mut life = self.life();
-        let Life::New { peers } = &*life else {
+        let mut lifecycle = self.lifecycle();
+        let Lifecycle::New { peers } = &*lifecycle else {
             return Err(TransportError::Misuse("started twice, or after it was closed".into()));
         };
         let mut state = self.network.lock();
@@ -380,12 +384,12 @@ impl Transport for InProcess {
         };
         state.nodes.insert(self.node, running);
         state.reconnect();
-        *life = Life::Started(tokio::spawn(deliver_all(self.network.clone(), self.node, wake)));
+        *lifecycle = Lifecycle::Started(tokio::spawn(deliver_all(self.network.clone(), self.node, wake)));
         Ok(())
     }
 
     fn send(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
-        if !matches!(*self.life(), Life::Started(_)) {
+        if !matches!(*self.lifecycle(), Lifecycle::Started(_)) {
             return Err(SendError::Closed);
         }
         let mut state = self.network.lock();
@@ -398,16 +402,16 @@ impl Transport for InProcess {
 
     fn set_peers(&self, peers: &[Peer]) {
         let new: BTreeSet<NodeId> = peers.iter().map(|peer| peer.node).collect();
-        match &mut *self.life() {
-            Life::New { peers } => *peers = new,
-            Life::Started(_) => {
+        match &mut *self.lifecycle() {
+            Lifecycle::New { peers } => *peers = new,
+            Lifecycle::Started(_) => {
                 let mut state = self.network.lock();
                 if let Some(running) = state.nodes.get_mut(&self.node) {
                     running.peers = new;
                 }
                 state.reconnect();
             }
-            Life::Closed => {}
+            Lifecycle::Closed => {}
         }
     }
 
@@ -429,7 +433,7 @@ impl Transport for InProcess {
 
     async fn close(&self) {
         if let Some(task) = self.leave() {
-            // Ends with the news that it was aborted; only that it has ended matters.
+            // The task was aborted, so its result is always a cancellation error.
             let _ = task.await;
         }
     }

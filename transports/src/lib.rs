@@ -5,7 +5,7 @@
 //! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, loss and delay on request |
 //! | `tcp` | [`tcp::Tcp`] | nodes on different machines |
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
-//! | `tls` | [`tcp::Security`] | the same with TLS, where certificates say who is a node |
+//! | `tls` | [`tcp::Security`] | TCP with mutual TLS |
 //!
 //! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
 

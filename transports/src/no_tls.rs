@@ -1,4 +1,4 @@
-//! In place of `tls` where that is not built in: there is no value of these types.
+//! Uninhabited stand-ins for the `tls` module when that feature is off.
 
 use std::io::{self, IoSlice};
 

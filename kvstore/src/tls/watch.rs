@@ -95,7 +95,7 @@ impl NodeTls {
             (
                 "kvstore_tls_peers_in_the_clear",
                 "Connections with other nodes that are open without TLS",
-                self.security.connections_in_the_clear() as u64,
+                self.security.plaintext_connections() as u64,
             ),
         ] {
             to.family(name, Kind::Gauge, help);

@@ -121,8 +121,7 @@ fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
             let told = format!("another process runs as node {copied}, on a copy of its disk");
             let log = cluster.log(node);
-            let is_told =
-                status["alarms"].to_string().contains(&told) && log.contains("there are two of this node");
+            let is_told = status["alarms"].to_string().contains(&told) && log.contains("duplicate node");
             if is_told { Ok(()) } else { Err(format!("{status} {log}")) }
         });
     }

@@ -127,7 +127,7 @@ fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
     certificates(&other);
     let trust = ["--tls-ca".to_owned(), other.join("ca.crt").display().to_string()];
     let refused = said(&over_tls(served.resp, &["get", "key"], &trust));
-    assert!(refused.contains("from no authority that this side trusts"), "{refused}");
+    assert!(refused.contains("not signed by a trusted CA"), "{refused}");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
     eventually("the node says so", || {
         let status = served.cluster.status(1).map_err(|error| error.to_string())?;
         let alarms = status["alarms"].to_string();
-        if alarms.contains("the key is not the certificate's") { Ok(()) } else { Err(alarms) }
+        if alarms.contains("the key does not match the certificate") { Ok(()) } else { Err(alarms) }
     });
     assert!(trusts(&old_ca));
 

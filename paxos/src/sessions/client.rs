@@ -24,17 +24,17 @@ use super::{
 };
 use crate::error::ProposeError;
 
-/// How patient a [`SessionClient`] is.
+/// The timeouts and limits of a [`SessionClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct ClientOptions {
-    /// For how long a session lives without a command. Default one hour.
+    /// How long an idle session lives. Default one hour.
     pub ttl: Duration,
-    /// For how long a call is tried in all. Default 10 s.
+    /// The total time for a call, including retries. Default 10 s.
     pub deadline: Duration,
-    /// For how long one node is waited for, before the next one is tried. Default 2 s.
+    /// How long to wait for one node before trying the next. Default 2 s.
     pub attempt: Duration,
-    /// How many commands may be on their way; at most the [`max_window`](super::Limits::max_window) of the group. Calls
-    /// beyond it wait. Default 4 096.
+    /// The maximum number of commands in flight; further calls wait. Must not exceed the group's
+    /// [`max_window`](super::Limits::max_window). Default 4,096.
     pub window: u64,
 }
 
@@ -53,38 +53,40 @@ impl Default for ClientOptions {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// Did not happen, and never will: no node took the command before the deadline, or it is too large. The last
-    /// refusal is inside.
-    #[error("the command did not happen: {0}")]
+    /// The command was not executed and never will be: no node accepted it before the deadline, or it is too
+    /// large or invalid. Holds the last error.
+    #[error("the command was not executed: {0}")]
     NotExecuted(ProposeError),
-    /// May have happened, or may happen yet. It is settled when every call that began before it has ended and one that
-    /// was made after that is answered: what has not happened by then never will.
-    #[error("the outcome is unknown: the command may have happened")]
+    /// The command may have been executed, or may still be. Its outcome becomes final once all earlier calls
+    /// have ended and a call made after that has been answered.
+    #[error("the outcome is unknown: the command may have been executed")]
     Unknown,
-    /// Happened, once, but its reply is lost: it did not reach this client, and the group keeps it no longer; or it is of a
-    /// type that does not come back from its bytes.
-    #[error("the command happened, but its reply is lost")]
+    /// The command was executed once, but its reply is unavailable: the group no longer caches it, it is too
+    /// large to send, or it cannot be decoded.
+    #[error("the command was executed, but its reply is lost")]
     ReplyDropped,
-    /// Did not happen: the group does not run a [`Sessions`](super::Sessions) machine of this version, or one whose
-    /// window is smaller than this client's.
-    #[error("the group does not take this client's commands: {0}")]
+    /// The command was not executed, because client and group are incompatible: the group does not run this
+    /// version of [`Sessions`](super::Sessions), its window is smaller than the client's, or the command
+    /// types differ.
+    #[error("the group is incompatible with this client: {0}")]
     Misfit(String),
 }
 
 impl SessionError {
-    /// Whether the command certainly did not happen and never will.
+    /// Whether the command was certainly not executed and never will be.
     pub const fn is_definite(&self) -> bool {
         matches!(self, Self::NotExecuted(_) | Self::Misfit(_))
     }
 }
 
-/// A client with a session: each call has one effect, however many nodes fail on the way.
+/// A client with a session: each command takes effect at most once, however often it is retried.
 ///
-/// Any number of calls may be under way at once; clones share the session. The session is opened by the first call, and
-/// a new one when that has expired and the command at hand certainly has not happened. The first proposer is used until
-/// it fails, then the next one (or the one whose node leads, if the failure tells).
+/// Any number of calls may run concurrently, and clones share the session. The first call opens the session.
+/// If it expires, a new one is opened, and only commands that were certainly not executed are retried in it.
+/// The client uses one proposer until it fails, then the leader's if the error names one, or else the next.
 ///
-/// Dropping the future of a call gives up on it: it may have happened, as with [`SessionError::Unknown`].
+/// Dropping a call's future abandons the call. The command may still be executed, as with
+/// [`SessionError::Unknown`].
 #[derive(Debug)]
 pub struct SessionClient<P>(Arc<Inner<P>>);
 
@@ -98,10 +100,10 @@ impl<P> Clone for SessionClient<P> {
 struct Inner<P> {
     proposers: Vec<P>,
     options: ClientOptions,
-    /// Counts moves from one proposer to the next.
-    at: AtomicUsize,
+    /// Only increases. Modulo the number of proposers, it is the index of the current one.
+    cursor: AtomicUsize,
     state: Mutex<State>,
-    /// Something that a burst may wait for has changed.
+    /// Wakes batches that wait for space in the window.
     changed: Notify,
     opening: tokio::sync::Mutex<()>,
 }
@@ -110,7 +112,7 @@ struct Inner<P> {
 struct State {
     session: Option<SessionId>,
     next: u64,
-    /// The first sequence of each burst under way.
+    /// The first sequence number of each batch in flight.
     open: BTreeSet<u64>,
 }
 
@@ -120,14 +122,14 @@ impl State {
     }
 }
 
-/// A burst's sequences; when it is dropped the burst is over, well or not.
-struct Places<'a, P> {
+/// A batch's sequence numbers. Dropping it releases them, whatever the outcome.
+struct Reservation<'a, P> {
     client: &'a Inner<P>,
     session: SessionId,
     first: u64,
 }
 
-impl<P> Drop for Places<'_, P> {
+impl<P> Drop for Reservation<'_, P> {
     fn drop(&mut self) {
         let mut state = self.client.state();
         if state.session == Some(self.session) {
@@ -138,73 +140,74 @@ impl<P> Drop for Places<'_, P> {
     }
 }
 
-/// A command of a burst that has no answer yet.
+/// A command that has no result yet.
 struct Pending {
-    /// Its place in the burst.
+    /// Its index in the batch.
     index: usize,
     sequence: u64,
-    /// A copy of it may have been executed, or may be yet.
-    maybe: bool,
+    /// An earlier attempt may have been executed, or may still be.
+    maybe_executed: bool,
     last: ProposeError,
 }
 
 impl Pending {
     fn give_up(self) -> SessionError {
-        if self.maybe { SessionError::Unknown } else { SessionError::NotExecuted(self.last) }
+        if self.maybe_executed { SessionError::Unknown } else { SessionError::NotExecuted(self.last) }
     }
 }
 
 type Results = Vec<Option<Result<Bytes, SessionError>>>;
 
 impl<P: Proposer> SessionClient<P> {
-    /// A client that proposes at these, in this order of preference. Does nothing yet.
+    /// A client that uses `proposers`, in order of preference. Nothing is sent until the first call.
     ///
     /// # Panics
     ///
     /// If there is no proposer.
     pub fn new(proposers: impl IntoIterator<Item = P>, options: ClientOptions) -> Self {
         let proposers: Vec<P> = proposers.into_iter().collect();
-        assert!(!proposers.is_empty(), "a session client needs somewhere to propose");
+        assert!(!proposers.is_empty(), "a session client needs at least one proposer");
         Self(Arc::new(Inner {
             proposers,
             options: ClientOptions { window: options.window.max(1), ..options },
-            at: AtomicUsize::new(0),
+            cursor: AtomicUsize::new(0),
             state: Mutex::default(),
             changed: Notify::new(),
             opening: tokio::sync::Mutex::new(()),
         }))
     }
 
-    /// Replicates a command, with exactly one effect, and returns the machine's reply.
+    /// Replicates a command exactly once and returns the state machine's reply.
     pub async fn call(&self, command: impl Into<Bytes>) -> Result<Bytes, SessionError> {
         let mut results = self.call_all(vec![command.into()]).await;
         results.pop().unwrap_or(Err(SessionError::Unknown))
     }
 
-    /// Replicates a burst of commands, at the cost of little more than one; each has its own result, in their order.
+    /// Replicates a batch of commands for little more than the cost of one. Returns one result per command,
+    /// in order.
     ///
-    /// What is repeated is repeated in order. So a proposer that takes the commands of a burst in order, and without
-    /// a gap, as [`Group`](crate::Group) does, executes them in order. A burst that is larger than the window goes in parts,
-    /// one after the other.
+    /// Retries preserve the order, so the commands execute in order if the proposer accepts a batch in order
+    /// and without gaps, as [`Group`](crate::Group) does. A batch larger than the window is sent in
+    /// consecutive parts.
     pub async fn call_all(&self, commands: Vec<Bytes>) -> Vec<Result<Bytes, SessionError>> {
         let deadline = Instant::now() + self.0.options.deadline;
         let window = usize::try_from(self.0.options.window).unwrap_or(usize::MAX);
         let mut all = Vec::with_capacity(commands.len());
         for part in commands.chunks(window) {
-            all.extend(self.0.burst(part, deadline).await);
+            all.extend(self.0.call_batch(part, deadline).await);
         }
         all
     }
 
-    /// Ends the session, so that it need not be kept until it expires. Later calls open another one. An error means that it
-    /// may live on until then.
+    /// Ends the session, so that the group need not keep it until it expires. A later call opens a new one.
+    /// After an error, the session may live until it expires.
     pub async fn close(&self) -> Result<(), SessionError> {
         let deadline = Instant::now() + self.0.options.deadline;
         let Some(session) = self.0.state().session.take() else {
             return Ok(());
         };
         let close = || Command::Close { session, stamp_ms: stamp_ms() };
-        self.0.insist(close, deadline).await.map(drop)
+        self.0.retry_until_answered(close, deadline).await.map(drop)
     }
 
     /// The session, once it is open.
@@ -221,24 +224,24 @@ impl<P> Inner<P> {
 }
 
 impl<P: Proposer> Inner<P> {
-    async fn burst(&self, commands: &[Bytes], deadline: Instant) -> Vec<Result<Bytes, SessionError>> {
+    async fn call_batch(&self, commands: &[Bytes], deadline: Instant) -> Vec<Result<Bytes, SessionError>> {
         let mut results: Results = vec![None; commands.len()];
         let mut pending: Vec<Pending> = (0..commands.len())
-            .map(|index| Pending { index, sequence: 0, maybe: false, last: ProposeError::Expired })
+            .map(|index| Pending { index, sequence: 0, maybe_executed: false, last: ProposeError::Expired })
             .collect();
         let mut ended = None;
         while !pending.is_empty() {
-            // What is pending has not happened in the session that has ended.
+            // No pending command was executed in the `ended` session, so a new session may retry them.
             if let Err(error) = self.session(ended, deadline).await {
                 for item in pending.drain(..) {
                     results[item.index] = Some(Err(error.clone()));
                 }
                 break;
             }
-            // A session that another burst has just found to be over is opened again.
-            if let Some(places) = self.take_places(&mut pending, deadline).await {
-                ended = Some(places.session);
-                self.settle(commands, &places, &mut pending, &mut results, deadline).await;
+            // If the session was closed concurrently, the next iteration opens a new one.
+            if let Some(reservation) = self.reserve(&mut pending, deadline).await {
+                ended = Some(reservation.session);
+                self.settle(commands, &reservation, &mut pending, &mut results, deadline).await;
             }
             if Instant::now() >= deadline {
                 break;
@@ -252,7 +255,7 @@ impl<P: Proposer> Inner<P> {
         results.into_iter().map(|result| result.unwrap_or_else(unsettled)).collect()
     }
 
-    /// A session other than the one that has ended.
+    /// Ensures that a session other than `ended` is open.
     async fn session(&self, ended: Option<SessionId>, deadline: Instant) -> Result<(), SessionError> {
         let late = |_| SessionError::NotExecuted(ProposeError::Expired);
         let _one = timeout_at(deadline, self.opening.lock()).await.map_err(late)?;
@@ -263,7 +266,7 @@ impl<P: Proposer> Inner<P> {
             ttl_ms: self.options.ttl.as_millis().try_into().unwrap_or(u64::MAX),
             stamp_ms: stamp_ms(),
         };
-        match self.insist(open, deadline).await? {
+        match self.retry_until_answered(open, deadline).await? {
             Answer::Opened(session) => {
                 *self.state() = State { session: Some(session), next: 1, open: BTreeSet::new() };
                 self.changed.notify_waiters();
@@ -273,8 +276,12 @@ impl<P: Proposer> Inner<P> {
         }
     }
 
-    /// Repeats a command that may happen more than once, until it is answered.
-    async fn insist(&self, command: impl Fn() -> Command, deadline: Instant) -> Result<Answer, SessionError> {
+    /// Retries a command that is safe to repeat until it is answered.
+    async fn retry_until_answered(
+        &self,
+        command: impl Fn() -> Command,
+        deadline: Instant,
+    ) -> Result<Answer, SessionError> {
         for attempt in 0.. {
             let (at, mut outcomes) = self.attempt(vec![command().encode()], deadline).await;
             match outcomes.pop().unwrap_or(Err(ProposeError::Unknown)) {
@@ -288,8 +295,9 @@ impl<P: Proposer> Inner<P> {
         Err(SessionError::Unknown)
     }
 
-    /// Numbers what is pending, once the window has room. `None`: there is no session, or no time left.
-    async fn take_places(&self, pending: &mut [Pending], deadline: Instant) -> Option<Places<'_, P>> {
+    /// Assigns sequence numbers once the window has space. Returns `None` if there is no session or the
+    /// deadline passes.
+    async fn reserve(&self, pending: &mut [Pending], deadline: Instant) -> Option<Reservation<'_, P>> {
         loop {
             let changed = self.changed.notified();
             {
@@ -303,47 +311,47 @@ impl<P: Proposer> Inner<P> {
                     for (item, sequence) in pending.iter_mut().zip(first..) {
                         item.sequence = sequence;
                     }
-                    return Some(Places { client: self, session, first });
+                    return Some(Reservation { client: self, session, first });
                 }
             }
             timeout_at(deadline, changed).await.ok()?;
         }
     }
 
-    /// The lowest sequence of this session that is still under way.
-    fn acked(&self, places: &Places<'_, P>) -> u64 {
+    /// The lowest sequence number of this session that is still in flight.
+    fn acked(&self, reservation: &Reservation<'_, P>) -> u64 {
         let state = self.state();
-        let current = state.session == Some(places.session);
+        let current = state.session == Some(reservation.session);
         if current { state.acked() } else { 0 }
     }
 
-    /// Repeats what is pending until all of it is settled, the session has ended, or there is no time left.
+    /// Retries the pending commands until all have results, the session expires or the deadline passes.
     async fn settle(
         &self,
         commands: &[Bytes],
-        places: &Places<'_, P>,
+        reservation: &Reservation<'_, P>,
         pending: &mut Vec<Pending>,
         results: &mut Results,
         deadline: Instant,
     ) {
         for attempt in 0.. {
-            let (acked, stamp_ms) = (self.acked(places), stamp_ms());
+            let (acked, stamp_ms) = (self.acked(reservation), stamp_ms());
             let calls = pending.iter().map(|item| {
-                let call = Call { session: places.session, sequence: item.sequence, acked, stamp_ms };
+                let call = Call { session: reservation.session, sequence: item.sequence, acked, stamp_ms };
                 call.encode(&commands[item.index])
             });
             let (at, outcomes) = self.attempt(calls.collect(), deadline).await;
             let mut expired = false;
             let open = pending.drain(..).zip(outcomes).filter_map(|(item, outcome)| {
                 let index = item.index;
-                let (item, result) = judge(item, outcome, &mut expired);
+                let (item, result) = classify(item, outcome, &mut expired);
                 results[index] = result;
                 item
             });
             *pending = open.collect();
             if expired {
-                // Another session would execute again what this one may have executed.
-                for item in pending.extract_if(.., |item| item.maybe) {
+                // A retry in a new session could execute these commands a second time.
+                for item in pending.extract_if(.., |item| item.maybe_executed) {
                     results[item.index] = Some(Err(SessionError::Unknown));
                 }
             }
@@ -357,14 +365,14 @@ impl<P: Proposer> Inner<P> {
         }
     }
 
-    /// Proposes at the current proposer, and says which move brought the client there.
+    /// Proposes through the current proposer. Also returns the value of `cursor` that selected it.
     async fn attempt(&self, commands: Vec<Bytes>, deadline: Instant) -> (usize, Vec<Outcome>) {
-        let at = self.at.load(Relaxed);
+        let at = self.cursor.load(Relaxed);
         let proposer = &self.proposers[at % self.proposers.len()];
         let count = commands.len();
         let until = deadline.min(Instant::now() + self.options.attempt);
         let timeout = until.saturating_duration_since(Instant::now());
-        // A group ends its proposals in time; it is given a moment for saying how.
+        // A group enforces the timeout itself. The grace period lets it report a definite outcome.
         let grace = Duration::from_millis(100);
         let outcomes = timeout_at(until + grace, proposer.propose_all(commands, timeout)).await;
         let mut outcomes = outcomes.unwrap_or_default();
@@ -372,7 +380,7 @@ impl<P: Proposer> Inner<P> {
         (at, outcomes)
     }
 
-    /// Moves on from the proposer that has failed, and waits for a moment.
+    /// Switches away from the proposer that failed, and backs off.
     async fn pause(&self, at: usize, attempt: u32, error: &ProposeError, deadline: Instant) {
         let hint = match error {
             ProposeError::NotLeader { leader } => *leader,
@@ -382,10 +390,10 @@ impl<P: Proposer> Inner<P> {
             let count = self.proposers.len();
             (at + 1..=at + count).find(|at| self.proposers[at % count].node() == Some(leader))
         });
-        // Of many calls that failed there, one moves; an overloaded node is not at fault.
+        // Only the first of several failed calls advances the cursor. Overload is no reason to switch.
         if !matches!(error, ProposeError::Overloaded { .. }) {
             let to = hinted.unwrap_or(at + 1);
-            let _ = self.at.compare_exchange(at, to, Relaxed, Relaxed);
+            let _ = self.cursor.compare_exchange(at, to, Relaxed, Relaxed);
         }
         let wait = match error {
             ProposeError::Overloaded { retry_after } => *retry_after,
@@ -395,8 +403,8 @@ impl<P: Proposer> Inner<P> {
     }
 }
 
-/// What an outcome means for its command: it stays pending, or it has a result.
-fn judge(
+/// Returns either the command, if it must be retried, or its result.
+fn classify(
     mut item: Pending,
     outcome: Outcome,
     expired: &mut bool,
@@ -409,7 +417,7 @@ fn judge(
             return settled(Err(item.give_up()));
         }
         Err(error) => {
-            item.maybe |= !error.is_definite();
+            item.maybe_executed |= !error.is_definite();
             item.last = error;
             return (Some(item), None);
         }
@@ -417,12 +425,13 @@ fn judge(
     match answer {
         Some(Answer::Reply(reply)) => settled(Ok(reply)),
         Some(Answer::ReplyDropped) => settled(Err(SessionError::ReplyDropped)),
-        // This copy was not executed. If no other can have been, another session may have it.
+        // This attempt was not executed. If no earlier one can have been, a new session may retry the
+        // command.
         Some(Answer::Expired) => {
             *expired = true;
-            if item.maybe { settled(Err(SessionError::Unknown)) } else { (Some(item), None) }
+            if item.maybe_executed { settled(Err(SessionError::Unknown)) } else { (Some(item), None) }
         }
-        _ if item.maybe => settled(Err(SessionError::Unknown)),
+        _ if item.maybe_executed => settled(Err(SessionError::Unknown)),
         Some(other) => settled(Err(misfit(&other))),
         None => settled(Err(no_answer())),
     }
@@ -434,11 +443,11 @@ const fn is_permanent(error: &ProposeError) -> bool {
 }
 
 fn misfit(answer: &Answer) -> SessionError {
-    SessionError::Misfit(std::format!("it answers {answer:?}"))
+    SessionError::Misfit(std::format!("unexpected answer {answer:?}"))
 }
 
 fn no_answer() -> SessionError {
-    SessionError::Misfit("it answers with bytes that are no answer of a machine with sessions".into())
+    SessionError::Misfit("its reply is not from a state machine with sessions".into())
 }
 
 fn stamp_ms() -> u64 {

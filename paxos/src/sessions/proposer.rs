@@ -1,4 +1,4 @@
-//! Where a client with a session proposes.
+//! The destination of a session client's proposals.
 
 use std::{time::Duration, vec, vec::Vec};
 
@@ -11,21 +11,22 @@ pub(super) type Outcome = Result<Bytes, ProposeError>;
 /// Where a [`SessionClient`](super::SessionClient) proposes: a [`Group`] handle, or any `Fn(Vec<Bytes>, Duration) -> Future`,
 /// for example over your own network.
 pub trait Proposer: Send + Sync + 'static {
-    /// Proposes commands in order, for at most `timeout`; one outcome for each. An error other than
-    /// [`Unknown`](ProposeError::Unknown) must mean that the command certainly did not happen and never will.
+    /// Proposes commands in order, waits at most `timeout`, and returns one outcome per command. Any error
+    /// other than [`Unknown`](ProposeError::Unknown) must guarantee that the command was not executed and
+    /// never will be.
     fn propose_all(
         &self,
         commands: Vec<Bytes>,
         timeout: Duration,
     ) -> impl Future<Output = Vec<Outcome>> + Send;
 
-    /// As [`propose_all`](Self::propose_all), for a single command.
+    /// Like [`propose_all`](Self::propose_all), for a single command.
     fn propose(&self, command: Bytes, timeout: Duration) -> impl Future<Output = Outcome> + Send {
         let outcomes = self.propose_all(vec![command], timeout);
         async { outcomes.await.pop().unwrap_or(Err(ProposeError::Unknown)) }
     }
 
-    /// The node that it proposes at, if that is known: so that the client can follow hints of who leads.
+    /// The node that receives the proposals, if known. It lets the client follow leader hints.
     fn node(&self) -> Option<NodeId> {
         None
     }

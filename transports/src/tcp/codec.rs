@@ -1,4 +1,4 @@
-//! From bytes to frames.
+//! Splits a byte stream into frames.
 
 use std::{fmt, io};
 
@@ -9,15 +9,15 @@ use paxos::{
 };
 use tokio_util::codec::Decoder;
 
-/// What a side sends that has nothing to say, so that the other one knows that it lives.
-pub(super) const SIGN_OF_LIFE: &[u8] = b"Px..";
+/// Sent on an idle connection to show that the sender is alive.
+pub(super) const KEEPALIVE: &[u8] = b"Px..";
 
-/// How large the buffer of a connection is, in bytes, unless a frame is larger.
+/// The size of a connection's read buffer, unless a frame is larger.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
-/// Of a frame that is larger, so many times as much fits in as has arrived.
+/// For a larger frame, the buffer grows to at most this multiple of the bytes received.
 const GROWTH: usize = 16;
 
-/// Cuts a stream into frames without copying: as many at once as have arrived whole.
+/// Yields all complete frames in the buffer at once, without copying.
 #[derive(Debug)]
 pub(super) struct FrameCodec {
     pub(super) max_frame_bytes: usize,
@@ -28,7 +28,7 @@ pub(super) struct FrameCodec {
 pub(super) enum ReadError {
     /// The connection broke.
     Io(io::ErrorKind),
-    /// The bytes are not what they should be.
+    /// The bytes are not a valid frame.
     Wire(WireError),
 }
 
@@ -58,17 +58,18 @@ impl Decoder for FrameCodec {
     type Error = ReadError;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frames>, ReadError> {
-        while buffer.starts_with(SIGN_OF_LIFE) {
-            buffer.advance(SIGN_OF_LIFE.len());
+        while buffer.starts_with(KEEPALIVE) {
+            buffer.advance(KEEPALIVE.len());
         }
-        if buffer.len() < SIGN_OF_LIFE.len() {
+        if buffer.len() < KEEPALIVE.len() {
             return Ok(None);
         }
         let Some(first) = frame_length(buffer, self.max_frame_bytes)? else {
             return Ok(None);
         };
         if buffer.len() < first {
-            // Room grows with what has really arrived, not with what was announced; in large steps, as all of it moves each time.
+            // Grow with the bytes received, not the announced length. Each step copies the buffer, so steps
+            // are large.
             let room = first.min((GROWTH * buffer.len()).max(BUFFER_BYTES));
             if buffer.capacity() < room {
                 let mut larger = BytesMut::with_capacity(room);
@@ -78,7 +79,7 @@ impl Decoder for FrameCodec {
             return Ok(None);
         }
         let mut whole = first;
-        // What follows may be no frame: a sign of life, or rubbish. That is seen when it has come to the front.
+        // A keepalive or invalid data ends this loop, and is handled by the next call.
         while let Ok(Some(next)) = frame_length(&buffer[whole..], self.max_frame_bytes)
             && next <= buffer.len() - whole
         {
@@ -112,9 +113,9 @@ mod tests {
     }
 
     #[test]
-    fn frames_and_signs_of_life_come_out_however_the_bytes_are_cut() {
+    fn frames_and_keepalives_decode_however_the_stream_is_split() {
         let [one, two, three] = [frame(1), frame(2), frame(3)];
-        let stream = [&one, SIGN_OF_LIFE, &two, SIGN_OF_LIFE, SIGN_OF_LIFE, &three].concat();
+        let stream = [&one, KEEPALIVE, &two, KEEPALIVE, KEEPALIVE, &three].concat();
         for piece in 1..stream.len() {
             let (mut buffer, mut tokens) = (BytesMut::new(), Vec::new());
             for bytes in stream.chunks(piece) {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_have_arrived_together_come_out_together_even_before_rubbish() {
+    fn frames_that_arrive_together_decode_together_even_before_invalid_data() {
         let good = [frame(1), frame(2), frame(3)].concat();
         let mut buffer = BytesMut::from(&[&good, &frame(4)[..20]].concat()[..]);
         assert_eq!(take(&mut buffer).unwrap().map(|frames| frames.len()), Some(good.len()));
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_strangers_and_oversized_frames_are_errors() {
+    fn corrupt_foreign_and_oversized_frames_are_errors() {
         let mut damaged = BytesMut::from(&frame(1)[..]);
         *damaged.last_mut().unwrap() ^= 1;
         let mut stranger = BytesMut::from("GET / HTTP/1.1\r\n");

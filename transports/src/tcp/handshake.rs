@@ -1,26 +1,27 @@
-//! The first words on a connection.
+//! The handshake between peers.
 //!
 //! ```text
-//! hello   = "PxHi", lowest version u8, highest version u8, lane u8, tells run u8, cluster u64, from u64, storage u64, to u64
-//! welcome = "PxOk", version u8, tells run u8, 0, 0, cluster u64, node u64
+//! hello   = "PxHi", lowest version u8, highest version u8, lane u8, has run id u8, cluster u64, from u64, storage u64, to u64
+//! welcome = "PxOk", version u8, has run id u8, 0, 0, cluster u64, node u64
 //! refusal = "PxNo", length u16, text
 //!
 //! question = "PxWh"
 //! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64
 //! ```
 //!
-//! Integers are little-endian. `to` is the node that the caller wants, so that a wrong address is noticed. The question
-//! is asked in place of a hello, by somebody who does not know the cluster yet, and nothing follows the answer.
+//! Integers are little-endian. `to` is the node that the caller expects, which detects a wrong address. A
+//! caller that does not know the cluster yet sends the question instead of a hello; the connection ends after
+//! the answer.
 //!
-//! Where both sides tell their [run](RunId), the welcome is followed by that of the called side; the caller answers with
-//! its own, and is then let in or not:
+//! If both sides set `has run id`, the acceptor's [`RunId`] follows the welcome. The caller replies with its
+//! own, and is then admitted or refused:
 //!
 //! ```text
 //! caller  = run u64, is at home u8
 //! verdict = "PxOk", or a refusal
 //! ```
 //!
-//! Nodes of the first release tell no run, and have zeros there.
+//! Release 0.1.0 has no run ids and sends zero for the flag.
 
 use std::io;
 
@@ -35,14 +36,13 @@ pub(crate) const WELCOME: &[u8; 4] = b"PxOk";
 const REFUSAL: &[u8; 4] = b"PxNo";
 const QUESTION: &[u8; 4] = b"PxWh";
 const ANSWER: &[u8; 4] = b"PxMe";
-const TELLS_RUN: u8 = 1;
-/// What every connection with TLS begins with, and none of ours.
+const HAS_RUN_ID: u8 = 1;
+/// The first byte of every TLS connection. No plaintext handshake starts with it.
 pub(super) const TLS_HANDSHAKE: u8 = 0x16;
 const MAX_REFUSAL_BYTES: usize = 512;
-/// How long the text may be that a node tells anybody of itself, in bytes.
 pub(super) const MAX_INTRODUCTION_BYTES: usize = 4 << 10;
 
-/// What a node tells anybody who asks; see [`introduction`](super::introduction).
+/// What a node reports to anyone who asks; see [`introduction`](super::introduction).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
     /// The node's cluster.
@@ -53,59 +53,59 @@ pub struct Introduction {
     pub text: String,
 }
 
-/// One run of a process as a node, by a random number: two that run on copies of one disk have the same ids otherwise.
+/// A random id of one incarnation of a node. It distinguishes processes that run from copies of one disk,
+/// whose other ids are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RunId(u64);
 
 impl RunId {
-    pub(super) fn draw() -> Self {
+    pub(super) fn random() -> Self {
         Self(fastrand::u64(1..))
     }
 
-    /// Zero tells nothing.
-    fn told(value: u64) -> Option<Self> {
+    /// Zero means absent.
+    fn from_wire(value: u64) -> Option<Self> {
         (value > 0).then_some(Self(value))
     }
 }
 
-/// Who answers at an address; see [`who_is_at`](super::who_is_at).
+/// The process at an address; see [`who_is_at`](super::who_is_at).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Answer {
-    /// What it tells anybody.
+    /// The node's introduction.
     pub introduction: Introduction,
-    /// Which run of the node it is; nodes of the first release do not tell.
+    /// The node's incarnation; `None` for release 0.1.0.
     pub run: Option<RunId>,
 }
 
-/// What a process says of itself at the beginning of each connection.
+/// How this process identifies itself in a handshake.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Me {
     pub(super) identity: Identity,
     pub(super) run: RunId,
-    /// It has answered itself where the members look for the node.
+    /// This process has reached itself at its address in the membership.
     pub(super) is_at_home: bool,
 }
 
-/// Who has called, once it is known to be no stranger.
+/// A caller that belongs to this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) storage: StorageId,
     pub(super) lane: Lane,
-    /// Nodes of the first release do not tell.
+    /// `None` for release 0.1.0.
     pub(super) run: Option<RunId>,
-    /// It is where its members look for the node. Nodes of the first release do not know, and are believed.
+    /// The caller has reached itself at its address in the membership. Assumed for release 0.1.0.
     pub(super) is_at_home: bool,
 }
 
-/// Why there is no connection.
 #[derive(Debug)]
 pub(crate) enum HandshakeError {
     /// The connection broke before the handshake was over.
     Io(io::Error),
-    /// One of the two sides does not want the other.
+    /// One side rejected the other.
     Refused(String),
 }
 
@@ -119,7 +119,7 @@ fn refused<T>(why: impl Into<String>) -> Result<T, HandshakeError> {
     Err(HandshakeError::Refused(why.into()))
 }
 
-/// The calling side. Returns which run of the node it has reached.
+/// Performs the caller's side of the handshake. Returns the run id of the node that it reached.
 pub(super) async fn call(
     stream: &mut Stream,
     Me { identity: me, run, is_at_home }: Me,
@@ -128,19 +128,19 @@ pub(super) async fn call(
 ) -> Result<Option<RunId>, HandshakeError> {
     let mut hello = Vec::with_capacity(40);
     hello.put_slice(HELLO);
-    hello.put_slice(&[wire::VERSION, wire::VERSION, lane as u8, TELLS_RUN]);
+    hello.put_slice(&[wire::VERSION, wire::VERSION, lane as u8, HAS_RUN_ID]);
     hello.put_u64_le(me.cluster.0);
     hello.put_u64_le(me.node.0);
     hello.put_u64_le(me.storage.0);
     hello.put_u64_le(to.0);
     stream.write_all(&hello).await?;
 
-    hear_welcome(stream, to).await?;
+    expect_welcome(stream, to).await?;
     let mut welcome = [0; 20];
     stream.read_exact(&mut welcome).await?;
     let mut welcome = &welcome[..];
     let version = welcome.get_u8();
-    let tells_run = welcome.get_u8() == TELLS_RUN;
+    let has_run_id = welcome.get_u8() == HAS_RUN_ID;
     welcome.advance(2);
     let cluster = ClusterId(welcome.get_u64_le());
     let node = NodeId(welcome.get_u64_le());
@@ -153,24 +153,23 @@ pub(super) async fn call(
     if node != to {
         return refused(format!("node {node} answered where node {to} was expected: check the addresses"));
     }
-    if !tells_run {
+    if !has_run_id {
         return Ok(None);
     }
-    let reached = RunId::told(stream.read_u64_le().await?);
+    let reached = RunId::from_wire(stream.read_u64_le().await?);
     let mut own = Vec::with_capacity(9);
     own.put_u64_le(run.0);
     own.put_u8(u8::from(is_at_home));
     stream.write_all(&own).await?;
-    hear_welcome(stream, to).await?;
+    expect_welcome(stream, to).await?;
     Ok(reached)
 }
 
-/// Hears whether the called side lets this one in.
-async fn hear_welcome(stream: &mut Stream, to: NodeId) -> Result<(), HandshakeError> {
+async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), HandshakeError> {
     expect(&format!("node {to}"), stream, WELCOME).await
 }
 
-/// Hears the expected word from somebody, or why it is not said.
+/// Reads the `expected` magic, or a refusal. `whom` names the other side in errors.
 pub(crate) async fn expect(
     whom: &str,
     stream: &mut (impl AsyncRead + Unpin),
@@ -185,12 +184,12 @@ pub(crate) async fn expect(
         return refused(format!("{whom} refused: {}", printable(&why)));
     }
     if magic != *expected {
-        return refused(format!("no node answered, but something that says {:?}", printable(&magic)));
+        return refused(format!("the other side is not a node; it sent {:?}", printable(&magic)));
     }
     Ok(())
 }
 
-/// Asks who listens at the other end.
+/// Requests the other side's introduction.
 pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     stream.write_all(QUESTION).await?;
     expect("it", stream, ANSWER).await?;
@@ -200,8 +199,8 @@ pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     let mut text = vec![0; length.min(MAX_INTRODUCTION_BYTES)];
     stream.read_exact(&mut text).await?;
     let introduction = Introduction { cluster, node, text: String::from_utf8_lossy(&text).into_owned() };
-    // Nodes of the first release end here.
-    let run = stream.read_u64_le().await.ok().and_then(RunId::told);
+    // Release 0.1.0 sends no run id.
+    let run = stream.read_u64_le().await.ok().and_then(RunId::from_wire);
     Ok(Answer { introduction, run })
 }
 
@@ -219,15 +218,15 @@ async fn introduce(stream: &mut Stream, me: Me, text: &str) -> io::Result<()> {
     stream.shutdown().await
 }
 
-/// The called side. A caller that is refused, by `recognise` or before, is told why; one that asks is told who this is, and
-/// that is all: `None`.
+/// Performs the acceptor's side of the handshake, and sends the reason if it refuses the caller. Returns
+/// `None` if the caller only asked for the introduction.
 pub(super) async fn answer(
     stream: &mut Stream,
     me: Me,
     introduction: &str,
-    recognise: impl AsyncFnOnce(Caller) -> Result<(), String>,
+    verify_caller: impl AsyncFnOnce(Caller) -> Result<(), String>,
 ) -> Result<Option<Caller>, HandshakeError> {
-    match receive(stream, me, introduction, recognise).await {
+    match receive(stream, me, introduction, verify_caller).await {
         Err(HandshakeError::Refused(why)) => refuse(stream, why).await,
         received => received,
     }
@@ -240,10 +239,10 @@ pub(crate) async fn refuse<T>(stream: &mut Stream, why: String) -> Result<T, Han
     let text = &why.as_bytes()[..why.len().min(MAX_REFUSAL_BYTES)];
     refusal.put_u16_le(text.len() as u16);
     refusal.put_slice(text);
-    // The caller may be gone already; that it is refused is what counts.
+    // The refusal stands even if the caller has already disconnected.
     let _ = stream.write_all(&refusal).await;
     let _ = stream.shutdown().await;
-    // A connection that is closed with something unread in it is reset, and the answer lost.
+    // Closing a socket with unread data resets the connection, which could discard the refusal.
     let _ = stream.try_read(&mut [0; 4 << 10]);
     Err(HandshakeError::Refused(why))
 }
@@ -252,31 +251,31 @@ async fn receive(
     stream: &mut Stream,
     me: Me,
     introduction: &str,
-    recognise: impl AsyncFnOnce(Caller) -> Result<(), String>,
+    verify_caller: impl AsyncFnOnce(Caller) -> Result<(), String>,
 ) -> Result<Option<Caller>, HandshakeError> {
-    let Some((mut caller, tells_run)) = hear(stream, me.identity).await? else {
+    let Some((mut caller, has_run_id)) = read_hello(stream, me.identity).await? else {
         introduce(stream, me, introduction).await?;
         return Ok(None);
     };
     let mut welcome = Vec::with_capacity(32);
     welcome.put_slice(WELCOME);
-    welcome.put_slice(&[wire::VERSION, if tells_run { TELLS_RUN } else { 0 }, 0, 0]);
+    welcome.put_slice(&[wire::VERSION, if has_run_id { HAS_RUN_ID } else { 0 }, 0, 0]);
     welcome.put_u64_le(me.identity.cluster.0);
     welcome.put_u64_le(me.identity.node.0);
-    if tells_run {
+    if has_run_id {
         welcome.put_u64_le(me.run.0);
         stream.write_all(&welcome).await?;
-        caller.run = RunId::told(stream.read_u64_le().await?);
+        caller.run = RunId::from_wire(stream.read_u64_le().await?);
         caller.is_at_home = stream.read_u8().await? > 0;
         welcome.truncate(WELCOME.len());
     }
-    recognise(caller).await.map_err(HandshakeError::Refused)?;
+    verify_caller(caller).await.map_err(HandshakeError::Refused)?;
     stream.write_all(&welcome).await?;
     Ok(Some(caller))
 }
 
-/// Who calls, and whether it tells its run; `None` if it only asks.
-async fn hear(stream: &mut Stream, me: Identity) -> Result<Option<(Caller, bool)>, HandshakeError> {
+/// Returns the caller and whether it sends a run id, or `None` if it only asks for the introduction.
+async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller, bool)>, HandshakeError> {
     let mut magic = [0; 4];
     stream.read_exact(&mut magic).await?;
     if magic == *QUESTION {
@@ -286,14 +285,14 @@ async fn hear(stream: &mut Stream, me: Identity) -> Result<Option<(Caller, bool)
         return refused("the caller speaks TLS, and this node does not");
     }
     if magic != *HELLO {
-        return refused(format!("the caller is no node, it says {:?}", printable(&magic)));
+        return refused(format!("the caller is not a node; it sent {:?}", printable(&magic)));
     }
     let mut hello = [0; 36];
     stream.read_exact(&mut hello).await?;
     let mut hello = &hello[..];
     let (lowest, highest) = (hello.get_u8(), hello.get_u8());
     let lane = hello.get_u8();
-    let tells_run = hello.get_u8() == TELLS_RUN;
+    let has_run_id = hello.get_u8() == HAS_RUN_ID;
     let cluster = ClusterId(hello.get_u64_le());
     let node = NodeId(hello.get_u64_le());
     let storage = StorageId(hello.get_u64_le());
@@ -312,17 +311,17 @@ async fn hear(stream: &mut Stream, me: Identity) -> Result<Option<(Caller, bool)
     }
     if to != me.node {
         return refused(format!(
-            "the caller looks for node {to}, this is node {}: check the addresses",
+            "the caller expects node {to}, but this is node {}: check the addresses",
             me.node
         ));
     }
     let Some(lane) = Lane::ALL.into_iter().find(|known| *known as u8 == lane) else {
         return refused(format!("the caller wants lane {lane}, which this node does not know"));
     };
-    Ok(Some((Caller { cluster, node, storage, lane, run: None, is_at_home: true }, tells_run)))
+    Ok(Some((Caller { cluster, node, storage, lane, run: None, is_at_home: true }, has_run_id)))
 }
 
-/// What somebody else sent, fit for a log.
+/// Makes untrusted bytes safe to log.
 fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().filter(|char| !char.is_control()).collect()
 }

@@ -1,13 +1,12 @@
-//! Who is who. A node's disk can be copied and started elsewhere, and what runs there has the same ids; ballots of the two
-//! may even be the same. So that members never take one for the other:
+//! Detects duplicate nodes. A process started from a copy of a node's disk has the same ids and may even use
+//! the same ballots, so members must never confuse it with the original:
 //!
-//! * A node talks *to* a peer at the address that the members know, and hears that peer only from the process that answers
-//!   there: it calls back whoever calls. One process at a time can listen at an address, so for each member there is one
-//!   such process at a time.
-//! * Nobody answers there if the peer is down, or has moved. Who calls then is heard only if he is *at home*: he has found
-//!   himself where his own members look for him, so they have learned a new address that this node does not know yet. A copy
-//!   is not at home before its members have been told that it is the node.
-//! * A process that finds *another* one in its place where the members look for it is the copy. It says no more.
+//! * A node dials a peer at its address in the membership, and accepts frames only from the process that
+//!   responds there, which it verifies by calling back. Only one process can listen on an address at a time.
+//! * If nothing responds there, the peer is down or has moved. The caller is then accepted only if it is *at
+//!   home*: it has reached itself at the address in its own membership, which must be newer than this node's.
+//!   A copy is not at home until the membership names its address.
+//! * A process that finds *another* process at its own address is the copy, and stops sending.
 
 use std::{
     collections::BTreeMap,
@@ -30,41 +29,40 @@ use super::{
     locked,
 };
 
-/// How long a double is told of that has not called again.
-const REMEMBERED: Duration = Duration::from_mins(1);
+/// How long a duplicate is reported after its last connection attempt.
+const REPORT_DUPLICATE_FOR: Duration = Duration::from_mins(1);
 
-/// What a transport knows of who is who.
+/// This process's identity, and the duplicates that it has seen.
 #[derive(Debug)]
-pub(super) struct WhoIsWho {
+pub(super) struct Identities {
     pub(super) run: RunId,
-    /// Where the members look for this node, if there are others.
+    /// This node's address in the membership, if it has peers.
     pub(super) home: watch::Sender<Option<String>>,
     pub(super) is_at_home: AtomicBool,
-    /// This process is a double itself.
-    pub(super) is_double: AtomicBool,
+    /// This process is itself a duplicate.
+    pub(super) is_duplicate: AtomicBool,
     doubles: Mutex<BTreeMap<NodeId, (Double, Instant)>>,
-    /// Changes whenever peers may have to be recognised anew.
-    news: watch::Sender<()>,
+    /// Signals that the callers of open connections must be verified again.
+    reverifications: watch::Sender<()>,
 }
 
-impl WhoIsWho {
+impl Identities {
     pub(super) fn new() -> Self {
         Self {
-            run: RunId::draw(),
+            run: RunId::random(),
             home: watch::Sender::new(None),
             is_at_home: AtomicBool::new(false),
-            is_double: AtomicBool::new(false),
+            is_duplicate: AtomicBool::new(false),
             doubles: Mutex::default(),
-            news: watch::Sender::new(()),
+            reverifications: watch::Sender::new(()),
         }
     }
 
-    /// What this process says of itself.
     pub(super) fn me(&self, identity: Identity) -> Me {
         Me { identity, run: self.run, is_at_home: self.is_at_home.load(Ordering::Relaxed) }
     }
 
-    /// Takes in where the members look for `own`; returns whom this process may talk to.
+    /// Records the address of `own`, and returns the peers that this process may contact.
     pub(super) fn members<'a>(&self, own: Option<NodeId>, peers: &'a [Peer]) -> Vec<&'a Peer> {
         let (itself, others): (Vec<&Peer>, Vec<&Peer>) =
             peers.iter().partition(|peer| Some(peer.node) == own);
@@ -74,29 +72,31 @@ impl WhoIsWho {
             *before = home;
             is_new
         });
-        if self.is_double.load(Ordering::Relaxed) { Vec::new() } else { others }
+        if self.is_duplicate.load(Ordering::Relaxed) { Vec::new() } else { others }
     }
 
-    pub(super) fn has_news(&self) {
-        self.news.send_replace(());
+    pub(super) fn request_reverification(&self) {
+        self.reverifications.send_replace(());
     }
 
-    pub(super) fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    pub(super) fn reverifications(&self) -> watch::Receiver<()> {
+        self.reverifications.subscribe()
     }
 
     pub(super) fn doubles(&self) -> Vec<Double> {
         let mut doubles = locked(&self.doubles);
-        doubles.retain(|_, (_, seen)| seen.elapsed() < REMEMBERED || self.is_double.load(Ordering::Relaxed));
+        doubles.retain(|_, (_, seen)| {
+            seen.elapsed() < REPORT_DUPLICATE_FOR || self.is_duplicate.load(Ordering::Relaxed)
+        });
         doubles.values().map(|(double, _)| double.clone()).collect()
     }
 
-    /// Somebody runs on a copy of a node's disk.
+    /// Records a duplicate, and logs it unless it was seen recently.
     pub(super) fn note(&self, double: Double) {
         let Double { node, original, copy, is_here, .. } = double.clone();
         let before = locked(&self.doubles).insert(node, (double, Instant::now()));
-        if !is_here && before.is_none_or(|(_, seen)| seen.elapsed() >= REMEMBERED) {
-            warn!(%node, original, copy, "there are two of this node: another process runs on a copy of its disk, and is refused");
+        if !is_here && before.is_none_or(|(_, seen)| seen.elapsed() >= REPORT_DUPLICATE_FOR) {
+            warn!(%node, original, copy, "duplicate node: another process runs on a copy of its disk, and is refused");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that others dialled: frames come in.
+//! Incoming connections, which carry frames from peers or requests from clients.
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
@@ -18,17 +18,16 @@ use tracing::debug;
 
 use super::{
     Stream,
-    codec::{BUFFER_BYTES, FrameCodec, ReadError, SIGN_OF_LIFE},
+    codec::{BUFFER_BYTES, FrameCodec, KEEPALIVE, ReadError},
     handshake::{self, Caller, HandshakeError},
     shared::{PeerState, Shared},
-    silence::{Listening, signs_of_life},
+    silence::{Activity, keepalive_interval},
 };
 use crate::client;
 
-/// A buffer with less room than this, in bytes, is exchanged before the next read.
+/// The read buffer is extended when it has less free space than this.
 const MIN_READ_BYTES: usize = 4 << 10;
 
-/// Accepts connections for ever.
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: Inbox) {
     let slots = Arc::new(Semaphore::new(shared.config.max_inbound_connections));
     loop {
@@ -38,10 +37,10 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: In
                     let connection = serve(shared.clone(), stream, remote, inbox.clone(), slot);
                     shared.spawn(connection);
                 }
-                Err(_) => shared.refuse_stranger(
+                Err(_) => shared.reject_connection(
                     remote,
                     &format!(
-                        "there are {} connections already, no more are allowed",
+                        "too many connections: max_inbound_connections is {}",
                         shared.config.max_inbound_connections
                     ),
                 ),
@@ -58,9 +57,9 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: In
 enum End {
     /// The other side closed it, or it broke.
     Broken(String),
-    /// The other side misbehaves.
-    Stranger(String),
-    /// The node takes nothing more.
+    /// The other side violated the protocol or failed verification.
+    Rejected(String),
+    /// The node is shutting down.
     InboxClosed,
 }
 
@@ -82,27 +81,27 @@ async fn serve(
     // Only latency suffers if this fails.
     let _ = socket.set_nodelay(true);
     // Subscribed before the handshake, so that no change after the caller's verification is missed.
-    let news = shared.who.news();
+    let reverifications = shared.who.reverifications();
     match timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await {
         Ok(Ok(Admitted::Peer(stream, caller))) => {
-            serve_peer(&shared, stream, caller, remote, &inbox, news).await
+            serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await
         }
         Ok(Ok(Admitted::Client(client))) => {
             // Clients have their own limit, so that they cannot use up the connections of peers.
             drop(slot);
             let error = client.run().await;
             if error.kind() == io::ErrorKind::InvalidData {
-                shared.refuse_stranger(remote, &format!("protocol violation by a client: {error}"));
+                shared.reject_connection(remote, &format!("protocol violation by a client: {error}"));
             } else {
                 debug!(%remote, "client connection ended: {error}");
             }
         }
         Ok(Ok(Admitted::Probe)) => {}
-        Ok(Err(HandshakeError::Refused(why))) => shared.refuse_stranger(remote, &why),
+        Ok(Err(HandshakeError::Refused(why))) => shared.reject_connection(remote, &why),
         Ok(Err(HandshakeError::Io(error))) => {
-            shared.refuse_stranger(remote, &format!("the handshake failed: {error}"));
+            shared.reject_connection(remote, &format!("the handshake failed: {error}"));
         }
-        Err(_) => shared.refuse_stranger(remote, "the handshake timed out"),
+        Err(_) => shared.reject_connection(remote, "the handshake timed out"),
     }
 }
 
@@ -119,9 +118,10 @@ async fn admit(
             .map(Admitted::Client);
     }
     let me = shared.who.me(inbox.identity);
-    let recognise = async |caller: Caller| shared.recognise(inbox.identity.node, caller, remote).await;
+    let verify_caller =
+        async |caller: Caller| shared.verify_caller(inbox.identity.node, caller, remote).await;
     let mut stream = shared.security.admit(socket, clients.and_then(client::Server::tls)).await?;
-    let caller = handshake::answer(&mut stream, me, &shared.config.introduction, recognise).await?;
+    let caller = handshake::answer(&mut stream, me, &shared.config.introduction, verify_caller).await?;
     Ok(caller.map_or(Admitted::Probe, |caller| Admitted::Peer(stream, caller)))
 }
 
@@ -131,9 +131,9 @@ async fn serve_peer(
     caller: Caller,
     remote: SocketAddr,
     inbox: &Inbox,
-    mut news: watch::Receiver<()>,
+    mut reverifications: watch::Receiver<()>,
 ) {
-    let _in_the_clear = shared.security.note(&stream);
+    let _plaintext = shared.security.note(&stream);
     let peer = shared.peer(caller.node);
     if let Some(peer) = &peer {
         peer.has_called.notify_one();
@@ -143,16 +143,16 @@ async fn serve_peer(
     let end = loop {
         tokio::select! {
             biased;
-            // Nothing is carried while it is not known who the caller is.
-            Ok(()) = news.changed() => if let Err(why) = shared.recognise(inbox.identity.node, caller, remote).await {
-                break End::Stranger(why);
+            // No frames are delivered while the caller is being verified again.
+            Ok(()) = reverifications.changed() => if let Err(why) = shared.verify_caller(inbox.identity.node, caller, remote).await {
+                break End::Rejected(why);
             },
             end = &mut carried => break end,
         }
     };
     shared.unregister(caller.node, caller.lane, id);
     match end {
-        End::Stranger(why) => shared.refuse_stranger(remote, &format!("as node {}: {why}", caller.node)),
+        End::Rejected(why) => shared.reject_connection(remote, &format!("as node {}: {why}", caller.node)),
         End::Broken(why) => {
             debug!(node = %caller.node, lane = ?caller.lane, %remote, "inbound connection ended: {why}");
         }
@@ -169,13 +169,13 @@ async fn carry(
     superseded: oneshot::Receiver<()>,
 ) -> End {
     let (reader, writer) = split(stream);
-    let listening = Listening::default();
+    let activity = Activity::default();
     tokio::select! {
         biased;
-        end = read_frames(shared, reader, caller, inbox, peer, &listening) => end,
-        end = give_signs(shared, writer) => end,
-        () = listening.until_silent(shared.config.silence_timeout) => End::Broken("no sign of life".into()),
-        // The sender was dropped: a newer connection took its place.
+        end = read_frames(shared, reader, caller, inbox, peer, &activity) => end,
+        end = send_keepalives(shared, writer) => end,
+        () = activity.until_silent(shared.config.silence_timeout) => End::Broken("keepalive timeout".into()),
+        // A newer connection replaced this one and dropped the sender.
         _ = superseded => End::Broken("the peer has made a new connection".into()),
     }
 }
@@ -186,7 +186,7 @@ async fn read_frames(
     caller: Caller,
     inbox: &Inbox,
     peer: Option<&PeerState>,
-    listening: &Listening,
+    activity: &Activity,
 ) -> End {
     let mut codec = FrameCodec { max_frame_bytes: shared.config.max_frame_bytes };
     let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
@@ -195,40 +195,40 @@ async fn read_frames(
             let frames = match codec.decode(&mut buffer) {
                 Ok(None) => break,
                 Ok(Some(frames)) => frames,
-                Err(ReadError::Wire(error)) => return End::Stranger(error.to_string()),
+                Err(ReadError::Wire(error)) => return End::Rejected(error.to_string()),
                 Err(error) => return End::Broken(error.to_string()),
             };
             let is_foreign = |prefix: &Prefix| (prefix.cluster, prefix.from) != (caller.cluster, caller.node);
             if let Some(prefix) = frames.iter().map(|frame| frame.prefix()).find(is_foreign) {
-                return End::Stranger(format!(
-                    "it sent a frame in the name of node {} of cluster {}",
+                return End::Rejected(format!(
+                    "it sent a frame that claims to be from node {} of cluster {}",
                     prefix.from, prefix.cluster
                 ));
             }
             shared.count(peer, |counters| &counters.received_bytes, frames.len() as u64);
-            listening.pause(true);
+            activity.pause(true);
             if inbox.deliver(Incoming::Frames(frames)).await.is_err() {
                 return End::InboxClosed;
             }
-            listening.pause(false);
+            activity.pause(false);
         }
         if buffer.capacity() - buffer.len() < MIN_READ_BYTES {
             buffer.reserve(BUFFER_BYTES);
         }
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return End::Broken("the peer closed it".into()),
-            Ok(_) => listening.hear(),
+            Ok(_) => activity.record(),
             Err(error) => return End::Broken(error.to_string()),
         }
     }
 }
 
-/// Sends signs of life until the connection breaks.
-async fn give_signs(shared: &Shared, mut writer: WriteHalf<&mut Stream>) -> End {
-    let mut tick = signs_of_life(shared.config.silence_timeout);
+/// Sends keepalives until the connection breaks.
+async fn send_keepalives(shared: &Shared, mut writer: WriteHalf<&mut Stream>) -> End {
+    let mut tick = keepalive_interval(shared.config.silence_timeout);
     loop {
         tick.tick().await;
-        if let Err(error) = writer.write_all(SIGN_OF_LIFE).await {
+        if let Err(error) = writer.write_all(KEEPALIVE).await {
             return End::Broken(error.to_string());
         }
     }

@@ -1,23 +1,25 @@
 //! TCP on tokio.
 //!
-//! Each node dials its peers; a connection carries frames from the node that dialled it only. There are two to each
-//! peer: *control* for small and urgent frames, *bulk* for large and patient ones. So there is nothing to negotiate
-//! about who dials whom, a node that its peers do not know yet can be heard, and each direction fails by itself.
+//! Each node dials its peers, and a connection carries frames only from the node that dialed. There are two
+//! connections per peer: *control* for small, urgent frames and *bulk* for large ones. Nodes therefore never
+//! negotiate who dials, a node can be heard before its peers know it, and each direction fails independently.
 //!
-//! * A connection begins with a handshake: both sides tell and check cluster, node and protocol version. A stranger is
-//!   told why it is refused, counted, and logged (not more than one line a second).
-//! * Two processes that run on copies of one disk have the same ids. The members hear the one that answers where they look
-//!   for the node, and refuse the other; that falls silent as soon as it notices ([`Transport::doubles`]).
-//! * Frames wait in a queue per peer and lane, bounded in bytes. One task per peer takes all that is waiting and writes
-//!   it with one system call. [`Transport::send`] only queues and wakes: to write from there would cost a system call
-//!   for each frame of a burst. [`Transport::send_all`] knows the whole burst, and writes what the socket takes.
-//! * A connection reads into a large buffer, and frames are slices of it. The next read waits until the node has taken
-//!   the frames of the last one, so a slow node slows its peers, whose queues then refuse.
-//! * Both sides send a sign of life when they have been silent for a while. A side that hears nothing for
-//!   [`TcpConfig::silence_timeout`] gives the connection up, which ends connections whose other end has vanished. A
-//!   peer's process that ends is noticed at once.
-//! * With [`Security::tls`] all of this is inside TLS, and both sides have shown a certificate before anything else.
-//! * A broken connection is dialled again with exponential backoff and jitter, sooner when the peer itself calls.
+//! * A connection starts with a handshake in which both sides check cluster, node and protocol version. A
+//!   refused caller is told why, counted, and logged at most once per second.
+//! * Processes that run from copies of one disk have the same ids. Members accept the one that responds at
+//!   the node's address in the membership. The other is refused, and stops sending once it notices
+//!   ([`Transport::doubles`]).
+//! * Frames wait in a queue per peer and lane, bounded in bytes. One task per peer writes everything queued
+//!   with one system call. [`Transport::send`] only queues and wakes that task, to avoid a system call per
+//!   frame. [`Transport::send_all`] has the whole batch, so it writes directly.
+//! * A connection reads into a large buffer, and frames are slices of it. The next read waits until the node
+//!   has accepted the previous frames, so a slow node fills its peers' queues, which then refuse frames.
+//! * Both sides send keepalives when idle, and close a connection that is silent for
+//!   [`TcpConfig::silence_timeout`]. This detects a vanished host; a process that exits is noticed
+//!   immediately.
+//! * With [`Security::tls`], all of this runs inside mutual TLS.
+//! * A broken connection is redialed with exponential backoff and jitter, or sooner if the peer connects to
+//!   this node.
 
 pub(crate) mod backoff;
 mod codec;
@@ -56,27 +58,28 @@ use crate::client::{Server, ServerConfig};
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TcpConfig {
-    /// Where to listen, `host:port`. Port 0 takes a free one, see [`Tcp::local_addr`].
+    /// The `host:port` to listen on. Port 0 picks a free port; see [`Tcp::local_addr`].
     pub listen: String,
     /// The largest frame that is sent or accepted, in bytes; at most [`wire::MAX_FRAME_BYTES`].
     pub max_frame_bytes: usize,
-    /// How many bytes of control frames may wait for one peer. An empty queue takes a single larger frame.
+    /// The limit on queued control frames per peer, in bytes. An empty queue accepts one larger frame.
     pub max_control_queue_bytes: usize,
-    /// How many bytes of bulk frames may wait for one peer. An empty queue takes a single larger frame.
+    /// The limit on queued bulk frames per peer, in bytes. An empty queue accepts one larger frame.
     pub max_bulk_queue_bytes: usize,
-    /// How many connections of others there may be at once. Each peer needs two.
+    /// The limit on incoming connections, not counting established clients. Each peer needs two.
     pub max_inbound_connections: usize,
     /// How long connecting and the handshake may take.
     pub handshake_timeout: Duration,
-    /// How long the other end may say nothing before the connection is given up; signs of life are four times as
-    /// frequent. Must be about the same on all nodes.
+    /// A connection is closed after this long without data. Keepalives are sent four times as often, so all
+    /// nodes need about the same value.
     pub silence_timeout: Duration,
-    /// How long to wait before a broken connection is dialled again, the first time; doubles with every failure.
+    /// The initial delay before redialing. It doubles with every failure.
     pub min_backoff: Duration,
     /// The longest wait between two attempts.
     pub max_backoff: Duration,
-    /// What anybody who [asks](introduction) is told beside the cluster and the node, in a form of yours: what a node
-    /// that wants to join must know. At most 4 096 bytes. Nothing secret.
+    /// Application-defined text that is returned, with the cluster and node ids, to anyone who
+    /// [asks](introduction); typically what a joining node needs to know. At most 4,096 bytes. It must not
+    /// contain secrets.
     pub introduction: String,
 }
 
@@ -107,7 +110,7 @@ impl TcpConfig {
             ))
         } else if self.max_frame_bytes > wire::MAX_FRAME_BYTES {
             Err(format!(
-                "max_frame_bytes is {}, at most {} are possible",
+                "max_frame_bytes is {}, the maximum is {}",
                 self.max_frame_bytes,
                 wire::MAX_FRAME_BYTES
             ))
@@ -117,7 +120,7 @@ impl TcpConfig {
             Err("max_inbound_connections must be at least 2: each peer needs two".into())
         } else if self.introduction.len() > handshake::MAX_INTRODUCTION_BYTES {
             Err(format!(
-                "introduction has {} bytes, at most {} are possible",
+                "introduction has {} bytes, the maximum is {}",
                 self.introduction.len(),
                 handshake::MAX_INTRODUCTION_BYTES
             ))
@@ -127,26 +130,27 @@ impl TcpConfig {
     }
 }
 
-/// Asks the node that listens at `address` who it is, and to which cluster it belongs; `timeout` is for all of it. For
-/// nodes that want to join a cluster and know no more of it than one address.
+/// Asks the node at `address` for its node and cluster ids, within `timeout`. This lets a node join a cluster
+/// of which it knows only one address.
 ///
 /// # Errors
 ///
-/// Nothing listens there, or it does not answer in time, or it is no node.
+/// The connection fails or times out, or the other side is not a node.
 pub async fn introduction(address: &str, timeout: Duration) -> std::io::Result<Introduction> {
     who_is_at(address, timeout).await.map(|answer| answer.introduction)
 }
 
-/// As [`introduction`], and tells which run of the node it is: where two addresses lead to the same process, that is the same.
+/// Like [`introduction`], but also returns the [`RunId`], which shows whether two addresses lead to the same
+/// process.
 ///
 /// # Errors
 ///
-/// As [`introduction`].
+/// See [`introduction`].
 pub async fn who_is_at(address: &str, timeout: Duration) -> std::io::Result<Answer> {
     Security::default().who_is_at(address, timeout).await
 }
 
-/// The TCP transport of one node. Dropping it ends all its connections, without waiting.
+/// The TCP transport of one node. Dropping it closes all connections without waiting.
 #[derive(Debug)]
 pub struct Tcp {
     shared: Arc<Shared>,
@@ -154,12 +158,13 @@ pub struct Tcp {
 }
 
 impl Tcp {
-    /// Listens, so that peers can connect; nothing is answered before [`Transport::start`]. Needs no runtime.
+    /// Binds the listening socket. Connections are not accepted before [`Transport::start`]. Needs no
+    /// runtime.
     pub fn bind(config: TcpConfig) -> Result<Self, TransportError> {
         Self::bind_with(config, Security::default())
     }
 
-    /// As [`bind`](Self::bind), with TLS between the nodes if `security` says so.
+    /// Like [`bind`](Self::bind), with the given TLS settings between nodes.
     pub fn bind_with(config: TcpConfig, security: Security) -> Result<Self, TransportError> {
         config.check().map_err(TransportError::Configuration)?;
         let listen = || {
@@ -196,7 +201,7 @@ impl Tcp {
         }
     }
 
-    /// Keeps connections to all peers from now on.
+    /// Starts a connection task for each peer that has none.
     fn connect(&self) {
         for (peer, inbox) in self.shared.peers_without_task() {
             let addresses = peer.addresses();
@@ -214,7 +219,7 @@ impl Transport for Tcp {
     async fn start(&self, inbox: Inbox) -> Result<(), TransportError> {
         let shared = &self.shared;
         let listener = shared.open(inbox.clone())?;
-        shared.spawn(shared.clone().find_itself(inbox.identity));
+        shared.spawn(shared.clone().probe_own_address(inbox.identity));
         shared.spawn(inbound::listen(shared.clone(), listener, inbox));
         self.connect();
         Ok(())
@@ -229,7 +234,7 @@ impl Transport for Tcp {
     }
 
     fn set_peers(&self, peers: &[Peer]) {
-        self.shared.move_peers(peers);
+        self.shared.set_peers(peers);
         self.connect();
     }
 
@@ -253,7 +258,7 @@ impl Transport for Tcp {
 
 impl Drop for Tcp {
     fn drop(&mut self) {
-        // Dropping the set of tasks ends them.
+        // Dropping the `JoinSet` aborts its tasks.
         self.shared.running.store(false, Ordering::Release);
         drop(self.shared.stop());
     }

@@ -1,4 +1,4 @@
-//! Connections that this node dials: frames go out.
+//! Outgoing connections, which carry frames to peers.
 
 use std::{
     io,
@@ -22,10 +22,10 @@ use super::{
     handshake::{self, HandshakeError, RunId},
     queue::Written,
     shared::{PeerState, Reached, Shared},
-    silence::{Listening, signs_of_life},
+    silence::{Activity, keepalive_interval},
 };
 
-/// Keeps this node connected to a peer, as long as it has an address, for ever.
+/// Keeps this node connected to a peer whenever the peer has an address.
 pub(super) async fn keep_connected(
     shared: Arc<Shared>,
     peer: Arc<PeerState>,
@@ -42,18 +42,18 @@ pub(super) async fn keep_connected(
             backoff.reset();
             continue;
         };
-        let dialled = tokio::select! {
+        let dialed = tokio::select! {
             biased;
             _ = address.changed() => continue,
-            dialled = dial(&shared, &peer, &inbox, &target) => dialled,
+            dialed = dial(&shared, &peer, &inbox, &target) => dialed,
         };
-        match dialled {
+        match dialed {
             Ok((streams, run)) => {
                 info!(node = %peer.node, address = %target, "connected");
                 last_failure.clear();
                 let since = Instant::now();
                 peer.set_reached(Reached::Run(run));
-                shared.who.has_news();
+                shared.who.request_reverification();
                 let why = use_connection(&shared, &peer, &inbox, &mut address, streams).await;
                 peer.set_reached(Reached::Nobody);
                 let Some(why) = why else {
@@ -64,24 +64,24 @@ pub(super) async fn keep_connected(
                     backoff.reset();
                 }
             }
-            // Said once; the same again and again would fill the log while a peer is down.
+            // Warn once per distinct error, or a peer that is down would flood the log.
             Err(failure) if failure != last_failure => {
-                warn!(node = %peer.node, address = %target, "cannot connect, trying on: {failure}");
+                warn!(node = %peer.node, address = %target, "cannot connect, retrying: {failure}");
                 last_failure = failure;
             }
             Err(failure) => debug!(node = %peer.node, address = %target, "cannot connect: {failure}"),
         }
         tokio::select! {
-            // Without the first wait, two nodes could call each other back in a tight circle.
+            // Without the initial sleep, two nodes could redial each other in a tight loop.
             () = async { sleep(shared.config.min_backoff).await; peer.has_called.notified().await } => {}
             () = sleep(backoff.next()) => {}
-            // Noticed again at the top of the loop.
+            // The top of the loop reads the new address.
             _ = address.wait_for(|now| now.as_ref() != Some(&target)) => {}
         }
     }
 }
 
-/// Makes both connections to a peer, and tells which run of it that is; fails with a text for the log.
+/// Opens both connections to a peer and returns its run id. The error is a message for the log.
 async fn dial(
     shared: &Shared,
     peer: &PeerState,
@@ -102,17 +102,17 @@ async fn dial(
             Err(_) => Err(format!("no answer within {limit:?}")),
         }
     };
-    // One after the other, so that a node that does not want us has to say so once only.
+    // Sequential, so that a peer that refuses this node does so only once.
     let (control, run) = lane(Lane::Control).await?;
     let (bulk, other) = lane(Lane::Bulk).await?;
     if run != other {
-        return Err("it was started anew meanwhile".into());
+        return Err("the peer restarted during the handshake".into());
     }
     Ok(([control, bulk], run))
 }
 
-/// Carries frames until one of the connections breaks or the address changes; says why. `None` when the node takes
-/// nothing more.
+/// Sends frames until a connection breaks or the address changes, and returns the reason. Returns `None` if
+/// the node is shutting down.
 async fn use_connection(
     shared: &Shared,
     peer: &PeerState,
@@ -121,7 +121,7 @@ async fn use_connection(
     [control, bulk]: [Stream; 2],
 ) -> Option<String> {
     shared.count(Some(peer), |counters| &counters.connects, 1);
-    let _in_the_clear = [&control, &bulk].map(|stream| shared.security.note(stream));
+    let _plaintext = [&control, &bulk].map(|stream| shared.security.note(stream));
     let [control, bulk] = [control, bulk].map(Arc::new);
     for (lane, stream) in [(Lane::Control, &control), (Lane::Bulk, &bulk)] {
         peer.queue(lane).attach(stream.clone());
@@ -130,7 +130,7 @@ async fn use_connection(
     let announced = AtomicBool::new(false);
     let closed = AtomicBool::new(false);
     let announce = async {
-        // The frames go out meanwhile: a busy node must not keep its peers waiting.
+        // Frames are written concurrently, so that a busy node does not delay its peers.
         match inbox.deliver(Incoming::Connected(peer.node)).await {
             Ok(()) => announced.store(true, Ordering::Relaxed),
             Err(_) => closed.store(true, Ordering::Relaxed),
@@ -157,19 +157,19 @@ async fn use_connection(
     (!closed.into_inner()).then_some(why)
 }
 
-/// Writes what is queued for a lane until the connection breaks; says why.
+/// Writes a lane's queue until the connection breaks, and returns the reason.
 async fn carry(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Stream) -> String {
-    let listening = Listening::default();
+    let activity = Activity::default();
     tokio::select! {
         biased;
-        why = hear_signs(stream, &listening) => why,
+        why = read_keepalives(stream, &activity) => why,
         error = write_frames(shared, peer, lane, stream) => error.to_string(),
-        () = listening.until_silent(shared.config.silence_timeout) => "no sign of life".into(),
+        () = activity.until_silent(shared.config.silence_timeout) => "keepalive timeout".into(),
     }
 }
 
-/// The other side only gives signs of life here; the end of the stream is the end of the peer.
-async fn hear_signs(stream: &Stream, listening: &Listening) -> String {
+/// The peer sends only keepalives in this direction.
+async fn read_keepalives(stream: &Stream, activity: &Activity) -> String {
     let mut signs = [0; 64];
     loop {
         let heard = match stream.readable().await {
@@ -178,7 +178,7 @@ async fn hear_signs(stream: &Stream, listening: &Listening) -> String {
         };
         match heard {
             Ok(0) => return "the peer closed the connection".into(),
-            Ok(_) => listening.hear(),
+            Ok(_) => activity.record(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return error.to_string(),
         }
@@ -187,7 +187,7 @@ async fn hear_signs(stream: &Stream, listening: &Listening) -> String {
 
 async fn write_frames(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Stream) -> io::Error {
     let queue = peer.queue(lane);
-    let mut tick = signs_of_life(shared.config.silence_timeout);
+    let mut tick = keepalive_interval(shared.config.silence_timeout);
     loop {
         if let Err(error) = write_all(shared, peer, lane, stream).await {
             return error;
@@ -208,7 +208,7 @@ async fn write_all(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Strea
             Written::Some(bytes) => {
                 shared.count_sent(peer, bytes);
                 if lane == Lane::Bulk {
-                    // Control goes first.
+                    // Let the control lane write first.
                     yield_now().await;
                 }
             }

@@ -1,4 +1,4 @@
-//! Frames that wait for a connection, and the one that takes them.
+//! The send queue of a connection.
 
 use std::{
     collections::VecDeque,
@@ -10,26 +10,25 @@ use bytes::{Buf, Bytes, BytesMut};
 use paxos::transport::{Outgoing, SendError};
 use tokio::sync::Notify;
 
-use super::{Stream, codec::SIGN_OF_LIFE};
+use super::{Stream, codec::KEEPALIVE};
 
-/// How many pieces one system call writes at most.
+/// The most slices per vectored write.
 const MAX_SLICES: usize = 64;
 
-/// Up to this length, in bytes, what is queued is copied behind what was queued before: that costs less than one more
-/// piece.
+/// Parts up to this size are copied into a shared buffer, which is cheaper than another slice.
 const MAX_COPIED_BYTES: usize = 4 << 10;
 
-/// So large, in bytes, a piece that grows by copies becomes at most: its memory is free again when all of it is written.
+/// Caps that shared buffer, because its memory is freed only once all of it is written.
 const MAX_GROWN_BYTES: usize = 64 << 10;
 
-/// How many bytes one system call writes at most, so that bulk does not keep control waiting for long.
+/// Caps each write, so that the bulk lane cannot delay the control lane for long.
 const MAX_WRITE_BYTES: usize = 256 << 10;
 
 /// The frames of one lane to one peer, in order, bounded in bytes.
 #[derive(Debug)]
 pub(super) struct LaneQueue {
     state: Mutex<State>,
-    /// Locked by whoever writes, for one system call at a time.
+    /// Held for one system call at a time.
     writer: Mutex<Option<Writer>>,
     filled: Notify,
     max_bytes: usize,
@@ -41,20 +40,20 @@ struct Writer {
     stream: Arc<Stream>,
     /// Taken from the queue and not written yet.
     parts: VecDeque<Bytes>,
-    /// So many bytes at the beginning of `parts` are no frame but a sign of life.
-    sign_bytes: usize,
+    /// The number of keepalive bytes at the start of `parts`.
+    keepalive_bytes: usize,
     /// Nothing was written since the last tick.
     is_quiet: bool,
 }
 
-/// What came of an attempt to write.
+/// The result of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Written {
-    /// So many bytes of frames have been written; there may be more.
+    /// This many bytes of frames were written; more may be queued.
     Some(usize),
-    /// Nothing waits.
+    /// The queue is empty.
     Nothing,
-    /// The socket takes nothing now.
+    /// The socket would block.
     Blocked,
 }
 
@@ -67,11 +66,11 @@ struct State {
     bytes: usize,
 }
 
-/// Pieces of frames, in order.
+/// Parts of frames, in order.
 #[derive(Debug, Default)]
 struct Waiting {
     parts: VecDeque<Bytes>,
-    /// Comes behind them, and grows.
+    /// Follows `parts`. Small parts are appended to it.
     last: BytesMut,
 }
 
@@ -81,8 +80,8 @@ impl LaneQueue {
         Self { state: Mutex::new(state), writer: Mutex::new(None), filled: Notify::new(), max_bytes }
     }
 
-    /// Takes a frame if there is room. An empty queue takes any. Nobody is told yet: true if somebody must be, or what
-    /// waits must be written.
+    /// Queues a frame if it fits; an empty queue accepts any size. Returns true if nothing was waiting, in
+    /// which case the caller must write or wake the writer.
     pub(super) fn put(&self, frame: &Outgoing) -> Result<bool, SendError> {
         let mut state = self.lock();
         if let Some(refusal) = state.refusal {
@@ -99,22 +98,22 @@ impl LaneQueue {
         Ok(idle)
     }
 
-    /// Something waits that the connection's task must write.
-    pub(super) fn tell(&self) {
+    /// Wakes the connection's task.
+    pub(super) fn wake(&self) {
         self.filled.notify_one();
     }
 
-    /// Waits until something is put into the queue. May end early.
+    /// Waits until a frame is queued. May wake spuriously.
     pub(super) async fn filled(&self) {
         self.filled.notified().await;
     }
 
-    /// What is queued goes to this connection.
+    /// Directs queued frames to `stream`.
     pub(super) fn attach(&self, stream: Arc<Stream>) {
-        *self.writer() = Some(Writer { stream, parts: VecDeque::new(), sign_bytes: 0, is_quiet: false });
+        *self.writer() = Some(Writer { stream, parts: VecDeque::new(), keepalive_bytes: 0, is_quiet: false });
     }
 
-    /// One system call that writes as much of what waits as the socket takes. Never waits; called from any thread.
+    /// Writes as much as the socket accepts in one system call. Never blocks, and may run on any thread.
     pub(super) fn write(&self) -> io::Result<Written> {
         let mut writer = self.writer();
         let Some(writer) = &mut *writer else {
@@ -125,26 +124,24 @@ impl LaneQueue {
         }
         let written = writer.write()?;
         if let Written::Some(bytes) = written {
-            // That makes room.
             let mut state = self.lock();
             state.bytes = state.bytes.saturating_sub(bytes);
         }
         Ok(written)
     }
 
-    /// The next thing that is written is a sign of life, if nothing was written since the last tick. Never within a
-    /// frame.
+    /// Queues a keepalive if nothing was written since the last tick, but never in the middle of a frame.
     pub(super) fn tick(&self) {
         if let Some(writer) = &mut *self.writer() {
             if writer.is_quiet && writer.parts.is_empty() {
-                writer.parts.push_back(Bytes::from_static(SIGN_OF_LIFE));
-                writer.sign_bytes = SIGN_OF_LIFE.len();
+                writer.parts.push_back(Bytes::from_static(KEEPALIVE));
+                writer.keepalive_bytes = KEEPALIVE.len();
             }
             writer.is_quiet = true;
         }
     }
 
-    /// Begins to take frames, unless the peer was forgotten meanwhile.
+    /// Starts accepting frames, unless the peer was removed meanwhile.
     pub(super) fn open(&self) {
         let mut state = self.lock();
         if state.refusal == Some(SendError::NotConnected) {
@@ -152,7 +149,7 @@ impl LaneQueue {
         }
     }
 
-    /// The connection broke: drops what waits and refuses from now on, unless there is another reason to.
+    /// Drops queued frames and refuses new ones. An existing reason for refusal is kept.
     pub(super) fn disconnect(&self) {
         *self.writer() = None;
         let mut state = self.lock();
@@ -160,7 +157,7 @@ impl LaneQueue {
         state.reset(refusal);
     }
 
-    /// Drops what waits and refuses everything for this reason.
+    /// Drops queued frames and refuses new ones with `refusal`.
     pub(super) fn refuse(&self, refusal: SendError) {
         self.lock().reset(refusal);
     }
@@ -199,7 +196,7 @@ impl Waiting {
 
     fn end_last(&mut self) {
         if !self.last.is_empty() {
-            // The memory behind it goes on to be used, and that before it again, once it is written.
+            // `split` keeps the spare capacity, and the rest is reused once it has been written.
             self.parts.push_back(self.last.split().freeze());
         }
     }
@@ -236,8 +233,8 @@ impl Writer {
             rest -= first.len();
             self.parts.pop_front();
         }
-        let sign = self.sign_bytes.min(written);
-        self.sign_bytes -= sign;
+        let sign = self.keepalive_bytes.min(written);
+        self.keepalive_bytes -= sign;
         self.is_quiet &= sign == written;
         Ok(Written::Some(written - sign))
     }
@@ -256,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_pieces_are_joined_and_large_ones_are_not_copied() {
+    fn small_parts_are_joined_and_large_ones_are_not_copied() {
         let piece = |byte: u8, length| Bytes::from(vec![byte; length]);
         let large = piece(3, MAX_COPIED_BYTES + 1);
         let mut pushed = vec![piece(1, 60), piece(2, 300), large.clone(), piece(4, 60)];

@@ -1,5 +1,4 @@
-//! Finds out whether a caller is the node that he says he is, and whether this process is: see
-//! [`identity`](super::identity).
+//! Verifies that a caller, and this process itself, is not a duplicate; see [`identity`](super::identity).
 
 use std::{
     net::SocketAddr,
@@ -20,14 +19,13 @@ use super::{
 };
 
 impl Shared {
-    /// How long somebody may take who is called back.
     fn call_back_timeout(&self) -> Duration {
-        // The caller waits meanwhile.
+        // The caller's own handshake timeout is running meanwhile.
         self.config.handshake_timeout / 2
     }
 
-    /// Whether somebody who calls as a node is that node.
-    pub(super) async fn recognise(
+    /// Verifies that the caller is the node that it claims to be.
+    pub(super) async fn verify_caller(
         &self,
         own: NodeId,
         caller: Caller,
@@ -37,10 +35,10 @@ impl Shared {
         let copy = remote.ip().to_string();
         if node == own {
             self.who.note(Double::new(node, &self.config.listen, copy));
-            return Err(format!("the caller says that it is node {node}, which is this node"));
+            return Err(format!("the caller claims to be node {node}, which is this node"));
         }
-        if self.who.is_double.load(Ordering::Relaxed) {
-            return Err("this process runs on a copy of a node's disk, and is no member".into());
+        if self.who.is_duplicate.load(Ordering::Relaxed) {
+            return Err("this process runs on a copy of a node's disk and is not a member".into());
         }
         let Some(peer) = self.peer(node) else {
             return Ok(());
@@ -63,20 +61,20 @@ impl Shared {
             Some(_) => {
                 self.who.note(Double::new(node, &address, copy));
                 Err(format!(
-                    "there are two of node {node}: the members know the one at {address}; the caller runs on a copy of its \
+                    "duplicate of node {node}: the members know the one at {address}; the caller runs on a copy of its \
                      disk, stop it"
                 ))
             }
             None if caller.is_at_home => Ok(()),
             None => Err(format!(
-                "node {node} does not answer at {address}, where the members look for it: if it has moved, the members must \
+                "node {node} does not answer at {address}, its address in the membership: if it has moved, the members must \
                  be given its new address"
             )),
         }
     }
 
-    /// Looks who answers where the members look for this node, as long as nobody does, and whenever that is elsewhere.
-    pub(super) async fn find_itself(self: Arc<Self>, own: Identity) {
+    /// Probes this node's own address until a process responds, and again whenever the address changes.
+    pub(super) async fn probe_own_address(self: Arc<Self>, own: Identity) {
         let mut home = self.who.home.subscribe();
         loop {
             self.who.is_at_home.store(false, Ordering::Relaxed);
@@ -97,7 +95,7 @@ impl Shared {
                         return;
                     }
                 }
-                Some(_) => return self.fall_silent(own, &address).await,
+                Some(_) => return self.stop_as_duplicate(own, &address).await,
                 None => tokio::select! {
                     _ = home.changed() => {}
                     () = sleep(self.config.max_backoff) => {}
@@ -106,12 +104,13 @@ impl Shared {
         }
     }
 
-    /// This process is a double. The original and the others are told, so that they can say so too.
-    async fn fall_silent(self: &Arc<Self>, own: Identity, address: &str) {
+    /// Stops this process, a duplicate, from sending. It first contacts each member once, so that they report
+    /// it too.
+    async fn stop_as_duplicate(self: &Arc<Self>, own: Identity, address: &str) {
         let mut members = self.addresses();
         members.insert(0, (own.node, address.to_owned()));
-        self.who.is_double.store(true, Ordering::Relaxed);
-        self.move_peers(&[]);
+        self.who.is_duplicate.store(true, Ordering::Relaxed);
+        self.set_peers(&[]);
         self.who.note(Double::new(own.node, address, &self.config.listen).here());
         for (node, address) in members {
             let me = self.who.me(own);

@@ -1,5 +1,5 @@
-//! How nodes reach each other: in the clear, or with TLS. A cluster that goes from one to the other does it in steps: first
-//! every node accepts both and calls with TLS if the other side speaks it, then TLS is required.
+//! Plaintext or TLS between nodes. A running cluster migrates in two steps: first every node accepts both and
+//! prefers TLS, then every node requires TLS.
 
 use std::{
     io,
@@ -21,59 +21,65 @@ use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, TlsError};
 
-/// How a node reaches the others, and they reach it. The default is in the clear. Clones count together.
+/// How connections between nodes are secured. The default is plaintext. Clones share their counter.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub(super) tls: Option<MutualTls>,
-    in_the_clear: Arc<AtomicUsize>,
+    plaintext: Arc<AtomicUsize>,
     warnings: Arc<Warnings>,
 }
 
-/// A connection between nodes in the clear, as long as it is open.
+/// Counts one plaintext connection until dropped.
 #[derive(Debug)]
-pub(super) struct InTheClear(Arc<AtomicUsize>);
+pub(super) struct PlaintextGuard(Arc<AtomicUsize>);
 
-impl Drop for InTheClear {
+impl Drop for PlaintextGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
 }
 
 impl Security {
-    /// TLS, where both sides show a certificate from an authority that the other one trusts. With a `name` every node's
-    /// certificate must be for that, too; else for the host where the node is called.
+    /// Mutual TLS. Every node's certificate must be valid for `name`, or, if that is `None`, for the host at
+    /// which the node is dialed.
     ///
-    /// Unless TLS `is_required`, nodes without it are let in, and called without it: that is for the time while a cluster is
-    /// changed over, and stops nobody who can read and change what is on its way.
+    /// If `is_required` is false, plaintext is accepted and used as a fallback. That is only for migration,
+    /// and gives no protection against an active attacker.
     ///
     /// # Errors
     ///
-    /// The credentials lack a certificate or authorities, or no certificate can have this name.
+    /// The credentials lack a certificate or CAs, or `name` is not a valid DNS name or IP address.
     #[cfg(feature = "tls")]
     pub fn tls(credentials: Credentials, name: Option<String>, is_required: bool) -> Result<Self, TlsError> {
         Ok(Self { tls: Some(MutualTls::new(credentials, name, is_required)?), ..Self::default() })
     }
 
-    /// How many connections with other nodes are open in the clear. When that is 0 on every node of a cluster, TLS can be
+    /// The number of open plaintext connections with other nodes. Once it is 0 on every node, TLS can be
     /// required.
-    pub fn connections_in_the_clear(&self) -> usize {
-        self.in_the_clear.load(Relaxed)
+    pub fn plaintext_connections(&self) -> usize {
+        self.plaintext.load(Relaxed)
     }
 
-    /// As [`introduction`](super::introduction), reached in this way.
+    /// The former name of [`plaintext_connections`](Self::plaintext_connections).
+    #[deprecated(since = "0.2.1", note = "renamed to `plaintext_connections`")]
+    pub fn connections_in_the_clear(&self) -> usize {
+        self.plaintext_connections()
+    }
+
+    /// Like [`introduction`](super::introduction), with these settings.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`introduction`](super::introduction).
     pub async fn introduction(&self, address: &str, timeout: Duration) -> io::Result<Introduction> {
         self.who_is_at(address, timeout).await.map(|answer| answer.introduction)
     }
 
-    /// As [`who_is_at`](super::who_is_at), reached in this way.
+    /// Like [`who_is_at`](super::who_is_at), with these settings.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`introduction`](super::introduction).
     pub async fn who_is_at(&self, address: &str, limit: Duration) -> io::Result<Answer> {
         let ask = |mut stream: Stream| async move { handshake::ask(&mut stream).await };
         match timeout(limit, self.reach(address, ask)).await {
@@ -86,7 +92,7 @@ impl Security {
         }
     }
 
-    /// Connects to a node and begins to talk; in the clear if it does not come to that with TLS and need not.
+    /// Connects to a node and runs `begin`. Falls back to plaintext if TLS fails and is not required.
     pub(super) async fn reach<T, B>(
         &self,
         address: &str,
@@ -106,18 +112,20 @@ impl Security {
         match begun {
             Err(HandshakeError::Io(error)) if !tls.is_required() => {
                 let why = error.to_string();
-                self.warnings
-                    .warn_once(&why, &format!("{address} is not reached with TLS, trying without: {why}"));
+                self.warnings.warn_once(
+                    &why,
+                    &format!("{address} is unreachable with TLS, falling back to plaintext: {why}"),
+                );
                 begin(connect(address).await?.into()).await
             }
             Err(HandshakeError::Io(error)) => {
-                Err(io::Error::new(error.kind(), format!("no connection with TLS: {error}")).into())
+                Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}")).into())
             }
             begun => begun,
         }
     }
 
-    /// Lets somebody in who has called, as far as the connection goes.
+    /// Applies the TLS policy to an incoming peer connection.
     pub(super) async fn admit(
         &self,
         socket: TcpStream,
@@ -132,7 +140,7 @@ impl Security {
             let stream = tls
                 .accept(socket)
                 .await
-                .map_err(|error| HandshakeError::Refused(format!("no connection with TLS: {error}")))?;
+                .map_err(|error| HandshakeError::Refused(format!("TLS handshake failed: {error}")))?;
             let objection = tls.check_is_node(&stream, clients).err();
             (stream, objection)
         } else {
@@ -148,11 +156,11 @@ impl Security {
         }
     }
 
-    /// Counts a connection if it is in the clear.
-    pub(super) fn note(&self, stream: &Stream) -> Option<InTheClear> {
+    /// Counts `stream` if it is plaintext.
+    pub(super) fn note(&self, stream: &Stream) -> Option<PlaintextGuard> {
         (!stream.is_encrypted()).then(|| {
-            self.in_the_clear.fetch_add(1, Relaxed);
-            InTheClear(Arc::clone(&self.in_the_clear))
+            self.plaintext.fetch_add(1, Relaxed);
+            PlaintextGuard(Arc::clone(&self.plaintext))
         })
     }
 }

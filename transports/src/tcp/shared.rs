@@ -1,4 +1,4 @@
-//! What all tasks of a transport share.
+//! State shared by all tasks of a transport.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,34 +26,34 @@ use tracing::warn;
 use super::{
     Security, TcpConfig,
     handshake::RunId,
-    identity::WhoIsWho,
+    identity::Identities,
     locked,
     queue::{LaneQueue, Written},
 };
 use crate::client::Server;
 
-/// A peer, once known, is remembered for ever, without an address when it is none any more: so there is one task per
-/// peer at any time, and its events come in order.
+/// A removed peer keeps its state and only loses its address. Each peer therefore has exactly one task, which
+/// keeps its events in order.
 #[derive(Debug)]
 pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) counters: Counters,
-    /// The peer has connected to us, so it is worth while to dial now.
+    /// The peer has connected to this node, so dialing it is likely to succeed.
     pub(super) has_called: Notify,
     lanes: [LaneQueue; 2],
     address: watch::Sender<Option<String>>,
     reached: Mutex<Reached>,
-    /// The run of the peer that was found at the address when it called.
+    /// The run id that the last callback to the peer's address returned.
     found: Mutex<Option<RunId>>,
     has_task: AtomicBool,
 }
 
-/// Whom this node is connected to when it talks to a peer.
+/// The process at the other end of the outgoing connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Reached {
     #[default]
     Nobody,
-    /// This run of the peer; nodes of the first release do not tell which.
+    /// The run id is `None` for release 0.1.0.
     Run(Option<RunId>),
 }
 
@@ -85,7 +85,7 @@ impl PeerState {
         self.address.borrow().clone()
     }
 
-    /// Where to dial from now on.
+    /// Watches the peer's address.
     pub(super) fn addresses(&self) -> watch::Receiver<Option<String>> {
         self.address.subscribe()
     }
@@ -97,12 +97,12 @@ impl PeerState {
     pub(super) fn set_reached(&self, reached: Reached) {
         *locked(&self.reached) = reached;
         if reached != Reached::Nobody {
-            // What was found before may be another one.
+            // The last callback may have reached an earlier process.
             self.set_found(None);
         }
     }
 
-    /// Whether this run is known to be the peer.
+    /// Whether `run` is already verified as this peer.
     pub(super) fn is(&self, run: Option<RunId>) -> bool {
         self.reached() == Reached::Run(run) || (run.is_some() && *locked(&self.found) == run)
     }
@@ -160,7 +160,7 @@ enum Tasks {
     Closed,
 }
 
-/// The newest inbound connection of each peer and lane: its number, and what ends it when dropped.
+/// The newest incoming connection per peer and lane: its id, and a sender that closes it when dropped.
 type Inbound = BTreeMap<(NodeId, Lane), (u64, oneshot::Sender<()>)>;
 
 #[derive(Debug)]
@@ -172,7 +172,7 @@ pub(super) struct Shared {
     pub(super) totals: Counters,
     pub(super) warnings: Warnings,
     pub(super) running: AtomicBool,
-    pub(super) who: WhoIsWho,
+    pub(super) who: Identities,
     peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     tasks: Mutex<Tasks>,
     inbox: Mutex<Option<Inbox>>,
@@ -189,7 +189,7 @@ impl Shared {
             totals: Counters::default(),
             warnings: Warnings::default(),
             running: AtomicBool::new(false),
-            who: WhoIsWho::new(),
+            who: Identities::new(),
             peers: RwLock::default(),
             tasks: Mutex::new(Tasks::NotStarted(listener)),
             inbox: Mutex::new(None),
@@ -198,7 +198,7 @@ impl Shared {
         }
     }
 
-    /// From now on tasks run, and peers can be talked to. Returns where they call.
+    /// Starts the transport and returns its listener.
     pub(super) fn open(&self, inbox: Inbox) -> Result<tokio::net::TcpListener, TransportError> {
         let mut tasks = locked(&self.tasks);
         let listener = match std::mem::replace(&mut *tasks, Tasks::Closed) {
@@ -219,7 +219,7 @@ impl Shared {
         Ok(listener)
     }
 
-    /// Ends the transport; returns its tasks, to be waited for or dropped.
+    /// Stops the transport. Returns its tasks, to be awaited or dropped.
     pub(super) fn stop(&self) -> Option<JoinSet<()>> {
         self.running.store(false, Ordering::Release);
         for peer in self.all_peers() {
@@ -243,12 +243,12 @@ impl Shared {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         let (queue, idle) = self.put(&peers, to, message)?;
         if idle {
-            queue.tell();
+            queue.wake();
         }
         Ok(())
     }
 
-    /// Writes here and now what the sockets take; the rest is left to the connections' tasks.
+    /// Writes what the sockets accept immediately, and leaves the rest to the connection tasks.
     pub(super) fn send_all(&self, frames: &[(NodeId, Outgoing)]) -> Vec<(usize, SendError)> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         let mut refused = Vec::new();
@@ -272,13 +272,13 @@ impl Shared {
             match peer.queue(lane).write() {
                 Ok(Written::Some(bytes)) => self.count_sent(peer, bytes),
                 Ok(Written::Nothing) => return,
-                // The connection's task waits for the socket, or meets the same error and ends the connection.
-                Ok(Written::Blocked) | Err(_) => return peer.queue(lane).tell(),
+                // The connection's task waits for the socket, or hits the same error and disconnects.
+                Ok(Written::Blocked) | Err(_) => return peer.queue(lane).wake(),
             }
         }
     }
 
-    /// Queues a frame; says whether the queue was empty.
+    /// Queues a frame. The flag is true if nothing was waiting before.
     fn put<'a>(
         &self,
         peers: &'a BTreeMap<NodeId, Arc<PeerState>>,
@@ -303,8 +303,8 @@ impl Shared {
         sent
     }
 
-    /// Talks to these nodes from now on, and to no others.
-    pub(super) fn move_peers(&self, wanted: &[Peer]) {
+    /// Replaces the set of peers.
+    pub(super) fn set_peers(&self, wanted: &[Peer]) {
         let own = locked(&self.inbox).as_ref().map(|inbox| inbox.identity.node);
         let wanted = self.who.members(own, wanted);
         let wanted: BTreeMap<NodeId, &str> =
@@ -318,10 +318,10 @@ impl Shared {
                 peer.move_to(wanted.get(&peer.node).copied());
             }
         }
-        self.who.has_news();
+        self.who.request_reverification();
     }
 
-    /// The peers that have no task as yet, and what it needs: whoever asks starts it.
+    /// Returns the peers that have no task yet. The caller must start one for each.
     pub(super) fn peers_without_task(&self) -> Vec<(Arc<PeerState>, Inbox)> {
         let inbox = locked(&self.inbox).clone();
         let Some(inbox) = inbox.filter(|_| self.running.load(Ordering::Acquire)) else {
@@ -336,7 +336,7 @@ impl Shared {
         self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    /// Whom this node may talk to, and where.
+    /// The current peers and their addresses.
     pub(super) fn addresses(&self) -> Vec<(NodeId, String)> {
         let peers = self.all_peers();
         peers.iter().filter_map(|peer| Some((peer.node, peer.address()?))).collect()
@@ -347,7 +347,7 @@ impl Shared {
         peers.values().cloned().collect()
     }
 
-    /// Counts for all, and for the peer if there is one.
+    /// Adds to the total, and to the peer's counter if there is one.
     pub(super) fn count(
         &self,
         peer: Option<&PeerState>,
@@ -364,14 +364,14 @@ impl Shared {
         self.count(Some(peer), |counters| &counters.sent_bytes, bytes as u64);
     }
 
-    /// Counts and logs somebody whose connection ends because of what he sent, or did not send.
-    pub(super) fn refuse_stranger(&self, remote: SocketAddr, why: &str) {
+    /// Counts and logs a rejected connection.
+    pub(super) fn reject_connection(&self, remote: SocketAddr, why: &str) {
         self.totals.refused_strangers.fetch_add(1, Ordering::Relaxed);
-        self.warnings.warn_once(why, &format!("refused a connection of {remote}: {why}"));
+        self.warnings.warn_once(why, &format!("refused a connection from {remote}: {why}"));
     }
 
-    /// Notes an inbound connection and ends the older one of the same peer and lane. The receiver ends when a newer
-    /// one comes.
+    /// Registers an incoming connection and closes the previous one of the same peer and lane. The receiver
+    /// resolves when this one is replaced in turn.
     pub(super) fn register(&self, node: NodeId, lane: Lane) -> (u64, oneshot::Receiver<()>) {
         let id = self.last_inbound.fetch_add(1, Ordering::Relaxed);
         let (end, superseded) = oneshot::channel();
@@ -387,17 +387,17 @@ impl Shared {
     }
 }
 
-/// Warnings that others can provoke: not more than one line a second.
+/// Limits warnings that remote hosts can trigger to one line per second.
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
     last: Mutex<(Option<Instant>, u64)>,
-    /// The last reasons, and when each was given.
+    /// Recent reasons, and when each was logged.
     reasons: Mutex<VecDeque<(String, Instant)>>,
 }
 
 impl Warnings {
     const INTERVAL: Duration = Duration::from_secs(1);
-    /// The same reason is given once in so long: who is refused calls again.
+    /// Refused callers retry, so each reason is logged only once in this interval.
     const SAME_INTERVAL: Duration = Duration::from_mins(1);
     const MAX_REASONS: usize = 16;
 

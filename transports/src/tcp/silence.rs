@@ -1,4 +1,4 @@
-//! Silence ends a connection: both sides give signs of life, and notice when there are none.
+//! Keepalives, and detection of silent connections.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -7,40 +7,37 @@ use std::{
 
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// How many signs of life fit into the time after which silence ends a connection.
-const SIGNS_PER_TIMEOUT: u32 = 4;
+const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 
-/// When a sign of life is due, if silence ends the connection after so long.
-pub(super) fn signs_of_life(silence_timeout: Duration) -> Interval {
-    let mut tick = interval(silence_timeout / SIGNS_PER_TIMEOUT);
+/// Ticks whenever a keepalive is due.
+pub(super) fn keepalive_interval(silence_timeout: Duration) -> Interval {
+    let mut tick = interval(silence_timeout / KEEPALIVES_PER_TIMEOUT);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tick
 }
 
-/// What the reader of a connection tells the one who watches for silence.
+/// Activity that a connection's reader reports to its idle timer.
 #[derive(Debug, Default)]
-pub(super) struct Listening {
+pub(super) struct Activity {
     heard: AtomicBool,
-    /// Nothing is read: silence means nothing.
+    /// The reader is blocked by backpressure, so silence does not count.
     paused: AtomicBool,
 }
 
-impl Listening {
-    /// Something came.
-    pub(super) fn hear(&self) {
+impl Activity {
+    pub(super) fn record(&self) {
         self.heard.store(true, Relaxed);
     }
 
-    /// Whether nothing is read from now on, or again.
     pub(super) fn pause(&self, paused: bool) {
         self.paused.store(paused, Relaxed);
     }
 
-    /// Ends when the other side has been silent for so long.
+    /// Returns once the other side has been silent for `silence_timeout`.
     pub(super) async fn until_silent(&self, silence_timeout: Duration) {
-        let mut tick = signs_of_life(silence_timeout);
+        let mut tick = keepalive_interval(silence_timeout);
         let mut silent_ticks = 0;
-        while silent_ticks <= SIGNS_PER_TIMEOUT {
+        while silent_ticks <= KEEPALIVES_PER_TIMEOUT {
             tick.tick().await;
             let heard = self.heard.swap(false, Relaxed) || self.paused.load(Relaxed);
             silent_ticks = if heard { 0 } else { silent_ticks + 1 };

@@ -1,4 +1,4 @@
-//! A connection's bytes, encrypted on their way or not.
+//! A byte stream over TCP, with optional TLS.
 
 use std::{
     io::{self, IoSlice},
@@ -16,9 +16,9 @@ use crate::tls::Session;
 
 /// A TCP connection, with TLS or without.
 ///
-/// Bytes that are reported as written have been taken by the system, with TLS too. For that, whoever cannot write now must
-/// begin with the same bytes when it tries again: with TLS they are encrypted already. All that write buffers from front to
-/// back do so.
+/// Bytes reported as written have reached the operating system, even with TLS. In return, a write that would
+/// block must be retried with the same leading bytes, because TLS has already encrypted them. Any writer that
+/// sends a buffer from front to back does this.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
@@ -43,7 +43,7 @@ impl Stream {
         self.tls.as_deref().map(|tls| locked(tls).peer_certificates().to_vec()).unwrap_or_default()
     }
 
-    /// The connection below, for its addresses and options.
+    /// The underlying socket, for its addresses and options.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
@@ -53,17 +53,17 @@ impl Stream {
         self.tls.is_some()
     }
 
-    /// Waits until [`try_read`](Self::try_read) is worth while: it has just said `WouldBlock`, and that is over.
+    /// Waits for readiness after [`try_read`](Self::try_read) has returned `WouldBlock`.
     pub async fn readable(&self) -> io::Result<()> {
         self.socket.readable().await
     }
 
-    /// As [`readable`](Self::readable), to write.
+    /// Like [`readable`](Self::readable), for writing.
     pub async fn writable(&self) -> io::Result<()> {
         self.socket.writable().await
     }
 
-    /// Reads what has come, without waiting.
+    /// Reads the available bytes without blocking.
     pub fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &self.tls else {
             return self.socket.try_read(into);
@@ -73,7 +73,7 @@ impl Stream {
         Ok(into.filled().len())
     }
 
-    /// Writes what the system takes, without waiting.
+    /// Writes as much as possible without blocking.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.tls {
             None => self.socket.try_write(bytes),
@@ -81,7 +81,7 @@ impl Stream {
         }
     }
 
-    /// As [`try_write`](Self::try_write), several pieces at once.
+    /// Like [`try_write`](Self::try_write), for several slices.
     pub fn try_write_vectored(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match &self.tls {
             None => self.socket.try_write_vectored(parts),
@@ -116,7 +116,6 @@ impl AsyncRead for Stream {
     }
 }
 
-/// Writes as soon as the system takes something.
 fn poll_write(
     tls: &mut Mutex<Session>,
     socket: &TcpStream,
@@ -160,7 +159,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // What is written is with the system.
+        // Written bytes have already reached the operating system.
         Poll::Ready(Ok(()))
     }
 

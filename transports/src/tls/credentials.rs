@@ -1,4 +1,4 @@
-//! A certificate with its key, and the authorities that are trusted.
+//! A certificate, its private key, and the trusted CAs.
 
 use std::{
     fmt, io,
@@ -19,17 +19,16 @@ use tokio::net::TcpStream;
 use super::{expiry::expiry, session::Session};
 use crate::tcp::Stream;
 
-/// Where credentials are: files in PEM. Who serves needs a certificate, who connects needs authorities, and who wants to know
-/// who is at the other end needs both.
+/// The paths of PEM files. A server needs a certificate, a client needs CAs, and mutual TLS needs both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CredentialFiles {
-    /// The certificate, with those between it and its authority, and the private key.
+    /// The certificate, including intermediate certificates, and its private key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The authorities whose certificates are accepted from others.
+    /// The CAs that are trusted to sign the other side's certificate.
     pub authorities: Option<PathBuf>,
 }
 
-/// Why credentials cannot be used; the text says what to do.
+/// Why credentials cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError(pub(super) String);
 
@@ -50,21 +49,20 @@ impl From<TlsError> for io::Error {
 /// Who may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
-    /// Anybody.
+    /// Anyone; no client certificate is requested.
     All,
-    /// Who shows a certificate from one of the authorities.
+    /// Only callers with a certificate from a trusted CA.
     Certified,
 }
 
-/// A certificate with its key, and the authorities that are trusted. Clones are the same credentials, and are
-/// [exchanged](Self::reload) together.
+/// A certificate, its private key, and the trusted CAs. A [reload](Self::reload) applies to all clones.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     files: Arc<CredentialFiles>,
     current: Arc<RwLock<Arc<Loaded>>>,
 }
 
-/// What was in the files, ready for use.
+/// The parsed contents of the files.
 #[derive(Debug)]
 struct Loaded {
     contents: Vec<Vec<u8>>,
@@ -81,17 +79,17 @@ impl Credentials {
     ///
     /// # Errors
     ///
-    /// One cannot be read or holds something else, or the key is not the certificate's.
+    /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(files: CredentialFiles) -> Result<Self, TlsError> {
         let loaded = Loaded::new(&files, read(&files)?)?;
         Ok(Self { files: Arc::new(files), current: Arc::new(RwLock::new(Arc::new(loaded))) })
     }
 
-    /// Reads the files again; whether there was something new in them. Connections that exist stay as they are.
+    /// Reads the files again and returns whether they changed. Existing connections are unaffected.
     ///
     /// # Errors
     ///
-    /// As [`load`](Self::load); then the credentials stay the old ones.
+    /// See [`load`](Self::load). After an error, the previous credentials stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let contents = read(&self.files)?;
         if contents == self.current().contents {
@@ -102,32 +100,35 @@ impl Credentials {
         Ok(true)
     }
 
-    /// When the certificate expires, or one of those between it and its authority.
+    /// The earliest expiry time of the certificate and its intermediate certificates.
     pub fn expiry(&self) -> Option<SystemTime> {
         self.current().expiry
     }
 
-    /// Speaks TLS with somebody who has connected.
+    /// Performs the server side of the TLS handshake.
     ///
     /// # Errors
     ///
-    /// The connection breaks, or the other side speaks no TLS or shows no certificate that is wanted.
+    /// The connection breaks, or the caller does not use TLS or lacks a required certificate.
     pub async fn accept(&self, socket: TcpStream, callers: Callers) -> io::Result<Stream> {
         let config = self.current().serves(callers).cloned();
-        let config = config.ok_or_else(|| TlsError("a certificate is missing to serve with TLS".into()))?;
+        let config = config.ok_or_else(|| {
+            TlsError("accepting TLS requires a certificate, and CAs to verify callers".into())
+        })?;
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
         let session = Session::begin(connection, &socket).await?;
         Ok(Stream::with_tls(socket, session))
     }
 
-    /// Speaks TLS with `host`, a name or an address, which the other side's certificate must be for.
+    /// Performs the client side of the TLS handshake. The server's certificate must be valid for `host`, a
+    /// DNS name or IP address.
     ///
     /// # Errors
     ///
-    /// The connection breaks, or the other side speaks no TLS or has no such certificate.
+    /// The connection breaks, or the server does not use TLS or has no valid certificate.
     pub async fn connect(&self, socket: TcpStream, host: &str) -> io::Result<Stream> {
         let config = self.current().connect.clone();
-        let config = config.ok_or_else(|| TlsError("no authorities are given to trust".into()))?;
+        let config = config.ok_or_else(|| TlsError("connecting with TLS requires trusted CAs".into()))?;
         let connection = ClientConnection::new(config, server_name(host)?).map_err(io::Error::other)?;
         let session = Session::begin(connection, &socket).await?;
         Ok(Stream::with_tls(socket, session))
@@ -137,7 +138,7 @@ impl Credentials {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whether there is all that is needed to [`accept`](Self::accept) them.
+    /// Whether these credentials suffice to [`accept`](Self::accept) `callers`.
     pub fn can_accept(&self, callers: Callers) -> bool {
         self.current().serves(callers).is_some()
     }
@@ -167,11 +168,11 @@ pub(super) fn is_valid_for(chain: &[CertificateDer<'_>], host: &str) -> bool {
     verify_server_name(&certificate, &name).is_ok()
 }
 
-/// A name or an address as certificates have them.
+/// Parses a DNS name or an IP address, with or without brackets.
 pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(bare.to_owned())
-        .map_err(|_| TlsError(format!("'{host}' is no name that a certificate can have")))
+        .map_err(|_| TlsError(format!("'{host}' is not a valid DNS name or IP address")))
 }
 
 /// The contents of the files, in a fixed order.
@@ -208,10 +209,10 @@ impl Loaded {
         let unusable = |error: rustls::Error| {
             let (path, key) = files.certificate.clone().unwrap_or_default();
             let why = match error {
-                rustls::Error::InconsistentKeys(_) => "the key is not the certificate's".to_owned(),
+                rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".to_owned(),
                 other => other.to_string(),
             };
-            TlsError(format!("{} and {} do not serve: {why}", path.display(), key.display()))
+            TlsError(format!("{} and {} are unusable: {why}", path.display(), key.display()))
         };
         let verifier = roots.as_ref().map(|roots| {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider)).build()
@@ -257,14 +258,14 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(TlsError(format!("{} holds no certificate in PEM", path.display()))),
+        Ok(_) => Err(TlsError(format!("{} contains no PEM certificate", path.display()))),
         Err(error) => Err(TlsError(format!("{} is damaged: {error}", path.display()))),
     }
 }
 
 fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(text)
-        .map_err(|_| TlsError(format!("{} holds no private key in PEM without a passphrase", path.display())))
+        .map_err(|_| TlsError(format!("{} contains no private key in unencrypted PEM", path.display())))
 }
 
 fn roots(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Arc<RootCertStore>, TlsError> {
@@ -272,7 +273,7 @@ fn roots(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Arc<
     let (_, ignored) = roots.add_parsable_certificates(certificates);
     if roots.is_empty() {
         return Err(TlsError(format!(
-            "{} holds no authority's certificate, but {ignored} others",
+            "{} contains no usable CA certificate ({ignored} ignored)",
             path.display()
         )));
     }

@@ -1,4 +1,4 @@
-//! Until when a certificate is valid: rustls checks that of others, and tells nothing of one's own.
+//! Reads a certificate's expiry time. rustls checks the other side's, but does not expose our own.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,7 +7,7 @@ const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// Until when a certificate in DER is valid; `None` if it is none.
+/// The `notAfter` time of a DER certificate, or `None` if it is malformed.
 pub(super) fn expiry(certificate: &[u8]) -> Option<SystemTime> {
     let mut certificate = Der(certificate).take(SEQUENCE)?;
     let mut fields = certificate.take(SEQUENCE)?;
@@ -41,23 +41,23 @@ fn number(digits: &str) -> Option<u64> {
     digits.bytes().all(|digit| digit.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
-/// `None` before 1970, and for what is no date.
+/// Returns `None` for invalid dates and dates before 1970.
 fn days_since_1970(year: u64, month: u64, day: u64) -> Option<u64> {
     if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
-    // Years that begin in March end with the leap day.
+    // Start the year in March, so that the leap day comes last.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-    // From the first of March of year 0 until 1970.
+    // Days from 0000-03-01 to 1970-01-01.
     days.checked_sub(719_468)
 }
 
-/// Values in DER, one behind the other.
+/// A sequence of DER values.
 struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {
-    /// Kind and content of the next value.
+    /// The tag and content of the next value.
     fn next(&mut self) -> Option<(u8, &'a [u8])> {
         let (&[kind, length], mut rest) = self.0.split_first_chunk()?;
         let mut length = usize::from(length);
@@ -74,7 +74,7 @@ impl<'a> Der<'a> {
         Some((kind, content))
     }
 
-    /// What is in the next value, which must be of this kind.
+    /// The content of the next value, which must have the `expected` tag.
     fn take(&mut self, expected: u8) -> Option<Self> {
         self.next().filter(|(kind, _)| *kind == expected).map(|(_, content)| Self(content))
     }

@@ -1,7 +1,8 @@
-//! TLS for TCP connections, by rustls: between the [nodes](crate::tcp::Security), and for whatever else a program serves.
+//! TLS for TCP connections, using rustls: between [nodes](crate::tcp::Security), for
+//! [clients](crate::client), and for a program's other listeners.
 //!
-//! [`Credentials`] are read from PEM files, and read again while they are in use: connections that are made from then on
-//! have the new ones.
+//! [`Credentials`] are loaded from PEM files and can be reloaded while in use. A reload affects only new
+//! connections.
 
 mod credentials;
 mod expiry;

@@ -1,4 +1,4 @@
-//! One connection's TLS, as a layer between bytes: it never waits, and whoever has the socket decides when to try again.
+//! Non-blocking TLS for one connection. The owner of the socket decides when to retry.
 
 use std::{
     io::{self, BufRead as _, IoSlice, Write},
@@ -18,14 +18,14 @@ const READ_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct Session {
     connection: Connection,
-    /// Has come, and is not decrypted yet.
+    /// Received but not yet decrypted.
     received: BytesMut,
-    /// So many of the bytes that [`write`](Self::write) was given last are encrypted, and not all with the system yet.
+    /// How many bytes of the last [`write`](Self::write) are encrypted but not yet fully sent.
     unreported: usize,
 }
 
 impl Session {
-    /// Agrees with the other side on keys, and checks its certificate.
+    /// Performs the TLS handshake.
     pub(super) async fn begin(connection: impl Into<Connection>, socket: &TcpStream) -> io::Result<Self> {
         let mut session = Self { connection: connection.into(), received: BytesMut::new(), unreported: 0 };
         loop {
@@ -51,7 +51,8 @@ impl Session {
         self.connection.peer_certificates().unwrap_or_default()
     }
 
-    /// Reads what has come; nothing at the end. `WouldBlock` only when the socket has said so.
+    /// Reads the available plaintext; reads nothing at end of stream. Returns `WouldBlock` only if the socket
+    /// did.
     pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut ReadBuf<'_>) -> io::Result<()> {
         let before = into.filled().len();
         loop {
@@ -63,7 +64,7 @@ impl Session {
                     reader.consume(taken);
                 }
                 Ok(_) => return Ok(()),
-                // The protocols above know where a message ends, so that the end of the connection needs no notice.
+                // Higher protocols frame their messages and detect truncation, so `close_notify` is optional.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if into.filled().len() > before => return Ok(()),
@@ -72,8 +73,8 @@ impl Session {
         }
     }
 
-    /// Encrypts and writes some bytes, and says how many the system has taken. After `WouldBlock` this must be called with
-    /// the same bytes at the beginning: they are encrypted already.
+    /// Encrypts and writes, and returns how many bytes were fully sent. After `WouldBlock`, retry with the
+    /// same leading bytes, which are already encrypted.
     pub(crate) fn write(&mut self, socket: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.unreported == 0 {
             self.flush(socket)?;
@@ -83,19 +84,19 @@ impl Session {
         Ok(take(&mut self.unreported))
     }
 
-    /// Tells the other side that nothing more comes, if the socket takes that now.
+    /// Sends `close_notify` if that is possible without blocking.
     pub(crate) fn end(&mut self, socket: &TcpStream) {
         self.connection.send_close_notify();
         let _ = self.flush(socket);
     }
 
-    /// Reads and decrypts something; 0 at the end.
+    /// Reads and decrypts some bytes. Returns 0 at end of stream.
     fn receive(&mut self, socket: &TcpStream) -> io::Result<usize> {
         if self.received.is_empty() {
             self.received.reserve(READ_BYTES);
             let read = socket.try_read_buf(&mut self.received);
             if !matches!(read, Ok(1..)) {
-                // Connections that have nothing to do need no buffer.
+                // Idle connections hold no buffer.
                 self.received = BytesMut::new();
             }
             read?;
@@ -103,14 +104,14 @@ impl Session {
         let taken = self.connection.read_tls(&mut self.received.as_ref())?;
         self.received.advance(taken);
         let processed = self.connection.process_new_packets();
-        // Why this side breaks off, or an answer that TLS itself gives. What does not go now goes with the next bytes.
+        // Send any alert or TLS-level reply. If the socket would block, it goes out with the next write.
         match self.flush(socket) {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock && processed.is_ok() => {
                 return Err(error);
             }
             _ => {}
         }
-        processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, in_plain_words(&error)))?;
+        processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, describe(&error)))?;
         Ok(taken)
     }
 
@@ -122,7 +123,7 @@ impl Session {
     }
 }
 
-/// Takes what the socket takes.
+/// Adapts a non-blocking socket to `Write`.
 struct Outgoing<'a>(&'a TcpStream);
 
 impl Write for Outgoing<'_> {
@@ -139,23 +140,23 @@ impl Write for Outgoing<'_> {
     }
 }
 
-/// Why there is no TLS, for people who have to mend it.
-fn in_plain_words(error: &Error) -> String {
+/// Describes a TLS error for operators.
+fn describe(error: &Error) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not speak TLS".into()
         }
-        Error::NoCertificatesPresented => "the other side shows no certificate".into(),
+        Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "the other side's certificate is from no authority that this side trusts".into()
+            "the other side's certificate is not signed by a trusted CA".into()
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the other side wants a certificate, and this side has shown none".into()
+            "the other side requires a certificate, but none was presented".into()
         }
         Error::AlertReceived(AlertDescription::UnknownCA) => {
-            "the other side does not trust the authority that this side's certificate is from".into()
+            "the other side does not trust the CA that signed this side's certificate".into()
         }
-        Error::AlertReceived(alert) => format!("the other side breaks off: {alert:?}"),
+        Error::AlertReceived(alert) => format!("the other side sent a TLS alert: {alert:?}"),
         other => other.to_string(),
     }
 }

@@ -66,7 +66,7 @@ mod tls {
 
     use super::*;
 
-    /// One certificate for all nodes, which is its own authority.
+    /// One self-signed certificate for all nodes.
     fn security() -> Security {
         let rcgen::CertifiedKey { cert, signing_key } =
             rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
@@ -92,7 +92,7 @@ mod tls {
             (transport, address)
         };
         conformance(tls).await.unwrap();
-        assert_eq!(security.connections_in_the_clear(), 0);
+        assert_eq!(security.plaintext_connections(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,7 +106,7 @@ mod tls {
     }
 }
 
-/// What can be wrong with a transport.
+/// The faults that can be planted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     SwapsFrames,
@@ -126,7 +126,7 @@ enum Fault {
     SwallowsRefusalsOfBursts,
 }
 
-/// A transport that is right but for one fault.
+/// A transport that is correct except for one fault.
 struct Faulty {
     inner: InProcess,
     fault: Fault,
@@ -286,7 +286,7 @@ impl Transport for Faulty {
     }
 }
 
-/// A frame as the suite sends them.
+/// A frame in the suite's format.
 fn late(number: u64) -> Frames {
     let message = paxos::core::Message::Forward {
         ballot: paxos::Ballot::ZERO,
@@ -307,7 +307,7 @@ fn late(number: u64) -> Frames {
 /// Runs the suite on a transport with a fault and returns the scenario that noticed it.
 async fn noticed_by(fault: Fault) -> &'static str {
     let network = Network::new();
-    // Small, so that the faults that wait for something in vain end soon.
+    // Short, so that faults that cause a timeout end quickly.
     network.set_queue_bytes(2 << 20);
     let violation = conformance_within(Duration::from_secs(3), |node, _| {
         (Faulty::new(network.transport(node), fault), String::new())

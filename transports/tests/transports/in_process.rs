@@ -1,4 +1,4 @@
-//! What the in-process network can do to its nodes.
+//! Fault injection in the in-process network.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,7 +49,7 @@ impl Node {
         self.transport.send(NodeId(to), &Outgoing::encode(&envelope).unwrap())
     }
 
-    /// Everything that has been delivered by now, frames as their tokens.
+    /// Everything delivered so far, with each frame represented by its token.
     async fn events(&mut self) -> Vec<Event> {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let mut events = Vec::new();
@@ -118,7 +118,7 @@ async fn a_one_way_cut_is_silent_and_one_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolation_and_partitions_separate_whom_they_say() {
+async fn isolation_and_partitions_separate_exactly_the_named_nodes() {
     let network = Network::new();
     let [mut one, mut two, mut three] = three(&network).await;
     network.isolate(NodeId(3));
@@ -132,7 +132,7 @@ async fn isolation_and_partitions_separate_whom_they_say() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_under_way_are_lost_when_the_connection_breaks() {
+async fn frames_in_flight_are_lost_when_the_connection_breaks() {
     let network = Network::new();
     let [one, mut two, _three] = three(&network).await;
     network.set_faults(Faults {
@@ -166,7 +166,7 @@ async fn delays_follow_the_paused_clock_and_keep_the_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_and_repetition_follow_from_the_seed() {
+async fn loss_and_duplication_are_determined_by_the_seed() {
     let mut outcomes = Vec::new();
     for seed in [1, 1, 2] {
         let network = Network::with_seed(seed);

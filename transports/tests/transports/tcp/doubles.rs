@@ -1,15 +1,15 @@
-//! Processes that run on copies of one disk: the members hear the one that answers where they look for the node.
+//! Duplicate nodes: members accept only the process at the node's address in the membership.
 
 use super::*;
 
 impl Node {
-    /// Tells the node where all members are, itself among them.
+    /// Gives the node the addresses of all members, including its own.
     fn joins(&self, members: &[(u64, &str)]) {
         let peer = |(node, address): &(u64, &str)| Peer { node: NodeId(*node), address: (*address).into() };
         self.tcp.set_peers(&members.iter().map(peer).collect::<Vec<Peer>>());
     }
 
-    /// The nodes of which it knows that there are two.
+    /// The nodes that it reports as duplicated.
     fn doubles(&self) -> Vec<u64> {
         self.tcp.doubles().iter().map(|double| double.node.0).collect()
     }
@@ -20,7 +20,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        timeout(PATIENCE, noticed).await.expect("the double is noticed");
+        timeout(TIMEOUT, noticed).await.expect("the double is noticed");
     }
 }
 
@@ -29,7 +29,7 @@ async fn start(id: u64, listen: &str) -> Node {
 }
 
 #[tokio::test]
-async fn a_copy_is_refused_and_falls_silent_while_the_original_goes_on() {
+async fn a_copy_is_refused_and_stops_sending_while_the_original_continues() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let copy = start(2, "127.0.0.1:0").await;
     let (first, second) = (one.address(), two.address());
@@ -45,7 +45,7 @@ async fn a_copy_is_refused_and_falls_silent_while_the_original_goes_on() {
 }
 
 #[tokio::test]
-async fn a_copy_that_does_not_know_its_place_is_refused_by_the_members() {
+async fn a_copy_that_does_not_know_its_own_address_is_refused_by_the_members() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let copy = start(2, "127.0.0.1:0").await;
     copy.knows(1, one.address());
@@ -57,7 +57,7 @@ async fn a_copy_that_does_not_know_its_place_is_refused_by_the_members() {
 }
 
 #[tokio::test]
-async fn nobody_takes_the_place_of_a_node_that_is_only_down() {
+async fn a_copy_cannot_replace_a_node_that_is_down() {
     let mut one = start(1, "127.0.0.1:0").await;
     let original = start(2, "127.0.0.1:0").await;
     let (first, second) = (one.address(), original.address());
@@ -80,7 +80,7 @@ async fn nobody_takes_the_place_of_a_node_that_is_only_down() {
 }
 
 #[tokio::test]
-async fn a_node_whose_members_know_that_it_has_moved_is_heard_by_one_that_does_not() {
+async fn a_node_that_has_moved_is_accepted_by_a_peer_with_its_old_address() {
     let mut one = start(1, "127.0.0.1:0").await;
     let nobody = free_address().await;
     let moved = start(2, "127.0.0.1:0").await;
@@ -93,18 +93,18 @@ async fn a_node_whose_members_know_that_it_has_moved_is_heard_by_one_that_does_n
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(PATIENCE, sent).await.unwrap();
+    timeout(TIMEOUT, sent).await.unwrap();
     assert_eq!(one.next().await, Incoming::Frames(news.to_frames()));
 }
 
-/// Where nobody listens.
+/// An address without a listener.
 async fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
 }
 
 #[tokio::test]
-async fn a_caller_of_the_first_release_is_no_node_that_has_been_upgraded() {
+async fn a_caller_of_the_first_release_is_not_mistaken_for_an_upgraded_node() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let mut copy = TcpStream::connect(one.tcp.local_addr()).await.unwrap();
     copy.write_all(&hello(wire::VERSION, 0, CLUSTER, 2, 1)).await.unwrap();
@@ -115,9 +115,9 @@ async fn a_caller_of_the_first_release_is_no_node_that_has_been_upgraded() {
 }
 
 #[tokio::test]
-async fn two_addresses_of_one_process_are_told_from_those_of_two() {
+async fn run_ids_show_whether_two_addresses_lead_to_one_process() {
     let (one, other) = (start(1, "127.0.0.1:0").await, start(1, "127.0.0.1:0").await);
-    let run = async |address: String| tcp::who_is_at(&address, PATIENCE).await.unwrap().run;
+    let run = async |address: String| tcp::who_is_at(&address, TIMEOUT).await.unwrap().run;
     let port = one.tcp.local_addr().port();
     let found = run(one.address()).await;
     assert!(found.is_some());

@@ -1,4 +1,4 @@
-//! What TCP adds to the conformance suite: strangers, damage, vanished peers, bounds.
+//! TCP beyond the conformance suite: invalid callers, corruption, vanished peers and limits.
 
 mod client;
 mod doubles;
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 const CLUSTER: ClusterId = ClusterId(7);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Probe {
     events: mpsc::UnboundedSender<Incoming>,
@@ -80,10 +80,10 @@ impl Node {
     }
 
     async fn next(&mut self) -> Incoming {
-        timeout(PATIENCE, self.events.recv()).await.expect("something happens").expect("the transport lives")
+        timeout(TIMEOUT, self.events.recv()).await.expect("something happens").expect("the transport lives")
     }
 
-    /// Waits until as many strangers have been refused, and no more.
+    /// Waits until exactly `count` connections have been refused.
     async fn has_refused(&self, count: u64) {
         self.has_refused_at_least(count).await;
         assert_eq!(self.tcp.counters(None).refused_strangers, count);
@@ -95,7 +95,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        timeout(PATIENCE, refused).await.expect("the stranger is refused");
+        timeout(TIMEOUT, refused).await.expect("the stranger is refused");
     }
 }
 
@@ -130,7 +130,7 @@ fn frame(from: u64, cluster: ClusterId, number: u64, bytes: usize) -> Outgoing {
     Outgoing::encode(&envelope).unwrap()
 }
 
-/// The two nodes still talk, over the connections that they had, and have heard of nothing else.
+/// Asserts that the nodes still communicate over their original connections and saw no other events.
 async fn undisturbed(one: &mut Node, two: &mut Node) {
     static NUMBER: Mutex<u64> = Mutex::new(0);
     let number = {
@@ -147,7 +147,7 @@ async fn undisturbed(one: &mut Node, two: &mut Node) {
     }
 }
 
-/// The first words of a caller, as the format says.
+/// A caller's hello, encoded by hand from the documented format.
 fn hello(version: u8, lane: u8, cluster: ClusterId, from: u64, to: u64) -> Vec<u8> {
     let mut hello = b"PxHi".to_vec();
     hello.extend_from_slice(&[version, version, lane, 0]);
@@ -160,8 +160,8 @@ fn hello(version: u8, lane: u8, cluster: ClusterId, from: u64, to: u64) -> Vec<u
 /// Reads until the other side closes.
 async fn everything_from(stream: &mut TcpStream) -> Vec<u8> {
     let mut answer = Vec::new();
-    // A connection that is reset has been closed, too.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("the connection is closed");
+    // A reset also counts as closed.
+    let _ = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("the connection is closed");
     answer
 }
 
@@ -176,26 +176,26 @@ async fn caller(to: &Node) -> TcpStream {
 }
 
 #[tokio::test]
-async fn strangers_are_told_why_counted_and_disturb_nobody() {
+async fn invalid_callers_are_refused_with_a_reason_and_do_not_affect_peers() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let strangers = [
-        (b"hello, who are you?\n".to_vec(), "is no node"),
-        (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_vec(), "is no node"),
-        (vec![0xff; 100], "is no node"),
+        (b"hello, who are you?\n".to_vec(), "is not a node"),
+        (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_vec(), "is not a node"),
+        (vec![0xff; 100], "is not a node"),
         (
             hello(wire::VERSION, 0, ClusterId(8), 9, 2),
             "cluster 0000000000000008, this node to cluster 0000000000000007",
         ),
         (hello(wire::VERSION + 1, 0, CLUSTER, 9, 2), "protocol versions 3 to 3, this node 2"),
-        (hello(wire::VERSION, 0, CLUSTER, 9, 3), "looks for node 3, this is node 2"),
-        (hello(wire::VERSION, 0, CLUSTER, 2, 2), "says that it is node 2"),
+        (hello(wire::VERSION, 0, CLUSTER, 9, 3), "expects node 3, but this is node 2"),
+        (hello(wire::VERSION, 0, CLUSTER, 2, 2), "claims to be node 2"),
         (hello(wire::VERSION, 9, CLUSTER, 9, 2), "wants lane 9"),
     ];
     for (count, (words, expected)) in strangers.into_iter().enumerate() {
         let mut stranger = TcpStream::connect(two.tcp.local_addr()).await.unwrap();
         stranger.write_all(&words).await.unwrap();
         let answer = everything_from(&mut stranger).await;
-        // What a stranger has sent beyond the first words may reset the connection before the answer arrives.
+        // Unread bytes after the hello may reset the connection before the refusal arrives.
         if words.starts_with(b"PxHi") {
             let answer = String::from_utf8_lossy(&answer);
             assert!(answer.starts_with("PxNo") && answer.contains(expected), "{answer}");
@@ -206,7 +206,7 @@ async fn strangers_are_told_why_counted_and_disturb_nobody() {
 }
 
 #[tokio::test]
-async fn garbage_damage_and_foreign_names_end_the_connection_that_brings_them_and_no_other() {
+async fn invalid_frames_close_only_their_own_connection() {
     let (mut one, mut two) = two_nodes(|config| config.max_frame_bytes = 1 << 20).await;
     let mut damaged = frame(9, CLUSTER, 1, 100).to_bytes().to_vec();
     *damaged.last_mut().unwrap() ^= 1;
@@ -233,9 +233,9 @@ async fn garbage_damage_and_foreign_names_end_the_connection_that_brings_them_an
 }
 
 #[tokio::test]
-async fn anybody_may_ask_who_listens() {
+async fn anyone_can_request_the_introduction() {
     let (mut one, mut two) = two_nodes(|config| config.introduction = "groups=3".into()).await;
-    let told = tcp::introduction(&two.address(), PATIENCE).await.unwrap();
+    let told = tcp::introduction(&two.address(), TIMEOUT).await.unwrap();
     let expected = tcp::Introduction { cluster: CLUSTER, node: NodeId(2), text: "groups=3".into() };
     assert_eq!(told, expected);
     two.has_refused(0).await;
@@ -248,7 +248,7 @@ async fn anybody_may_ask_who_listens() {
 }
 
 #[tokio::test]
-async fn a_caller_that_says_nothing_is_given_up() {
+async fn a_silent_caller_times_out() {
     let (mut one, mut two) = two_nodes(|config| config.handshake_timeout = Duration::from_millis(300)).await;
     let mut silent = TcpStream::connect(two.tcp.local_addr()).await.unwrap();
     silent.write_all(b"PxHi").await.unwrap();
@@ -265,7 +265,7 @@ async fn there_are_no_more_connections_than_allowed() {
     assert_eq!(everything_from(&mut fourth).await, b"");
     two.has_refused(1).await;
     drop(third);
-    // A place is free again, as soon as the end of the third connection was noticed.
+    // A slot is free again once the node notices that the third connection ended.
     let admitted = async {
         loop {
             let mut fifth = TcpStream::connect(two.tcp.local_addr()).await.unwrap();
@@ -276,7 +276,7 @@ async fn there_are_no_more_connections_than_allowed() {
             }
         }
     };
-    timeout(PATIENCE, admitted).await.unwrap();
+    timeout(TIMEOUT, admitted).await.unwrap();
     undisturbed(&mut one, &mut two).await;
 }
 
@@ -309,19 +309,19 @@ async fn a_wrong_address_is_noticed_and_the_right_one_followed() {
 }
 
 #[tokio::test]
-async fn a_peer_that_answers_in_another_name_is_not_believed() {
+async fn a_welcome_with_the_wrong_identity_is_rejected() {
     let mut one = Node::start(1, CLUSTER, |_| {}).await;
     let impostor = TcpListener::bind("127.0.0.1:0").await.unwrap();
     one.knows(2, impostor.local_addr().unwrap().to_string());
     for answer in
         [&b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0"[..], b"HTTP/1.1 400 Bad Request\r\n\r\n"]
     {
-        let (mut stream, _) = timeout(PATIENCE, impostor.accept()).await.unwrap().unwrap();
+        let (mut stream, _) = timeout(TIMEOUT, impostor.accept()).await.unwrap().unwrap();
         stream.write_all(answer).await.unwrap();
         everything_from(&mut stream).await;
     }
     assert!(one.events.is_empty());
-    // The honest answer of node 2, on both lanes, is accepted.
+    // A correct welcome from node 2 is accepted on both lanes.
     let mut streams = Vec::new();
     let accept = async {
         while streams.len() < 2 || one.events.is_empty() {
@@ -335,12 +335,12 @@ async fn a_peer_that_answers_in_another_name_is_not_believed() {
             }
         }
     };
-    timeout(PATIENCE, accept).await.unwrap();
+    timeout(TIMEOUT, accept).await.unwrap();
     assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));
 }
 
 #[tokio::test]
-async fn a_peer_that_ends_without_a_word_is_noticed_without_waiting_for_silence() {
+async fn a_crashed_peer_is_detected_before_the_keepalive_timeout() {
     let (mut one, two) = two_nodes(|config| config.silence_timeout = Duration::from_hours(1)).await;
     // As with kill -9, the system closes the sockets and nothing else happens.
     drop(two);
@@ -358,7 +358,7 @@ async fn a_peer_that_vanishes_while_its_connections_stay_is_noticed_by_its_silen
     one.knows(2, vanishing.local_addr().unwrap().to_string());
     let mut half_open = Vec::new();
     for _ in 0..2 {
-        let (mut stream, _) = timeout(PATIENCE, vanishing.accept()).await.unwrap().unwrap();
+        let (mut stream, _) = timeout(TIMEOUT, vanishing.accept()).await.unwrap().unwrap();
         stream.write_all(b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0").await.unwrap();
         half_open.push(stream);
     }
@@ -372,7 +372,7 @@ async fn a_peer_that_vanishes_while_its_connections_stay_is_noticed_by_its_silen
 }
 
 #[tokio::test]
-async fn idle_or_slow_is_not_silent() {
+async fn idle_and_slow_connections_stay_open() {
     let (mut one, mut two) = two_nodes(|config| config.silence_timeout = Duration::from_millis(400)).await;
     two.shut.send_replace(true);
     let stuck = frame(1, CLUSTER, 1, 100);
@@ -385,7 +385,7 @@ async fn idle_or_slow_is_not_silent() {
 }
 
 #[tokio::test]
-async fn a_new_connection_of_a_peer_takes_the_place_of_the_old_one() {
+async fn a_new_connection_from_a_peer_replaces_the_old_one() {
     let one = Node::start(1, CLUSTER, |_| {}).await;
     let mut first = caller(&one).await;
     let _second = caller(&one).await;
@@ -411,7 +411,7 @@ async fn a_frame_larger_than_the_queue_is_carried_alone() {
 }
 
 #[test]
-fn what_cannot_be_listened_on_is_said() {
+fn a_listen_error_names_the_address() {
     let first = Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap();
     let taken = first.local_addr().to_string();
     for address in [taken.as_str(), "127.0.0.1", "no such host:1"] {

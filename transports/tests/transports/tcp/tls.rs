@@ -1,4 +1,4 @@
-//! TLS between nodes: who has no certificate of theirs gets nowhere, and a cluster is changed over while it runs.
+//! TLS between nodes: certificate checks, reloading, and migration of a running cluster.
 
 use std::{fs, path::Path};
 
@@ -22,7 +22,7 @@ pub(crate) fn authority() -> Authority {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// Writes a certificate for these names and what belongs to it.
+/// Writes a certificate for `names`, its key and its CA.
 fn write(to: &Path, authority: &Authority, names: &[&str], change: impl FnOnce(&mut CertificateParams)) {
     let mut params =
         CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
@@ -65,7 +65,7 @@ async fn connected(one: &mut Node, two: &mut Node) {
 }
 
 #[tokio::test]
-async fn frames_of_any_size_pass_and_nothing_is_in_the_clear() {
+async fn frames_of_any_size_pass_without_plaintext_connections() {
     let authority = authority();
     let [first, second] = [required(&authority), required(&authority)];
     let (mut one, mut two) = (start(1, &first).await, start(2, &second).await);
@@ -75,58 +75,58 @@ async fn frames_of_any_size_pass_and_nothing_is_in_the_clear() {
         one.tcp.send(NodeId(2), &sent).unwrap();
         assert_eq!(two.next().await, Incoming::Frames(sent.to_frames()));
     }
-    assert_eq!([first, second].map(|security| security.connections_in_the_clear()), [0, 0]);
+    assert_eq!([first, second].map(|security| security.plaintext_connections()), [0, 0]);
 }
 
 #[tokio::test]
-async fn strangers_learn_nothing_where_tls_is_required() {
+async fn untrusted_callers_get_no_introduction_when_tls_is_required() {
     let (ours, others) = (authority(), authority());
     let security = required(&ours);
     let two = start(2, &security).await;
 
-    let refused = tcp::introduction(&two.address(), PATIENCE).await.unwrap_err();
+    let refused = tcp::introduction(&two.address(), TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("does not speak TLS, which this node requires"), "{refused}");
-    let stranger = required(&others).introduction(&two.address(), PATIENCE).await.unwrap_err();
-    assert!(stranger.to_string().contains("no authority that this side trusts"), "{stranger}");
-    // It trusts ours, but has no certificate from there.
+    let stranger = required(&others).introduction(&two.address(), TIMEOUT).await.unwrap_err();
+    assert!(stranger.to_string().contains("not signed by a trusted CA"), "{stranger}");
+    // This caller trusts our CA, but its certificate is from another.
     let mixed = tempfile::tempdir().unwrap();
     write(mixed.path(), &others, &["127.0.0.1"], |_| {});
     fs::write(mixed.path().join("authority"), ours.pem()).unwrap();
     let mixed = Security::tls(Credentials::load(files(mixed.path())).unwrap(), None, true).unwrap();
-    let refused = mixed.introduction(&two.address(), PATIENCE).await.unwrap_err();
-    assert!(refused.to_string().contains("no connection with TLS"), "{refused}");
+    let refused = mixed.introduction(&two.address(), TIMEOUT).await.unwrap_err();
+    assert!(refused.to_string().contains("TLS handshake failed"), "{refused}");
 
     assert!(two.events.is_empty());
     two.has_refused(3).await;
-    assert_eq!(security.introduction(&two.address(), PATIENCE).await.unwrap().node, NodeId(2));
+    assert_eq!(security.introduction(&two.address(), TIMEOUT).await.unwrap().node, NodeId(2));
 }
 
 #[tokio::test]
-async fn a_certificate_from_the_authority_that_is_no_nodes_is_refused() {
+async fn a_certificate_without_the_node_name_is_refused() {
     let authority = authority();
     let with_name = |names: &[&str]| {
         Security::tls(credentials(&authority, names), Some("node.example".into()), true).unwrap()
     };
     let two = start(2, &with_name(&["node.example"])).await;
     let client = Security::tls(credentials(&authority, &["client"]), Some("node.example".into()), true);
-    let refused = client.unwrap().introduction(&two.address(), PATIENCE).await.unwrap_err();
+    let refused = client.unwrap().introduction(&two.address(), TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("is not for 'node.example'"), "{refused}");
     let other = with_name(&["node.example", "other.example"]);
-    assert_eq!(other.introduction(&two.address(), PATIENCE).await.unwrap().node, NodeId(2));
-    // Who has the name but calls another host is right, who has only the host is not.
-    let by_host = required(&authority).introduction(&two.address(), PATIENCE).await.unwrap_err();
+    assert_eq!(other.introduction(&two.address(), TIMEOUT).await.unwrap().node, NodeId(2));
+    // A caller that expects the shared name succeeds; one that expects the host name fails.
+    let by_host = required(&authority).introduction(&two.address(), TIMEOUT).await.unwrap_err();
     assert!(by_host.to_string().contains("not valid for"), "{by_host}");
 }
 
 #[tokio::test]
-async fn a_cluster_is_changed_over_node_by_node() {
+async fn a_cluster_migrates_to_tls_node_by_node() {
     let authority = authority();
     let preferred = || Security::tls(credentials(&authority, &["127.0.0.1"]), None, false).unwrap();
     let plain = Security::default();
     let (mut one, mut two) = (start(1, &plain).await, start(2, &plain).await);
     connected(&mut one, &mut two).await;
     // Two lanes, two directions, two ends.
-    until(|| plain.connections_in_the_clear() == 8).await;
+    until(|| plain.plaintext_connections() == 8).await;
     drop((one, two));
 
     let steps = [
@@ -142,9 +142,9 @@ async fn a_cluster_is_changed_over_node_by_node() {
         one.tcp.send(NodeId(2), &sent).unwrap();
         assert_eq!(two.next().await, Incoming::Frames(sent.to_frames()));
         if is_encrypted {
-            assert_eq!(second.connections_in_the_clear(), 0);
+            assert_eq!(second.plaintext_connections(), 0);
         } else {
-            until(|| second.connections_in_the_clear() == 4).await;
+            until(|| second.plaintext_connections() == 4).await;
         }
     }
 }
@@ -155,11 +155,11 @@ async fn until(is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(PATIENCE, waited).await.unwrap();
+    timeout(TIMEOUT, waited).await.unwrap();
 }
 
 #[tokio::test]
-async fn credentials_are_exchanged_while_in_use_and_bad_ones_are_not_taken() {
+async fn credentials_reload_while_in_use_and_invalid_files_are_rejected() {
     let (old, new) = (authority(), authority());
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path();
@@ -168,14 +168,16 @@ async fn credentials_are_exchanged_while_in_use_and_bad_ones_are_not_taken() {
     let expiry = served.expiry();
     let two = start(2, &Security::tls(served.clone(), None, true).unwrap()).await;
     let (with_old, with_new) = (required(&old), required(&new));
-    let is_let_in = async |security: &Security| security.introduction(&two.address(), PATIENCE).await.is_ok();
+    let is_let_in = async |security: &Security| security.introduction(&two.address(), TIMEOUT).await.is_ok();
     assert!(is_let_in(&with_old).await && !is_let_in(&with_new).await);
     assert_eq!(served.reload(), Ok(false));
 
     let key = fs::read(at.join("key")).unwrap();
     write(at, &new, &["127.0.0.1"], |params| params.not_after = date_time_ymd(2091, 1, 1));
     let new_key = fs::read(at.join("key")).unwrap();
-    for (content, expected) in [(key, "not the certificate's"), (b"rubbish".to_vec(), "no private key")] {
+    for (content, expected) in
+        [(key, "does not match the certificate"), (b"rubbish".to_vec(), "no private key")]
+    {
         fs::write(at.join("key"), content).unwrap();
         let refused = served.reload().unwrap_err().to_string();
         assert!(refused.contains(expected), "{refused}");
@@ -188,7 +190,7 @@ async fn credentials_are_exchanged_while_in_use_and_bad_ones_are_not_taken() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused_in_so_many_words() {
+async fn an_expired_certificate_is_refused_with_a_clear_error() {
     let authority = authority();
     let directory = tempfile::tempdir().unwrap();
     write(directory.path(), &authority, &["127.0.0.1"], |params| {
@@ -197,7 +199,7 @@ async fn an_expired_certificate_is_refused_in_so_many_words() {
     });
     let expired = Credentials::load(files(directory.path())).unwrap();
     let two = start(2, &Security::tls(expired, None, true).unwrap()).await;
-    let refused = required(&authority).introduction(&two.address(), PATIENCE).await.unwrap_err();
+    let refused = required(&authority).introduction(&two.address(), TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("expired"), "{refused}");
 }
 
@@ -224,7 +226,7 @@ async fn a_stream_carries_bytes_both_ways_at_once_and_ends() {
         writer.shutdown().await.unwrap();
     };
     let (read, ()) =
-        timeout(PATIENCE, async { tokio::join!(reader.read_to_end(&mut heard), send) }).await.unwrap();
+        timeout(TIMEOUT, async { tokio::join!(reader.read_to_end(&mut heard), send) }).await.unwrap();
     read.unwrap();
     assert!(heard == sent);
     echo.await.unwrap();
