@@ -171,7 +171,7 @@ impl Router {
             match Connection::open(&self.config, address.into()).await {
                 Ok(connection) if connection.node == leader => return Some(connection),
                 Ok(other) => {
-                    debug!(address, %leader, found = %other.node, "wrong node at the leader's address")
+                    debug!(address, %leader, found = %other.node, "wrong node at the leader's address");
                 }
                 Err(why) => debug!(%leader, "client cannot reach the leader: {why}"),
             }

@@ -84,7 +84,7 @@ async fn serve(
     let reverifications = shared.who.reverifications();
     match timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await {
         Ok(Ok(Admitted::Peer(stream, caller))) => {
-            serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await
+            serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await;
         }
         Ok(Ok(Admitted::Client(client))) => {
             // Clients have their own limit, so that they cannot use up the connections of peers.
