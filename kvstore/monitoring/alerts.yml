@@ -66,6 +66,12 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} on {{ $labels.instance }} holds something else than the other nodes"
           action: "Check its disk and memory. If the manual's list of when a disk may be wiped allows it (the other voters in sync and more than half, a disk known for each member, no change under way), stop the node, move its data directory away and start it again: it catches up and is admitted anew."
+      - alert: KvstoreReplicasDiffer
+        expr: paxos_digest_mismatches{job=~"kvstore.*"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
+          action: "Search the log for 'state digest'. Rebuild the node that is quarantined. If none is, no majority agrees: stop writes and compare the nodes' data before wiping any."
       - alert: KvstoreAlarm
         expr: >
           increase(paxos_alarms_total{job=~"kvstore.*"}[15m]) > 0

@@ -140,6 +140,23 @@ tests:
           - { labels: '{alertname="KvstoreRoomRunsOut"}', value: 2 }
           - { labels: '{alertname="KvstoreOverloaded"}', value: 1 }
 
+  - name: replicas differ until one of them is rebuilt
+    interval: 1m
+    input_series:
+      - { series: 'paxos_digest_mismatches{job="kvstore", instance="a1", group="0"}', values: "0x4 1x5 0x10" }
+      - { series: 'paxos_digest_mismatches{job="kvstore", instance="a1", group="1"}', values: "0x20" }
+      - { series: 'paxos_digest_mismatches{job="ledger", instance="c1", group="0"}', values: "1x20" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: KvstoreReplicasDiffer }
+      - eval_time: 5m
+        alertname: KvstoreReplicasDiffer
+        exp_alerts:
+          - exp_labels: { severity: critical, job: kvstore, instance: a1, group: "0" }
+            exp_annotations:
+              summary: "The data of group 0 on a1 differs from that on other nodes"
+              action: "Search the log for 'state digest'. Rebuild the node that is quarantined. If none is, no majority agrees: stop writes and compare the nodes' data before wiping any."
+      - { eval_time: 12m, alertname: KvstoreReplicasDiffer }
+
   - name: certificates are renewed in time
     interval: 1m
     input_series:

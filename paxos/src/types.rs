@@ -268,8 +268,8 @@ impl fmt::Display for Quarantine {
         match self {
             Self::Diverged { slot } => write!(
                 f,
-                "this replica is quarantined: its running hash at slot {slot} is not that of a majority, so its log or its \
-                 state was altered"
+                "this replica is quarantined: its running hash or state digest at slot {slot} is not that of a majority, \
+                 so its log or its state was altered (discard the state machine's own files too, if it has any)"
             )?,
             Self::RolledBack { slot } => write!(
                 f,

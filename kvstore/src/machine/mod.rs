@@ -248,6 +248,11 @@ impl StateMachine for Machine {
     fn digest(&self) -> Option<u64> {
         Some(self.state.digest())
     }
+
+    /// The digest is replicated behaviour: only a new cluster version may change how it is computed.
+    fn digest_is_stable(&self) -> bool {
+        true
+    }
 }
 
 #[cfg(test)]

@@ -249,6 +249,12 @@ impl Shared {
                 alarms
                     .push(format!("group {} takes no snapshots, its log grows: {why}", status.replica.group));
             }
+            if group.metrics().digest_mismatches.get() > 0 {
+                alarms.push(format!(
+                    "group {} has different data here than on another node; rebuild the quarantined node",
+                    status.replica.group
+                ));
+            }
             if status.replica.lacks_snapshot {
                 alarms.push(format!(
                     "group {} has lost its snapshots; it fetches one from the other nodes",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kvstore_testkit::{Cluster, eventually};
+use kvstore_testkit::{Cluster, eventually, http};
 use paxos::{Accepted, ClusterId, EntryKind, GroupId, NodeId, WriteBatch, WriteOp, storage::Owner};
 use paxos_backends::Backend;
 use serde_json::Value;
@@ -107,4 +107,53 @@ fn a_node_with_an_altered_log_is_quarantined_until_it_has_an_empty_disk() {
     cluster.start_node(3);
     until(&cluster, 3, "n3 is back", |status| status["ready"] == true);
     until_both_have_applied_the_same(&cluster);
+}
+
+/// A metric of a node, summed over its groups.
+fn metric(cluster: &Cluster, node: usize, name: &str) -> std::io::Result<u64> {
+    let page = http::metrics(cluster.http[node - 1])?;
+    let samples =
+        page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once(' '));
+    Ok(samples.map(|(_, value)| value.parse::<u64>().expect("an integer")).sum())
+}
+
+#[test]
+fn nodes_that_restored_a_snapshot_or_replayed_the_log_raise_no_digest_alarm() {
+    let mut cluster = Cluster::start(3, &["--storage", "wal"]);
+    let mut client = cluster.connect(1);
+    for command in [
+        "SET string v EX 1000",
+        "HSET hash a 1 b 2",
+        "RPUSH list a b c",
+        "SADD set a b c",
+        "SPOP set",
+        "ZADD sorted 1 a 2 b",
+        "XADD stream * a 1",
+        "EVAL return(1) 0",
+        "SELECT 1",
+        "SET other v",
+    ] {
+        let mut words = command.split(' ');
+        let mut command = redis::cmd(words.next().expect("a name"));
+        command.arg(words.collect::<Vec<_>>());
+        eventually("writing", || command.query::<redis::Value>(&mut client));
+    }
+    let mut third = cluster.connect(3);
+    eventually("saving", || redis::cmd("KV.SNAPSHOT").arg("SAVE").query::<redis::Value>(&mut third));
+    cluster.kill(3);
+    cluster.start_node(3);
+    let joined = cluster.join_node();
+
+    for node in [3, joined] {
+        eventually("the node takes part in two comparisons", || {
+            write(&cluster, 1, node);
+            match metric(&cluster, node, "paxos_digests_total") {
+                Ok(2..) => Ok(()),
+                other => Err(other),
+            }
+        });
+    }
+    for node in 1..=joined {
+        assert_eq!(metric(&cluster, node, "paxos_alarms_total").unwrap(), 0, "{}", cluster.log(node));
+    }
 }

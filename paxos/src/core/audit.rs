@@ -81,6 +81,16 @@ impl History {
     }
 }
 
+#[cfg(feature = "runtime")]
+impl super::Replica {
+    /// The driver has found that the state at `slot` differs from a quorum's. Poll afterwards, as after a step.
+    pub(crate) fn quarantine_diverged(&mut self, slot: Slot) {
+        if self.base.log.quarantine().is_none() {
+            self.turn(Next::Quarantine(Quarantine::Diverged { slot }));
+        }
+    }
+}
+
 impl Base {
     /// A leader's heartbeat names its hash at a slot: the own one there is the answer.
     pub(super) fn compare_with_leader(&mut self, leader: Ballot, theirs: Checkpoint) -> Checkpoint {

@@ -89,6 +89,10 @@ pub struct GroupMetrics {
     pub halted: Gauge,
     /// 1 if this node's replica is quarantined ([`Quarantine`](crate::Quarantine)), else 0.
     pub quarantined: Gauge,
+    /// State digests computed for comparison with the peers.
+    pub digests: Counter,
+    /// How many peers had another state digest than this replica when they were last compared.
+    pub digest_mismatches: Gauge,
     peers: Mutex<BTreeMap<NodeId, PeerStatus>>,
 }
 
@@ -132,6 +136,8 @@ impl Default for GroupMetrics {
             alarms: Counter::default(),
             halted: Gauge::default(),
             quarantined: Gauge::default(),
+            digests: Counter::default(),
+            digest_mismatches: Gauge::default(),
             peers: Mutex::default(),
         }
     }

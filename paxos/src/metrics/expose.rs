@@ -112,6 +112,10 @@ const NUMBERS: &[Number] = &[
         "1 if this node's replica was found to hold something else than its group",
         |m| m.quarantined.get(),
     ),
+    ("paxos_digests_total", Kind::Counter, "State digests computed for comparison", |m| m.digests.get()),
+    ("paxos_digest_mismatches", Kind::Gauge, "Peers whose state digest differed when last compared", |m| {
+        m.digest_mismatches.get()
+    }),
     ("paxos_group_halted", Kind::Gauge, "1 if the group has halted", |m| m.halted.get()),
 ];
 

@@ -14,6 +14,7 @@ use crate::{
     snapshot::{Chunk, Received, SnapshotError},
     state_machine::StateMachine,
     types::{self, Membership, NodeId, Slot, StorageId, Time},
+    wire::audit::{AuditMessage, Report, Round},
 };
 
 pub(super) enum Event {
@@ -24,6 +25,20 @@ pub(super) enum Event {
         /// How many bytes of the group's inbox it takes.
         room: u32,
     },
+    /// A peer's message about state digests; `room` as for `Message`.
+    Audit {
+        from: NodeId,
+        storage: StorageId,
+        message: AuditMessage,
+        room: u32,
+    },
+    /// This replica's digest, if the machine has one.
+    Digested {
+        round: Round,
+        report: Result<Option<Report>, String>,
+    },
+    /// A user asks for a comparison of digests.
+    CompareDigests,
     /// The transport can send to this peer.
     Connected(NodeId),
     /// The last connection to this peer broke.

@@ -9,6 +9,7 @@ use tokio::{
 };
 
 use super::{
+    audit::DigestComparison,
     event::Event,
     request::{Answers, Burst, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
@@ -343,7 +344,7 @@ impl Group {
 
     /// Whether this node leads the group, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.0.leader.borrow().is_some_and(|ballot| ballot.node == self.0.node)
+        self.0.leads()
     }
 
     /// Why the group stopped or halted, if it did.
@@ -364,6 +365,18 @@ impl Group {
             }
             shared.stop_reason()
         }
+    }
+
+    /// The latest comparison of this replica's state digest with its peers', updated as their digests arrive.
+    /// `None` before the first one, and while the group has one member or the machine has no digest.
+    pub fn digest_comparison(&self) -> watch::Receiver<Option<DigestComparison>> {
+        self.0.comparison.subscribe()
+    }
+
+    /// Asks all replicas to compare their state digests now, whatever that costs. The result appears in
+    /// [`digest_comparison`](Self::digest_comparison).
+    pub fn compare_digests(&self) {
+        self.0.tell(Event::CompareDigests);
     }
 
     /// What the group has counted on this node.

@@ -16,6 +16,7 @@ use crate::{
     snapshot::SnapshotHeader,
     state_machine::{ApplyCommand, Chosen, MachineError, ParallelReader, SnapshotSource, StateMachine},
     types::Slot,
+    wire::audit::Round,
 };
 
 /// So many commands make a run; the last entry is taken in whole. What has to be applied may be much more, and other work
@@ -26,6 +27,8 @@ pub(super) struct Machine {
     /// `None` while it is away: being restored, applying a run or answering queries; and for good after an error.
     inner: Option<Box<dyn StateMachine>>,
     applied: Slot,
+    /// The slot of the last entry that was pushed.
+    last_pushed: Slot,
     /// Whether its runs are applied on a thread of their own.
     pub(super) may_block: bool,
     reader: Reader,
@@ -57,6 +60,8 @@ pub(super) enum Step {
     Freeze(SnapshotHeader),
     /// The state is replaced by the snapshot as of this slot.
     Restore(Slot),
+    /// The state's digest is computed for this comparison.
+    Digest(Round),
 }
 
 /// What a command that waits takes beside its payload.
@@ -123,6 +128,7 @@ impl Machine {
             inner: Some(machine),
             reader: Reader::Unknown,
             state_users: 0,
+            last_pushed: Slot::ZERO,
             steps: VecDeque::new(),
             waiting_bytes: 0,
             spare: Run::default(),
@@ -133,6 +139,11 @@ impl Machine {
 
     pub(super) const fn applied(&self) -> Slot {
         self.applied
+    }
+
+    /// The slot that the machine will be at after the entries pushed so far.
+    pub(super) fn last_queued(&self) -> Slot {
+        self.last_pushed.max(self.applied)
     }
 
     /// Whether the whole machine is at this slot: it is not away, and no part of it is ahead of the log.
@@ -152,6 +163,7 @@ impl Machine {
             _ => mem::take(&mut self.spare),
         };
         run.upto = entry.slot;
+        self.last_pushed = entry.slot;
         for chosen in entry.commands {
             let bytes = COMMAND_BYTES + chosen.command.payload.len();
             run.bytes += bytes;
@@ -177,7 +189,7 @@ impl Machine {
         !self.steps.is_empty() && !self.is_away() && (self.state_users == 0 || !self.is_restore_next())
     }
 
-    fn is_restore_next(&self) -> bool {
+    pub(super) fn is_restore_next(&self) -> bool {
         matches!(self.steps.front(), Some(Step::Restore(_)))
     }
 
@@ -242,6 +254,11 @@ impl Machine {
         }
         self.state_users += 1;
         Some(reader.clone())
+    }
+
+    /// Delays any restore until [`release_state`](Self::release_state) is called.
+    pub(super) const fn retain_state(&mut self) {
+        self.state_users += 1;
     }
 
     pub(super) const fn release_state(&mut self) {

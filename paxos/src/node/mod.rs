@@ -27,6 +27,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod admission;
+mod audit;
 mod builder;
 mod config;
 mod deadlines;
@@ -76,6 +77,7 @@ use tokio::{
 };
 
 pub use self::{
+    audit::DigestComparison,
     builder::NodeBuilder,
     config::Config,
     discovery::Discovery,

@@ -70,6 +70,11 @@ impl Router {
             if let (Some(letter), Some(take)) = (self.well_formed(frame.letter()), self.letters.get()) {
                 take(from, letter);
             }
+        } else if frame.is_audit() {
+            let (group, message) = self.well_formed(frame.audit())?;
+            let group = self.routes.get(group)?;
+            let room = group.inbox.take_now(frame.len())?;
+            group.tell(Event::Audit { from, storage: prefix.storage, message, room });
         } else if let Some(group) = self.routes.get(prefix.group) {
             return Some((group, prefix));
         } else {

@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::{
     Clock,
     admission::{Admissions, Refusal, Weight},
+    audit::DigestComparison,
     durable::Durable,
     event::Event,
     inbox::InboxRoom,
@@ -40,6 +41,7 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
+    pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
@@ -52,6 +54,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    pub(super) fn leads(&self) -> bool {
+        self.leader.borrow().is_some_and(|ballot| ballot.node == self.node)
+    }
+
     pub(super) fn stop_reason(&self) -> String {
         self.stopped.get().cloned().unwrap_or_else(|| "the group has stopped".into())
     }

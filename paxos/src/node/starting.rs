@@ -424,6 +424,7 @@ impl Node {
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
             metrics: Arc::new(metrics),
+            comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),
             has_ended: watch::Sender::new(false),
             last_status: Mutex::new(status),

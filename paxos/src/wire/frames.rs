@@ -138,6 +138,17 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all().map(|Letter(letter)| letter)
     }
 
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_audit(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&super::audit::KIND)
+    }
+
+    /// Decodes a frame for which [`is_audit`](Self::is_audit) holds.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn audit(&self) -> Result<(crate::GroupId, super::audit::AuditMessage), WireError> {
+        self.from(PREFIX_BYTES).take_all().map(|super::audit::Audit(group, message)| (group, message))
+    }
+
     fn told(&self) -> Result<Told, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }

@@ -15,7 +15,7 @@ use crate::types::{GroupId, Identity};
 /// The number of the kind, behind those of beats.
 const LETTER: u8 = 66;
 
-const NO_GROUP: GroupId = GroupId(u32::MAX);
+pub(super) const NO_GROUP: GroupId = GroupId(u32::MAX);
 
 /// What a frame of this kind holds.
 pub(super) struct Letter(pub(super) Bytes);

@@ -11,6 +11,8 @@
 //! message ([`Frame::message`]). Fields have no names, so a message that gets other fields gets a new kind, which an older
 //! node refuses. Large values are neither copied when a frame is encoded nor when it is decoded.
 
+#[cfg(feature = "runtime")]
+pub(crate) mod audit;
 mod beat;
 mod field;
 mod frames;

@@ -38,6 +38,8 @@ async fn idle_groups_send_nothing_and_are_there_when_they_are_needed() {
     let cluster = with_two_groups(config()).await;
     cluster.group(1).propose(text("a")).await.unwrap();
     resting(&cluster).await;
+    // The state after the last write is compared once more.
+    sleep(Duration::from_secs(30)).await;
     let sent = cluster.network.messages();
     sleep(Duration::from_mins(10)).await;
     assert_eq!(cluster.network.messages(), sent, "beats of nodes aside");

@@ -6,6 +6,7 @@
 #[cfg(feature = "testing")]
 mod announcements;
 mod cluster;
+mod digests;
 mod discovery;
 mod disk_full;
 mod doubles;

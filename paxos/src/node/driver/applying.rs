@@ -30,7 +30,9 @@ impl Driver {
             match self.machine.next_step() {
                 Some(Step::Apply(run)) => self.apply(turn, run)?,
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
+                Some(Step::Digest(round)) => self.take_digest(round),
                 Some(Step::Restore(upto)) => {
+                    self.audit.reverify(turn.now);
                     self.requeue_reads();
                     self.install_snapshot(upto);
                     // The restore is skipped if the machine is already past `upto`.

@@ -22,6 +22,12 @@ impl Driver {
                 self.shared.inbox.give_back(room as usize);
                 self.step(now, Input::Message { from, storage, message });
             }
+            Event::Audit { from, storage, message, room } => {
+                self.shared.inbox.give_back(room as usize);
+                self.on_audit_message(now, from, storage, message);
+            }
+            Event::Digested { round, report } => self.digested(now, round, report),
+            Event::CompareDigests => self.audit.request_urgently(now),
             Event::Connected(peer) => self.step(now, Input::Connected(peer)),
             Event::Disconnected(peer) => self.step(now, Input::Disconnected(peer)),
             Event::Peer(change) => self.step(now, change.into()),

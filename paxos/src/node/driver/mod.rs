@@ -10,6 +10,7 @@ macro_rules! log {
 
 mod answers;
 mod applying;
+mod audit;
 mod intake;
 mod outputs;
 mod reads;
@@ -20,10 +21,11 @@ use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc,
 
 use tokio::{sync::oneshot, time::Instant};
 
-use self::{reads::Reads, snapshots::SnapshotWork};
+use self::{audit::Computation, reads::Reads, snapshots::SnapshotWork};
 use super::{
     Environment,
     admission::Limiter,
+    audit::Audit,
     event::Event,
     machine::Machine,
     outbox::Outbox,
@@ -95,6 +97,8 @@ pub(super) struct Driver {
     holds_apply: bool,
     waiting: Waiting,
     reads: Reads,
+    audit: Audit,
+    digest_computation: Option<Computation>,
     command_limiter: Limiter,
     read_limiter: Limiter,
     snapshots: SnapshotWork,
@@ -132,6 +136,8 @@ impl Driver {
                 applies: SlowLog::new(config.slow_apply),
                 reads: SlowLog::new(config.slow_read),
             },
+            audit: Audit::new(shared.node, now),
+            digest_computation: None,
             environment,
             shared,
             replica,
@@ -150,7 +156,7 @@ impl Driver {
 
     /// When the group wants a turn whatever arrives.
     pub(super) fn due(&self) -> Option<Time> {
-        let due = [self.replica.deadline(), self.waiting.next_deadline()];
+        let due = [self.replica.deadline(), self.waiting.next_deadline(), self.audit.deadline()];
         due.into_iter().flatten().min()
     }
 
@@ -163,6 +169,7 @@ impl Driver {
         while let Some(token) = self.waiting.pop_expired(now) {
             self.expire(now, token);
         }
+        self.tend_audit(now);
         loop {
             while let Some(output) = self.replica.poll() {
                 self.carry_out(turn, output)?;

@@ -44,7 +44,11 @@ impl Driver {
                 if !entry.commands.is_empty() {
                     self.shared.metrics.batch_entries.record_value(entry.commands.len() as u64);
                 }
+                let round = self.audit.on_entry(entry.slot);
                 self.machine.push(entry);
+                if let Some(round) = round {
+                    self.machine.push_step(Step::Digest(round));
+                }
             }
             Output::Load { from, upto, max_bytes } => {
                 let group = self.shared.clone();

@@ -13,6 +13,7 @@ impl Driver {
             return;
         }
         self.refreshed = None;
+        self.audit.set_leader(leader.map(|ballot| ballot.node));
         self.shared.leader.send_replace(leader);
         if let Some(ballot) = leader {
             self.shared.metrics.leader_changes.increment();
