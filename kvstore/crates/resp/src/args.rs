@@ -1,8 +1,8 @@
-//! The arguments of a command, where they lie in the read buffer.
+//! The arguments of a command, borrowed from the read buffer.
 
 use std::ops::Range;
 
-/// Where an argument lies in the buffer.
+/// The byte range of one argument in the buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Span {
     pub(super) start: u32,
@@ -11,12 +11,12 @@ pub(super) struct Span {
 
 impl Span {
     pub(super) fn new(range: Range<usize>) -> Self {
-        // Buffers are bounded far below 4 GiB by `Limits::max_command_bytes`.
+        // The casts are lossless: `Limits::max_command_bytes` keeps buffers far below 4 GiB.
         Self { start: range.start as u32, bytes: range.len() as u32 }
     }
 }
 
-/// The arguments of one command, the name first; slices of the read buffer.
+/// The arguments of one command, as slices of the read buffer. The first is the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     buffer: &'a [u8],
@@ -24,22 +24,21 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// The arguments that lie at these places of the buffer.
     pub(super) const fn new(buffer: &'a [u8], spans: &'a [Span]) -> Self {
         Self { buffer, spans }
     }
 
-    /// How many, the name included.
+    /// The number of arguments, including the command name.
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether there are none; never for a command that the parser found.
+    /// Whether there are no arguments. Always false for a command returned by the parser.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The argument at `index`; 0 is the name. Empty if there are fewer.
+    /// The argument at `index`, where 0 is the command name. Empty if `index` is out of range.
     pub fn get(&self, index: usize) -> &'a [u8] {
         self.spans
             .get(index)
@@ -50,20 +49,20 @@ impl<'a> Args<'a> {
             .unwrap_or_default()
     }
 
-    /// The same without the first `count` arguments.
+    /// A view that omits the first `count` arguments.
     #[must_use]
     pub fn skip(&self, count: usize) -> Self {
         Self { buffer: self.buffer, spans: self.spans.get(count..).unwrap_or_default() }
     }
 
-    /// The arguments from `index` on.
+    /// Iterates over the arguments, starting at `index`.
     pub fn from(&self, index: usize) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let this = *self;
         (index..self.len()).map(move |at| this.get(at))
     }
 }
 
-/// Whether an argument is this word, in upper or lower case.
+/// Whether `argument` equals `word`, ignoring ASCII case.
 pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }

@@ -1,9 +1,10 @@
-//! Commands typed as a line: `SET a "b c"`.
+//! Inline commands, such as `SET a "b c"`.
 
 use std::ops::Range;
 
-/// Splits a line into arguments, unescaping quoted ones in place, and reports the range of each. `None`: a quote is
-/// not closed, or something follows a closing quote directly.
+/// Splits a line into arguments and passes the range of each to `found`. Quoted arguments are unescaped in
+/// place. Returns `None` if a quote is unterminated or a closing quote is followed by anything but
+/// whitespace.
 pub(super) fn split_line(line: &mut [u8], mut found: impl FnMut(Range<usize>)) -> Option<()> {
     let mut read = 0;
     loop {
@@ -14,7 +15,7 @@ pub(super) fn split_line(line: &mut [u8], mut found: impl FnMut(Range<usize>)) -
             return Some(());
         }
         let start = read;
-        // Unescaping only ever shortens, so what is written never overtakes what is read.
+        // Unescaping never lengthens the text, so `written <= read`.
         let mut written = read;
         let mut quote = None;
         loop {
@@ -56,7 +57,8 @@ pub(super) fn split_line(line: &mut [u8], mut found: impl FnMut(Range<usize>)) -
     }
 }
 
-/// What follows a backslash inside double quotes: the byte it means and how many bytes it took.
+/// Decodes the escape sequence after a backslash in double quotes. Returns the byte and the number of bytes
+/// consumed.
 fn unescape(rest: &[u8]) -> Option<(u8, usize)> {
     let hex = |digit: &u8| char::from(*digit).to_digit(16);
     Some(match rest {

@@ -1,7 +1,7 @@
-//! The Redis serialization protocol, versions 2 and 3, written by hand.
+//! The Redis serialization protocol: RESP2 and RESP3.
 //!
-//! [`parse`] reads what clients send; [`mod@write`] writes replies, always in version 3, and translates them for
-//! connections that speak version 2; [`value`] reads replies, for our own client.
+//! [`parse`] parses client requests. [`mod@write`] encodes replies, always as RESP3, and translates them for
+//! RESP2 connections. [`value`] parses replies for the `kvstore` client.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]

@@ -1,6 +1,6 @@
-//! Numbers as Redis reads and writes them.
+//! Redis-compatible parsing and formatting of numbers.
 
-/// A decimal integer that fills `text`: what Redis accepts as one, so no sign `+`, no leading zeros, no blanks.
+/// Parses all of `text` as a decimal integer. Like Redis, rejects a `+` sign, leading zeros and whitespace.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -14,20 +14,20 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // Nineteen digits fit into 64 bits.
+        // Cannot overflow: 19 digits fit in a `u64`.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
     if negative { 0_i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// Two digits for each byte, in lower case.
+/// Encodes `bytes` as lowercase hexadecimal.
 pub fn hexadecimal(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
 }
 
-/// Hands the decimal digits of `value` to `use_text`, without allocating.
+/// Calls `use_text` with the decimal representation of `value`, without allocating.
 pub fn digits<R>(value: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
     let mut text = [0_u8; 20];
     let mut at = text.len();
@@ -47,14 +47,15 @@ pub fn digits<R>(value: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
     use_text(&text[at..])
 }
 
-/// From here on an integer is told as other numbers are.
+/// Integers of greater magnitude are formatted like any other floating-point number.
 const FAR_INTEGER: f64 = (i64::MAX / 2) as f64;
-/// A number has no more zeros than this behind its digits,
+/// Numbers that need more trailing zeros than this use scientific notation.
 const MAX_ZEROS: i32 = 7;
-/// and no more digits behind the point, unless it is at least a thousandth.
+/// Numbers with more decimal places than this use scientific notation, unless their magnitude is at least
+/// 0.001 and below 10,000.
 const MAX_DECIMALS: i32 = 6;
 
-/// A floating-point number: the fewest digits that only it has.
+/// Formats a floating-point number with the fewest digits that identify it uniquely.
 pub fn decimal(value: f64) -> String {
     if !value.is_finite() || value.abs() <= FAR_INTEGER && value.fract() == 0.0 {
         return value.to_string();
@@ -77,9 +78,9 @@ pub fn decimal(value: f64) -> String {
 mod tests {
     use super::*;
 
-    /// What Redis 7.4 answers.
+    /// The expected strings are the replies of Redis 7.4.
     #[test]
-    fn floating_point_numbers_have_the_fewest_digits() {
+    fn floats_use_the_shortest_representation() {
         for (value, expected) in [
             (0.0, "0"),
             (-0.0, "-0"),
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_those_that_redis_accepts() {
+    fn integer_parsing_matches_redis() {
         for (text, expected) in [
             ("0", Some(0)),
             ("-1", Some(-1)),

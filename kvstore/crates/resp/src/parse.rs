@@ -1,7 +1,7 @@
-//! Requests: an incremental parser that finds every complete command in a read buffer without copying anything.
+//! An incremental, zero-copy request parser.
 //!
-//! A [`Parser`] keeps its place when a command is cut off by the end of what has arrived, so a large command that
-//! comes in many pieces is looked at once. Arguments are spans of the caller's buffer.
+//! A [`Parser`] resumes where it stopped when a command is incomplete, so a large command that arrives over
+//! many reads is scanned only once. Arguments are spans of the caller's buffer.
 
 use super::{
     args::{Args, Span},
@@ -9,19 +9,19 @@ use super::{
     number::integer,
 };
 
-/// What a client may send at the most.
+/// Size limits for client requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Arguments of one command, its name included.
+    /// Maximum number of arguments in a command, including its name.
     pub max_args: usize,
-    /// Bytes of one command as sent, framing included.
+    /// Maximum size of a command on the wire, including framing.
     pub max_command_bytes: usize,
-    /// Bytes of one command sent as a plain line.
+    /// Maximum size of an inline command.
     pub max_inline_bytes: usize,
 }
 
 impl Limits {
-    /// For commands that are in memory as a whole already, as those of a backup are.
+    /// Effectively no limits, for commands that are already in memory, such as those in a backup.
     #[doc(hidden)]
     pub const NONE: Self = Self { max_args: 1 << 30, max_command_bytes: 1 << 30, max_inline_bytes: 1 << 30 };
 }
@@ -30,14 +30,14 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_args: 1 << 20,
-            // Less than the engine's bound on a command, with room for framing.
+            // Below the engine's command size limit, to leave space for framing.
             max_command_bytes: (16 << 20) - (64 << 10),
             max_inline_bytes: 64 << 10,
         }
     }
 }
 
-/// The client does not speak the protocol, or sends more than it may: it is told why and disconnected.
+/// A client violated the protocol or exceeded a limit. It is sent this error and disconnected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
 pub struct ProtocolError(String);
@@ -47,43 +47,44 @@ impl ProtocolError {
         Self(why.into())
     }
 
-    /// A server's reply that makes no sense.
+    /// An error for a malformed server reply.
     pub(super) fn reply(why: &str) -> Self {
         Self(format!("malformed reply: {why}"))
     }
 }
 
-/// Room for this many arguments is kept from one read to the next.
+/// Capacity for at most this many arguments is retained between reads.
 const MAX_IDLE_ARGS: usize = 16 << 10;
 
 /// Finds complete commands in a growing buffer.
 ///
-/// The caller appends what it reads, calls [`parse`](Self::parse), uses [`command`](Self::command) for each command
-/// found, removes [`consumed`](Self::consumed) bytes from the front of the buffer and calls [`clear`](Self::clear).
+/// After each read, the caller appends the data to the buffer, calls [`parse`](Self::parse), handles each
+/// [`command`](Self::command), removes [`consumed`](Self::consumed) bytes from the front of the buffer, and
+/// calls [`clear`](Self::clear).
 #[derive(Debug, Default)]
 pub struct Parser {
     limits: Limits,
-    /// Everything before this has been looked at.
+    /// Offset of the first unparsed byte.
     position: usize,
-    /// Everything before this belongs to complete commands.
+    /// Offset of the end of the last complete command.
     consumed: usize,
-    /// The open command's arguments that are still to come; 0 if none is open.
+    /// Number of arguments that the partial command still lacks; 0 if there is no partial command.
     missing_args: usize,
-    /// The length of the argument that comes next, once its header is read.
+    /// Length of the next argument, once its header has been parsed.
     bulk_bytes: Option<usize>,
-    /// All arguments found, of complete commands first, then of the open one.
+    /// The arguments of all complete commands, followed by those of the partial command.
     spans: Vec<Span>,
-    /// For each complete command, the end of its arguments in `spans`.
+    /// For each complete command, the index in `spans` at which its arguments end.
     ends: Vec<usize>,
 }
 
 impl Parser {
-    /// A parser with these limits.
+    /// Creates a parser that enforces `limits`.
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
     }
 
-    /// How many complete commands have been found.
+    /// The number of complete commands found.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -93,29 +94,30 @@ impl Parser {
         self.ends.is_empty()
     }
 
-    /// The arguments of the complete command at `index`, in the buffer given to [`parse`](Self::parse).
+    /// The arguments of the complete command at `index`. `buffer` must be the one passed to
+    /// [`parse`](Self::parse).
     ///
     /// # Panics
     ///
-    /// If there are not so many: `index` must be below [`len`](Self::len).
+    /// If `index` is not less than [`len`](Self::len).
     pub fn command<'a>(&'a self, index: usize, buffer: &'a [u8]) -> Args<'a> {
         let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
         Args::new(buffer, &self.spans[start..self.ends[index]])
     }
 
-    /// How many bytes at the front of the buffer belong to complete commands.
+    /// The number of bytes at the front of the buffer that belong to complete commands.
     pub fn consumed(&self) -> usize {
         self.consumed
     }
 
-    /// How many bytes the argument that is being received still lacks: room worth reserving.
+    /// The number of bytes needed to complete the current argument, as a hint for reserving buffer capacity.
     pub fn wanted_bytes(&self, buffer_bytes: usize) -> usize {
         self.bulk_bytes.map_or(0, |bytes| (self.position + bytes + 2).saturating_sub(buffer_bytes))
     }
 
-    /// Forgets the complete commands, whose bytes the caller has removed from the front of the buffer.
+    /// Discards the complete commands. The caller must have removed their bytes from the front of the buffer.
     pub fn clear(&mut self) {
-        // The spans behind the complete commands, and the position, are at `consumed` or behind it.
+        // The subtractions cannot underflow: `position` and the partial command's spans are `>= consumed`.
         let complete = self.ends.last().copied().unwrap_or(0);
         self.spans.drain(..complete);
         self.spans.shrink_to(MAX_IDLE_ARGS);
@@ -127,14 +129,14 @@ impl Parser {
         self.consumed = 0;
     }
 
-    /// Finds all complete commands in `buffer`. Plain lines with quotes are unescaped in place.
+    /// Finds all complete commands in `buffer`. Quoted arguments of inline commands are unescaped in place.
     ///
-    /// After an error the commands found before it are still there; nothing more can be parsed.
+    /// After an error, the commands that preceded it remain available, but parsing cannot continue.
     pub fn parse(&mut self, buffer: &mut [u8]) -> Result<(), ProtocolError> {
         self.parse_some(buffer, usize::MAX)
     }
 
-    /// As [`parse`](Self::parse), until there are `most` commands: each takes some memory.
+    /// Like [`parse`](Self::parse), but stops at `most` commands to bound memory use.
     pub fn parse_some(&mut self, buffer: &mut [u8], most: usize) -> Result<(), ProtocolError> {
         while self.len() < most {
             let complete = if self.missing_args > 0 {
@@ -143,7 +145,7 @@ impl Parser {
                 match buffer.get(self.position) {
                     None => return Ok(()),
                     Some(b'*') => self.header(buffer)? && self.arguments(buffer)?,
-                    // No word begins with it, and a line may never end.
+                    // No command starts with this byte. Fail now, because a newline may never arrive.
                     Some(&TLS_HANDSHAKE) => {
                         return Err(ProtocolError::new("this port does not speak TLS"));
                     }
@@ -166,22 +168,22 @@ impl Parser {
         Ok(())
     }
 
-    /// `*3\r\n`; true once it is whole.
+    /// Parses an array header such as `*3\r\n`. Returns whether it was complete.
     fn header(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
         let Some((line, next)) = line(buffer, self.position, "too big mbulk count string")? else {
             return Ok(false);
         };
-        // The caller has seen the `*` that the line begins with.
+        // The caller has checked that the line starts with `*`.
         let count = integer(&line[1..])
             .filter(|count| *count <= self.limits.max_args as i64)
             .ok_or_else(|| ProtocolError::new("invalid multibulk length"))?;
         self.position = next;
-        // Zero and negative counts are empty commands: skipped, as Redis does.
+        // A zero or negative count is an empty command, which is skipped as in Redis.
         self.missing_args = usize::try_from(count).unwrap_or(0);
         Ok(true)
     }
 
-    /// `$3\r\nSET\r\n` as often as arguments are missing; true once all are there.
+    /// Parses the remaining bulk strings, such as `$3\r\nSET\r\n`. Returns whether the command is complete.
     fn arguments(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
         while self.missing_args > 0 {
             let bytes = if let Some(bytes) = self.bulk_bytes {
@@ -222,7 +224,7 @@ impl Parser {
         ProtocolError::new(format!("{what}; a command may have {most} bytes"))
     }
 
-    /// A command typed as a line (`SET a "b c"`); true once the line is whole.
+    /// Parses an inline command such as `SET a "b c"`. Returns whether the line was complete.
     fn inline(&mut self, buffer: &mut [u8]) -> Result<bool, ProtocolError> {
         let rest = &buffer[self.position..];
         let window = &rest[..rest.len().min(self.limits.max_inline_bytes)];
@@ -248,13 +250,13 @@ impl Parser {
     }
 }
 
-/// What every connection with TLS begins with.
+/// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// The longest header line: a type byte, a 64-bit number, and the line's end.
+/// Maximum length of a header line: a type byte, a 64-bit integer and CRLF.
 const MAX_HEADER_BYTES: usize = 32;
 
-/// The line at `position` without its `\r\n`, and where the next one starts.
+/// Returns the line at `position`, without its CRLF, and the offset of the next line.
 #[allow(clippy::type_complexity)]
 fn line<'a>(
     buffer: &'a [u8],

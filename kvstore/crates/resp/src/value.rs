@@ -1,42 +1,41 @@
-//! Replies as values, for our own client.
+//! Parses replies into values, for the `kvstore` client.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{number::integer, parse::ProtocolError};
 
-/// What a map from strings to arrays begins with, until the client's version is known.
+/// Internal type byte for a map from strings to arrays. Replaced once the client's RESP version is known.
 pub const LISTS: u8 = b'<';
-/// What an array of pairs begins with, until the client's version is known.
+/// Internal type byte for an array of pairs. Replaced once the client's RESP version is known.
 pub const PAIRS: u8 = b'&';
-/// What arrays begin with in which others may be missing, until the client's version is known.
+/// Internal type byte for an array that may contain null arrays. Replaced once the client's RESP version is
+/// known.
 pub const GAPS: u8 = b'^';
 
-/// A reply of a server, of either protocol version.
+/// A server reply in RESP2 or RESP3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// "There is none."
+    /// A null of any kind.
     Null,
-    /// A status line such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(String),
-    /// An error: code and text.
+    /// An error code followed by a message.
     Error(String),
     /// An integer.
     Integer(i64),
-    /// A string of any bytes.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// Several values; of a map, keys and values by turns.
+    /// An aggregate. A map is flattened into alternating keys and values.
     Array(Vec<Value>),
 }
 
-/// How deep a reply may be nested.
+/// Maximum nesting depth of a reply.
 const MAX_DEPTH: usize = 16;
-/// How many bytes a single string of a reply may have.
 const MAX_BULK_BYTES: usize = 512 << 20;
-/// How long a line of a reply may be, in bytes.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 impl Value {
-    /// Takes one whole reply from the front of `buffer`; `None` if it is not whole yet.
+    /// Removes one reply from the front of `buffer`. Returns `None` if the reply is incomplete.
     pub fn take(buffer: &mut BytesMut) -> Result<Option<Self>, ProtocolError> {
         let mut position = 0;
         let Some(value) = read(buffer, &mut position, 0)? else {
@@ -46,7 +45,7 @@ impl Value {
         Ok(Some(value))
     }
 
-    /// The text of a string, status or error; digits for an integer; empty for anything else.
+    /// Converts a string, error or integer to text. Nulls and arrays yield an empty string.
     pub fn to_text(&self) -> String {
         match self {
             Self::Simple(text) | Self::Error(text) => text.clone(),
@@ -57,7 +56,7 @@ impl Value {
     }
 }
 
-/// How many bytes the first of several replies has; `None` if it is not whole.
+/// The length in bytes of the first reply in `buffer`, or `None` if it is incomplete or malformed.
 #[doc(hidden)]
 pub fn first_bytes(buffer: &[u8]) -> Option<usize> {
     let mut position = 0;
@@ -65,7 +64,7 @@ pub fn first_bytes(buffer: &[u8]) -> Option<usize> {
     Some(position)
 }
 
-/// Where a whole reply that starts at `position` ends, and what it is.
+/// Parses the reply at `position`. If it is complete, advances `position` past it.
 fn read(buffer: &[u8], position: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
     let bad = |what: &str| ProtocolError::reply(what);
     if depth > MAX_DEPTH {
@@ -104,7 +103,7 @@ fn read(buffer: &[u8], position: &mut usize, depth: usize) -> Result<Option<Valu
             Err(_) => Value::Null,
             Ok(len) => {
                 let len = if matches!(kind, b'%' | PAIRS | LISTS) { len.saturating_mul(2) } else { len };
-                // Grows with what is there: a length alone must not make it allocate.
+                // Do not preallocate: `len` is untrusted.
                 let mut values = Vec::new();
                 for _ in 0..len {
                     let Some(value) = read(buffer, &mut next, depth + 1)? else {
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_both_versions_are_read() {
+    fn resp2_and_resp3_replies_are_parsed() {
         assert_eq!(take(b"+OK\r\n"), Some(Value::Simple("OK".into())));
         assert_eq!(take(b"$-1\r\n"), Some(Value::Null));
         assert_eq!(take(b"_\r\n"), Some(Value::Null));
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_is_not_whole_is_waited_for() {
+    fn an_incomplete_reply_yields_none() {
         let bytes = b"*2\r\n$3\r\nabc\r\n:1\r\n";
         for cut in 0..bytes.len() {
             assert_eq!(take(&bytes[..cut]), None);
@@ -155,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_never_panic(bytes in "[*$%_:+\\-0-9\r\na]{0,100}", noise: Vec<u8>) {
+        fn arbitrary_input_never_panics(bytes in "[*$%_:+\\-0-9\r\na]{0,100}", noise: Vec<u8>) {
             let _ = Value::take(&mut BytesMut::from(bytes.as_bytes()));
             let _ = Value::take(&mut BytesMut::from(&noise[..]));
         }

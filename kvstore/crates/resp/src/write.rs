@@ -1,43 +1,43 @@
-//! Replies. Everything in this crate writes version 3 of the protocol; a connection that speaks version 2 gets it
-//! translated by [`downgrade`].
+//! Reply encoding. Replies are written as RESP3, and [`downgrade`] translates them for RESP2 connections.
 //!
-//! Four forms are in neither version, and translated for both: [`pairs`], [`lists`], [`gaps`] and [`null_array`].
+//! Four intermediate forms are translated for both versions: [`pairs`], [`lists`], [`gaps`] and
+//! [`null_array`].
 
 use bytes::{BufMut, BytesMut};
 
 pub use super::value::{GAPS, LISTS, PAIRS};
 use super::{number, value::first_bytes};
 
-/// `+OK`.
+/// The `+OK` reply.
 pub const OK: &[u8] = b"+OK\r\n";
-/// "There is none."
+/// The RESP3 null.
 pub const NULL: &[u8] = b"_\r\n";
 
-/// A one-line text without line breaks.
+/// Appends a simple string. `text` must not contain line breaks.
 pub fn simple(out: &mut BytesMut, text: &str) {
     out.put_u8(b'+');
     out.put_slice(text.as_bytes());
     out.put_slice(b"\r\n");
 }
 
-/// An error: its code (`ERR`, ...) and text. Line breaks become blanks.
+/// Appends an error. `text` starts with an error code such as `ERR`. Line breaks are replaced with spaces.
 pub fn error(out: &mut BytesMut, text: &str) {
     out.put_u8(b'-');
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.put_slice(b"\r\n");
 }
 
-/// An integer.
+/// Appends an integer.
 pub fn integer(out: &mut BytesMut, value: i64) {
     header(out, b':', value);
 }
 
-/// An integer from a count.
+/// Appends an unsigned count as an integer, saturating at `i64::MAX`.
 pub fn count(out: &mut BytesMut, value: u64) {
     integer(out, i64::try_from(value).unwrap_or(i64::MAX));
 }
 
-/// A string of any bytes.
+/// Appends a bulk string.
 pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
     out.reserve(bytes.len() + 24);
     header(out, b'$', bytes.len() as i64);
@@ -45,7 +45,7 @@ pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(b"\r\n");
 }
 
-/// A command, in the form that servers read.
+/// Appends a command as an array of bulk strings.
 pub fn command(out: &mut BytesMut, args: &[&[u8]]) {
     array(out, args.len());
     args.iter().for_each(|arg| bulk(out, arg));
@@ -56,64 +56,65 @@ pub fn null(out: &mut BytesMut) {
     out.put_slice(NULL);
 }
 
-/// What version 2 has in the place of an array that is missing; to version 3 all nulls are alike.
+/// The RESP2 null array. RESP3 has only one kind of null.
 const NULL_ARRAY: &[u8] = b"*-1\r\n";
 
-/// "There is no such array."
+/// Appends a null array, which RESP3 clients receive as a plain null.
 pub fn null_array(out: &mut BytesMut) {
     out.put_slice(NULL_ARRAY);
 }
 
-/// The header of a map from strings to arrays; `len` pairs of them follow. Version 2 has an array for each pair, and every null
-/// in it is that of an array.
+/// Appends the header of a map from strings to arrays; `len` pairs must follow. In RESP2, each pair becomes a
+/// two-element array, and every null inside it becomes a null array.
 pub fn lists(out: &mut BytesMut, len: usize) {
     header(out, LISTS, len as i64);
 }
 
-/// The header of an array in which some values may be a [`null_array`]; `len` of them follow.
+/// Appends the header of an array whose elements may include a [`null_array`]; `len` values must follow.
 pub fn gaps(out: &mut BytesMut, len: usize) {
     header(out, GAPS, len as i64);
 }
 
-/// The header of an array; `len` values follow.
+/// Appends an array header; `len` values must follow.
 pub fn array(out: &mut BytesMut, len: usize) {
     header(out, b'*', len as i64);
 }
 
-/// The header of a push, which is no reply; `len` values follow.
+/// Appends the header of an out-of-band push message; `len` values must follow.
 pub fn push(out: &mut BytesMut, len: usize) {
     header(out, b'>', len as i64);
 }
 
-/// The header of a map; `len` pairs of values follow.
+/// Appends a map header; `len` key-value pairs must follow.
 pub fn map(out: &mut BytesMut, len: usize) {
     header(out, b'%', len as i64);
 }
 
-/// The header of a set; `len` values follow.
+/// Appends a set header; `len` values must follow.
 pub fn set(out: &mut BytesMut, len: usize) {
     header(out, b'~', len as i64);
 }
 
-/// The header of an array of pairs; `len` times two values follow, each a string or a number. Version 3 has an array for each
-/// pair, version 2 one for all values.
+/// Appends the header of an array of pairs; `2 * len` strings or numbers must follow. RESP3 clients receive
+/// one nested array per pair, and RESP2 clients a flat array.
 pub fn pairs(out: &mut BytesMut, len: usize) {
     header(out, PAIRS, len as i64);
 }
 
-/// A floating-point number.
+/// Appends a double.
 pub fn double(out: &mut BytesMut, value: f64) {
     double_as(out, &number::decimal(value));
 }
 
-/// A floating-point number in these digits.
+/// Appends a double that is already formatted as `digits`.
 pub fn double_as(out: &mut BytesMut, digits: &str) {
     out.put_u8(b',');
     out.put_slice(digits.as_bytes());
     out.put_slice(b"\r\n");
 }
 
-/// Appends a reply in version 3, which it is in but for [`pairs`], [`lists`], [`gaps`] and [`null_array`].
+/// Appends the reply `from` as RESP3. Only [`pairs`], [`lists`], [`gaps`] and [`null_array`] need
+/// translating.
 pub fn version_3(out: &mut BytesMut, from: &[u8]) {
     match from {
         NULL_ARRAY => return null(out),
@@ -148,16 +149,16 @@ fn header(out: &mut BytesMut, kind: u8, value: i64) {
     out.put_slice(b"\r\n");
 }
 
-/// Appends the version 3 reply (or replies) `from` to `out` in version 2: a null becomes the null string, maps, sets
-/// and pushes become arrays, booleans integers, doubles and verbatim texts strings.
+/// Translates one or more RESP3 replies to RESP2 and appends them to `out`. Nulls become null bulk strings;
+/// maps, sets and pushes become arrays; booleans become integers; and doubles become bulk strings.
 ///
-/// `from` is written by this crate and well-formed; anything else is copied as it is.
+/// `from` must be well-formed output of this crate. Anything else is copied unchanged.
 pub fn downgrade(out: &mut BytesMut, from: &[u8]) {
     translate(out, from, b"$-1\r\n");
 }
 
 fn translate(out: &mut BytesMut, from: &[u8], null: &[u8]) {
-    // The common replies are the same in both versions.
+    // Fast path for the most common replies.
     match from.first() {
         Some(b'+' | b'-' | b':') => return out.put_slice(from),
         Some(b'_') if from.len() == 3 => return out.put_slice(null),
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_the_protocols_form() {
+    fn scalar_replies_are_encoded_as_resp() {
         assert_eq!(written(|out| simple(out, "PONG")), "+PONG\r\n");
         assert_eq!(written(|out| error(out, "ERR a\r\nb")), "-ERR a  b\r\n");
         assert_eq!(written(|out| integer(out, i64::MIN)), ":-9223372036854775808\r\n");
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_arrays_in_version_3_only() {
+    fn pairs_are_nested_in_resp3_and_flat_in_resp2() {
         let pairs = written(|out| {
             pairs(out, 2);
             [&b"a"[..], b"1\r\n"].iter().for_each(|text| bulk(out, text));
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_missing_arrays_have_a_form_in_each_version() {
+    fn lists_and_null_arrays_are_translated_for_both_versions() {
         let reply = written(|out| {
             lists(out, 2);
             for key in [b"<1", b"b\n"] {
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_array_among_others_has_a_form_in_each_version() {
+    fn a_nested_null_array_is_translated_for_both_versions() {
         let reply = written(|out| {
             gaps(out, 3);
             null_array(out);
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_gets_what_it_understands() {
+    fn resp3_types_are_downgraded_to_resp2() {
         for (three, two) in [
             ("+OK\r\n", "+OK\r\n"),
             (":7\r\n", ":7\r\n"),

@@ -22,7 +22,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `size` nodes with these flags added, and waits until each answers reads.
+    /// Starts `size` nodes with the extra `flags` and waits until each serves reads.
     pub fn start(size: usize, flags: &[&str]) -> Self {
         let cluster = Self::start_without_waiting(size, flags);
         for node in 1..=size {
@@ -31,7 +31,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts `size` nodes with these flags added.
+    /// Starts `size` nodes with the extra `flags`.
     pub fn start_without_waiting(size: usize, flags: &[&str]) -> Self {
         let mut ports = free_ports(size * 3);
         let http = ports.split_off(size * 2);
@@ -69,7 +69,7 @@ impl Cluster {
         std::fs::read_to_string(self.directory.path().join(format!("node-{node}.log"))).unwrap_or_default()
     }
 
-    /// The arguments that start a node.
+    /// The command-line arguments for starting `node`.
     pub fn arguments(&self, node: usize) -> Vec<String> {
         let seeds: Vec<String> = self.running().map(|seed| self.peer(seed)).collect();
         let (seeds, peer, members) = (seeds.join(","), self.peer(node), self.members());
@@ -92,7 +92,7 @@ impl Cluster {
         args
     }
 
-    /// Starts a node that joins through the nodes that run; returns its id.
+    /// Starts a new node that joins with the running nodes as seeds. Returns its ID.
     pub fn join_node(&mut self) -> usize {
         let ports = free_ports(3);
         self.peers.push(ports[0]);
@@ -129,7 +129,7 @@ impl Cluster {
         self.nodes[node - 1].as_ref().expect("the node is running").id()
     }
 
-    /// `kill -9`.
+    /// Sends `SIGKILL` and waits for the process to exit.
     pub fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.nodes[node - 1].take() {
             child.kill().expect("the node is killed");
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    /// Sends `SIGTERM` and waits for the end.
+    /// Sends `SIGTERM` and waits for the process to exit.
     pub fn terminate(&mut self, node: usize) -> std::process::ExitStatus {
         let mut child = self.nodes[node - 1].take().expect("the node is running");
         signal(child.id(), "-TERM");
@@ -157,12 +157,12 @@ impl Cluster {
         Ok(connection)
     }
 
-    /// A connection to a node that is known to run.
+    /// Connects to a running node, retrying until it accepts.
     pub fn connect(&self, node: usize) -> redis::Connection {
         eventually("connecting", || self.client(node))
     }
 
-    /// Waits until a node answers a read, or names the node that does.
+    /// Waits until `node` serves a read or redirects it with `MOVED`.
     pub fn wait_until_it_reads(&self, node: usize) {
         let read = || {
             let mut client = self.client(node)?;
@@ -185,7 +185,7 @@ impl Cluster {
         Ok(serde_json::from_str(&text).expect("a status is JSON"))
     }
 
-    /// The node that leads the first group and is running.
+    /// Waits until a running node leads the first group, and returns its ID.
     pub fn leader(&self) -> usize {
         eventually("there is a leader", || {
             let mut leaders = self.running().filter(|node| {

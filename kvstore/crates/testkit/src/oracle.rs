@@ -10,11 +10,11 @@ use kvstore_resp::write;
 
 use crate::RedisServer;
 
-/// A client that shows replies as they come over the wire.
+/// A client that returns replies as raw bytes.
 pub struct Line<S>(pub S);
 
 impl<S: Read + Write> Line<S> {
-    /// The reply to a command.
+    /// Sends a command and returns its reply.
     pub fn call(&mut self, command: &[&[u8]]) -> Vec<u8> {
         let mut request = BytesMut::new();
         write::array(&mut request, command.len());
@@ -32,7 +32,7 @@ impl<S: Read + Write> Line<S> {
     }
 }
 
-/// How many bytes the first reply has, if it is whole.
+/// The length in bytes of the first reply, or `None` if it is incomplete.
 fn length(bytes: &[u8]) -> Option<usize> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")? + 2;
     let count = || std::str::from_utf8(&bytes[1..end - 2]).ok()?.parse::<i64>().ok();
@@ -54,7 +54,7 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// Starts a server; `None` if it is not installed.
+    /// Starts a server. Returns `None` if Redis is not installed.
     pub fn start() -> Option<Self> {
         let server = RedisServer::start()?;
         let mut line = Line(server.connect());
@@ -62,7 +62,7 @@ impl Reference {
         Some(Self { line, _server: server })
     }
 
-    /// The reply of a script that has these keys and arguments.
+    /// Runs a script with `EVAL` and returns the raw reply.
     pub fn eval(&mut self, source: &[u8], keys: &[&[u8]], arguments: &[&[u8]]) -> Vec<u8> {
         let count = keys.len().to_string();
         self.line.call(&[&[b"EVAL", source, count.as_bytes()], keys, arguments].concat())

@@ -1,4 +1,4 @@
-//! Redis itself, as the reference: started for a test, and asked through a socket in the test's own directory.
+//! A per-test Redis server for use as a reference. It listens on a Unix socket in a temporary directory.
 
 use std::{
     os::unix::net::UnixStream,
@@ -27,14 +27,14 @@ impl RedisServer {
         let socket = directory.path().join("redis");
         let mut command = Command::new(program);
         command.args(["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket"]).arg(&socket);
-        // As large as a node's values.
+        // Match the maximum value size of `kvstore`.
         command.args(["--proto-max-bulk-len", "16777216"]);
         command.current_dir(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         let server = command.spawn().expect("redis-server starts");
         Some(Self { server, socket, _directory: directory })
     }
 
-    /// A new connection.
+    /// Opens a connection, retrying while the server starts.
     pub fn connect(&self) -> UnixStream {
         let connected = std::iter::repeat_with(|| {
             let connected = UnixStream::connect(&self.socket);

@@ -1,4 +1,4 @@
-//! A connection that keeps every byte of the replies.
+//! A client that preserves the exact bytes of each reply.
 
 use std::{
     fmt,
@@ -14,12 +14,12 @@ use crate::TIMEOUT;
 /// A command's name and arguments.
 pub type Command = Vec<Vec<u8>>;
 
-/// A command of words.
+/// Splits `line` at spaces to form a command.
 pub fn command(line: &str) -> Command {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// A reply as it was sent: its first line, and a string or other replies behind it.
+/// A reply as received: the header line, followed by a string payload or nested replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reply {
     pub line: Vec<u8>,
@@ -28,7 +28,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Its type's sign.
+    /// The RESP type byte.
     pub fn kind(&self) -> u8 {
         self.line[0]
     }
@@ -41,7 +41,7 @@ impl Reply {
         self.kind() == b'-'
     }
 
-    /// Of an integer, or of digits.
+    /// Parses the string payload as an integer, or the header line if there is no payload.
     pub fn number(&self) -> Option<i64> {
         let digits = if self.text.is_empty() { self.line.get(1..)? } else { &self.text };
         std::str::from_utf8(digits).ok()?.trim_end().parse().ok()
@@ -61,7 +61,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// Bytes for people, cut if they are many.
+/// Escapes `bytes` for display, truncating long input.
 pub fn shown(bytes: &[u8]) -> String {
     let cut = if bytes.len() > 60 { format!("… {} bytes", bytes.len()) } else { String::new() };
     format!("\"{}\"{cut}", bytes[..bytes.len().min(60)].escape_ascii())
@@ -70,7 +70,7 @@ pub fn shown(bytes: &[u8]) -> String {
 trait Stream: Read + Write {}
 impl<S: Read + Write> Stream for S {}
 
-/// One connection.
+/// A connection to Redis or to a node.
 pub struct Client(BufReader<Box<dyn Stream>>);
 
 impl Client {
@@ -95,7 +95,7 @@ impl Client {
         self.0.get_mut().write_all(&bytes).expect("the server reads");
     }
 
-    /// The next reply.
+    /// Reads the next reply.
     pub fn reply(&mut self) -> Reply {
         let mut reply = Reply::default();
         self.0.read_until(b'\n', &mut reply.line).expect("the server answers");
@@ -135,7 +135,7 @@ impl Client {
         push.items.last().unwrap_or_else(|| panic!("{push} is not a message")).text.clone()
     }
 
-    /// Whether the server has a command.
+    /// Whether the server implements the command `name`.
     pub fn knows(&mut self, name: &str) -> bool {
         self.ask(command(&format!("COMMAND INFO {name}"))).items.iter().any(|info| !info.is_null())
     }

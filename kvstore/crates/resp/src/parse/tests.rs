@@ -1,4 +1,4 @@
-//! Requests in any pieces, whole, broken and too large.
+//! Tests with complete, fragmented, malformed and oversized requests.
 
 use super::*;
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ fn small() -> Limits {
     Limits { max_args: 8, max_command_bytes: 256, max_inline_bytes: 64 }
 }
 
-/// Feeds `pieces` one after the other, as reads from a socket would come, and collects all commands.
+/// Feeds `pieces` to a parser as successive socket reads and collects the commands.
 fn feed(limits: Limits, pieces: &[&[u8]]) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
     let mut parser = Parser::new(limits);
     let mut buffer = Vec::new();
@@ -32,7 +32,7 @@ fn texts(commands: &[Vec<Vec<u8>>]) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn a_pipeline_is_found_whole() {
+fn every_command_of_a_pipeline_is_parsed() {
     let (commands, error) = feed(
         Limits::default(),
         &[b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$0\r\n\r\n*2\r\n$3\r\nget\r\n$1\r\na\r\nPING\r\n"],
@@ -42,7 +42,7 @@ fn a_pipeline_is_found_whole() {
 }
 
 #[test]
-fn a_command_cut_anywhere_is_found_when_its_rest_comes() {
+fn commands_can_be_split_at_any_offset() {
     let bytes = b"*3\r\n$3\r\nSET\r\n$3\r\nk\r\n\r\n$2\r\nvv\r\n*1\r\n$4\r\nPING\r\n";
     for cut in 0..bytes.len() {
         for second in cut..bytes.len() {
@@ -78,7 +78,7 @@ fn lines_are_split_and_unescaped_as_redis_does() {
 }
 
 #[test]
-fn what_breaks_the_protocol_or_a_bound_is_named() {
+fn errors_identify_the_violated_rule_or_limit() {
     for (bytes, expected) in [
         (&b"*9\r\n"[..], "invalid multibulk length"),
         (b"*x\r\n", "invalid multibulk length"),
@@ -102,7 +102,7 @@ fn what_breaks_the_protocol_or_a_bound_is_named() {
 }
 
 #[test]
-fn the_sum_of_arguments_is_bounded() {
+fn the_total_size_of_the_arguments_is_limited() {
     let mut bytes = b"*3\r\n".to_vec();
     for _ in 0..3 {
         bytes.extend_from_slice(b"$100\r\n");
@@ -124,7 +124,7 @@ fn commands_before_an_error_are_kept() {
 
 proptest! {
     #[test]
-    fn any_bytes_in_any_pieces_never_panic(pieces: Vec<Vec<u8>>) {
+    fn arbitrary_fragmented_input_never_panics(pieces: Vec<Vec<u8>>) {
         let pieces: Vec<&[u8]> = pieces.iter().map(Vec::as_slice).collect();
         feed(small(), &pieces);
     }
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn every_command_comes_back(
+    fn commands_round_trip(
         commands in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..6), 0..6),
         cut in 0_usize..2000,
     ) {
