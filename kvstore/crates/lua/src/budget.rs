@@ -1,16 +1,18 @@
-//! What a script may use. Every machine counts alike, so every replica stops at the same place.
+//! Resource limits for scripts. Accounting is deterministic, so every replica stops at the same instruction.
 
 use super::value::Value;
 
-/// What one run of a script may use.
+/// Resource limits for one run of a script.
 ///
-/// What a step is belongs to the replicated state's definition: replicas that count differently would stop at
-/// different places.
+/// The cost model is part of the replicated state machine's definition: replicas that counted steps
+/// differently would abort a script at different points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Steps: instructions, and whatever takes a few nanoseconds inside of one, such as 32 bytes to copy.
+    /// Maximum number of steps. A step is one instruction, or a few nanoseconds of work within an
+    /// instruction, such as copying 32 bytes.
     pub steps: u64,
-    /// Bytes of strings, tables and functions. Nothing is freed before the run ends. At most 1 GiB.
+    /// Maximum bytes allocated for strings, tables and functions, capped at 1 GiB. Nothing is freed until the
+    /// run ends.
     pub bytes: u64,
 }
 
@@ -20,32 +22,33 @@ impl Default for Limits {
     }
 }
 
-/// A script used up its budget. Its writes must be taken back: where it stopped has no meaning to its author.
+/// A script exceeded its budget. Its writes must be rolled back, because it was aborted at an arbitrary
+/// point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Exhausted {
-    /// Too many steps.
+    /// The step limit was exceeded.
     #[error("ERR the script took too many steps; nothing was changed")]
     Steps,
-    /// Too many bytes.
+    /// The memory limit was exceeded.
     #[error("ERR the script used too much memory; nothing was changed")]
     Bytes,
 }
 
-/// Why a script or a part of it does not go on.
+/// The reason that execution unwinds.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
-    /// An error, which `pcall` catches.
+    /// A Lua error, which `pcall` can catch.
     Error(Value),
-    /// Nothing catches this.
+    /// The budget ran out. Scripts cannot catch this.
     Exhausted(Exhausted),
-    /// A coroutine hands over that many values on its stack.
+    /// A coroutine yields this many values from the top of its stack.
     Yield(usize),
 }
 
-/// How many bytes are copied or compared in a step.
+/// Copying or comparing this many bytes costs one step.
 const BYTES_A_STEP: usize = 32;
 
-/// What is left to a run.
+/// The remaining budget of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     steps: u64,
@@ -57,7 +60,7 @@ impl Budget {
         Self { steps: limits.steps, bytes: limits.bytes.min(1 << 30) }
     }
 
-    /// For building what all runs share.
+    /// Used while building the library, which all runs share.
     pub(super) const UNLIMITED: Self = Self { steps: u64::MAX, bytes: u64::MAX };
 
     pub(super) const fn steps_left(&self) -> u64 {
@@ -74,12 +77,12 @@ impl Budget {
         }
     }
 
-    /// Pays for reading, comparing or copying bytes that are there already.
+    /// Charges for reading, comparing or copying existing bytes.
     pub(super) const fn passes(&mut self, bytes: usize) -> Result<(), Fault> {
         self.steps(bytes / BYTES_A_STEP)
     }
 
-    /// Pays for bytes that are kept until the run ends.
+    /// Charges for an allocation, which lasts until the run ends.
     pub(super) const fn bytes(&mut self, bytes: usize) -> Result<(), Fault> {
         match self.bytes.checked_sub(bytes as u64) {
             Some(left) => {

@@ -1,43 +1,45 @@
-//! A compiled script: instructions for a machine with a stack.
+//! Compiled scripts: bytecode for a stack machine.
 
-/// One instruction. It takes its operands from the top of the stack, the last one first, and leaves its result there.
-/// Local variables are the lowest places of a function's part of the stack.
+/// An instruction. It pops its operands, last operand first, and pushes its result. Local variables occupy
+/// the lowest slots of a function's stack frame.
+///
+/// Stack effects are written as `operands → results`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Op {
-    /// That many times `nil`.
+    /// Pushes this many `nil` values.
     Nil(u16),
     Boolean(bool),
     Constant(u32),
-    /// A local variable.
+    /// Pushes a local variable.
     Local(u16),
     SetLocal(u16),
-    /// A variable of a function around this one.
+    /// Pushes an upvalue: a variable of an enclosing function.
     Captured(u16),
     SetCaptured(u16),
     Global(u32),
     SetGlobal(u32),
-    /// Table → its field of that name.
+    /// `table → value` of the named field.
     Field(u32),
-    /// Table, key → value.
+    /// `table, key → value`
     Index,
-    /// Table, value →.
+    /// `table, value →`
     SetField(u32),
-    /// Table, key, value →.
+    /// `table, key, value →`
     SetIndex,
-    /// Value →. Table and key lie that far below it and stay.
+    /// `value →`. The table and key are this many slots below the value and remain on the stack.
     SetBelow(u16),
-    /// Object → its method of that name, object.
+    /// `object → method, object`
     Method(u32),
-    /// → a table with room for that much.
+    /// `→ table` with the given capacities.
     Table {
         list: u16,
         fields: u16,
     },
-    /// Table, value → table.
+    /// `table, value → table`
     AddField(u32),
-    /// Table, key, value → table.
+    /// `table, key, value → table`
     AddItem,
-    /// Table, values → table. They are its items from `first` on, counted from 0.
+    /// `table, values → table`. Stores the values as list items, starting at the zero-based index `first`.
     AddList {
         first: u32,
         values: Count,
@@ -51,7 +53,7 @@ pub(super) enum Op {
     Negate,
     Not,
     Length,
-    /// Joins that many strings.
+    /// Concatenates this many values.
     Concat(u16),
     Equal,
     NotEqual,
@@ -60,64 +62,66 @@ pub(super) enum Op {
     Greater,
     GreaterOrEqual,
     Jump(i32),
-    /// Condition →.
+    /// `condition →`
     JumpIfFalse(i32),
-    /// Condition →.
+    /// `condition →`
     JumpIfTrue(i32),
-    /// `and`: keeps a false value and jumps, or drops a true one.
+    /// `and`: jumps if the top value is false, and otherwise pops it.
     JumpOrDropTrue(i32),
-    /// `or`: keeps a true value and jumps, or drops a false one.
+    /// `or`: jumps if the top value is true, and otherwise pops it.
     JumpOrDropFalse(i32),
-    /// Function, arguments → results.
+    /// `function, arguments → results`
     Call {
         arguments: Count,
         results: Count,
     },
-    /// Function, arguments → results, which the next instruction returns. A function of a script takes the place of the
-    /// one that calls it.
+    /// `function, arguments → results`, which the next instruction returns. If the callee is a Lua function,
+    /// its frame replaces the caller's.
     TailCall {
         arguments: Count,
     },
-    /// Values →.
+    /// `values →`
     Return(Count),
-    /// → a function with what it captures.
+    /// `→ closure`
     Closure(u32),
-    /// → the arguments behind the named ones.
+    /// `→ varargs`
     Rest(Count),
-    /// → the same as a table, with their number as `n`.
+    /// `→ table` of the varargs, with their count in the field `n`.
     RestTable,
-    /// Checks a loop's start, limit and step; jumps behind the loop if there is nothing to do, else → the counter.
+    /// Validates the start, limit and step of a numeric `for`. Pushes the counter, or jumps past the loop if
+    /// it has no iterations.
     ForPrepare(i32),
-    /// Goes back to the loop's body while there is something to do, → the counter.
+    /// If iterations remain, pushes the next counter and jumps back to the loop body.
     ForNext(i32),
-    /// Calls a loop's iterator: → that many variables.
+    /// Calls the iterator of a generic `for` and pushes this many loop variables.
     ForEach(u16),
-    /// Leaves a loop when the first of that many variables is `nil`.
+    /// Exits a generic `for` if the first loop variable is `nil`.
     ForEachEnd {
         variables: u16,
         jump: i32,
     },
-    /// Drops that many values.
+    /// Pops this many values.
     Drop(u16),
 }
 
-/// How many values an instruction takes or leaves: a number, or one plus all that the instruction before left.
+/// The number of values that an instruction pops or pushes. An *open* count adds all results of the previous
+/// instruction to a fixed number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Count(u16);
 
 impl Count {
     const OPEN: u16 = 1 << 15;
-    /// As many as there are.
+    /// An open count with no fixed part.
     pub(super) const ALL: Self = Self(Self::OPEN);
     pub(super) const NONE: Self = Self(0);
     pub(super) const ONE: Self = Self(1);
 
-    /// So many; below 2^15, which the compiler sees to.
+    /// A fixed count. The compiler guarantees `values < 2^15`.
     pub(super) const fn exactly(values: u16) -> Self {
         Self(values)
     }
 
-    /// So many, and all that the instruction before left.
+    /// `values` plus all results of the previous instruction.
     pub(super) const fn and_all(values: u16) -> Self {
         Self(values | Self::OPEN)
     }
@@ -130,40 +134,40 @@ impl Count {
         self.0 & Self::OPEN != 0
     }
 
-    /// The number without what is open.
+    /// The fixed part of the count.
     pub(super) const fn fixed(self) -> usize {
         (self.0 & !Self::OPEN) as usize
     }
 }
 
-/// A function of a script.
+/// A compiled Lua function.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Prototype {
-    /// Its first instruction.
+    /// Index of the first instruction.
     pub(super) start: u32,
-    /// How many arguments have names.
+    /// Number of named parameters.
     pub(super) parameters: u16,
-    /// Whether it keeps the others.
+    /// Whether the function is variadic.
     pub(super) takes_rest: bool,
-    /// Its captures among the chunk's.
+    /// Index of the function's first entry in `Chunk::captures`.
     pub(super) captures: u32,
     pub(super) captured: u16,
-    /// Where its chunk's constants and functions begin, once it is loaded, and which chunk that is.
+    /// Set when the chunk is loaded: the heap offsets of its constants and prototypes, and its own index.
     pub(super) constants: u32,
     pub(super) prototypes: u32,
     pub(super) chunk: u32,
 }
 
-/// A variable that a function takes from the one around it.
+/// An upvalue: a variable captured from the enclosing function.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capture {
     pub(super) name: u32,
-    /// Whether it is a local variable there, or itself captured.
+    /// Whether `place` refers to a local of the enclosing function or to one of its upvalues.
     pub(super) is_local: bool,
     pub(super) place: u16,
 }
 
-/// Where a local variable has its place, for error messages.
+/// The stack slot and live range of a local variable, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalName {
     pub(super) name: u32,
@@ -172,35 +176,34 @@ pub(super) struct LocalName {
     pub(super) until: u32,
 }
 
-/// A constant.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Constant {
     Number(f64),
-    /// A range of the chunk's text.
+    /// A range of `Chunk::text`.
     String {
         start: u32,
         len: u32,
     },
 }
 
-/// All functions of one source text. Places count from the chunk's beginning.
+/// All functions compiled from one source text. Indices are relative to the chunk.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
-    /// What error messages call it.
+    /// The chunk name shown in error messages.
     pub(super) name: Vec<u8>,
     pub(super) code: Vec<Op>,
-    /// The line of each instruction.
+    /// The source line of each instruction.
     pub(super) lines: Vec<u32>,
     pub(super) text: Vec<u8>,
     pub(super) constants: Vec<Constant>,
-    /// The whole text's function is the last.
+    /// The main function comes last.
     pub(super) prototypes: Vec<Prototype>,
     pub(super) captures: Vec<Capture>,
     pub(super) locals: Vec<LocalName>,
 }
 
 impl Chunk {
-    /// The bytes of a constant string.
+    /// The bytes of a string constant.
     pub(super) fn string(&self, constant: u32) -> &[u8] {
         match self.constants.get(constant as usize) {
             Some(Constant::String { start, len }) => &self.text[*start as usize..][..*len as usize],
@@ -212,7 +215,7 @@ impl Chunk {
         matches!(self.constants.get(constant as usize), Some(Constant::String { .. }))
     }
 
-    /// About how many bytes it takes.
+    /// Approximate memory use in bytes.
     pub(super) const fn size(&self) -> usize {
         self.code.len() * 12 + self.constants.len() * 16 + self.text.len() + self.locals.len() * 16
     }

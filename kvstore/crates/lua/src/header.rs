@@ -1,30 +1,31 @@
-//! The first line of a script, which may say what it needs: `#!lua flags=no-writes,allow-stale`.
+//! The optional shebang line of a script, such as `#!lua flags=no-writes,allow-stale`.
 
 use super::NoScript;
 
-/// What a script says about itself.
+/// The flags that a script declares in its shebang.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// It writes nothing.
+    /// The script is read-only.
     pub no_writes: bool,
-    /// It may run when there is no room for more data.
+    /// The script may run when the memory limit has been reached.
     pub allow_oom: bool,
-    /// It may run on a node that is behind.
+    /// The script may run on a stale replica.
     pub allow_stale: bool,
-    /// It refuses to run in a cluster.
+    /// The script must not run in cluster mode.
     pub no_cluster: bool,
-    /// Its keys may belong to several hash slots.
+    /// The script may access keys in different hash slots.
     pub allow_cross_slot_keys: bool,
 }
 
 impl Flags {
-    /// What the first line of a script's text says.
+    /// Parses the flags from the shebang of `source`.
     pub fn of(source: &[u8]) -> Result<Self, NoScript> {
         read(source).map(|(flags, _)| flags).map_err(NoScript)
     }
 }
 
-/// Reads the first line if it begins with `#!`; returns the text behind it, with the line's end.
+/// Parses the shebang, if any. Returns the flags and the remaining source, which keeps the newline so that
+/// line numbers stay correct.
 pub(super) fn read(source: &[u8]) -> Result<(Flags, &[u8]), String> {
     let mut flags = Flags::default();
     if !source.starts_with(b"#!") {

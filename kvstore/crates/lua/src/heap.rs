@@ -1,5 +1,5 @@
-//! What scripts work on: strings, tables, functions, loaded chunks. Nothing is freed before a run ends; then all is cut
-//! back to the library, which every run finds as it was built.
+//! Storage for strings, tables, functions and loaded chunks. There is no garbage collector: when a run ends,
+//! the heap is truncated to the library, which is identical for every run.
 
 use std::sync::Arc;
 
@@ -12,37 +12,37 @@ use super::{
     value::{CellId, FunctionId, TableId, Text, ThreadId, VALUE_BYTES, Value},
 };
 
-/// What a table, one of its items, one of its fields and a function take, with the room that they have to grow. As numbers:
-/// a compiler may lay them out otherwise, and replicas must count alike.
+/// The bytes charged for a table, a list item, a field and a function, including spare capacity. These are
+/// literals because type layout may vary between compilers, and all replicas must charge the same.
 const TABLE_BYTES: usize = 160;
 const ITEM_BYTES: usize = 32;
 const FIELD_BYTES: usize = 96;
 const FUNCTION_BYTES: usize = 96;
 
-/// What a function does.
+/// The body of a function.
 ///
-/// `N` is how the machine calls functions that are no script's: to the heap it means nothing.
+/// `N` is the machine's representation of a native function. It is opaque to the heap.
 #[derive(Clone, Copy)]
 pub(super) enum Code<N> {
     Script(Prototype),
     Native(N),
 }
 
-/// A function with the variables that it captured, which are behind one another in [`Heap::captures`].
+/// A closure. Its upvalues are stored contiguously in [`Heap::captures`].
 #[derive(Clone, Copy)]
 pub(super) struct Function<N> {
     pub(super) code: Code<N>,
     pub(super) captures: u32,
 }
 
-/// A chunk whose code and constants were appended to the heap's.
+/// A chunk whose code and constants have been appended to the heap.
 pub(super) struct Loaded {
     pub(super) chunk: Arc<Chunk>,
-    /// Where its code begins.
+    /// Offset of the chunk's first instruction in `Heap::code`.
     pub(super) code: usize,
 }
 
-/// How long each part was when the library was complete.
+/// The length of each arena after the library was built.
 #[derive(Default)]
 struct Library {
     text: usize,
@@ -51,7 +51,7 @@ struct Library {
     captures: usize,
 }
 
-/// All that values refer to.
+/// Owns every object that a `Value` can refer to.
 pub(super) struct Heap<N> {
     pub(super) budget: Budget,
     pub(super) strings: Strings,
@@ -65,13 +65,13 @@ pub(super) struct Heap<N> {
     prototypes: Vec<Prototype>,
     chunks: Vec<Loaded>,
     library: Library,
-    /// The metatable of all strings.
+    /// The metatable shared by all strings.
     pub(super) string_metatable: Option<TableId>,
-    /// The strings of [`Known`], in its order.
+    /// The string for each variant of [`Known`], in declaration order.
     known: [Text; Known::NAMES.len()],
 }
 
-/// Names that the interpreter looks for in tables of scripts.
+/// Keys that the interpreter itself looks up in tables: metamethod names and reply fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
     Index,
@@ -152,7 +152,7 @@ impl<N: Copy> Heap<N> {
         }
     }
 
-    /// Keeps all that there is for every run, and has scripts change none of it.
+    /// Freezes everything allocated so far and retains it across runs.
     pub(super) fn finish_library(&mut self) {
         for table in &mut self.tables {
             table.frozen = true;
@@ -165,7 +165,7 @@ impl<N: Copy> Heap<N> {
         };
     }
 
-    /// Forgets all that a run has made.
+    /// Frees everything that the last run allocated.
     pub(super) fn clear(&mut self) {
         self.strings.truncate(self.library.text);
         self.tables.truncate(self.library.tables);
@@ -183,7 +183,7 @@ impl<N: Copy> Heap<N> {
         self.cells.shrink_to(1 << 12);
     }
 
-    /// Makes a chunk's functions callable; returns the one that is the whole text.
+    /// Loads a chunk and returns its main function.
     pub(super) fn load(&mut self, chunk: &Arc<Chunk>) -> Result<FunctionId, Fault> {
         self.budget.bytes(chunk.size())?;
         let (code, constants, prototypes) = (self.code.len(), self.constants.len(), self.prototypes.len());
@@ -205,7 +205,6 @@ impl<N: Copy> Heap<N> {
         self.new_function(Code::Script(whole), &[])
     }
 
-    /// A chunk by its place.
     pub(super) fn chunk_at(&self, chunk: u32) -> &Loaded {
         &self.chunks[chunk as usize]
     }
@@ -214,7 +213,7 @@ impl<N: Copy> Heap<N> {
         self.prototypes[place]
     }
 
-    /// What a function captures, in that place.
+    /// Describes the upvalue at index `place` of `prototype`.
     pub(super) fn capture(&self, prototype: Prototype, place: u16) -> Capture {
         self.chunks[prototype.chunk as usize].chunk.captures[prototype.captures as usize + usize::from(place)]
     }
@@ -238,7 +237,7 @@ impl<N: Copy> Heap<N> {
         Ok(self.push_table(Table::from_list(list)))
     }
 
-    /// Makes a table, also one of the library, a new one that lists these strings.
+    /// Replaces a table, even a frozen library table, with a list of `strings`.
     pub(super) fn replace_with_strings(&mut self, table: TableId, strings: &[&[u8]]) -> Result<(), Fault> {
         self.budget.bytes(strings.iter().map(|string| string.len() + ITEM_BYTES).sum())?;
         let list = strings.iter().map(|string| Value::String(self.strings.add(string))).collect();
@@ -255,17 +254,18 @@ impl<N: Copy> Heap<N> {
         &self.tables[table.0 as usize]
     }
 
-    /// For its metatable, and to sort its list: what grows is paid for in [`set`](Self::set) and the like.
+    /// Only for setting the metatable and sorting the list. Growth must go through [`set`](Self::set) or a
+    /// similar method, which charges for it.
     pub(super) fn table_mut(&mut self, table: TableId) -> &mut Table {
         &mut self.tables[table.0 as usize]
     }
 
-    /// What a table has for a key, without asking its metatable.
+    /// A raw lookup, which ignores the metatable.
     pub(super) fn get(&self, table: TableId, key: Value) -> Value {
         self.table(table).get(key, &self.strings)
     }
 
-    /// Pays for looking for a key, which reads all of it.
+    /// Charges for a lookup, which reads the whole key.
     pub(super) const fn pay_for_key(&mut self, key: Value) -> Result<(), Fault> {
         match key {
             Value::String(text) => self.budget.passes(text.len()),
@@ -273,23 +273,24 @@ impl<N: Copy> Heap<N> {
         }
     }
 
-    /// What a table has for a name that the interpreter itself looks for.
+    /// A raw lookup of a predefined key.
     pub(super) fn get_known(&self, table: TableId, name: Known) -> Value {
         self.get(table, Value::String(self.known[name as usize]))
     }
 
-    /// Stores a value without asking the metatable. `key` is neither nil nor NaN, and the table is not frozen.
+    /// A raw store, which ignores the metatable. `key` must not be nil or NaN, and the table must not be
+    /// frozen.
     pub(super) fn set(&mut self, table: TableId, key: Value, value: Value) -> Result<(), Fault> {
         self.change(table, |table, strings| table.set(key, value, strings))
     }
 
-    /// Stores a value under a name.
+    /// A raw store under a string key.
     pub(super) fn set_named(&mut self, table: TableId, name: &[u8], value: Value) -> Result<(), Fault> {
         let name = self.new_string(name)?;
         self.set(table, name, value)
     }
 
-    /// Changes a table and pays for what it grew by.
+    /// Applies `change` to a table and charges for any growth.
     pub(super) fn change<R>(
         &mut self,
         table: TableId,
@@ -314,7 +315,7 @@ impl<N: Copy> Heap<N> {
         Ok(FunctionId(self.functions.len() as u32 - 1))
     }
 
-    /// A function of the library with values of its own.
+    /// Creates a native closure with `values` as its upvalues.
     pub(super) fn new_native(&mut self, native: N, values: &[Value]) -> Result<Value, Fault> {
         let mut cells = Vec::with_capacity(values.len());
         for value in values {
@@ -327,7 +328,7 @@ impl<N: Copy> Heap<N> {
         self.functions[function.0 as usize]
     }
 
-    /// Whether this is a function of a script, not of the library.
+    /// Whether `value` is a Lua function, as opposed to a native one.
     pub(super) fn is_script_function(&self, value: Value) -> bool {
         matches!(value, Value::Function(function) if matches!(self.function(function).code, Code::Script(_)))
     }
@@ -346,12 +347,12 @@ impl<N: Copy> Heap<N> {
         self.cells[cell.0 as usize] = value;
     }
 
-    /// The cell of a variable that a function captured.
+    /// The cell of a closure's upvalue.
     pub(super) fn captured(&self, captures: u32, place: u16) -> CellId {
         self.captures[captures as usize + usize::from(place)]
     }
 
-    /// A number for `tostring`, which does not change when the library grows; `None` for the library's own.
+    /// An object ID for `tostring` that stays the same if the library grows. `None` for library objects.
     pub(super) fn number_of(&self, value: Value) -> Option<u32> {
         match value {
             Value::Table(TableId(id)) => id.checked_sub(self.library.tables as u32).map(|id| id + 1),

@@ -1,8 +1,7 @@
-//! Splits a source text into tokens.
+//! Splits source text into tokens.
 
 use super::number;
 
-/// A word or sign of the language.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token<'s> {
     Name(&'s [u8]),
@@ -10,7 +9,7 @@ pub(super) enum Token<'s> {
     Number(f64),
     /// A keyword, an operator or a bracket.
     Sign(&'static str),
-    /// A character that is no sign.
+    /// A character that starts no valid token.
     Other,
     End,
 }
@@ -20,22 +19,21 @@ const KEYWORDS: [&str; 21] = [
     "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
 
-/// Longer ones first.
+/// Longest first, so that the first match is the longest.
 const SIGNS: [&str; 26] = [
     "...", "..", "==", "~=", "<=", ">=", "+", "-", "*", "/", "%", "^", "#", "<", ">", "=", "(", ")", "{",
     "}", "[", "]", ";", ":", ",", ".",
 ];
 
-/// Why a text is no program: what the error says behind the line.
+/// A syntax error message, without the chunk name and line number.
 pub(super) type SyntaxError = String;
 
-/// Reads the tokens of a source text one by one.
 #[derive(Debug)]
 pub(super) struct Lexer<'s> {
     source: &'s [u8],
-    /// Where the next token is looked for.
+    /// Offset of the next unread byte.
     at: usize,
-    /// Where the last token began.
+    /// Offset of the most recent token.
     start: usize,
     pub(super) line: u32,
 }
@@ -45,7 +43,7 @@ impl<'s> Lexer<'s> {
         Self { source, at: 0, start: 0, line: 1 }
     }
 
-    /// What an error says that was noticed at the last token.
+    /// Builds an error that quotes the most recent token.
     pub(super) fn near(&self, what: &str) -> SyntaxError {
         let text = &self.source[self.start..self.at.min(self.source.len())];
         near(what, if text.is_empty() { b"<eof>" } else { text })
@@ -124,7 +122,8 @@ impl<'s> Lexer<'s> {
         if matches!(self.peek(0), b'e' | b'E') && matches!(self.peek(1), b'+' | b'-') {
             self.at += 2;
         }
-        // What follows at once belongs to it, and is wrong unless it is a hexadecimal number.
+        // Consume trailing alphanumerics too. They are an error unless they are exponent or hexadecimal
+        // digits.
         while self.peek(0).is_ascii_alphanumeric() || self.peek(0) == b'_' {
             self.at += 1;
         }
@@ -152,9 +151,9 @@ impl<'s> Lexer<'s> {
         }
     }
 
-    /// What stands behind a backslash.
+    /// Decodes the escape sequence after a backslash.
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), &'static str> {
-        // At the end of the source the string goes on, and is found unfinished.
+        // At the end of the input, the caller reports the unfinished string.
         let Some(&byte) = self.source.get(self.at) else { return Ok(()) };
         self.at += 1;
         text.push(match byte {
@@ -184,7 +183,7 @@ impl<'s> Lexer<'s> {
         Ok(())
     }
 
-    /// How many `=` are between the brackets that open a long string here.
+    /// If a long bracket opens here, returns its level: the number of `=` signs.
     fn long_bracket(&self) -> Option<usize> {
         let inside = self.rest().get(1..)?;
         let level = inside.iter().take_while(|byte| **byte == b'=').count();
@@ -194,7 +193,7 @@ impl<'s> Lexer<'s> {
     fn long_string(&mut self, what: &str) -> Result<Vec<u8>, SyntaxError> {
         let level = self.long_bracket().unwrap_or(0);
         self.at += level + 2;
-        // A line break right behind the bracket does not count.
+        // A newline directly after the opening bracket is not part of the string.
         if self.peek(0) == b'\r' && self.peek(1) == b'\n' {
             self.at += 1;
         }
@@ -220,7 +219,7 @@ impl<'s> Lexer<'s> {
     }
 }
 
-/// What an error says that was noticed at this text.
+/// Builds an error that quotes `text`.
 fn near(what: &str, text: &[u8]) -> SyntaxError {
     const LONGEST: usize = 80;
     format!("{what} near '{}'", String::from_utf8_lossy(&text[..text.len().min(LONGEST)]))

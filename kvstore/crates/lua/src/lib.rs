@@ -1,15 +1,17 @@
-//! An interpreter of Lua 5.1 that gives the same on every machine. It knows nothing of the store.
+//! A deterministic Lua 5.1 interpreter, independent of the store.
 //!
-//! Every replica runs the scripts of the log, so a script's effects must not depend on where it runs, and no script may
-//! hang, crash or fill a node. Both hold by construction:
+//! Every replica executes the scripts in the log, so a script must have the same effects everywhere, and must
+//! not be able to hang a node, crash it or exhaust its memory. Both properties hold by construction:
 //!
-//! - Nothing is random, timed or ordered by addresses: tables are walked in the order of insertion, `math.random` has
-//!   the seed that the caller gives, `^` and `math.exp` have one portable source.
-//! - Every step and every byte is counted, in the compiler, in patterns, in `cjson` and wherever else a script decides
-//!   how much there is to do. When the [`Limits`] are reached the run ends, and `pcall` does not catch that.
-//! - What a script can nest as it likes takes entries of lists, or is limited to a depth that fits the thread's stack.
+//! - Nothing depends on randomness, time or memory addresses. Tables iterate in insertion order, the caller
+//!   seeds `math.random`, and `^` and `math.exp` use a single portable implementation.
+//! - Every step and every byte is metered: in the compiler, in pattern matching, in `cjson`, and wherever
+//!   else a script controls the amount of work. Exceeding the [`Limits`] aborts the run, and `pcall` cannot
+//!   catch that.
+//! - Recursion that a script controls either uses the heap or is limited to a depth that fits the native
+//!   stack.
 //!
-//! A [`Script`] is compiled once; an [`Interpreter`] runs it for a [`Host`], which executes the commands:
+//! A [`Script`] is compiled once. An [`Interpreter`] runs it against a [`Host`], which executes its commands:
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -31,14 +33,14 @@
 //! assert_eq!(reply, "$5\r\nGETk!\r\n");
 //! ```
 //!
-//! | module | what it holds |
+//! | Module | Responsibility |
 //! |---|---|
-//! | `lexer`, `compiler`, `chunk` | from the text to instructions |
-//! | `machine`, `thread` | the instructions' execution: calls, operators, errors, coroutines |
-//! | `heap`, `strings`, `table`, `value` | what scripts work on; all of it ends with the run |
-//! | `library`, `options` | the functions that scripts can call, and what they remember |
-//! | `replies` | between values and the protocol |
-//! | `budget` | steps and bytes |
+//! | `lexer`, `compiler`, `chunk` | compiling source text to bytecode |
+//! | `machine`, `thread` | executing bytecode: calls, operators, errors, coroutines |
+//! | `heap`, `strings`, `table`, `value` | script data, all freed when the run ends |
+//! | `library`, `options` | the standard library and its per-run state |
+//! | `replies` | converting between Lua values and RESP |
+//! | `budget` | step and memory limits |
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
@@ -84,27 +86,27 @@ pub use self::{
     options::Version,
 };
 
-/// What executes the commands of a script.
+/// Executes the commands that a script issues.
 pub trait Host {
-    /// Executes `redis.call`: the command's name and operands. Appends the reply, also an error, in version 3 of the
-    /// protocol. Commands whose replies have another *shape* in version 2 use the one of `version`; kinds of values
-    /// are translated for the script.
+    /// Executes a `redis.call`. `arguments` starts with the command name. Appends the reply, which may be an
+    /// error, as RESP3. If a command's reply has a different *structure* in RESP2, the host must use the
+    /// structure for `version`; the interpreter translates only the value types.
     ///
-    /// Returns how many steps the command took; they count against the script's.
+    /// Returns the cost of the command in steps, which is charged to the script.
     fn call(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) -> u64;
 
-    /// Takes a line for the log; `level` is 0 for debugging to 3 for warnings.
+    /// Receives a message from `redis.log`. `level` ranges from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, message: &[u8]) {
         let _ = (level, message);
     }
 }
 
-/// A text is no script. The error is the reply.
+/// The source is not a valid script. The message is the error reply for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NoScript(String);
 
-/// How long a script's text may be: a byte takes up to 70 ns and 8 bytes when it is compiled.
+/// Maximum size of a script. Compiling takes up to 70 ns and 8 bytes of memory per source byte.
 const MAX_SOURCE_BYTES: usize = 1 << 20;
 
 /// A compiled script.
@@ -116,7 +118,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// Compiles a source text.
+    /// Compiles a script, which may start with a shebang line.
     pub fn compile(source: &[u8]) -> Result<Self, NoScript> {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(NoScript(format!("ERR a script has at most {MAX_SOURCE_BYTES} bytes")));
@@ -127,40 +129,40 @@ impl Script {
         Ok(Self { chunk: Arc::new(chunk), sha: sha1::hex(source).into(), flags })
     }
 
-    /// The SHA-1 of its text, by which clients name it.
+    /// The SHA-1 digest of the source, which clients use to identify the script.
     pub fn sha(&self) -> &str {
         &self.sha
     }
 
-    /// What it says about itself.
+    /// The flags declared in the script's shebang.
     pub fn flags(&self) -> Flags {
         self.flags
     }
 
-    /// About how many bytes it takes.
+    /// Approximate memory use in bytes.
     pub fn size(&self) -> usize {
         self.chunk.size()
     }
 }
 
-/// What a script is run with.
+/// The inputs to one run of a script.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Invocation<'i> {
-    /// `KEYS`.
+    /// The contents of `KEYS`.
     pub keys: &'i [&'i [u8]],
-    /// `ARGV`.
+    /// The contents of `ARGV`.
     pub arguments: &'i [&'i [u8]],
-    /// What `math.random` begins with.
+    /// The seed for `math.random`.
     pub seed: u64,
-    /// What the run may use.
+    /// Resource limits for the run.
     pub limits: Limits,
 }
 
-/// Runs scripts, one after the other. It keeps the library and some memory from run to run, and nothing of a script.
+/// Runs scripts one at a time. The library and some buffers are reused between runs, but no script state is.
 pub struct Interpreter {
     heap: Heap,
     globals: Globals,
-    /// The main thread's memory between two runs.
+    /// The main thread's buffers, kept for reuse between runs.
     thread: Thread,
 }
 
@@ -177,21 +179,22 @@ impl std::fmt::Debug for Interpreter {
 }
 
 impl Interpreter {
-    /// An interpreter with its library.
+    /// Creates an interpreter and builds its library.
     pub fn new() -> Self {
         let mut heap = Heap::new();
         let globals = library::build(&mut heap);
         Self { heap, globals, thread: Thread::default() }
     }
 
-    /// How many steps the last run has left.
+    /// The number of steps that the last run left unused.
     pub fn steps_left(&self) -> u64 {
         self.heap.budget.steps_left()
     }
 
-    /// Runs a script and appends its reply, also an error, in version 3 of the protocol.
+    /// Runs a script and appends its reply, which may be an error, as RESP3.
     ///
-    /// If the script exhausts its limits nothing is appended, and the caller takes back what its commands have changed.
+    /// If the script exceeds its limits, nothing is appended, and the caller must roll back the script's
+    /// writes.
     pub fn run(
         &mut self,
         script: &Script,
@@ -225,7 +228,7 @@ impl Interpreter {
     }
 }
 
-/// Runs a script up to its result.
+/// Sets `KEYS` and `ARGV`, runs the script, and returns its result.
 fn start(
     m: &mut Machine<'_>,
     script: &Script,
@@ -238,7 +241,7 @@ fn start(
     m.call_value(Value::Function(function), &[])
 }
 
-/// Appends an error that nothing has caught, with the script and the line where it was raised.
+/// Appends the reply for an uncaught error, including the script's SHA-1 and the line that raised it.
 fn write_error(m: &Machine<'_>, script: &Script, error: Value, reply: &mut BytesMut) {
     let text = |value| match value {
         Value::String(text) => Some(String::from_utf8_lossy(m.heap.strings.get(text)).into_owned()),

@@ -1,12 +1,12 @@
-//! Numbers as text, the same on every machine.
+//! Platform-independent parsing and formatting of numbers.
 
-/// Reads a number as the language writes it: decimal, or hexadecimal behind `0x`, with blanks around it.
+/// Parses a Lua number: decimal, or hexadecimal with a `0x` prefix. Surrounding whitespace is allowed.
 pub(super) fn parse(text: &[u8]) -> Option<f64> {
     let text = trim(text);
     parse_prefix(text).and_then(|(number, len)| (len == text.len()).then_some(number))
 }
 
-/// Reads the longest beginning of a text that is a number; returns its length, too.
+/// Parses the longest numeric prefix of `text`. Returns the number and the length of the prefix.
 pub fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let (negative, digits) = without_sign(text);
     let has_word = |word: &[u8]| digits.get(..word.len()).is_some_and(|text| text.eq_ignore_ascii_case(word));
@@ -26,7 +26,7 @@ pub fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     Some((if negative { -magnitude } else { magnitude }, len + text.len() - digits.len()))
 }
 
-/// Whether a text begins with a minus, and what is behind a sign.
+/// Strips an optional sign. Returns whether it was a minus, and the remaining text.
 fn without_sign(text: &[u8]) -> (bool, &[u8]) {
     match text {
         [sign @ (b'-' | b'+'), digits @ ..] => (*sign == b'-', digits),
@@ -34,7 +34,7 @@ fn without_sign(text: &[u8]) -> (bool, &[u8]) {
     }
 }
 
-/// Digits, perhaps a point among them, perhaps `e` and a power of ten.
+/// Parses digits with an optional decimal point and an optional `e` exponent.
 fn decimal(text: &[u8]) -> Option<(f64, usize)> {
     let whole = digits(text);
     let point = usize::from(text.get(whole) == Some(&b'.'));
@@ -48,12 +48,12 @@ fn decimal(text: &[u8]) -> Option<(f64, usize)> {
     Some((number, len))
 }
 
-/// How many digits a text begins with.
+/// The number of leading digits.
 fn digits(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-/// How long the exponent is that a text begins with: a letter, perhaps a sign, digits.
+/// The length of the leading exponent (`letter`, an optional sign and digits), or 0 if there is none.
 fn exponent(text: &[u8], letter: u8) -> usize {
     if text.first().is_none_or(|first| first.to_ascii_lowercase() != letter) {
         return 0;
@@ -65,7 +65,7 @@ fn exponent(text: &[u8], letter: u8) -> usize {
     }
 }
 
-/// Without the blanks around it; what C takes for such.
+/// Trims whitespace, as defined by C's `isspace`.
 pub(super) fn trim(text: &[u8]) -> &[u8] {
     let is_blank = |byte: &u8| matches!(byte, b' ' | 9..=13);
     let from = text.iter().position(|byte| !is_blank(byte)).unwrap_or(text.len());
@@ -73,7 +73,7 @@ pub(super) fn trim(text: &[u8]) -> &[u8] {
     &text[from..to]
 }
 
-/// Hexadecimal digits, perhaps a point among them, perhaps `p` and a power of two.
+/// Parses hexadecimal digits with an optional point and an optional binary `p` exponent.
 fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let (mut value, mut power, mut has_point, mut any, mut len) = (0.0, 0_i32, false, false, 0);
     for byte in text {
@@ -97,7 +97,7 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     any.then(|| (libm::ldexp(value, power), len + behind))
 }
 
-/// Reads an integer in another base than ten.
+/// Parses an integer in a base other than 10.
 pub(super) fn parse_in_base(text: &[u8], base: u32) -> Option<f64> {
     let text = trim(text);
     let (negative, mut digits) = without_sign(text);
@@ -111,12 +111,11 @@ pub(super) fn parse_in_base(text: &[u8], base: u32) -> Option<f64> {
     for byte in digits {
         value = value * f64::from(base) + f64::from(char::from(*byte).to_digit(base)?);
     }
-    // C reads these as 64 bits without sign.
+    // C parses these as unsigned 64-bit integers, so negative values wrap around.
     Some(if negative { 18_446_744_073_709_551_616.0 - value } else { value })
 }
 
-/// The integer that a number becomes where one is needed: without its fraction, and the smallest one if it does not fit,
-/// as C on common processors has it.
+/// Truncates a number to an integer. Out-of-range values become `i64::MIN`, as with a C cast on x86-64.
 pub(super) const fn to_integer(number: f64) -> i64 {
     if number >= -9_223_372_036_854_775_808.0 && number < 9_223_372_036_854_775_808.0 {
         number as i64
@@ -125,12 +124,12 @@ pub(super) const fn to_integer(number: f64) -> i64 {
     }
 }
 
-/// What is left of a division that rounds down.
+/// The remainder of floored division.
 pub(super) fn modulo(left: f64, right: f64) -> f64 {
     left - (left / right).floor() * right
 }
 
-/// The 64 bits of an integer that may be negative or have no sign.
+/// Converts a number in the range of either `i64` or `u64` to its 64-bit representation.
 pub(super) const fn to_unsigned(number: f64) -> u64 {
     if number < 9_223_372_036_854_775_808.0 {
         to_integer(number) as u64
@@ -141,14 +140,14 @@ pub(super) const fn to_unsigned(number: f64) -> u64 {
     }
 }
 
-/// Appends a number as scripts see it: up to 14 significant digits.
+/// Appends a number in Lua's default format, with up to 14 significant digits.
 pub(super) fn write(out: &mut Vec<u8>, number: f64) {
     write_with(out, number, 14);
 }
 
-/// Appends a number with up to that many significant digits, as C writes `%.14g`.
+/// Appends a number with up to `digits` significant digits, like C's `%.*g`.
 pub(super) fn write_with(out: &mut Vec<u8>, number: f64, digits: usize) {
-    // Most numbers are integers with no more digits than that. Minus zero is none.
+    // Fast path for integers that fit in `digits` digits. Comparing bits excludes negative zero.
     let integer = number as i64;
     let is_integer = (integer as f64).to_bits() == number.to_bits();
     if is_integer && integer.unsigned_abs() < 10_u64.saturating_pow(digits as u32) {
@@ -157,12 +156,12 @@ pub(super) fn write_with(out: &mut Vec<u8>, number: f64, digits: usize) {
     out.extend_from_slice(general(number, digits, false).as_bytes());
 }
 
-/// What writing a number costs.
+/// The cost of formatting a number.
 pub(super) fn steps(number: f64) -> usize {
     if f64::from(number as i32) == number { 1 } else { 16 }
 }
 
-/// What is not finite, as C writes it. There is one NaN.
+/// The C spelling of a non-finite number. All NaNs are formatted the same.
 pub(super) fn not_finite(number: f64) -> Option<&'static str> {
     match number {
         f64::INFINITY => Some("inf"),
@@ -172,12 +171,12 @@ pub(super) fn not_finite(number: f64) -> Option<&'static str> {
     }
 }
 
-/// The bits of a number. There is one NaN.
+/// The bit pattern of a number, with NaN canonicalized.
 pub(super) const fn bits(number: f64) -> u64 {
     if number.is_nan() { 0x7ff8_0000_0000_0000 } else { number.to_bits() }
 }
 
-/// As C writes `%g`; `keep_zeros` is its flag `#`.
+/// Formats like C's `%g`. `keep_zeros` corresponds to the `#` flag.
 pub(super) fn general(number: f64, digits: usize, keep_zeros: bool) -> String {
     if let Some(text) = not_finite(number) {
         return text.to_owned();
@@ -195,7 +194,7 @@ pub(super) fn general(number: f64, digits: usize, keep_zeros: bool) -> String {
     }
 }
 
-/// As C writes `%e`.
+/// Formats like C's `%e`.
 pub(super) fn scientific(number: f64, decimals: usize) -> String {
     let text = format!("{number:.decimals$e}");
     let Some((mantissa, exponent)) = text.split_once('e') else { return text };
@@ -212,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_have_the_digits_that_c_writes() {
+    fn the_integer_fast_path_matches_the_general_format() {
         let powers = (0..20).map(|power| 10_f64.powi(power));
         let near = powers.flat_map(|power| [power - 1.0, power, power + 1.0, power * 1.7]);
         for number in near.flat_map(|number| [number, -number]).chain([f64::MAX, 9_007_199_254_740_993.0]) {

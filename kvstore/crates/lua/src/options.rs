@@ -1,21 +1,21 @@
-//! What a script can choose, until its run ends.
+//! Settings that a script can change for the duration of its run.
 
-/// A version of the protocol: scripts see replies in the kinds of the one they have chosen.
+/// The RESP version that a script has selected. It determines the reply types that the script sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// Strings, integers, arrays.
+    /// RESP2: strings, integers and arrays.
     Two,
-    /// Also maps, sets, doubles, booleans.
+    /// RESP3: adds maps, sets, doubles and booleans.
     Three,
 }
 
-/// What functions of the library remember.
+/// Per-run state of the library.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
     pub(super) json: Settings,
-    /// The state of `math.random`.
+    /// PRNG state of `math.random`.
     pub(super) random: u64,
-    /// The version of the protocol whose kinds of replies the script wants to see.
+    /// The RESP version selected with `redis.setresp`.
     pub(super) version: Version,
 }
 
@@ -25,7 +25,7 @@ impl Options {
     }
 }
 
-/// What is done with numbers that JSON does not have.
+/// How to encode NaN and infinity, which JSON cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Invalid {
     Refused,
@@ -33,19 +33,20 @@ pub(super) enum Invalid {
     Null,
 }
 
-/// How `cjson` works.
+/// The configuration of `cjson`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     pub(super) encode_depth: i64,
     pub(super) decode_depth: i64,
-    /// Significant digits of numbers.
+    /// Significant digits in encoded numbers.
     pub(super) precision: i64,
     pub(super) encode_invalid: Invalid,
     pub(super) decode_invalid: bool,
-    /// A table whose largest index is beyond this, and beyond `sparse_ratio` times its items, is no array: ...
+    /// An array is excessively sparse if its largest index exceeds both this value and `sparse_ratio` times
+    /// its number of items.
     pub(super) sparse_safe: i64,
     pub(super) sparse_ratio: i64,
-    /// ... it becomes an object if this is set, else it is refused.
+    /// Whether an excessively sparse array is encoded as an object instead of being rejected.
     pub(super) sparse_convert: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Replies of commands as values of a script, and a script's value as its reply. As bytes both are in version 3 of the
-//! protocol.
+//! Converts command replies to Lua values, and a script's result to its reply. The bytes are RESP3 in both
+//! directions.
 
 use bytes::{BufMut, BytesMut};
 
@@ -13,10 +13,10 @@ use super::{
 };
 use kvstore_resp::{number::integer, write};
 
-/// How deep replies may be nested.
+/// Maximum nesting depth of a reply.
 const MAX_DEPTH: usize = 64;
 
-/// A command's reply that is turned into a value.
+/// Decodes a command's reply into a Lua value.
 pub(super) struct Reader<'r> {
     pub(super) bytes: &'r [u8],
 }
@@ -29,7 +29,7 @@ impl<'r> Reader<'r> {
         line
     }
 
-    /// Reads one reply. Its form depends on the version that the script has chosen.
+    /// Decodes one reply according to the RESP version that the script has selected.
     pub(super) fn value(&mut self, m: &mut Machine<'_>, depth: usize) -> Result<Value, Fault> {
         m.heap.budget.steps(1)?;
         let is_three = m.options.version == Version::Three;
@@ -64,7 +64,7 @@ impl<'r> Reader<'r> {
         if kind == b'$' {
             return m.heap.new_string(text);
         }
-        // The text's format, a colon, the text.
+        // A verbatim string is a three-byte format, a colon and the text.
         let (format, text) = (text.get(..3).unwrap_or_default(), text.get(4..).unwrap_or_default());
         let string = m.heap.new_string(text)?;
         if m.options.version == Version::Two {
@@ -89,7 +89,7 @@ impl<'r> Reader<'r> {
         let kind = if kind == write::LISTS { b'%' } else { kind };
         let values = if matches!(kind, b'%' | write::PAIRS) { len.saturating_mul(2) } else { len };
         if !has_kinds || matches!(kind, b'*' | b'>') {
-            // Every value has some bytes.
+            // Every value takes at least one byte, which bounds the allocation.
             let mut list = Vec::with_capacity(values.min(self.bytes.len()));
             for _ in 0..values {
                 list.push(self.value(m, depth + 1)?);
@@ -106,7 +106,7 @@ impl<'r> Reader<'r> {
     }
 }
 
-/// A table with one string.
+/// Creates the table `{name = text}`.
 pub(super) fn wrapped(m: &mut Machine<'_>, name: &[u8], text: &[u8]) -> Result<Value, Fault> {
     let text = m.heap.new_string(text)?;
     single(m, name, text)
@@ -118,7 +118,7 @@ fn single(m: &mut Machine<'_>, name: &[u8], value: Value) -> Result<Value, Fault
     Ok(Value::Table(table))
 }
 
-/// Appends a script's value as its reply.
+/// Appends a Lua value as a RESP3 reply.
 pub(super) fn write_value(
     m: &mut Machine<'_>,
     out: &mut BytesMut,
@@ -144,7 +144,7 @@ pub(super) fn write_value(
     Ok(())
 }
 
-/// A table is what its fields say; without any of them it is an array.
+/// Special fields such as `err` or `map` select the reply type. A table with none of them is an array.
 fn write_table(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: usize) -> Result<(), Fault> {
     const KINDS: [Known; 7] =
         [Known::Err, Known::Ok, Known::Double, Known::Map, Known::Set, Known::BigNumber, Known::Verbatim];
@@ -175,7 +175,7 @@ fn write_table(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: u
     write_array(m, out, table, depth)
 }
 
-/// The values up to the first that is missing.
+/// Writes the list items up to the first `nil`.
 fn write_array(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: usize) -> Result<(), Fault> {
     let list = m.heap.table(table).list();
     let length = list.iter().position(|value| value.is_nil()).unwrap_or(list.len());
@@ -188,7 +188,7 @@ fn write_array(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: u
     Ok(())
 }
 
-/// The keys of a table, and for a map their values.
+/// Writes a table's keys as a set, or its keys and values as a map.
 fn write_members(
     m: &mut Machine<'_>,
     out: &mut BytesMut,
@@ -214,7 +214,7 @@ fn write_members(
     Ok(())
 }
 
-/// One line: line breaks become blanks.
+/// Writes a single-line reply, replacing line breaks with spaces.
 fn write_line(m: &mut Machine<'_>, out: &mut BytesMut, kind: u8, text: Text) -> Result<(), Fault> {
     m.heap.budget.bytes(text.len())?;
     out.put_u8(kind);
@@ -226,7 +226,7 @@ fn write_line(m: &mut Machine<'_>, out: &mut BytesMut, kind: u8, text: Text) -> 
 
 fn write_verbatim(m: &mut Machine<'_>, out: &mut BytesMut, text: Text, format: Text) -> Result<(), Fault> {
     m.heap.budget.bytes(text.len())?;
-    // The format has three letters.
+    // The format must be exactly three bytes long.
     let mut letters = [b' '; 3];
     for (letter, byte) in letters.iter_mut().zip(m.heap.strings.get(format)) {
         *letter = *byte;

@@ -1,10 +1,10 @@
-//! SHA-1, by which clients name scripts.
+//! SHA-1, which clients use to identify scripts.
 
 use sha1::{Digest as _, Sha1};
 
 use kvstore_resp::number::hexadecimal;
 
-/// The hash of `bytes` in hexadecimal digits.
+/// The SHA-1 digest of `bytes` in lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     hexadecimal(&Sha1::digest(bytes))
 }
@@ -14,7 +14,7 @@ mod tests {
     use super::hex;
 
     #[test]
-    fn known_texts_have_their_known_hashes() {
+    fn digests_match_the_standard_test_vectors() {
         assert_eq!(hex(b""), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
         assert_eq!(hex(b"abc"), "a9993e364706816aba3e25717850c26c9cd0d89d");
         let two_blocks = b"abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq";

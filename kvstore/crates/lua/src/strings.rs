@@ -1,5 +1,5 @@
-//! Strings live in one text that only grows while a script runs, so a part of a string costs nothing, and neither does
-//! appending to the newest one.
+//! All strings share one buffer, which is append-only during a run. Taking a substring, or extending the
+//! newest string, therefore copies no existing bytes.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -8,14 +8,14 @@ use super::{
     value::{FunctionId, TableId, Text, ThreadId, Value},
 };
 
-/// The text that all strings are ranges of.
+/// The arena that holds all strings.
 ///
-/// A [`Text`] always lies within it: only this type makes them, and the text is cut back only between two runs, when
-/// no value of the script is left.
+/// A [`Text`] is always in bounds: it originates here, and the arena is truncated only between runs, when
+/// none of the script's values remain.
 #[derive(Debug)]
 pub(super) struct Strings {
     bytes: Vec<u8>,
-    /// Differs in each process, so that nobody can choose keys that collide. No result depends on it.
+    /// A per-process hash seed that prevents hash flooding. No observable result depends on it.
     secret: u64,
 }
 
@@ -24,12 +24,12 @@ impl Strings {
         Self { bytes: Vec::new(), secret: RandomState::new().hash_one(0) | 1 }
     }
 
-    /// How long the whole text is.
+    /// The size of the arena in bytes.
     pub(super) const fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Forgets all but the first `len` bytes, and most of the memory after a large run.
+    /// Keeps the first `len` bytes, and releases most of the excess capacity after a large run.
     pub(super) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
         self.bytes.shrink_to(1 << 20);
@@ -45,28 +45,28 @@ impl Strings {
         Text { start, len: bytes.len() as u32 }
     }
 
-    /// Adds a copy of `text` with some bytes changed.
+    /// Adds a copy of `text` and applies `change` to the copy.
     pub(super) fn add_changed(&mut self, text: Text, change: impl FnOnce(&mut [u8])) -> Text {
         let copy = self.join(Text::default(), text);
         change(&mut self.bytes[copy.start as usize..]);
         copy
     }
 
-    /// Appends `more` to `text`, which is copied unless it is the newest.
+    /// Appends `more` to `text`, which is copied first unless it is the newest string.
     pub(super) fn join(&mut self, text: Text, more: Text) -> Text {
         let text = self.newest(text);
         self.bytes.extend_from_within(more.start as usize..(more.start + more.len) as usize);
         Text { start: text.start, len: text.len + more.len }
     }
 
-    /// Appends a number's digits to `text`, which is copied unless it is the newest.
+    /// Appends a formatted number to `text`, which is copied first unless it is the newest string.
     pub(super) fn join_number(&mut self, text: Text, number: f64) -> Text {
         let text = self.newest(text);
         number::write(&mut self.bytes, number);
         Text { start: text.start, len: self.bytes.len() as u32 - text.start }
     }
 
-    /// Whether something can be appended to `text` without copying it.
+    /// Whether `text` is at the end of the arena and can be extended in place.
     pub(super) const fn is_newest(&self, text: Text) -> bool {
         (text.start + text.len) as usize == self.bytes.len()
     }
@@ -80,7 +80,7 @@ impl Strings {
         Text { start, len: text.len }
     }
 
-    /// Whether two values are the same one, as `rawequal` has it.
+    /// Equality as defined by `rawequal`.
     pub(super) fn same(&self, one: Value, other: Value) -> bool {
         match (one, other) {
             (Value::String(one), Value::String(other)) => {
@@ -96,11 +96,11 @@ impl Strings {
         }
     }
 
-    /// Where a table looks for this key.
+    /// Hashes a table key.
     pub(super) fn hash(&self, key: Value) -> u64 {
         let number = match key {
             Value::String(text) => return self.hash_bytes(self.get(text)),
-            // Zero and minus zero are the same key.
+            // Adding zero normalizes `-0.0`, which is the same key as `0.0`.
             Value::Number(number) => (number + 0.0).to_bits(),
             Value::Boolean(yes) => u64::from(yes),
             Value::Table(TableId(id)) => u64::from(id) << 3 | 1,
@@ -123,7 +123,7 @@ impl Strings {
     }
 }
 
-/// Mixes the bits of `value`: both halves of its product with the secret.
+/// A folded multiply: mixes `value` by combining the two halves of its 128-bit product with `secret`.
 fn fold(value: u64, secret: u64) -> u64 {
     let product = u128::from(value ^ 0x9e37_79b9_7f4a_7c15) * u128::from(secret);
     product as u64 ^ (product >> 64) as u64

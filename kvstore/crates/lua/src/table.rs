@@ -1,39 +1,39 @@
-//! Tables, which are walked in the order of insertion.
+//! Lua tables, with deterministic iteration in insertion order.
 
 use super::{
     strings::Strings,
     value::{TableId, Value},
 };
 
-/// Up to this many entries are looked through one by one.
+/// Up to this many entries are searched linearly, without an index.
 const SCANNED: usize = 8;
 
-/// A table: a list of the values at 1, 2, ... and entries for all other keys.
+/// A table: `list` holds the values for the keys 1, 2, ..., and `entries` holds all other keys.
 ///
-/// - The key behind the list's end is never among the entries.
-/// - A removed entry keeps its place, with no value, until the next new key finds no room: so a loop over a table may
-///   remove what it visits.
+/// - The key `list.len() + 1` never has a value in `entries`.
+/// - A removed entry remains as a `nil` tombstone until an insertion runs out of capacity, so a script may
+///   remove keys while it iterates.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     list: Vec<Value>,
     entries: Vec<(Value, Value)>,
-    /// Places among the entries, plus one, by the hash of their keys; empty while there are few.
+    /// An open-addressing hash index of positions in `entries`, plus one; 0 marks a free slot. Empty for
+    /// small tables.
     index: Vec<u32>,
-    /// Whether a number was ever a key of an entry.
+    /// Whether `entries` has ever held a numeric key.
     has_numbers: bool,
     pub(super) metatable: Option<TableId>,
-    /// Whether scripts may not change it.
+    /// Whether the table is read-only for scripts.
     pub(super) frozen: bool,
 }
 
-/// The place in a list that belongs to a number, if it can be one.
+/// The zero-based list index for a key, if the key is a positive integer.
 fn place(number: f64) -> Option<usize> {
     let index = number as usize;
     (index > 0 && index as f64 == number).then(|| index - 1)
 }
 
 impl Table {
-    /// An empty table with room for as many values.
     pub(super) fn with_capacity(list: usize, entries: usize) -> Self {
         Self { list: Vec::with_capacity(list), entries: Vec::with_capacity(entries), ..Self::default() }
     }
@@ -42,17 +42,17 @@ impl Table {
         Self { list, ..Self::default() }
     }
 
-    /// How many places it has, removed ones as well.
+    /// The number of slots in use, including tombstones.
     pub(super) const fn places(&self) -> usize {
         self.list.len() + self.entries.len()
     }
 
-    /// The values at 1, 2, ...
+    /// The values for the keys 1, 2, ...
     pub(super) fn list(&self) -> &[Value] {
         &self.list
     }
 
-    /// Whether its keys are 1, 2, ... without a gap; `keys` is how many it has.
+    /// Whether the keys are exactly `1..=keys`, given that the table has `keys` keys.
     pub(super) fn is_array_of(&self, keys: usize) -> bool {
         self.list.iter().take_while(|value| !value.is_nil()).count() == keys
     }
@@ -66,7 +66,7 @@ impl Table {
         self.find(key, strings).and_then(|at| self.entries.get(at)).map_or(Value::Nil, |entry| entry.1)
     }
 
-    /// Stores a value; `key` is neither nil nor NaN.
+    /// Stores a value. `key` must not be nil or NaN.
     pub(super) fn set(&mut self, key: Value, value: Value, strings: &Strings) {
         if let Value::Number(number) = key
             && let Some(place) = place(number)
@@ -91,7 +91,7 @@ impl Table {
         }
     }
 
-    /// Stores the values of a constructor from `first` (from 0) on.
+    /// Stores the items of a table constructor, starting at the zero-based index `first`.
     pub(super) fn set_list(&mut self, first: usize, values: &[Value], strings: &Strings) {
         if first == self.list.len() && !self.has_numbers {
             self.list.extend_from_slice(values);
@@ -102,14 +102,15 @@ impl Table {
         }
     }
 
-    /// Replaces the first values of the list; there are at least as many.
+    /// Overwrites a prefix of the list, which must be at least as long as `values`.
     pub(super) fn replace_list(&mut self, values: &[Value]) {
         for (slot, value) in self.list.iter_mut().zip(values) {
             *slot = *value;
         }
     }
 
-    /// Puts a value before the one at `place`, if the list holds all that moves.
+    /// Inserts a value at `place`, provided that all items to be shifted are in the list. Returns whether it
+    /// did.
     pub(super) fn insert_into_list(&mut self, place: usize, value: Value, strings: &Strings) -> bool {
         let fits = place <= self.list.len() && self.length() == self.list.len();
         if fits {
@@ -119,17 +120,17 @@ impl Table {
         fits
     }
 
-    /// Takes out the value at `place`, if the list holds all that moves.
+    /// Removes the value at `place`, provided that all items to be shifted are in the list.
     pub(super) fn remove_from_list(&mut self, place: usize) -> Option<Value> {
         (place < self.list.len() && self.length() == self.list.len()).then(|| self.list.remove(place))
     }
 
-    /// A number with a value behind which there is none, or 0.
+    /// The `#` operator: an index that has a value and is followed by `nil`, or 0.
     pub(super) fn length(&self) -> usize {
         if self.list.last().is_none_or(|last| !last.is_nil()) {
             return self.list.len();
         }
-        // There is a value at `below`, or it is 0, and none at `above`.
+        // Invariant: key `above` is nil, and key `below` is non-nil unless `below` is 0.
         let (mut below, mut above) = (0, self.list.len());
         while above - below > 1 {
             let middle = usize::midpoint(below, above);
@@ -142,8 +143,8 @@ impl Table {
         below
     }
 
-    /// The place behind that of `key`, from where [`item_from`](Self::item_from) goes on; `None` for no key of this
-    /// table.
+    /// The iteration position after `key`, for use with [`item_from`](Self::item_from). `None` if `key` is
+    /// not in the table.
     pub(super) fn place_after(&self, key: Value, strings: &Strings) -> Option<usize> {
         match key {
             Value::Nil => return Some(0),
@@ -157,7 +158,7 @@ impl Table {
         self.find(key, strings).map(|at| self.list.len() + at + 1)
     }
 
-    /// The first key and value from a place on, and the place behind them.
+    /// The first key and value at or after the position `from`, and the position that follows them.
     pub(super) fn item_from(&self, from: usize) -> Option<(Value, Value, usize)> {
         let listed = self.list.iter().enumerate().skip(from).find(|(_, value)| !value.is_nil());
         if let Some((place, value)) = listed {
@@ -169,14 +170,13 @@ impl Table {
         Some((*key, *value, self.list.len() + at + 1))
     }
 
-    /// All keys and values.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Value, Value)> {
         let listed =
             self.list.iter().enumerate().map(|(place, value)| (Value::Number((place + 1) as f64), *value));
         listed.chain(self.entries.iter().copied()).filter(|(_, value)| !value.is_nil())
     }
 
-    /// Moves entries that now follow the list into it.
+    /// Moves entries whose keys have become contiguous with the list into the list.
     fn take_followers(&mut self, strings: &Strings) {
         while self.has_numbers {
             let next = Value::Number((self.list.len() + 1) as f64);
@@ -191,14 +191,14 @@ impl Table {
         }
     }
 
-    /// Where the entry of a key is.
+    /// The position of `key` in `entries`.
     fn find(&self, key: Value, strings: &Strings) -> Option<usize> {
         if self.index.is_empty() {
             return self.entries.iter().position(|entry| strings.same(entry.0, key));
         }
         let mask = self.index.len() - 1;
         let mut slot = strings.hash(key) as usize & mask;
-        // Half of the index is always free, so this ends.
+        // The probe terminates because the index is at most half full.
         while let at @ 1.. = self.index[slot] {
             let at = at as usize - 1;
             if strings.same(self.entries[at].0, key) {

@@ -1,58 +1,58 @@
-//! A thread of execution: the main one or a coroutine.
+//! A Lua thread: either the main thread or a coroutine.
 
 use super::{
     chunk::{Count, Prototype},
     value::Value,
 };
 
-/// A call of a script's function.
+/// The call frame of a Lua function.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame {
     pub(super) prototype: Prototype,
-    /// What the function captured.
+    /// Offset of the closure's upvalues in the heap.
     pub(super) captures: u32,
-    /// The instruction behind the one that is, or was last, executed.
+    /// Index of the instruction after the current or most recently executed one.
     pub(super) next: usize,
-    /// Where its local variables begin on the stack.
+    /// Stack index of the first local variable.
     pub(super) base: usize,
-    /// Where its results go: where the function itself was.
+    /// Stack index for the results: the slot that held the function itself.
     pub(super) results_at: usize,
     pub(super) results: Count,
-    /// Whether the library called it, and goes on when it returns.
+    /// Whether the caller is native code, which continues when this frame returns.
     pub(super) from_native: bool,
-    /// Whether it took the place of its caller.
+    /// Whether this frame replaced its caller's.
     pub(super) is_tail_call: bool,
 }
 
-/// What a coroutine is doing.
+/// The state of a coroutine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Status {
-    /// Not started, or it has handed something over; then the results of its `yield` go there.
+    /// Not started yet. After a yield it is `Waiting`, which records where the results of `yield` go.
     #[default]
     New,
     Waiting {
         results_at: usize,
         results: Count,
     },
-    /// It runs, or waits for one that it has resumed.
+    /// Running, or waiting for a coroutine that it resumed.
     Active,
     Dead,
 }
 
-/// A stack of values and the calls that use it.
+/// A value stack and its call frames.
 #[derive(Debug, Default)]
 pub(super) struct Thread {
     pub(super) stack: Vec<Value>,
     pub(super) frames: Vec<Frame>,
-    /// How many values the last instruction left that could leave any number.
+    /// The number of values produced by the most recent instruction with an open result count.
     pub(super) open: usize,
-    /// How long a stack was paid for.
+    /// The largest stack size charged to the budget so far.
     pub(super) paid: usize,
     pub(super) status: Status,
 }
 
 impl Thread {
-    /// The same without its values and calls: only some of their memory.
+    /// Resets the thread, keeping a bounded amount of its capacity for reuse.
     pub(super) fn emptied(mut self) -> Self {
         self.stack.clear();
         self.stack.shrink_to(1 << 12);

@@ -1,10 +1,10 @@
-//! Values: all of them fit into 16 bytes and are copied freely.
+//! Lua values. Every value is `Copy` and fits in 16 bytes.
 
-/// What a value takes.
+/// The size of a value for memory accounting.
 pub(super) const VALUE_BYTES: usize = 16;
 const _: () = assert!(size_of::<Value>() <= VALUE_BYTES);
 
-/// A string: a range of the text that [`Strings`](super::strings::Strings) keeps, which made it.
+/// A string: a range of the [`Strings`](super::strings::Strings) arena that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Text {
     pub(super) start: u32,
@@ -16,7 +16,7 @@ impl Text {
         self.len as usize
     }
 
-    /// The part between two offsets, which are cut to what there is.
+    /// The substring `from..to`, with both offsets clamped to the string.
     pub(super) fn slice(self, from: usize, to: usize) -> Self {
         let to = to.min(self.len());
         let from = from.min(to);
@@ -24,23 +24,22 @@ impl Text {
     }
 }
 
-/// A table, by its place in the heap.
+/// The index of a table in the heap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TableId(pub(super) u32);
 
-/// A function, by its place in the heap.
+/// The index of a function in the heap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FunctionId(pub(super) u32);
 
-/// A coroutine, by its place in the heap.
+/// The index of a coroutine in the heap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ThreadId(pub(super) u32);
 
-/// A variable that closures share, by its place in the heap.
+/// The index in the heap of a variable that closures share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CellId(pub(super) u32);
 
-/// A value of a script.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Value {
     #[default]
@@ -53,12 +52,12 @@ pub(super) enum Value {
     Thread(ThreadId),
     /// `cjson.null`.
     Null,
-    /// In the slot of a local variable only: closures share it, and its value is in this cell.
+    /// A captured local, whose value lives in this cell. Appears only in the stack slot of a local variable.
     Shared(CellId),
 }
 
 impl Value {
-    /// Whether a condition takes it for true.
+    /// Lua truthiness: everything except `nil` and `false` is true.
     pub(super) const fn is_true(self) -> bool {
         !matches!(self, Self::Nil | Self::Boolean(false))
     }
@@ -67,7 +66,7 @@ impl Value {
         matches!(self, Self::Nil)
     }
 
-    /// What `type` says.
+    /// The result of Lua's `type` function.
     pub(super) const fn type_name(self) -> &'static str {
         match self {
             Self::Nil => "nil",

@@ -1,4 +1,4 @@
-//! Expressions.
+//! Compiles expressions.
 
 use super::{
     super::{
@@ -9,18 +9,18 @@ use super::{
     scope::{Function, Place},
 };
 
-/// How tightly a unary operator binds.
+/// Precedence of the unary operators.
 const UNARY: u8 = 8;
-/// How tightly `..` binds what is to its right.
+/// Precedence of `..`.
 const CONCAT: u8 = 5;
-/// How many expressions may stand in a list.
+/// Maximum length of an expression list.
 const MAX_VALUES: u16 = 250;
-/// How many strings are joined at once.
+/// Maximum number of operands of one `Op::Concat`.
 const MAX_JOINED: u16 = 100;
-/// How many items of a constructor wait on the stack.
+/// Maximum number of table constructor items held on the stack before they are stored.
 const MAX_ITEMS: u16 = 50;
 
-/// A binary operator: how tightly it binds what is to its left and to its right, and its instruction.
+/// The left precedence, right precedence and instruction of a binary operator.
 fn binary_operator(sign: &str) -> Option<(u8, u8, Op)> {
     Some(match sign {
         "or" => (1, 1, Op::JumpOrDropFalse(0)),
@@ -43,14 +43,15 @@ fn binary_operator(sign: &str) -> Option<(u8, u8, Op)> {
 }
 
 impl Compiler<'_> {
-    /// Reads an expression and leaves its value on the stack.
+    /// Compiles an expression that leaves one value on the stack.
     pub(super) fn value(&mut self) -> Result<(), SyntaxError> {
         let place = self.expression()?;
         self.read(place);
         Ok(())
     }
 
-    /// Reads expressions with commas between them, and leaves their values: exactly as many as wanted, or all.
+    /// Compiles a comma-separated expression list. It leaves exactly `wanted` values, or all of them for
+    /// `None`.
     pub(super) fn values(&mut self, wanted: Option<u16>) -> Result<Count, SyntaxError> {
         let mut before = 0;
         let mut last = self.expression()?;
@@ -78,12 +79,12 @@ impl Compiler<'_> {
         Ok(Count::exactly(before + 1))
     }
 
-    /// Has the last instruction leave all its values, if it can have several.
+    /// If `place` is a call or `...`, makes it produce all of its values and returns true.
     fn open(&mut self, place: Place) -> bool {
         self.set_results(place, Count::ALL)
     }
 
-    /// Has the last instruction leave so many values, if it can have several.
+    /// If `place` is a call or `...`, makes it produce exactly `values` values and returns true.
     fn open_for(&mut self, place: Place, values: u16) -> bool {
         self.set_results(place, Count::exactly(values))
     }
@@ -98,7 +99,7 @@ impl Compiler<'_> {
         true
     }
 
-    /// Leaves the value of a place on the stack.
+    /// Emits code that pushes the value of `place`.
     pub(super) fn read(&mut self, place: Place) {
         let op = match place {
             Place::Value | Place::Call | Place::Rest => return,
@@ -115,7 +116,7 @@ impl Compiler<'_> {
         self.nested(|this| this.binary(0))
     }
 
-    /// Reads operators that bind their left side more tightly than `limit`.
+    /// Compiles an expression, consuming operators whose left precedence exceeds `limit`.
     fn binary(&mut self, limit: u8) -> Result<Place, SyntaxError> {
         let mut left = self.unary()?;
         loop {
@@ -142,7 +143,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Reads what is joined to the value on the stack.
+    /// Compiles the remaining operands of a `..` chain. The first operand is already on the stack.
     fn concat(&mut self, line: u32) -> Result<(), SyntaxError> {
         let mut joined = 1;
         loop {
@@ -220,7 +221,7 @@ impl Compiler<'_> {
         Ok(Place::Rest)
     }
 
-    /// A name or an expression in brackets, with fields, items and calls behind it.
+    /// Compiles a name or parenthesized expression, followed by any field accesses, indexing and calls.
     pub(super) fn suffixed(&mut self) -> Result<Place, SyntaxError> {
         let mut place = if self.is("(") {
             let line = self.line;
@@ -266,7 +267,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Reads arguments and calls the function below them; `before` arguments are there already.
+    /// Compiles an argument list and the call. The function and `before` arguments are already on the stack.
     fn call(&mut self, before: u16) -> Result<(), SyntaxError> {
         let line = self.line;
         let mut arguments = Count::exactly(before + 1);
@@ -321,7 +322,8 @@ impl Compiler<'_> {
         Ok(Place::Value)
     }
 
-    /// Stores the items of a constructor that wait on the stack; the last may stand for several.
+    /// Stores the constructor items pending on the stack. If `is_open`, the last one may expand to several
+    /// values.
     fn store_items(&mut self, stored: &mut u32, waiting: &mut u16, is_open: bool) {
         if *waiting > 0 {
             let values = if is_open { Count::and_all(*waiting - 1) } else { Count::exactly(*waiting) };
@@ -330,7 +332,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// `name = value` or `[key] = value` in a constructor.
+    /// Compiles `name = value` or `[key] = value` in a table constructor.
     fn field(&mut self, is_named: bool) -> Result<(), SyntaxError> {
         let op = if is_named {
             Op::AddField(self.name()?)
@@ -346,7 +348,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// The parameters and the block of a function; leaves the function on the stack.
+    /// Compiles the parameters and body of a function, leaving the closure on the stack.
     pub(super) fn body(&mut self, is_method: bool, line: u32) -> Result<(), SyntaxError> {
         self.functions.push(Function::new(line));
         if is_method {

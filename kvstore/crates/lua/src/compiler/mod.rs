@@ -1,8 +1,8 @@
-//! Turns a source text into instructions, in one pass and without a syntax tree.
+//! A single-pass compiler from source text to bytecode. It builds no syntax tree.
 //!
-//! An expression leaves its value on the stack. What can be assigned to is a [`Place`](scope::Place) first, and is
-//! read or written once the text behind it is known. Between two statements the stack holds the function's local
-//! variables and nothing else, so a variable's place is how many there were before it.
+//! An expression leaves its value on the stack. An assignable expression is held as a [`Place`](scope::Place)
+//! until the following tokens show whether it is read or written. Between statements, a stack frame contains
+//! only local variables, so a variable's slot is the number of locals in scope when it is declared.
 
 mod expression;
 mod scope;
@@ -16,10 +16,10 @@ use super::{
     lexer::{Lexer, SyntaxError, Token},
 };
 
-/// How deep expressions, blocks and functions may be nested: each level takes some of the thread's stack.
+/// Maximum nesting depth of expressions, blocks and functions. Each level uses native stack space.
 const MAX_DEPTH: u32 = 190;
 
-/// Compiles a source text. The error begins with the name and the line.
+/// Compiles `source`. An error message starts with the chunk name and line number.
 pub(super) fn compile(source: &[u8], name: Vec<u8>) -> Result<Chunk, String> {
     let mut compiler = Compiler {
         lexer: Lexer::new(source),
@@ -42,23 +42,22 @@ pub(super) fn compile(source: &[u8], name: Vec<u8>) -> Result<Chunk, String> {
     }
 }
 
-/// The state of a compilation.
 struct Compiler<'s> {
     lexer: Lexer<'s>,
-    /// The token that is looked at, its line, and that of the one before.
+    /// The current token, followed by its line and the line of the previous token.
     token: Token<'s>,
     line: u32,
     last_line: u32,
-    /// The token behind, if it was looked at.
+    /// The lookahead token and its line, if one has been peeked.
     ahead: Option<(Token<'s>, u32)>,
     chunk: Chunk,
-    /// Where constants are: strings, and numbers by their bits.
+    /// Indices of the constants, for deduplication. Numbers are keyed by their bit pattern.
     strings: HashMap<Vec<u8>, u32>,
     numbers: HashMap<u64, u32>,
-    /// The functions that are being read, the innermost last.
+    /// The functions being compiled, innermost last.
     functions: Vec<Function>,
     depth: u32,
-    /// How many variables were looked through for names.
+    /// Total number of variables scanned during name resolution.
     looked_through: usize,
 }
 
@@ -74,7 +73,7 @@ impl<'s> Compiler<'s> {
         Ok(())
     }
 
-    /// Goes to the next token and returns this one.
+    /// Consumes and returns the current token.
     fn advance(&mut self) -> Result<Token<'s>, SyntaxError> {
         self.last_line = self.line;
         let (next, line) = match self.ahead.take() {
@@ -85,7 +84,7 @@ impl<'s> Compiler<'s> {
         Ok(std::mem::replace(&mut self.token, next))
     }
 
-    /// The token behind this one.
+    /// Returns the token after the current one without consuming either.
     fn peek(&mut self) -> Result<&Token<'s>, SyntaxError> {
         if self.ahead.is_none() {
             self.ahead = Some((self.lexer.next()?, self.lexer.line));
@@ -97,7 +96,7 @@ impl<'s> Compiler<'s> {
         matches!(&self.token, Token::Sign(this) if *this == sign)
     }
 
-    /// Passes this sign if it is there.
+    /// Consumes the current token if it is `sign`.
     fn accept(&mut self, sign: &str) -> Result<bool, SyntaxError> {
         let is_there = self.is(sign);
         if is_there {
@@ -110,7 +109,7 @@ impl<'s> Compiler<'s> {
         if self.accept(sign)? { Ok(()) } else { Err(self.lexer.near(&format!("'{sign}' expected"))) }
     }
 
-    /// Expects the sign that closes what `opening` began.
+    /// Expects `sign`, which closes the `opening` token on `line`.
     fn expect_closing(&mut self, sign: &str, opening: &str, line: u32) -> Result<(), SyntaxError> {
         if line == self.line || self.is(sign) {
             return self.expect(sign);
@@ -118,7 +117,7 @@ impl<'s> Compiler<'s> {
         Err(self.lexer.near(&format!("'{sign}' expected (to close '{opening}' at line {line})")))
     }
 
-    /// A name, as a constant.
+    /// Consumes a name and returns its constant index.
     fn name(&mut self) -> Result<u32, SyntaxError> {
         if !matches!(self.token, Token::Name(_)) {
             return Err(self.lexer.near("'<name>' expected"));
@@ -129,7 +128,7 @@ impl<'s> Compiler<'s> {
         }
     }
 
-    /// Reads something one level deeper.
+    /// Runs `read` one nesting level deeper, enforcing `MAX_DEPTH`.
     fn nested<R>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<R, SyntaxError>,
@@ -143,7 +142,7 @@ impl<'s> Compiler<'s> {
         result
     }
 
-    /// The place of a constant string.
+    /// Interns a string constant and returns its index.
     fn string(&mut self, bytes: &[u8]) -> u32 {
         if let Some(place) = self.strings.get(bytes) {
             return *place;
@@ -169,13 +168,13 @@ impl<'s> Compiler<'s> {
         self.chunk.constants.len() as u32 - 1
     }
 
-    /// The function that is being read.
+    /// The innermost function being compiled.
     fn function(&mut self) -> &mut Function {
         let innermost = self.functions.len() - 1;
         &mut self.functions[innermost]
     }
 
-    /// Adds an instruction that belongs to the line of the last token.
+    /// Emits an instruction, attributed to the line of the previous token.
     fn emit(&mut self, op: Op) -> usize {
         let line = self.last_line;
         self.emit_at(line, op)
@@ -188,18 +187,18 @@ impl<'s> Compiler<'s> {
         function.code.len() - 1
     }
 
-    /// Where the next instruction will be.
+    /// The index of the next instruction.
     fn here(&mut self) -> usize {
         self.function().code.len()
     }
 
-    /// Has a jump go to the next instruction.
+    /// Patches `jump` to target the next instruction.
     fn land(&mut self, jump: usize) {
         let distance = (self.here() - jump - 1) as i32;
         self.function().aim(jump, distance);
     }
 
-    /// Adds a jump back.
+    /// Emits a backward jump.
     fn emit_back(&mut self, op: Op, to: usize) {
         let jump = self.emit(op);
         self.function().aim(jump, to as i32 - jump as i32 - 1);

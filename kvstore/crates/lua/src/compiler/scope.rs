@@ -1,4 +1,4 @@
-//! Functions that are being read, and their variables.
+//! Per-function compiler state and variable scopes.
 
 use super::{
     super::{
@@ -8,61 +8,61 @@ use super::{
     Compiler,
 };
 
-/// What an expression is before it is known whether it is read, written or called.
+/// An expression that may yet be read, assigned to or called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// A value on the stack.
     Value,
-    /// The results of the call that was emitted last; one of them so far.
+    /// The call that was emitted last. It produces one result unless adjusted.
     Call,
-    /// The arguments behind the named ones, emitted last; one of them so far.
+    /// The `...` that was emitted last. It produces one value unless adjusted.
     Rest,
     Local(u16),
     Captured(u16),
     Global(u32),
-    /// A field of the table on the stack.
+    /// A named field of the table on the stack.
     Field(u32),
-    /// What the table on the stack has for the key on the stack.
+    /// An indexing expression whose table and key are on the stack.
     Item,
 }
 
-/// How many local variables a function may have at a place, and how many it may capture.
+/// Per-function limits on locals in scope and on upvalues.
 const MAX_LOCALS: usize = 200;
 const MAX_CAPTURES: usize = 60;
-/// How many variables may be looked through for all names of a text, which takes less than 0.1 s.
+/// Maximum number of variables scanned to resolve all names in a chunk. That many take less than 0.1 s.
 const MAX_LOOKED_THROUGH: usize = 50_000_000;
 
-/// A local variable: its name, and the instruction from which on it exists.
+/// A local variable: its name and the first instruction at which it is in scope.
 struct Local {
     name: u32,
     from: u32,
 }
 
-/// A function that is being read.
+/// A function being compiled.
 #[derive(Default)]
 pub(super) struct Function {
     pub(super) code: Vec<Op>,
     pub(super) lines: Vec<u32>,
     pub(super) parameters: u16,
     pub(super) takes_rest: bool,
-    /// The line where it begins; 0 for the whole text.
+    /// The line of the definition; 0 for the main function.
     pub(super) line: u32,
-    /// The instruction that makes the table `arg`, which exists unless the function says `...`.
+    /// The instruction that creates the implicit `arg` table. It is replaced if the body uses `...`.
     pub(super) rest_table: Option<usize>,
     locals: Vec<Local>,
-    /// For each loop around, how many variables are outside of it, and the jumps that leave it.
+    /// For each enclosing loop, the number of locals declared outside it and the jumps that exit it.
     loops: Vec<(usize, Vec<usize>)>,
     captures: Vec<Capture>,
     names: Vec<LocalName>,
 }
 
 impl Function {
-    /// One that begins in that line; the whole text takes any arguments.
+    /// Starts a function defined on `line`. The main function is always variadic.
     pub(super) fn new(line: u32) -> Self {
         Self { line, takes_rest: line == 0, ..Self::default() }
     }
 
-    /// Sets the distance of a jump.
+    /// Sets the relative offset of a jump.
     pub(super) fn aim(&mut self, jump: usize, to: i32) {
         match &mut self.code[jump] {
             Op::Jump(distance)
@@ -77,7 +77,7 @@ impl Function {
         }
     }
 
-    /// How many local variables there are.
+    /// The number of locals in scope.
     pub(super) const fn locals(&self) -> usize {
         self.locals.len()
     }
@@ -96,7 +96,7 @@ impl Function {
 }
 
 impl Compiler<'_> {
-    /// Makes the value that was left on the stack a variable.
+    /// Declares the value on top of the stack as a local variable.
     pub(super) fn declare(&mut self, name: u32) -> Result<(), SyntaxError> {
         let from = self.here() as u32;
         self.function().locals.push(Local { name, from });
@@ -104,7 +104,6 @@ impl Compiler<'_> {
         self.check_locals(locals)
     }
 
-    /// Refuses more variables than a function may have.
     pub(super) fn check_locals(&mut self, locals: usize) -> Result<(), SyntaxError> {
         if locals > MAX_LOCALS { Err(self.too_many(MAX_LOCALS, "local variables")) } else { Ok(()) }
     }
@@ -116,7 +115,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Forgets the variables beyond the first `outer`, and has them dropped.
+    /// Ends the scope of all but the first `outer` locals and emits code to pop them.
     pub(super) fn close_scope(&mut self, outer: usize) {
         let dropped = self.function().locals() - outer;
         if dropped > 0 {
@@ -125,7 +124,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Forgets the variables beyond the first `outer`, which are dropped otherwise.
+    /// Ends the scope of all but the first `outer` locals, without emitting code to pop them.
     pub(super) fn forget_locals(&mut self, outer: usize) {
         let until = self.here() as u32;
         let function = self.function();
@@ -135,7 +134,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Where the variable of that name is.
+    /// Resolves a name to a local, an upvalue or a global.
     pub(super) fn resolve(&mut self, name: u32) -> Result<Place, SyntaxError> {
         self.looked_through += self.functions.iter().map(Function::locals).sum::<usize>();
         if self.looked_through > MAX_LOOKED_THROUGH {
@@ -147,7 +146,7 @@ impl Compiler<'_> {
         if level + 1 == self.functions.len() {
             return Ok(Place::Local(place));
         }
-        // Each function in between captures it too.
+        // Every intermediate function must capture the variable too.
         let mut is_local = true;
         for function in &mut self.functions[level + 1..] {
             place = function.capture(name, is_local, place);
@@ -159,20 +158,20 @@ impl Compiler<'_> {
         Ok(Place::Captured(place))
     }
 
-    /// Begins a loop: what is declared from here on is dropped when it is left.
+    /// Begins a loop. A `break` pops the locals declared after this point.
     pub(super) fn open_loop(&mut self) {
         let outer = self.function().locals();
         self.function().loops.push((outer, Vec::new()));
     }
 
-    /// Ends a loop: what left it goes on here.
+    /// Ends a loop and patches its `break` jumps to target the next instruction.
     pub(super) fn close_loop(&mut self) {
         for exit in self.function().loops.pop().map(|(_, exits)| exits).unwrap_or_default() {
             self.land(exit);
         }
     }
 
-    /// Leaves the innermost loop.
+    /// Compiles `break`.
     pub(super) fn leave_loop(&mut self) -> Result<(), SyntaxError> {
         let locals = self.function().locals();
         let Some((outer, _)) = self.function().loops.last() else {
@@ -189,7 +188,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Moves the innermost function into the chunk and returns its place there.
+    /// Moves the innermost function into the chunk and returns its prototype index.
     pub(super) fn finish_function(&mut self) -> u32 {
         self.forget_locals(0);
         let Some(function) = self.functions.pop() else { return 0 };

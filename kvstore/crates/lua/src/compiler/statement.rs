@@ -1,4 +1,4 @@
-//! Statements.
+//! Compiles statements.
 
 use super::{
     super::{
@@ -10,7 +10,7 @@ use super::{
 };
 
 impl Compiler<'_> {
-    /// Reads statements up to a word that ends a block. Their variables end with them.
+    /// Compiles statements up to the end of the block, then closes the scope of their locals.
     pub(super) fn block(&mut self) -> Result<(), SyntaxError> {
         let outer = self.function().locals();
         self.statements()?;
@@ -62,7 +62,7 @@ impl Compiler<'_> {
     fn if_statement(&mut self, line: u32) -> Result<(), SyntaxError> {
         let mut exits = Vec::new();
         loop {
-            // Behind `if` or `elseif`.
+            // Skip `if` or `elseif`.
             self.advance()?;
             self.value()?;
             self.expect("then")?;
@@ -109,7 +109,7 @@ impl Compiler<'_> {
         let outer = self.function().locals();
         self.statements()?;
         self.expect_closing("until", "repeat", line)?;
-        // The condition sees the variables of the block; they are dropped on both ways.
+        // The block's locals are in scope in the condition, so both branches must pop them.
         self.value()?;
         let exit = self.emit(Op::JumpIfTrue(0));
         let inner = self.function().locals() - outer;
@@ -141,7 +141,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Declares variables that the script cannot name.
+    /// Declares the control variables of a loop, under names that scripts cannot refer to.
     fn declare_hidden(&mut self, names: [&[u8]; 3]) -> Result<(), SyntaxError> {
         for name in names {
             let name = self.string(name);
@@ -195,7 +195,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// The names behind the first one, with commas between them.
+    /// Parses the rest of a comma-separated name list.
     fn names(&mut self, first: u32) -> Result<Vec<u32>, SyntaxError> {
         let mut names = vec![first];
         while self.accept(",")? {
@@ -222,7 +222,7 @@ impl Compiler<'_> {
     }
 
     fn local_function(&mut self, line: u32) -> Result<(), SyntaxError> {
-        // The function can call itself, so its variable comes first.
+        // Declare the variable first, so that the function can be recursive.
         let name = self.name()?;
         self.emit(Op::Nil(1));
         self.declare(name)?;
@@ -279,7 +279,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Stores the value on the stack. The table and key of a place lie right below it.
+    /// Emits code that pops a value into `place`. Its table and key, if any, are directly below the value.
     fn write(&mut self, place: Place) {
         let op = match place {
             Place::Local(slot) => Op::SetLocal(slot),
@@ -292,7 +292,7 @@ impl Compiler<'_> {
         self.emit(op);
     }
 
-    /// `a, b.c, d[e] = ...`: all expressions come first, then the values are stored, the last one first.
+    /// Compiles `a, b.c, d[e] = ...`. All expressions are evaluated first, then assigned from right to left.
     fn assign_several(&mut self, first: Place) -> Result<(), SyntaxError> {
         let mut places = vec![self.hold(first)?];
         while self.accept(",")? {
@@ -318,7 +318,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Has table and key of a place wait on the stack.
+    /// Keeps the table and key of an assignment target on the stack until its value is known.
     fn hold(&mut self, place: Place) -> Result<Place, SyntaxError> {
         match place {
             Place::Field(name) => {

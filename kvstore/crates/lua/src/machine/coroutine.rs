@@ -1,4 +1,4 @@
-//! Switches between threads of execution.
+//! Resuming and suspending coroutines.
 
 use super::{Machine, Running};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     value::{ThreadId, Value},
 };
 
-/// A coroutine that runs, and how many functions of the library had called back when it was resumed.
+/// The running coroutine, and the depth of native callbacks at which it was resumed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Coroutine {
     thread: ThreadId,
@@ -16,7 +16,7 @@ pub(super) struct Coroutine {
 }
 
 impl Machine<'_> {
-    /// Runs a coroutine until it hands something over or ends: then these are the values, or it is the error.
+    /// Runs a coroutine until it yields, returns or fails. The inner result holds its values or its error.
     pub(crate) fn resume(
         &mut self,
         id: ThreadId,
@@ -67,7 +67,7 @@ impl Machine<'_> {
         self.call_back(arguments.len()).map(|_| ())
     }
 
-    /// Remembers where the results of a call go that hands values over to whoever resumed the coroutine.
+    /// If `fault` is a yield, records where the results of the yielding call go when the coroutine resumes.
     pub(super) fn note_yield(&mut self, fault: Fault, results_at: usize, results: Count) -> Fault {
         if let Fault::Yield(_) = fault {
             self.thread.status = Status::Waiting { results_at, results };
@@ -75,13 +75,13 @@ impl Machine<'_> {
         fault
     }
 
-    /// Whether a coroutine runs and no function of the library is between it and this call.
+    /// Whether a coroutine is running, with no native frame between its entry point and this call.
     pub(crate) fn can_yield(&self) -> bool {
         self.coroutine.is_some_and(|coroutine| coroutine.nested == self.nested)
             && self.running == (Running::Native { from_script: true })
     }
 
-    /// What `coroutine.status` says.
+    /// The result of `coroutine.status`.
     pub(crate) fn status_name(&self, id: ThreadId) -> &'static str {
         match self.heap.threads[id.0 as usize].status {
             Status::New | Status::Waiting { .. } => "suspended",

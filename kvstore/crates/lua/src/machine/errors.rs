@@ -1,4 +1,4 @@
-//! What errors say: where they happened, and what the script calls the value that was wrong.
+//! Runtime error messages, with the source location and the name of the offending variable.
 
 use super::{Machine, Running};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     value::Value,
 };
 
-/// A value that an instruction takes, as the script speaks of it: "local", "field", ... and its name.
+/// Describes an operand by its kind ("local", "field" and so on) and its name in the script.
 type Name = (&'static str, String);
 
 impl Machine<'_> {
@@ -19,25 +19,26 @@ impl Machine<'_> {
         }
     }
 
-    /// An operation is not possible. The place is known if a script does it, not the library.
+    /// The error for an invalid operation. It includes a location only if Lua code attempted the operation.
     pub(crate) fn operation_error(&mut self, message: &str) -> Fault {
         let place = if self.running == Running::Script { self.place(1) } else { String::new() };
         self.error_with(&(place + message))
     }
 
-    /// A function of the library refuses something. The place is that of its call by a script.
+    /// An error raised by a native function, located at the Lua code that called it.
     pub(crate) fn library_error(&mut self, message: &str) -> Fault {
         let place = self.place(1);
         self.error_with(&(place + message))
     }
 
-    /// `name:line: ` of the function that many levels above the library's; empty if that is one of the library, too.
+    /// The `name:line: ` prefix for the function `level` frames above the current native function. Empty if
+    /// that function is native too.
     pub(crate) fn place(&self, level: usize) -> String {
         let Some((frame, next)) = self.caller(level) else { return String::new() };
         self.line_of(frame, next).map_or_else(String::new, |(name, line)| format!("{name}:{line}: "))
     }
 
-    /// The innermost call of a script's function: the chunk's name and the line.
+    /// The chunk name and current line of the innermost Lua frame.
     pub(crate) fn innermost_line(&self) -> Option<(String, u32)> {
         self.line_of(self.thread.frames.last()?, self.next)
     }
@@ -48,10 +49,10 @@ impl Machine<'_> {
         Some((String::from_utf8_lossy(&loaded.chunk.name).into_owned(), *line))
     }
 
-    /// The call of a script's function at a level, and its next instruction.
+    /// The Lua frame at stack level `level`, and the index of its next instruction.
     fn caller(&self, level: usize) -> Option<(&Frame, usize)> {
         if self.running == (Running::Native { from_script: false }) {
-            // The library called this function: that is level 1. Further out nobody looks.
+            // The caller at level 1 is native, and higher levels are not inspected.
             return None;
         }
         let mut at = 1;
@@ -60,7 +61,7 @@ impl Machine<'_> {
                 let next = if depth == 0 { self.next } else { frame.next };
                 return (at == level).then_some((frame, next));
             }
-            // In between are the function of the library that called it, or the call whose place it took.
+            // A native caller, or a frame replaced by a tail call, also counts as a level.
             at += 1 + usize::from(frame.from_native) + usize::from(frame.is_tail_call);
         }
         None
@@ -75,7 +76,8 @@ impl Machine<'_> {
         })
     }
 
-    /// A value cannot be indexed. Only the one that the instruction names has a name.
+    /// The error for indexing `value`. It names the variable only if `value` is the instruction's own
+    /// operand, `object`, and was not reached through a metatable.
     pub(super) fn index_error(&mut self, value: Value, object: Value) -> Fault {
         let above = match self.instruction() {
             Some(Op::Field(_) | Op::Method(_)) => 0,
@@ -88,7 +90,8 @@ impl Machine<'_> {
         self.type_error("index", value, if is_named { above } else { usize::MAX })
     }
 
-    /// A value has the wrong type. Before the instruction, so many others lay above it on the stack.
+    /// The error for an operand of the wrong type. `above` is the number of values that were above it on the
+    /// stack before the instruction.
     pub(super) fn type_error(&mut self, what: &str, value: Value, above: usize) -> Fault {
         if let Err(fault) = self.pay_for_name() {
             return fault;
@@ -104,14 +107,14 @@ impl Machine<'_> {
         })
     }
 
-    /// Pays for looking for a name: in the whole chunk, at worst.
+    /// Charges for finding a variable name, which may scan the whole chunk.
     pub(crate) fn pay_for_name(&mut self) -> Result<(), Fault> {
         let Some(frame) = self.thread.frames.last() else { return Ok(()) };
         let chunk = &self.heap.chunk_at(frame.prototype.chunk).chunk;
         self.heap.budget.steps((chunk.code.len() + chunk.locals.len()) / 16)
     }
 
-    /// What a script calls the function of the library that runs, and whether it calls it as a method.
+    /// The name by which the script called the running native function, and whether it was a method call.
     pub(crate) fn called_name(&self) -> (String, bool) {
         let called = match self.instruction() {
             Some(Op::Call { arguments, .. } | Op::TailCall { arguments }) if self.caller(1).is_some() => {
@@ -123,12 +126,12 @@ impl Machine<'_> {
         called.map_or_else(|| ("?".to_owned(), false), |(kind, name)| (name, kind == "method"))
     }
 
-    /// The instruction that is being executed.
+    /// The current instruction.
     fn instruction(&self) -> Option<Op> {
         self.heap.code.get(self.next.checked_sub(1)?).copied()
     }
 
-    /// The name of an operand of the instruction that is being executed: what the instruction did that left it there.
+    /// Names an operand of the current instruction by scanning back to the instruction that pushed it.
     fn name_of(&self, above: usize) -> Option<Name> {
         let frame = self.thread.frames.last()?;
         let start = frame.prototype.start as usize;
@@ -143,7 +146,7 @@ impl Machine<'_> {
         None
     }
 
-    /// The name of what an instruction left, `above` the top.
+    /// Names the result of the instruction `at` that is `above` slots below the top of the stack.
     fn name_at(&self, at: usize, above: usize, frame: &Frame) -> Option<Name> {
         let loaded = self.heap.chunk_at(frame.prototype.chunk);
         let chunk = &loaded.chunk;
@@ -167,7 +170,7 @@ impl Machine<'_> {
     }
 }
 
-/// Whether an `and` or `or` ends before this instruction: then the value there has no single origin.
+/// Whether an `and` or `or` expression ends just before `instruction`. If so, its value has no single origin.
 fn ends_alternatives(chunk: &Chunk, instruction: usize) -> bool {
     chunk.code[..instruction].iter().enumerate().any(|(at, op)| match op {
         Op::JumpOrDropTrue(distance) | Op::JumpOrDropFalse(distance) => {
@@ -183,12 +186,12 @@ fn local_name(chunk: &Chunk, at: usize, slot: u16) -> Option<u32> {
     chunk.locals.iter().find(is_it).map(|local| local.name)
 }
 
-/// A count as the instructions before know it: what is open is one value.
+/// The static width of a count, in which the open part counts as one value.
 fn width(count: Count) -> usize {
     count.fixed() + usize::from(count.is_open())
 }
 
-/// How many values an instruction takes from the stack and leaves there, when it does not jump.
+/// The number of values that an instruction pops and pushes when it does not jump.
 fn effect(op: Op) -> (usize, usize) {
     match op {
         Op::Nil(count) => (0, count.into()),

@@ -1,4 +1,4 @@
-//! The loop that executes instructions.
+//! The instruction dispatch loop.
 
 use super::{Machine, Running};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Machine<'_> {
-    /// Executes the function that has just begun, until it returns.
+    /// Runs the innermost frame until it returns.
     pub(super) fn execute(&mut self) -> Result<(), Fault> {
         self.running = Running::Script;
         let mut frame = self.frame();
@@ -198,7 +198,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The call that runs.
+    /// The innermost frame.
     fn frame(&self) -> Frame {
         self.thread.frames[self.thread.frames.len() - 1]
     }
@@ -227,14 +227,14 @@ impl Machine<'_> {
         self.thread.stack.resize(length, Value::Nil);
     }
 
-    /// The two values on the stack, the other way round if so wanted.
+    /// Pops two operands, in reverse order if `swapped`.
     fn pop_ordered(&mut self, swapped: bool) -> (Value, Value) {
         let right = self.pop();
         let left = self.pop();
         if swapped { (right, left) } else { (left, right) }
     }
 
-    /// Stores an item of a table that is being constructed.
+    /// Stores an entry in the table under construction.
     fn add_item(&mut self, key: Value, value: Value) -> Result<(), Fault> {
         let table = self.thread.stack.last().copied().unwrap_or_default();
         self.set_index(table, key, value)
@@ -251,8 +251,8 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Returns whether a function of a script has begun, in the place of this one. What one of the library leaves, the
-    /// next instruction returns.
+    /// Returns true if a Lua function has replaced the current frame. A native function runs to completion,
+    /// and the next instruction returns its results.
     fn tail_call(&mut self, frame: &Frame, arguments: Count) -> Result<bool, Fault> {
         let arguments = self.count(arguments);
         let caller = self.thread.frames.len() - 1;
@@ -260,7 +260,7 @@ impl Machine<'_> {
         if !self.call(arguments, Count::ALL)? {
             return Ok(false);
         }
-        // The new call takes the place of this one, on the stack as well.
+        // Replace the caller's frame and its part of the value stack.
         let mut called = self.frame();
         let moved = called.results_at - frame.results_at;
         self.thread.stack.drain(frame.results_at..called.results_at);
@@ -274,7 +274,7 @@ impl Machine<'_> {
         Ok(true)
     }
 
-    /// Ends the call that runs. Returns whether the library goes on.
+    /// Pops the innermost frame. Returns whether control goes back to native code.
     fn return_values(&mut self, count: usize) -> bool {
         let Some(frame) = self.thread.frames.pop() else { return true };
         self.leave_results(frame.results_at, count, frame.results);
@@ -292,7 +292,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// The cell of a variable that a new function captures; a local variable moves into one.
+    /// Returns the cell for an upvalue of a new closure. A local moves into a cell when it is first captured.
     fn capture(&mut self, frame: &Frame, prototype: Prototype, place: u16) -> Result<CellId, Fault> {
         let capture = self.heap.capture(prototype, place);
         if !capture.is_local {
@@ -307,7 +307,7 @@ impl Machine<'_> {
         Ok(cell)
     }
 
-    /// How many arguments of a call have no name; they lie right below its variables.
+    /// The number of varargs in a frame. They are stored directly below its locals.
     const fn rest_of(frame: &Frame) -> usize {
         frame.base - frame.results_at - 1
     }
@@ -331,7 +331,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Makes start, limit and step of a loop numbers, and leaves the counter if there is something to do.
+    /// Coerces the start, limit and step of a loop to numbers. Pushes the counter if the loop runs at all.
     fn for_prepare(&mut self) -> Result<bool, Fault> {
         let from = self.thread.stack.len() - 3;
         for (offset, what) in ["initial value", "limit", "step"].into_iter().enumerate() {
@@ -351,7 +351,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Leaves a loop's counter if it is within the limit.
+    /// Pushes the loop counter and returns true if it is within the limit.
     fn go_on(&mut self, counter: Value) -> bool {
         let from = self.thread.stack.len() - 3;
         let within = match (counter, &self.thread.stack[from + 1..]) {
@@ -372,7 +372,6 @@ impl Machine<'_> {
     }
 }
 
-/// Where a jump leads.
 const fn jump(next: usize, distance: i32) -> usize {
     next.wrapping_add_signed(distance as isize)
 }

@@ -1,7 +1,7 @@
-//! Executes compiled scripts.
+//! The virtual machine.
 //!
-//! Calls between functions of scripts take no room on the thread's own stack. Functions of the library that call back
-//! (`pcall`, `table.sort`, metamethods, ...) do, so they nest only up to a limit.
+//! Calls between Lua functions use no native stack. Native functions that call back into the machine
+//! (`pcall`, `table.sort`, metamethod dispatch and so on) do, so their nesting depth is limited.
 
 mod coroutine;
 mod errors;
@@ -23,41 +23,40 @@ use super::{
     value::{FunctionId, TableId, VALUE_BYTES, Value},
 };
 
-/// What the machine works on.
 pub(super) type Heap = heap::Heap<Callable>;
 
-/// How many functions of scripts may be under way in a thread.
+/// Maximum number of Lua frames per thread.
 const MAX_CALLS: usize = 20_000;
-/// How many values a thread may keep.
+/// Maximum number of values on a thread's stack.
 const MAX_STACK: usize = 1_000_000;
-/// How many functions of the library may have called back.
+/// Maximum nesting depth of callbacks from native functions.
 const MAX_NESTED: usize = 100;
 
-/// Whose code runs.
+/// The kind of code that is executing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Running {
     Script,
-    /// A function of the library that a script called, or that another such function called.
+    /// A native function, called either by Lua code or by another native function.
     Native {
         from_script: bool,
     },
 }
 
-/// One run of a script.
+/// The state of one run of a script.
 pub(super) struct Machine<'r> {
     pub(super) heap: &'r mut Heap,
     pub(super) host: &'r mut dyn Host,
     pub(super) thread: Thread,
-    /// The coroutine that runs, if it is not the script itself.
+    /// The running coroutine, or `None` on the main thread.
     coroutine: Option<Coroutine>,
-    /// The next instruction.
+    /// Index of the next instruction.
     next: usize,
     running: Running,
-    /// How many functions of the library have called back.
+    /// Current nesting depth of callbacks from native functions.
     nested: usize,
     pub(super) globals: TableId,
     pub(super) options: Options,
-    /// Memory for the replies of commands.
+    /// Reusable buffer for command replies.
     pub(super) reply: BytesMut,
 }
 
@@ -91,7 +90,7 @@ impl<'r> Machine<'r> {
         self.thread.stack.pop().unwrap_or_default()
     }
 
-    /// How many values an instruction takes.
+    /// Resolves a possibly open count to the actual number of values.
     const fn count(&self, count: Count) -> usize {
         count.fixed() + if count.is_open() { self.thread.open } else { 0 }
     }
@@ -107,8 +106,8 @@ impl<'r> Machine<'r> {
         Ok(first.unwrap_or_default())
     }
 
-    /// Calls the function that lies below so many arguments, from the library. Its results take their place; returns
-    /// how many they are.
+    /// Calls a function from native code. The function and its `arguments` are on top of the stack and are
+    /// replaced by the results. Returns the number of results.
     pub(super) fn call_back(&mut self, arguments: usize) -> Result<usize, Fault> {
         if self.nested == MAX_NESTED {
             return Err(self.operation_error("C stack overflow"));
@@ -126,8 +125,7 @@ impl<'r> Machine<'r> {
         Ok(self.thread.open)
     }
 
-    /// Runs `call` so that an error in it goes no further: `handle` makes the results of it, while the calls that led
-    /// to it are still there.
+    /// Runs `call` in protected mode. On an error, `handle` maps the error value before the stack is unwound.
     pub(super) fn protect(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<usize, Fault>,
@@ -146,8 +144,8 @@ impl<'r> Machine<'r> {
         Ok(Err(error))
     }
 
-    /// Calls the function that lies below so many arguments. Returns whether it is one of a script, which has begun
-    /// then; one of the library is done, and its results are there.
+    /// Calls the function below the top `arguments` values. For a Lua function, pushes a frame and returns
+    /// true. A native function runs to completion and leaves its results on the stack.
     fn call(&mut self, arguments: usize, results: Count) -> Result<bool, Fault> {
         let at = self.thread.stack.len() - arguments - 1;
         let (id, arguments) = match self.thread.stack[at] {
@@ -183,7 +181,7 @@ impl<'r> Machine<'r> {
         }
     }
 
-    /// What `__call` of a value says, put below it.
+    /// Inserts the `__call` metamethod of `value` below it on the stack.
     fn callable(&mut self, value: Value, at: usize, arguments: usize) -> Result<FunctionId, Fault> {
         match self.metamethod(value, Known::Call) {
             Value::Function(function) => {
@@ -194,8 +192,8 @@ impl<'r> Machine<'r> {
         }
     }
 
-    /// Has the parameters of a function lie at the top of the stack, and below them the arguments that have no name.
-    /// Returns where they begin.
+    /// Arranges a call's arguments so that the named parameters are on top of the stack, with any varargs
+    /// below them. Returns the index of the first parameter.
     fn arrange(&mut self, at: usize, arguments: usize, prototype: Prototype) -> Result<usize, Fault> {
         let stack = &mut self.thread.stack;
         let parameters = usize::from(prototype.parameters);
@@ -219,7 +217,8 @@ impl<'r> Machine<'r> {
         Ok(base)
     }
 
-    /// Moves the last `count` values to where a function was, and makes them as many as wanted.
+    /// Moves the top `count` values down to `at`, then truncates them or pads them with `nil` to match
+    /// `wanted`.
     pub(super) fn leave_results(&mut self, at: usize, count: usize, wanted: Count) {
         let stack = &mut self.thread.stack;
         let from = stack.len() - count;

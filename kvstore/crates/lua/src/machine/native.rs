@@ -1,8 +1,8 @@
-//! Functions that are no script's, as the machine calls them.
+//! The calling convention for native functions, which are written in Rust.
 
 use super::{super::budget::Fault, Machine};
 
-/// Where the arguments of a call are on the stack, and what the function captured.
+/// The location of a call's arguments on the stack, and of the callee's upvalues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arguments {
     pub(crate) first: usize,
@@ -10,9 +10,9 @@ pub(crate) struct Arguments {
     pub(crate) captures: u32,
 }
 
-/// It leaves its results on the stack and returns how many they are.
+/// A native function pushes its results and returns their count.
 pub(crate) type Native = fn(&mut Machine<'_>, Arguments) -> Result<usize, Fault>;
 
-/// Such a function, as the heap keeps it.
+/// A native function as stored in the heap.
 #[derive(Clone, Copy)]
 pub(crate) struct Callable(pub(crate) Native);

@@ -1,4 +1,4 @@
-//! What operators do, with the metamethods that scripts define.
+//! Operator semantics, including metamethods.
 
 use super::Machine;
 use crate::{
@@ -8,9 +8,9 @@ use crate::{
     value::{TableId, Text, Value},
 };
 
-/// How many tables may refer to one another by `__index` or `__newindex`.
+/// Maximum length of an `__index` or `__newindex` chain.
 const MAX_CHAIN: usize = 100;
-/// The most digits and signs that a number has as text.
+/// Maximum length of a formatted number.
 const NUMBER_BYTES: usize = 24;
 
 impl Machine<'_> {
@@ -26,7 +26,7 @@ impl Machine<'_> {
         self.metatable(value).map_or(Value::Nil, |metatable| self.heap.get_known(metatable, name))
     }
 
-    /// What `object[key]` is.
+    /// Evaluates `object[key]`.
     pub(crate) fn index(&mut self, object: Value, key: Value) -> Result<Value, Fault> {
         self.heap.pay_for_key(key)?;
         if let Value::Table(table) = object {
@@ -55,7 +55,7 @@ impl Machine<'_> {
         Err(self.operation_error("loop in gettable"))
     }
 
-    /// `object[key] = value`.
+    /// Executes `object[key] = value`.
     pub(crate) fn set_index(&mut self, object: Value, key: Value, value: Value) -> Result<(), Fault> {
         self.heap.pay_for_key(key)?;
         let mut asked = object;
@@ -77,7 +77,7 @@ impl Machine<'_> {
         Err(self.operation_error("loop in settable"))
     }
 
-    /// The same without metamethods.
+    /// Executes `table[key] = value` without invoking metamethods.
     pub(crate) fn set_raw(&mut self, table: TableId, key: Value, value: Value) -> Result<(), Fault> {
         if self.heap.table(table).frozen {
             return Err(self.operation_error("Attempt to modify a readonly table"));
@@ -89,7 +89,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The number that a value is or, as a string, spells.
+    /// Coerces a number or a numeric string to a number.
     pub(crate) fn as_number(&mut self, value: Value) -> Result<Option<f64>, Fault> {
         Ok(match value {
             Value::Number(number) => Some(number),
@@ -101,7 +101,7 @@ impl Machine<'_> {
         })
     }
 
-    /// An operation on the two numbers on the stack.
+    /// Applies an arithmetic operation to the top two values on the stack.
     pub(super) fn calculate(
         &mut self,
         name: Known,
@@ -126,7 +126,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// What the metamethod of either operand gives.
+    /// Calls the metamethod of the left operand, or else that of the right. `None` if neither has one.
     fn binary_metamethod(&mut self, name: Known, left: Value, right: Value) -> Result<Option<Value>, Fault> {
         let handler = match self.metamethod(left, name) {
             Value::Nil => self.metamethod(right, name),
@@ -158,7 +158,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Joins the last `count` values on the stack.
+    /// Concatenates the top `count` values on the stack.
     pub(super) fn concat(&mut self, count: usize) -> Result<(), Fault> {
         let from = self.thread.stack.len() - count;
         let values = &self.thread.stack[from..];
@@ -172,7 +172,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Joins strings and numbers.
+    /// Concatenates the stack values starting at `from`, which must all be strings or numbers.
     fn join(&mut self, from: usize) -> Result<Value, Fault> {
         let values = &self.thread.stack[from..];
         let length = |value: &Value| if let Value::String(text) = value { text.len() } else { NUMBER_BYTES };
@@ -196,7 +196,7 @@ impl Machine<'_> {
         Ok(Value::String(result))
     }
 
-    /// Joins two values after the other, from the right, as some have a metamethod for it.
+    /// Concatenates pairwise from the right, because some operands need `__concat`.
     fn concat_pairs(&mut self, from: usize) -> Result<Value, Fault> {
         let is_text = |value| matches!(value, Value::String(_) | Value::Number(_));
         let mut right = self.thread.stack[self.thread.stack.len() - 1];
@@ -230,7 +230,7 @@ impl Machine<'_> {
         Ok(self.shared_metamethod(Known::Equal, left, right)?.is_some_and(Value::is_true))
     }
 
-    /// What a metamethod gives that both operands have.
+    /// Calls a metamethod only if both operands have the same one.
     fn shared_metamethod(&mut self, name: Known, left: Value, right: Value) -> Result<Option<Value>, Fault> {
         let handler = self.metamethod(left, name);
         if handler.is_nil() || !self.heap.strings.same(handler, self.metamethod(right, name)) {
@@ -239,7 +239,7 @@ impl Machine<'_> {
         self.call_value(handler, &[left, right]).map(Some)
     }
 
-    /// The order of two strings, if both are.
+    /// Compares two strings. `None` unless both operands are strings.
     fn order(&mut self, left: Value, right: Value) -> Result<Option<std::cmp::Ordering>, Fault> {
         let (Value::String(left), Value::String(right)) = (left, right) else { return Ok(None) };
         self.heap.budget.passes(left.len().min(right.len()))?;
