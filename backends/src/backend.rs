@@ -1,4 +1,4 @@
-//! The choice of a backend at run time.
+//! Backend selection at run time.
 
 use std::{fmt, path::Path, str::FromStr};
 
@@ -7,11 +7,11 @@ use paxos::{
     storage::{Owner, StorageError},
 };
 
-/// The backends of this crate, built in or not.
+/// The storage backends of this crate, whether or not they are compiled in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Backend {
-    /// In memory: everything is lost when the process ends.
+    /// In-memory storage. All data is lost when the process exits.
     Memory,
     /// A write-ahead log.
     Wal,
@@ -22,10 +22,10 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// All of them.
+    /// All backends, including those that are not compiled in.
     pub const ALL: [Self; 4] = [Self::Memory, Self::Wal, Self::LevelDb, Self::Sqlite];
 
-    /// Its name, which is the name of its cargo feature too.
+    /// The backend's name, which is also the name of its cargo feature.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -35,7 +35,7 @@ impl Backend {
         }
     }
 
-    /// Whether this program can use it.
+    /// Whether the backend is compiled into this program.
     pub const fn is_built_in(self) -> bool {
         match self {
             Self::Memory => cfg!(feature = "memory"),
@@ -45,7 +45,8 @@ impl Backend {
         }
     }
 
-    /// How many files a store may have open at once: of a [`Wal`](Self::Wal) as long as its log has less than 12 GiB.
+    /// The maximum number of files that a store keeps open. For [`Wal`](Self::Wal), the limit holds while the
+    /// log is smaller than 12 GiB.
     pub const fn max_open_files(self) -> u64 {
         match self {
             Self::Memory => 0,
@@ -55,8 +56,8 @@ impl Backend {
         }
     }
 
-    /// How much must be free on the disk for a store in this directory to go on, in bytes: with less its writes wait, as for
-    /// a slow disk, until there is room. A store that is nearly full with large batches needs more for them.
+    /// The free disk space, in bytes, that a store in `directory` needs to make progress. With less, writes
+    /// stall as they would on a slow disk until space is freed. Large batches need additional space.
     pub fn working_bytes(self, directory: &Path) -> u64 {
         let _ = directory;
         match self {
@@ -71,7 +72,7 @@ impl Backend {
         }
     }
 
-    /// Those that this program can use.
+    /// The backends that are compiled into this program.
     pub fn built_in() -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(|backend| backend.is_built_in())
     }
@@ -92,7 +93,7 @@ impl FromStr for Backend {
     }
 }
 
-/// A name that is no backend's.
+/// The error returned when parsing an unknown backend name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownBackend(String);
 
@@ -105,8 +106,8 @@ impl fmt::Display for UnknownBackend {
 
 impl std::error::Error for UnknownBackend {}
 
-/// Opens the store of this owner in a directory, which is created if it does not exist (and not looked at by
-/// [`Backend::Memory`]).
+/// Opens the store of `owner` in `directory`, creating the directory if necessary. [`Backend::Memory`]
+/// ignores the directory.
 pub fn open(backend: Backend, directory: &Path, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
     let _ = (directory, owner);
     match backend {

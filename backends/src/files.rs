@@ -1,8 +1,8 @@
-//! Reading and writing at a position of a file.
+//! Positional file reads and writes.
 
 use std::{fs::File, io};
 
-/// Writes all bytes at this position of a file: one system call as a rule.
+/// Writes all of `bytes` at offset `at`, usually in one system call.
 #[cfg(unix)]
 pub(crate) fn write_all_at(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     std::os::unix::fs::FileExt::write_all_at(file, bytes, at)
@@ -15,7 +15,7 @@ pub(crate) fn write_all_at(mut file: &File, bytes: &[u8], at: u64) -> io::Result
     file.write_all(bytes)
 }
 
-/// Fills the buffer from this position of a file.
+/// Fills `buffer` from offset `at`.
 #[cfg(all(unix, feature = "wal"))]
 pub(crate) fn read_exact_at(file: &File, buffer: &mut [u8], at: u64) -> io::Result<()> {
     std::os::unix::fs::FileExt::read_exact_at(file, buffer, at)

@@ -1,4 +1,4 @@
-//! Storage in memory.
+//! In-memory storage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,21 +15,22 @@ use paxos::{
     },
 };
 
-/// Storage in memory: lost with the process.
+/// In-memory storage, which is lost when the process exits.
 ///
-/// For tests, and for services that may lose everything. A node whose process ended comes back with an empty store: it
-/// has forgotten what it promised and accepted, and a first membership admits any disk, so it must not come back as a
-/// voter under its old id while the rest of the cluster lives.
+/// Intended for tests, and for services that can afford to lose all data. A restarted node has an empty store
+/// and has forgotten what it promised and accepted. The initial membership admits any disk, so such a node
+/// must not rejoin as a voter under its old id while the rest of the cluster is running.
 #[derive(Debug)]
 pub struct Memory {
     disk: MemoryDisk,
-    /// A later opening of the same disk ends this one.
+    /// The value of `Disk::openings` when this store was opened. Opening the disk again invalidates this
+    /// store.
     opening: u64,
     is_recovered: bool,
 }
 
-/// What a [`Memory`] store keeps its data on. Clones are the same disk, so a test can crash a node and start it again on
-/// what it had written.
+/// The simulated disk behind a [`Memory`] store. Clones share the same data, so a test can crash a node and
+/// restart it with what it had written.
 ///
 /// ```
 /// use paxos::{ClusterId, NodeId, storage::Owner};
@@ -52,11 +53,11 @@ struct Disk {
     identity: Option<Identity>,
     incarnation: Incarnation,
     openings: u64,
-    /// What reads see.
+    /// The state visible to reads.
     groups: Groups,
-    /// What a power failure leaves.
+    /// The state that survives a power failure.
     synced: Groups,
-    /// What lies between the two, in order.
+    /// The batches applied to `groups` but not yet to `synced`, in order.
     unsynced: Vec<Vec<WriteOp>>,
 }
 
@@ -67,13 +68,13 @@ struct Group {
     hard_state: HardState,
     trimmed: Slot,
     slots: BTreeMap<Slot, Accepted>,
-    /// Slots that hold an entry no more, but damage.
+    /// Slots whose entry has been lost to damage.
     damaged: BTreeSet<Slot>,
 }
 
 impl MemoryDisk {
-    /// A power failure: of the batches that were not synced, the first `kept` survive. Ends the store that has the
-    /// disk open.
+    /// Simulates a power failure in which only the first `kept` unsynced batches survive. Invalidates the
+    /// store that has the disk open.
     pub fn crash(&self, kept: usize) {
         let mut disk = self.lock();
         let disk = &mut *disk;
@@ -84,7 +85,8 @@ impl MemoryDisk {
         disk.groups.clone_from(&disk.synced);
     }
 
-    /// Damages the record of a slot: what it held is gone, until it is written again. False if nothing durable is there.
+    /// Damages a slot's record, so that its entry is lost until it is written again. Returns `false` if the
+    /// slot has no durable entry.
     pub fn damage(&self, group: GroupId, slot: Slot) -> bool {
         let mut disk = self.lock();
         let Disk { groups, synced, .. } = &mut *disk;
@@ -95,7 +97,7 @@ impl MemoryDisk {
         held
     }
 
-    /// How many batches have been written but not synced.
+    /// The number of batches written but not yet synced.
     pub fn unsynced_batches(&self) -> usize {
         self.lock().unsynced.len()
     }
@@ -116,12 +118,13 @@ impl Group {
 }
 
 impl Memory {
-    /// A store on a disk of its own.
+    /// Creates a store on a new, private disk.
     pub fn volatile(owner: Owner) -> Self {
         Self::open(&MemoryDisk::default(), owner).expect("a new disk belongs to nobody")
     }
 
-    /// Opens the disk. A store that has it open is ended: in memory, the process that held it is this one.
+    /// Opens a store on `disk`. Any store that already has the disk open is invalidated, as if its process
+    /// had exited.
     pub fn open(disk: &MemoryDisk, owner: Owner) -> Result<Self, StorageError> {
         let mut opened = disk.lock();
         let identity = *opened.identity.get_or_insert_with(|| Identity {

@@ -1,11 +1,13 @@
 //! Storage in SQLite (through `sqlx`).
 //!
-//! One table: `records(grp, slot, record)`, the primary key being `(grp, slot)`. The record of a group is at slot 0, that of the
-//! store in group -1. So a commit is one multi-row statement in a transaction of its own, whatever it holds: a
-//! statement costs two hand-offs between threads, which is more than SQLite's own work.
+//! There is one table, `records(grp, slot, record)`, with the primary key `(grp, slot)`. A group's record is
+//! at slot 0, and the store record is in group -1. This lets a commit write all kinds of records in one
+//! multi-row statement, which is its own transaction. That matters because each statement costs two thread
+//! hand-offs, which take longer than SQLite's own work.
 //!
-//! WAL mode with full syncs makes a commit durable with one sync. Checkpoints are run by us: SQLite would ignore their
-//! errors, and a failed sync of the database file must not be followed by a successful one.
+//! In WAL mode with full syncs, one sync makes a commit durable. This module runs checkpoints itself, because
+//! SQLite ignores errors in automatic checkpoints, and a failed sync of the database file must not be
+//! followed by a successful one.
 
 use std::{
     collections::BTreeMap,
@@ -30,22 +32,22 @@ use crate::durable::{
 };
 
 const FILE: &str = "sqlite.db";
-/// The group of the store's own record.
+/// The `grp` value of the store record.
 const STORE: i64 = -1;
-/// How many rows one statement writes at the most.
+/// The maximum number of rows written by one statement.
 const MAX_ROWS: usize = 512;
-/// How many rows one statement reads when the store is opened.
+/// The number of rows read per statement when the store is opened.
 const PAGE_ROWS: usize = 64;
-/// How much is committed between two checkpoints, in bytes of records.
+/// The number of record bytes committed between checkpoints.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
-/// Less on a small disk, where so many times as much must find room.
+/// On a small disk, the checkpoint interval is shortened so that this many intervals fit.
 const CHECKPOINTS_ON_DISK: u64 = 32;
 const MIN_CHECKPOINT_BYTES: u64 = 256 << 10;
 const PAGE_BYTES: u64 = 4_096;
-/// How many pages a row changes at the most, those of its record aside: on the way from the root to it, and where the free
-/// pages are listed.
+/// An upper bound on the pages that a row modifies in addition to those holding its record: the path from the
+/// root, and the freelist.
 const PAGES_OF_ROW: u64 = 4;
-/// What a row costs beside its record, as a guess, in bytes.
+/// The estimated size of a row, excluding its record.
 const ROW_OVERHEAD_BYTES: usize = 32;
 const STATEMENT_CACHE: usize = 128;
 
@@ -58,7 +60,7 @@ pub struct Sqlite(Store<SqliteEngine>);
 storage_by_store!(Sqlite);
 
 impl Sqlite {
-    /// Claims the directory, which is created if it does not exist, for this owner; the database is opened by
+    /// Claims `directory` for `owner`, creating it if necessary. The database is opened later, by
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         let directory = directory.as_ref();
@@ -72,7 +74,8 @@ impl Sqlite {
     }
 }
 
-/// What must be free for a store in this directory to go on: the WAL grows until it goes to the database.
+/// The free space that the store needs to make progress. The WAL grows until a checkpoint copies it into the
+/// database.
 pub(crate) fn working_bytes(store: &Path) -> u64 {
     bytes_in_wal(&store.join(FILE)) + 2 * MIN_CHECKPOINT_BYTES
 }
@@ -84,9 +87,9 @@ fn bytes_in_wal(database: &Path) -> u64 {
 pub(crate) struct SqliteEngine {
     path: PathBuf,
     connection: Option<SqliteConnection>,
-    /// Committed since the last checkpoint.
+    /// Bytes committed since the last checkpoint.
     unchecked_bytes: u64,
-    /// After so many there is one.
+    /// A checkpoint runs when `unchecked_bytes` reaches this value.
     max_unchecked_bytes: u64,
 }
 
@@ -102,7 +105,8 @@ impl SqliteEngine {
             self.max_unchecked_bytes = share.clamp(MIN_CHECKPOINT_BYTES, CHECKPOINT_BYTES);
         }
         if is_new {
-            // SQLite leaves it to the umask who may read what it creates; its other files follow this one.
+            // SQLite would leave the permissions to the umask. Its other files inherit the permissions of
+            // this one.
             let created = directory::private().append(true).create(true).open(&self.path);
             created.map_err(|error| StorageError::io(format!("creating {}", self.path.display()), error))?;
         }
@@ -113,7 +117,7 @@ impl SqliteEngine {
             .locking_mode(SqliteLockingMode::Exclusive)
             .journal_mode(SqliteJournalMode::Wal)
             .synchronous(SqliteSynchronous::Full)
-            // Of a new database; an older one uses its free pages again, and never becomes smaller.
+            // Applies only to new databases. An older one reuses its free pages but never shrinks.
             .auto_vacuum(SqliteAutoVacuum::Incremental)
             .foreign_keys(false)
             .pragma("wal_autocheckpoint", "0")
@@ -187,7 +191,8 @@ impl SqliteEngine {
         Ok(())
     }
 
-    /// Damage of records is dealt with above; writing into damaged trees would make it worse.
+    /// Checks the B-trees, because writing to a damaged one would spread the damage. Damaged records are
+    /// handled by the shared layer.
     async fn check_structure(&mut self) -> Result<(), StorageError> {
         let row = sqlx::query("PRAGMA quick_check(1)").fetch_one(self.connection()?).await;
         let verdict: Result<String, _> = row.and_then(|row| row.try_get(0));
@@ -205,7 +210,7 @@ impl SqliteEngine {
 
     async fn checkpoint(&mut self) -> Result<(), StorageError> {
         self.unchecked_bytes = 0;
-        // One row: whether it was blocked, pages in the WAL, pages moved out of it.
+        // The result is one row: whether it was blocked, pages in the WAL, and pages checkpointed.
         let row = sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(self.connection()?).await;
         let is_blocked = row.and_then(|row| row.try_get::<i64, _>(0));
         match is_blocked {
@@ -220,7 +225,7 @@ impl SqliteEngine {
 }
 
 impl Engine for SqliteEngine {
-    /// Everything in the WAL goes to the database.
+    /// Opening checkpoints the whole WAL.
     const OPENING_BYTES: u64 = 2 * CHECKPOINT_BYTES;
 
     async fn load(&mut self, opening: Opening, visit: &mut Visit<'_>) -> Result<Vec<Finding>, StorageError> {
@@ -243,24 +248,24 @@ impl Engine for SqliteEngine {
                 }
                 after = columns;
                 if let Some(key) = key(columns) {
-                    // Damage may have changed the type, too; nothing is no valid record.
+                    // Damage may also have changed the column's type. An empty record fails validation later.
                     let record: Vec<u8> = row.try_get(2).unwrap_or_default();
                     visit(key, Some(record.into()));
                 }
             }
             if rows.len() < PAGE_ROWS {
                 self.check_structure().await?;
-                // What a failed sync left in the page cache is no proof: all of the WAL must reach the database,
-                // synced, before anything is written behind it.
+                // After a failed sync, data in the page cache may not be on disk. Checkpoint and sync the
+                // whole WAL before appending anything to it.
                 self.checkpoint().await?;
                 return Ok(Vec::new());
             }
         }
     }
 
-    /// The batch goes to the WAL, and with all that is there to the database.
+    /// A batch is written to the WAL, and later copied to the database with the rest of the WAL.
     fn make_room(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
-        // Records fill their pages but for the last one.
+        // A record fills all its pages except the last.
         let pages = extent.changes * PAGES_OF_ROW + extent.bytes / (PAGE_BYTES - 100);
         let enough = 2 * (pages * PAGE_BYTES + 2 * CHECKPOINT_BYTES);
         if require(&self.path, enough).is_ok() {
@@ -270,7 +275,7 @@ impl Engine for SqliteEngine {
     }
 
     async fn commit(&mut self, changes: &mut Changes, _: &Ledger, _sync: bool) -> Result<(), StorageError> {
-        // The deletes are done first, so only the last change of each key may be left.
+        // Deletes run first, so keep only the last change of each key.
         let changes: BTreeMap<Key, Option<&[u8]>> = changes.iter().collect();
         let mut rows = Vec::with_capacity(changes.len());
         let mut deletes: Vec<(Key, Key)> = Vec::new();
@@ -306,7 +311,7 @@ impl Engine for SqliteEngine {
 
     async fn read(&mut self, group: GroupId, slots: &[Slot]) -> Result<Vec<Option<Bytes>>, StorageError> {
         let mut found = BTreeMap::new();
-        // Slots beyond i64::MAX are negative in SQLite, so no statement crosses that border.
+        // Slots above `i64::MAX` are negative in SQLite, so a query must not span that boundary.
         for run in slots.chunk_by(|one, next| one.0.cast_signed() < next.0.cast_signed()) {
             let (first, last) = (run[0].0.cast_signed(), run[run.len() - 1].0.cast_signed());
             let statement = "SELECT slot, record FROM records WHERE grp = ? AND slot BETWEEN ? AND ?";
@@ -328,7 +333,7 @@ impl Engine for SqliteEngine {
 
     async fn give_back(&mut self) -> Result<(), StorageError> {
         loop {
-            // What is moved goes to the WAL first.
+            // Vacuuming writes the pages that it moves to the WAL first.
             let before = self.free_pages().await?;
             self.execute("PRAGMA incremental_vacuum(256)").await?;
             self.checkpoint().await?;
@@ -349,8 +354,8 @@ impl Engine for SqliteEngine {
     }
 }
 
-/// How many rows a statement for this many has. The last row is repeated to fill it up, which changes nothing; so there
-/// are few different statements, and all of them stay prepared.
+/// Rounds a row count up to one of a few statement sizes, so that all statements stay in the prepared
+/// statement cache. The caller pads by repeating the last row, which has no effect.
 fn bucket(rows: usize) -> usize {
     if rows <= 8 { rows } else { rows.next_multiple_of((rows.next_power_of_two() / 8).max(1)) }
 }
@@ -369,7 +374,8 @@ fn columns(key: Key) -> (i64, i64) {
     }
 }
 
-/// A key that is none of ours is passed over: if it was one once, the summaries miss it.
+/// Returns `None` for an unknown key, which is skipped. If it is a corrupted valid key, the summaries reveal
+/// that its record is missing.
 fn key((group, slot): (i64, i64)) -> Option<Key> {
     if (group, slot) == (STORE, 0) {
         return Some(Key::Store);
@@ -395,7 +401,7 @@ fn storage_error(doing: &str, path: &Path, error: sqlx::Error) -> StorageError {
     let code = error.as_database_error().and_then(|error| error.code()?.parse::<i32>().ok());
     match code.map(|code| code & 0xff) {
         Some(FULL) => StorageError::io(doing, io::Error::new(io::ErrorKind::StorageFull, error)),
-        // The statements are right: if SQLite cannot make sense of one, the schema is damaged.
+        // The statements are known to be valid, so if SQLite rejects one, the schema is damaged.
         Some(ERROR | CORRUPT | NOT_A_DATABASE) => StorageError::Corrupt(format!("{doing}: {error}")),
         _ if matches!(error, sqlx::Error::ColumnDecode { .. }) => {
             StorageError::Corrupt(format!("{doing}: {error}"))

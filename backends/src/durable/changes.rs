@@ -1,33 +1,30 @@
-//! What a commit changes, in memory that is used again and again.
+//! The changes of one commit, in buffers that are reused across commits.
 
 use paxos::{GroupId, Slot};
 
-/// Memory for records beyond this many bytes is not kept from one commit to the next.
+/// The maximum buffer capacity retained between commits.
 const MAX_KEPT_BYTES: usize = 4 << 20;
 
-/// Where a record is kept.
+/// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Key {
-    /// The one record about the store.
+    /// The single record that describes the store.
     Store,
-    /// The record of a group.
     Group(GroupId),
-    /// The record of a slot.
     Slot(GroupId, Slot),
 }
 
-/// What a commit does to each key, in order: a new record, or none any more. Of several changes of a key the last one
-/// counts.
+/// The puts and deletes of one commit, in order. If a key changes more than once, the last change wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// With the lengths of the records.
+    /// Each key with the length of its record, or `None` for a delete.
     keys: Vec<(Key, Option<usize>)>,
-    /// One behind the other.
+    /// The records, concatenated.
     records: Vec<u8>,
 }
 
 impl Changes {
-    /// Gives a key the record that `encode` appends. Returns what that returns.
+    /// Sets `key` to the record that `encode` appends, and returns the result of `encode`.
     pub(crate) fn put<T>(&mut self, key: Key, encode: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let begin = self.records.len();
         let encoded = encode(&mut self.records);
@@ -61,7 +58,7 @@ impl Changes {
 
 #[cfg(feature = "wal")]
 impl Changes {
-    /// Gives a key this record, or none.
+    /// Sets `key` to `record`, or deletes it if `record` is `None`.
     pub(crate) fn set(&mut self, key: Key, record: Option<&[u8]>) {
         match record {
             Some(record) => self.put(key, |records| records.extend_from_slice(record)),
@@ -74,7 +71,7 @@ impl Changes {
         &self.keys
     }
 
-    /// All records, one behind the other.
+    /// All records, concatenated.
     pub(crate) fn records(&self) -> &[u8] {
         &self.records
     }

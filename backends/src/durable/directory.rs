@@ -1,4 +1,4 @@
-//! The directory of a store: who owns it, who has it open, and what was durable last.
+//! A store's directory: its owner, its lock and its last durable commit.
 //!
 //! ```text
 //! lock         locked by the process that has the store open
@@ -7,9 +7,9 @@
 //! reserve      nothing: room for opening the store on a full disk
 //! ```
 //!
-//! Engines cannot notice that they have lost their last commits (a damaged log simply ends earlier); `last-commit` shows
-//! it. It is written after every durable commit but synced rarely, so it costs next to nothing; after a power failure
-//! it may be a little behind, which is harmless.
+//! An engine cannot detect that it has lost its latest commits, because a damaged log simply ends earlier.
+//! `last-commit` exposes such a loss. It is written after every durable commit but rarely synced, so it costs
+//! almost nothing. After a power failure it may lag slightly, which is harmless.
 
 use std::{
     fmt,
@@ -37,7 +37,7 @@ const LAST_COMMIT_BYTES: usize = 8 + 4;
 pub(super) struct Directory {
     path: PathBuf,
     identity: Identity,
-    /// Held open for its lock; `None` once the store is closed.
+    /// Kept open to hold the lock. `None` once the store is closed.
     lock: Option<File>,
     last_commit: File,
     last_synced: u64,
@@ -50,7 +50,7 @@ impl fmt::Display for Directory {
 }
 
 impl Directory {
-    /// Creates the directory or finds it; locks it; checks whose it is.
+    /// Creates the directory if necessary, locks it and checks its owner.
     pub(super) fn open(path: &Path, backend: &'static str, owner: Owner) -> Result<Self, StorageError> {
         directory::create(path).map_err(|error| failed("creating the data directory", path, error))?;
         let lock = lock(path)?;
@@ -77,7 +77,7 @@ impl Directory {
         self.last_synced
     }
 
-    /// Notes that this commit is durable.
+    /// Records in `last-commit` that `commit` is durable, without syncing the file.
     pub(super) fn synced(&mut self, commit: u64) -> Result<(), StorageError> {
         self.last_synced = commit;
         let bytes = encode_last_commit(self.identity, commit);
@@ -85,7 +85,7 @@ impl Directory {
             .map_err(|error| failed("writing", &self.path.join(LAST_COMMIT), error))
     }
 
-    /// Makes the note itself durable.
+    /// Syncs `last-commit`.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
         self.last_commit.sync_data().map_err(|error| failed("syncing", &self.path.join(LAST_COMMIT), error))
     }
@@ -126,7 +126,7 @@ fn lock(path: &Path) -> Result<File, StorageError> {
     }
 }
 
-/// Makes a new store. The identity comes last: without it there is no store.
+/// Creates a store. The identity file is written last, because the store does not exist without it.
 fn create(path: &Path, backend: &'static str, owner: Owner) -> Result<Identity, StorageError> {
     refuse_orphans(path)?;
     let identity =
@@ -143,7 +143,7 @@ fn create(path: &Path, backend: &'static str, owner: Owner) -> Result<Identity, 
     Ok(identity)
 }
 
-/// Data without an identity is not overwritten.
+/// Fails if the directory has data but no identity file, so that the data is not overwritten.
 fn refuse_orphans(path: &Path) -> Result<(), StorageError> {
     let entries = fs::read_dir(path).map_err(|error| failed("listing", path, error))?;
     for entry in entries {
@@ -159,13 +159,13 @@ fn refuse_orphans(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Whether a file or directory of this name is some backend's.
+/// Whether a file or directory with this name belongs to a backend.
 fn is_data(name: &str) -> bool {
     crate::Backend::ALL.iter().any(|backend| name.starts_with(backend.name()))
 }
 
-/// Earlier versions left it to the umask who may read the data. What is not the store's own is left alone: it may be in a
-/// directory with other things.
+/// Restricts access to the current user; earlier versions left permissions to the umask. Unrelated files are
+/// not touched, because the store may share its directory.
 fn close_to_others(path: &Path) -> io::Result<()> {
     directory::make_existing_directory_private(path)?;
     for entry in fs::read_dir(path)? {

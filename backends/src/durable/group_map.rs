@@ -1,4 +1,4 @@
-//! A map by group that is quick to look into.
+//! A hash map keyed by group id, with a fast hasher.
 
 use std::{
     collections::HashMap,
@@ -7,10 +7,11 @@ use std::{
 
 use paxos::GroupId;
 
-/// In no order.
+/// Iteration order is unspecified.
 pub(crate) type GroupMap<T> = HashMap<GroupId, T, BuildHasherDefault<GroupHasher>>;
 
-/// Multiplies: whoever chooses the ids of groups has no reason to make them collide.
+/// A multiplicative hasher. Collision resistance is not needed, because group ids are not chosen by an
+/// adversary.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GroupHasher(u64);
 
@@ -25,7 +26,7 @@ impl Hasher for GroupHasher {
         self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// The best bits are the high ones; a map looks at the low ones first.
+    /// The high bits are the best mixed, but `HashMap` uses the low bits first.
     fn finish(&self) -> u64 {
         self.0.rotate_left(32)
     }

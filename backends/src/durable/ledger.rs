@@ -1,4 +1,5 @@
-//! What must be in the engine, kept in memory: the index, and the checksums that make up the summaries.
+//! The in-memory record of what the engine must contain: the index, and the checksums that make up the
+//! summaries.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,15 +15,15 @@ use paxos::{
 
 use super::{Changes, Extent, GroupMap, Key, SlotMap};
 
-/// How many trimmed slots one commit deletes at the most, so that a large trim delays nobody for long.
+/// The maximum number of trimmed slots deleted per commit, so that a large trim does not stall other writes.
 const MAX_SWEPT_SLOTS: usize = 1_000;
 
-/// What a slot holds, beside its payload.
+/// A slot's metadata.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotState {
     /// `None` if the entry has been lost to damage.
     pub(super) entry: Option<IndexEntry>,
-    /// Of the slot's record.
+    /// The checksum of the slot's record.
     pub(super) checksum: u32,
 }
 
@@ -35,16 +36,16 @@ impl SlotState {
 #[derive(Debug, Default)]
 pub(super) struct GroupState {
     pub(super) record: GroupRecord,
-    /// Of the group's record as it is stored; `None` if it is not stored yet.
+    /// The checksum of the group's stored record, or `None` if it has not been stored yet.
     pub(super) checksum: Option<u32>,
-    /// Everything above the trimmed mark.
+    /// All slots above the trim point.
     pub(super) slots: SlotMap<SlotState>,
-    /// Trimmed slots that are still stored, in order.
+    /// Slots that are trimmed but not yet deleted from the engine, in order.
     pub(super) unswept: VecDeque<Slot>,
 }
 
 impl GroupState {
-    /// Notes that a slot has a new record.
+    /// Updates the index and the summary with a slot's new record.
     pub(super) fn put(&mut self, slot: Slot, state: SlotState) {
         let contents = &mut self.record.contents;
         contents.digest.add(slot.0, state.checksum);
@@ -57,7 +58,7 @@ impl GroupState {
         }
     }
 
-    /// Returns how many bytes of payloads are gone.
+    /// Returns the number of payload bytes trimmed.
     fn trim(&mut self, upto: Slot) -> u64 {
         let mut bytes = 0;
         self.record.trimmed = self.record.trimmed.max(upto);
@@ -94,9 +95,9 @@ pub(crate) struct Ledger {
     records: Records,
     store: StoreRecord,
     groups: GroupMap<GroupState>,
-    /// Groups with slots to sweep.
+    /// Groups with trimmed slots that are not yet deleted.
     unswept: BTreeSet<GroupId>,
-    /// How many bytes of payloads were trimmed or removed since somebody asked.
+    /// Payload bytes trimmed or removed since the last call to `forget_dropped`.
     dropped_bytes: u64,
 }
 
@@ -116,7 +117,7 @@ impl Ledger {
         self.store.commit
     }
 
-    /// How many bytes of payloads were dropped since [`forget_dropped`](Self::forget_dropped).
+    /// Payload bytes trimmed or removed since the last call to [`forget_dropped`](Self::forget_dropped).
     pub(super) fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes
     }
@@ -125,7 +126,7 @@ impl Ledger {
         self.dropped_bytes = 0;
     }
 
-    /// Whether slots that were trimmed are still stored.
+    /// Whether any trimmed slots are still stored.
     pub(super) fn is_unswept(&self) -> bool {
         !self.unswept.is_empty()
     }
@@ -138,9 +139,9 @@ impl Ledger {
         self.groups.iter().map(|(id, group)| (*id, group.recovered())).collect()
     }
 
-    /// Whether the batch keeps to the contract; nothing is changed.
+    /// Checks that `batch` obeys the storage contract, without applying it.
     pub(super) fn check(&self, batch: &WriteBatch) -> Result<(), StorageError> {
-        // Where the batch itself changes what the ledger says: seldom.
+        // Promises that earlier operations in this batch have changed. Usually empty.
         let mut changed: BTreeMap<GroupId, Ballot> = BTreeMap::new();
         for op in &batch.ops {
             match op {
@@ -181,11 +182,11 @@ impl Ledger {
         Ok(())
     }
 
-    /// What a batch takes at the most, once it is taken in.
+    /// An upper bound on the size of the commit that applying `batch` produces.
     pub(super) fn extent(&self, batch: &WriteBatch) -> Extent {
         let held = |id| self.groups.get(id).map_or(0, |group| group.slots.len() + group.unswept.len());
         let mut payloads = 0;
-        // The store's record; each change has its group's record beside it.
+        // One store record, plus one group record per operation.
         let mut summaries = 1;
         let mut slots = 0;
         let mut to_sweep: usize = self.unswept.iter().map(held).sum();
@@ -193,7 +194,7 @@ impl Ledger {
             summaries += 1;
             match op {
                 WriteOp::Accept { entry, .. } => {
-                    // It may be removed again in the same batch.
+                    // Counted twice, because the same batch may also delete the slot.
                     slots += 2;
                     payloads += ENTRY_HEADER_BYTES + entry.payload.len();
                 }
@@ -208,14 +209,15 @@ impl Ledger {
         }
     }
 
-    /// What [`repeat_groups`](Self::repeat_groups) adds.
+    /// The size of the changes that [`repeat_groups`](Self::repeat_groups) adds.
     #[cfg(feature = "wal")]
     pub(crate) fn extent_of_groups(&self) -> Extent {
         let groups = self.groups.len() as u64;
         Extent { changes: groups, bytes: groups * SUMMARY_BYTES as u64 }
     }
 
-    /// Takes a batch in and adds what the engine must do, summaries and some sweeping included.
+    /// Applies `batch` to the ledger and appends the resulting engine changes to `changes`, including the
+    /// updated summaries and a bounded number of deletes for trimmed slots.
     pub(super) fn apply(&mut self, batch: &WriteBatch, changes: &mut Changes) {
         for ops in batch.ops.chunk_by(|one, next| one.group() == next.group()) {
             let Some(id) = ops.first().map(WriteOp::group) else {
@@ -256,20 +258,20 @@ impl Ledger {
         self.seal(changes);
     }
 
-    /// Ends a set of changes with the store's own record. Every commit has one, and with it a number.
+    /// Appends the store record. Every commit includes one, and it carries the commit number.
     pub(super) fn seal(&mut self, changes: &mut Changes) {
         self.store.commit += 1;
         changes.put(Key::Store, |to| self.records.encode_store(&self.store, to));
     }
 
-    /// Brings a group's record, and the store's summary of it, up to date.
+    /// Updates a group's record and the store's summary of it.
     pub(super) fn seal_group(&mut self, changes: &mut Changes, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id) {
             seal_group(self.records, changes, &mut self.store, id, group);
         }
     }
 
-    /// Adds the records of all groups as they are.
+    /// Appends the current record of every group.
     #[cfg(feature = "wal")]
     pub(crate) fn repeat_groups(&self, changes: &mut Changes) {
         for (id, group) in &self.groups {
@@ -297,7 +299,7 @@ impl Ledger {
         }
     }
 
-    /// The slots that a read returns, with the checksums of their records.
+    /// The slots that a read must return, with the checksums of their records.
     pub(super) fn select(
         &self,
         group: GroupId,

@@ -1,8 +1,9 @@
-//! What the backends on disk have in common.
+//! Code shared by the on-disk backends.
 //!
-//! An [`Engine`] is a small thing: it keeps bytes under keys and commits sets of changes atomically. Everything that
-//! makes a [`Storage`] of it is here, once: identity, lock and rollback detection ([`directory`]), the index and the
-//! checksums by which missing and outdated records are noticed ([`ledger`], [`verify`]), poisoning, and misuse.
+//! An [`Engine`] only stores bytes under keys and commits sets of changes atomically. This module implements
+//! the rest of [`Storage`] for all engines: identity, locking and rollback detection ([`directory`]), the
+//! index and the checksums that detect missing and stale records ([`ledger`], [`verify`]), poisoning, and
+//! misuse checks.
 
 mod changes;
 mod directory;
@@ -37,46 +38,48 @@ pub(crate) use self::{
 };
 use self::{directory::Directory, room::Reserve, verify::Loaded};
 
-/// What an engine is told when it opens its files.
+/// The parameters with which an engine opens its files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Opening {
-    /// Whose store it is.
     #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "records are checked by the caller"))]
     pub(crate) identity: Identity,
-    /// The last commit known to have been durable; 0 if nothing has ever been, and then alone new files are made.
+    /// The last commit known to have been durable, or 0 if there is none. An engine creates a new database
+    /// only if this is 0.
     pub(crate) last_synced: u64,
 }
 
 impl Opening {
-    /// Whether nothing has ever been durable here.
+    /// Whether the store has never had a durable commit.
     pub(crate) fn is_new(&self) -> bool {
         self.last_synced == 0
     }
 }
 
-/// What an engine shows its records to: the latest of a key counts, `None` takes back what was shown of it.
+/// The callback that receives an engine's records during loading. The last call for a key wins, and `None`
+/// deletes the key.
 pub(crate) type Visit<'a> = dyn FnMut(Key, Option<Bytes>) + Send + 'a;
 
-/// A key-value engine with atomic, durable commits. After an error of any call but `read` it is never called again.
+/// A key-value engine with atomic, durable commits. It is never called again after a fatal error. A lack of
+/// space in `make_room` and corruption found by `read` are not fatal.
 pub(crate) trait Engine: Send + 'static {
-    /// How much room on the disk opening the files may take, in bytes.
+    /// The disk space that opening the files may need.
     const OPENING_BYTES: u64;
 
-    /// Opens the engine's files and shows every record to `visit`. Returns what it noticed about the files; records
-    /// that are damaged, missing or out of date are found by the caller.
+    /// Opens the engine's files and passes every record to `visit`. Returns findings about the files
+    /// themselves; the caller detects damaged, missing and stale records.
     fn load(
         &mut self,
         opening: Opening,
         visit: &mut Visit<'_>,
     ) -> impl Future<Output = Result<Vec<Finding>, StorageError>> + Send;
 
-    /// Sees to it that the next commit finds room on the disk if it takes no more than this. If there is none: an error,
-    /// and nothing has changed.
+    /// Ensures that there is disk space for a next commit no larger than `extent`. Otherwise returns an error
+    /// and leaves the stored data unchanged.
     fn make_room(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError>;
 
-    /// Makes all changes or, after a crash, none; durable on return if `sync`, together with all earlier commits.
-    /// The changes, which the engine may add to, are in the ledger already; the store's own record is always among
-    /// them.
+    /// Applies `changes` atomically with respect to crashes. If `sync` is set, this commit and all earlier
+    /// ones are durable on return. The ledger already reflects the changes, which always include the store
+    /// record. The engine may append further changes.
     fn commit(
         &mut self,
         changes: &mut Changes,
@@ -84,30 +87,30 @@ pub(crate) trait Engine: Send + 'static {
         sync: bool,
     ) -> impl Future<Output = Result<(), StorageError>> + Send;
 
-    /// The records of these slots, in order; `None` where the engine finds nothing.
+    /// Returns the records of `slots` in order, with `None` for each missing record.
     fn read(
         &mut self,
         group: GroupId,
         slots: &[Slot],
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>, StorageError>> + Send;
 
-    /// Gives the system the room back that deleted records have taken, as far as that can be done.
+    /// Returns the space of deleted records to the filesystem, as far as possible.
     fn give_back(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
         async { Ok(()) }
     }
 
-    /// Makes everything durable and lets go of the files.
+    /// Makes all commits durable and closes the files.
     fn close(&mut self, ledger: &Ledger) -> impl Future<Output = Result<(), StorageError>> + Send;
 }
 
-/// A [`Storage`] on an engine.
+/// Implements [`Storage`] on top of an engine.
 pub(crate) struct Store<E> {
     engine: E,
     state: State,
-    /// Of the last commit, kept for their memory.
+    /// The changes of the last commit, kept to reuse their buffers.
     changes: Changes,
     reserve: Reserve,
-    /// Dropped, and with it unlocked, after the engine.
+    /// Declared after `engine`, so that the lock is released only after the engine is dropped.
     directory: Directory,
 }
 
@@ -129,7 +132,7 @@ impl<E> fmt::Debug for Store<E> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Claims the directory for this owner and backend; the engine's files are opened by `recover`.
+    /// Claims the directory for `owner` and `backend`. The engine's files are opened later, by `recover`.
     pub(crate) fn open(
         path: &Path,
         backend: &'static str,
@@ -194,8 +197,8 @@ impl<E: Engine> Store<E> {
         Ok(())
     }
 
-    /// What was dropped is deleted bit by bit as others write. On a disk that is nearly full they may wait for just that
-    /// room: there it is deleted and given back now.
+    /// Reclaims the space of trimmed and removed entries immediately if the disk is nearly full. They are
+    /// normally deleted incrementally by later writes, but those writes may be waiting for this very space.
     async fn give_back(&mut self) -> Result<(), StorageError> {
         let State::Running(ledger) = &mut self.state else {
             return Ok(());
@@ -223,7 +226,7 @@ impl<E: Engine> Store<E> {
         }
     }
 
-    /// The first error is the last.
+    /// Poisons the store: every later call fails.
     fn fail<T>(&mut self, error: StorageError) -> Result<T, StorageError> {
         self.state = State::Failed(error.clone());
         Err(error)
@@ -234,7 +237,7 @@ fn misuse(used: &str) -> StorageError {
     StorageError::Misuse(format!("a store is {used} between recover and close only"))
 }
 
-/// Of a record that was good when the store was opened, or written since.
+/// The error for a damaged record that was valid when the store was opened, or has been written since.
 fn damaged(group: GroupId, slot: Slot, what: impl fmt::Display) -> StorageError {
     StorageError::Corrupt(format!("group {group}, slot {slot}: {what}"))
 }
@@ -333,7 +336,7 @@ impl<E: Engine> Storage for Store<E> {
     }
 }
 
-/// Makes a newtype over a [`Store`] a [`Storage`].
+/// Implements [`Storage`] for a newtype around a [`Store`].
 macro_rules! storage_by_store {
     ($name:ident) => {
         #[async_trait::async_trait]

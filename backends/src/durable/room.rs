@@ -1,4 +1,4 @@
-//! Room on the disk: what a commit may need, and what is kept for the next start.
+//! Disk space: how much a commit may need, and how much is reserved for the next start.
 
 use std::{
     fs,
@@ -10,23 +10,23 @@ use paxos::{
     storage::StorageError,
 };
 
-/// The file that keeps room.
+/// The name of the file that reserves space.
 pub(super) const RESERVE: &str = "reserve";
-/// On a small disk the reserve has no more than this part of it.
+/// The reserve takes at most `1 / MAX_PART` of the disk.
 const MAX_PART: u64 = 16;
-/// The reserve is made when the disk has room for so many of them.
+/// The reserve is created only if the free space is at least this many times its size.
 const MIN_RESERVES_FREE: u64 = 4;
-/// After so many commits without a reserve it is tried again to make one.
+/// The number of commits between attempts to create a missing reserve.
 const RETRY_COMMITS: u64 = 1_024;
 
-/// On a disk of which less than this part is free, the room of what was dropped is given back at once ...
+/// Space is scarce when less than `1 / SCARCE_PART` of the disk is free.
 const SCARCE_PART: u64 = 2;
-/// ... when it is this part of the disk.
+/// When space is scarce, dropped data is reclaimed as soon as it takes `1 / WORTHWHILE_PART` of the disk.
 const WORTHWHILE_PART: u64 = 32;
-/// Less is never worth the effort, in bytes.
+/// Smaller amounts are never worth reclaiming immediately.
 const MIN_WORTHWHILE_BYTES: u64 = 256 << 10;
 
-/// Whether so many dropped bytes are missed on the disk.
+/// Whether the disk is full enough that `dropped` bytes should be reclaimed immediately.
 pub(super) fn is_missed(store: &Path, dropped: u64) -> bool {
     dropped >= MIN_WORTHWHILE_BYTES
         && directory::room(store).is_some_and(|room| {
@@ -34,16 +34,16 @@ pub(super) fn is_missed(store: &Path, dropped: u64) -> bool {
         })
 }
 
-/// What a commit takes at the most, whatever the engine makes of it.
+/// An upper bound on the size of a commit, excluding engine overhead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
-    /// Keys that are changed.
+    /// The number of changed keys.
     pub(crate) changes: u64,
-    /// Bytes of their records.
+    /// The total size of their records.
     pub(crate) bytes: u64,
 }
 
-/// Refuses if the disk has less room than this; where the system does not tell there is room.
+/// Fails if fewer than `bytes` are free. Succeeds if the operating system does not report free space.
 #[cfg_attr(
     not(any(feature = "sqlite", feature = "wal")),
     allow(dead_code, reason = "some engines look themselves")
@@ -55,26 +55,27 @@ pub(crate) fn require(path: &Path, bytes: u64) -> Result<(), StorageError> {
     }
 }
 
-/// What is said when that much is not free.
+/// The disk-full error for an operation that needs `bytes`.
 pub(crate) fn lacking(path: &Path, bytes: u64, free: u64) -> StorageError {
     let doing = format!("looking for {bytes} bytes for {}", path.display());
     let cause = format!("{free} bytes are free");
     StorageError::io(doing, std::io::Error::new(std::io::ErrorKind::StorageFull, cause))
 }
 
-/// A file that takes up room for as long as there is enough, and gives it back when the store is opened on a full disk: so
-/// it opens there too.
+/// A file that holds disk space in reserve. It is deleted when the store is opened on a full disk, so that
+/// opening still succeeds.
 #[derive(Debug)]
 pub(super) struct Reserve {
     path: PathBuf,
     bytes: u64,
     is_there: bool,
-    /// When to try next whether there is room for it.
+    /// The commit number at which to next try creating the file.
     next_try: u64,
 }
 
 impl Reserve {
-    /// For a store that needs so many bytes to be opened. Gives back what an earlier life has kept, if they are not free.
+    /// Sizes the reserve for a store that needs `needed` bytes to open. If that much is not free, deletes the
+    /// reserve left by an earlier incarnation.
     pub(super) fn open(store: &Path, needed: u64) -> Self {
         let path = store.join(RESERVE);
         let room = directory::room(store);
@@ -87,7 +88,7 @@ impl Reserve {
         Self { path, bytes, is_there, next_try: 0 }
     }
 
-    /// Makes the reserve, if it is missing and there is much more room than that.
+    /// Creates the reserve if it is missing and there is ample free space.
     pub(super) fn renew(&mut self, commit: u64) {
         if self.is_there || self.bytes == 0 || commit < self.next_try {
             return;
@@ -97,7 +98,7 @@ impl Reserve {
         if free / MIN_RESERVES_FREE >= self.bytes {
             match directory::occupy(&self.path, self.bytes) {
                 Ok(()) => self.is_there = true,
-                // This file system cannot do it.
+                // The filesystem does not support preallocation.
                 Err(_) => self.bytes = 0,
             }
         }
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserve_is_made_where_there_is_room_and_kept() {
+    fn a_reserve_is_created_if_space_allows_and_survives_reopening() {
         let store = tempfile::tempdir().expect("a temporary directory");
         let path = store.path().join(RESERVE);
         let mut reserve = Reserve::open(store.path(), 1 << 20);
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_finds_more_room_than_there_is() {
+    fn requiring_more_than_the_free_space_fails() {
         let store = tempfile::tempdir().expect("a temporary directory");
         require(store.path(), 0).expect("nothing is needed");
         if directory::room(store.path()).is_some() {

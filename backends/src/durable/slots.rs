@@ -1,4 +1,4 @@
-//! A map by slot for what comes and goes as a log does.
+//! A map keyed by slot, optimized for the access pattern of a log.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,18 +8,18 @@ use std::{
 
 use paxos::Slot;
 
-/// Queues no longer than this are never made smaller.
+/// A queue with at most this capacity is never shrunk.
 const FEW_SLOTS: usize = 64;
 
-/// Values by slot. Slots are written one after the other and dropped from the first on, as a rule, so they are in a
-/// queue; what a gap leaves behind is in a tree.
+/// A map from slots to values. Slots are usually appended in order and removed from the front, so the last
+/// contiguous run is kept in a queue. Slots before a gap are kept in a tree.
 #[derive(Debug)]
 pub(crate) struct SlotMap<T> {
-    /// All below `first`.
+    /// Invariant: every key is below `first`.
     scattered: BTreeMap<Slot, T>,
     /// The slot of the queue's first value.
     first: Slot,
-    /// Without gaps.
+    /// The values of consecutive slots, starting at `first`.
     queue: VecDeque<T>,
 }
 
@@ -41,7 +41,7 @@ impl<T> SlotMap<T> {
         }
     }
 
-    /// Returns the value that was there.
+    /// Returns the previous value.
     pub(crate) fn insert(&mut self, slot: Slot, value: T) -> Option<T> {
         let Some(place) = self.place(slot) else {
             return self.scattered.insert(slot, value);
@@ -67,7 +67,7 @@ impl<T> SlotMap<T> {
         }
     }
 
-    /// Takes the first value out, unless it is above this slot.
+    /// Removes and returns the first entry if its slot is at most `upto`.
     pub(crate) fn pop_upto(&mut self, upto: Slot) -> Option<(Slot, T)> {
         if let Some(first) = self.scattered.first_entry() {
             return (*first.key() <= upto).then(|| first.remove_entry());
@@ -79,12 +79,12 @@ impl<T> SlotMap<T> {
         self.pop_queue().map(|value| (first, value))
     }
 
-    /// In the order of the slots.
+    /// Iterates in slot order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
         self.range(Slot::ZERO..=Slot::MAX)
     }
 
-    /// As [`iter`](Self::iter); the range is not empty.
+    /// Like [`iter`](Self::iter), restricted to `slots`, which must not be empty.
     pub(crate) fn range(&self, slots: RangeInclusive<Slot>) -> impl Iterator<Item = (Slot, &T)> {
         let length = self.queue.len();
         let begin = self.place(*slots.start()).unwrap_or(0).min(length);
@@ -95,13 +95,14 @@ impl<T> SlotMap<T> {
         scattered.chain(numbers.zip(queued))
     }
 
-    /// Where in the queue a slot is or would be; `None` if it belongs into the tree.
+    /// The index that `slot` has or would have in the queue, or `None` if it belongs in the tree.
     fn place(&self, slot: Slot) -> Option<usize> {
         let place = slot.0.checked_sub(self.first.0)?;
         Some(usize::try_from(place).unwrap_or(usize::MAX))
     }
 
-    /// Lets the queue begin at this slot. Every value is moved once at most.
+    /// Moves the values below `slot` to the tree, so that the queue starts at `slot`. Each value moves at
+    /// most once.
     fn scatter_below(&mut self, slot: Slot) {
         while self.first < slot
             && let Some(value) = self.queue.pop_front()
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_queue_gives_its_memory_back() {
+    fn a_drained_queue_releases_its_memory() {
         let mut map = SlotMap::default();
         for slot in 1..=100_000 {
             map.insert(Slot(slot), slot);

@@ -1,4 +1,4 @@
-//! What no checksum shows: records that are missing, out of date, or come back from the dead.
+//! Tests for faults that a record's checksum cannot reveal: missing, stale and resurrected records.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ struct Tampered {
     records: Arc<Mutex<BTreeMap<Key, Bytes>>>,
     /// The largest number of deletions in a commit.
     most_deletions: Arc<Mutex<usize>>,
-    /// No commit may take more than this.
+    /// The extent last passed to `make_room`, which no commit may exceed.
     promised: Arc<Mutex<Extent>>,
 }
 
@@ -114,8 +114,8 @@ fn promise(group: GroupId, round: u64) -> WriteOp {
     WriteOp::HardState { group, state }
 }
 
-/// A store whose slots 3 and 4 were written twice, tampered with by `tamper`, which gets slot 3's and the group's first
-/// records.
+/// Creates a store in which slots 3 and 4 were written twice, calls `tamper`, and reopens the store. `tamper`
+/// receives the original records of slot 3 and of its group.
 async fn tampered(
     tamper: impl FnOnce(&Tampered, Bytes, Bytes),
 ) -> Result<(Store<Tampered>, Recovered), StorageError> {
@@ -168,7 +168,7 @@ async fn an_outdated_record_is_found() {
 }
 
 #[tokio::test]
-async fn an_altered_record_alone_is_damaged() {
+async fn only_the_altered_record_is_reported_as_damaged() {
     let lost = damaged(|engine, _, _| {
         let key = Key::Slot(A, Slot(6));
         let mut record = engine.get(key).to_vec();
@@ -204,7 +204,7 @@ async fn a_store_without_its_own_record_is_refused() {
 }
 
 #[tokio::test]
-async fn a_record_that_turns_bad_while_the_store_is_open_is_an_error() {
+async fn reading_a_record_damaged_while_the_store_is_open_fails() {
     for tamper in [
         (|engine: &Tampered, _| engine.lose(Key::Slot(A, Slot(3)))) as fn(&Tampered, Bytes),
         |engine, old| engine.set(Key::Slot(A, Slot(3)), old),
@@ -234,7 +234,7 @@ async fn large_trims_are_swept_in_steps_and_completely() {
     write(vec![WriteOp::Trim { group: A, upto: Slot(3_400) }]).await;
     assert_eq!(*engine.most_deletions.lock().expect("one thread"), 1_000);
     drop(store);
-    // What is left is swept in the next life.
+    // The remaining slots are deleted after reopening.
     let (mut store, recovered) = open(directory.path(), &engine).await.expect("a sound store");
     assert_eq!(recovered.groups[&A].index.len(), 100);
     for _ in 0..4 {

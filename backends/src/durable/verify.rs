@@ -1,4 +1,4 @@
-//! Finds out, when a store is opened, whether everything that must be there is there, whole and up to date.
+//! Verifies, when a store is opened, that every expected record is present, intact and current.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ use super::{
     ledger::{GroupState, Ledger, SlotState},
 };
 
-/// How many slots of one group may be reported as damaged. A store with more is beyond repair slot by slot.
+/// The maximum number of damaged slots reported per group. A store with more cannot be repaired slot by slot.
 const MAX_DAMAGED_SLOTS: u64 = 1 << 20;
 
-/// What an engine holds, record by record.
+/// The records loaded from an engine.
 pub(super) struct Loaded {
     records: Records,
     store: Option<Bytes>,
@@ -26,13 +26,13 @@ pub(super) struct Loaded {
     slots: BTreeMap<GroupId, BTreeMap<Slot, FoundSlot>>,
 }
 
-/// A good record's state, or the checksum that a damaged one carries.
+/// The state of a valid record, or the checksum stored in a damaged one.
 type FoundSlot = Result<SlotState, Option<u32>>;
 
-/// What came out of it.
 pub(super) struct Verified {
     pub(super) ledger: Ledger,
-    /// Changes that write the damage down, so that it is not forgotten, and delete what belongs to no group.
+    /// Changes that persist the damage found, so that it is not forgotten, and delete slots that belong to no
+    /// group.
     pub(super) repairs: Changes,
     pub(super) findings: Vec<Finding>,
 }
@@ -42,7 +42,7 @@ impl Loaded {
         Self { records, store: None, groups: BTreeMap::new(), slots: BTreeMap::new() }
     }
 
-    /// Takes in what the engine holds under a key; later calls replace, or take back, what earlier ones showed.
+    /// Adds a record from the engine. A later call for the same key replaces or deletes it.
     pub(super) fn visit(&mut self, key: Key, record: Option<Bytes>) {
         match (key, record) {
             (Key::Store, record) => self.store = record,
@@ -76,7 +76,7 @@ impl Loaded {
         Some(SlotState { entry, checksum: checksum(record)? })
     }
 
-    /// The store's own record: there, whole, and not older than what the directory remembers.
+    /// Returns the store record, checking that it is present, intact and not older than `last-commit`.
     pub(super) fn store(&self, directory: &Directory) -> Result<StoreRecord, StorageError> {
         let last_synced = directory.last_synced();
         let Some(record) = &self.store else {
@@ -137,7 +137,7 @@ impl Loaded {
         Ok(Verified { ledger, repairs, findings })
     }
 
-    /// Promises are in the groups' records: if one is missing or out of date, nothing may be voted on.
+    /// Group records hold the promises, so the node must not vote if any of them is missing or stale.
     fn verify_groups(&self, store: StoreRecord) -> Result<Vec<(GroupId, GroupRecord, u32)>, StorageError> {
         let mut digest = Digest::default();
         let mut groups = Vec::with_capacity(self.groups.len());
@@ -175,7 +175,7 @@ impl Loaded {
     }
 }
 
-/// A group's slots as far as they are good, summarised anew, and those that must be taken for damaged.
+/// Returns a group's valid slots with a recomputed summary, and the slots that must be treated as damaged.
 fn verify_slots(
     id: GroupId,
     expected: GroupRecord,
@@ -185,7 +185,7 @@ fn verify_slots(
     group.record.hard_state = expected.hard_state;
     group.record.trimmed = expected.trimmed;
     let mut damaged = BTreeSet::new();
-    // Of the damaged records: as a rule it is not the checksum itself that was hit.
+    // Starts as the digest of the damaged records, whose stored checksums are usually still intact.
     let mut digest = Digest::default();
     for (slot, state) in found {
         match state {
@@ -208,14 +208,14 @@ fn verify_slots(
     for slot in &damaged {
         forget(&mut group, *slot);
     }
-    // Nothing has been overwritten since the group was summarised, so its marks stay.
+    // Nothing has been overwritten since the summary was written, so its marks still apply.
     group.record.contents.last = expected.contents.last.max(contents.last);
     group.record.contents.overwritten = expected.contents.overwritten;
     Ok((group, damaged))
 }
 
-/// The summary does not fit. Adds every slot that may be the reason: it is safe to take a good slot for damaged (it is
-/// fetched from a peer), never the other way round.
+/// Handles a summary mismatch by adding every slot that could have caused it to `damaged`. Treating a valid
+/// slot as damaged is safe, because it is fetched from a peer. The reverse is never safe.
 fn suspect(
     id: GroupId,
     expected: &GroupRecord,
@@ -238,7 +238,7 @@ fn suspect(
         damaged.extend(absent);
     }
     let keys = || group.slots.iter().map(|(slot, _)| slot);
-    // A slot that was written twice may show its first entry.
+    // An overwritten slot may have reverted to its earlier entry.
     let outdated = keys().take_while(|slot| *slot <= expected.contents.overwritten);
     damaged.extend(outdated);
     if damaged.is_empty() || present > expected.contents.entries {

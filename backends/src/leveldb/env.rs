@@ -1,4 +1,4 @@
-//! The files under LevelDB: durable when it flushes them, dead after the first error.
+//! The file layer under LevelDB. It syncs on every flush and rejects all operations after the first error.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -20,11 +20,11 @@ use rusty_leveldb::{
     env::{Env, FileLock, Logger, RandomAccess},
 };
 
-/// Longer messages of LevelDB are cut, in bytes.
+/// Longer LevelDB log messages are truncated.
 const MAX_MESSAGE_BYTES: usize = 4_096;
 
-/// Whether the files still work. The first error is kept, and everything after it is refused: a failed sync may have
-/// lost data that a later one would claim to be safe, and a failed compaction must not delete its inputs.
+/// Records the first I/O error and rejects all later operations. A failed sync may have lost data that a
+/// later sync would report as durable, and a failed compaction must not delete its inputs.
 #[derive(Debug)]
 pub(super) struct Health {
     failure: Mutex<Option<StorageError>>,
@@ -33,7 +33,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Operation number `call` will fail (for tests).
+    /// Injects a failure into operation number `call`, for tests.
     pub(super) fn failing_at(call: u64) -> Arc<Self> {
         Arc::new(Self { failure: Mutex::new(None), calls: AtomicU64::new(0), fail_at: call })
     }
@@ -48,7 +48,7 @@ impl Health {
         failure.get_or_insert(error);
     }
 
-    /// Runs an operation unless one has failed before.
+    /// Runs `operation` unless an earlier one has failed.
     fn run<T>(&self, doing: &str, path: &Path, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if self.failure().is_some() {
             return Err(io::Error::other("refused after an earlier failure"));
@@ -103,7 +103,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 impl Env for DurableEnv {
     fn open_sequential_file(&self, path: &Path) -> Result<Box<dyn Read>> {
         let file = match File::open(path) {
-            // LevelDB finds out in this way that a database is new.
+            // Not a failure: this is how LevelDB detects a new database.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error.into()),
             opened => self.run("opening", path, || opened)?,
         };
@@ -164,7 +164,7 @@ impl Env for DurableEnv {
         })
     }
 
-    /// The store's directory is locked already.
+    /// Does nothing, because the store's directory is already locked.
     fn lock(&self, path: &Path) -> Result<FileLock> {
         let id = path.display().to_string();
         Ok(FileLock { id })
@@ -188,8 +188,8 @@ impl Env for DurableEnv {
     }
 }
 
-/// A file that is written. LevelDB flushes its log when a write must be durable, but lets other files go without a
-/// flush: they are synced then.
+/// A writable file that syncs on flush and on drop. LevelDB flushes its log when a write must be durable, but
+/// drops other files without flushing them.
 struct SyncedFile {
     file: File,
     path: PathBuf,
@@ -198,7 +198,7 @@ struct SyncedFile {
 }
 
 impl Write for SyncedFile {
-    /// Writes everything: LevelDB takes no notice of short writes.
+    /// Writes all of `bytes`, because LevelDB ignores short writes.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.is_dirty = true;
         let Self { file, path, health, .. } = self;
@@ -217,12 +217,12 @@ impl Write for SyncedFile {
 
 impl Drop for SyncedFile {
     fn drop(&mut self) {
-        // An error is kept by `health`, which every caller asks.
+        // `health` records any error, and every caller checks it.
         drop(self.flush());
     }
 }
 
-/// A file that is read.
+/// A readable file that reports its errors to `health`.
 struct CheckedReader<F> {
     file: F,
     path: PathBuf,
@@ -230,7 +230,7 @@ struct CheckedReader<F> {
 }
 
 impl<F: Read> Read for CheckedReader<F> {
-    /// Reads as much as there is: LevelDB takes a short read for the end of the file.
+    /// Fills `buffer` as far as possible, because LevelDB treats a short read as the end of the file.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self { file, path, health } = self;
         health.run("reading", path, || {
@@ -266,8 +266,9 @@ impl RandomAccess for CheckedReader<File> {
     }
 }
 
-/// What LevelDB has to say. One message is more than that: when a compaction fails for a reason of LevelDB's own, it
-/// says so and goes on to delete the inputs. It does not get that far.
+/// Receives LevelDB's log messages. When a compaction fails for an internal reason, LevelDB only logs the
+/// failure and then deletes the compaction's inputs. That message is therefore recorded as a fatal error,
+/// which blocks the deletion.
 pub(super) struct Messages {
     line: Vec<u8>,
     health: Arc<Health>,

@@ -1,11 +1,12 @@
 //! Storage in LevelDB (the `rusty-leveldb` crate).
 //!
-//! As shipped, that crate never syncs, and it carries on after errors. [`env`] is what makes it durable: the files that
-//! we give it sync when it flushes, and refuse everything after the first error. What it cannot do (notice missing,
-//! outdated or damaged records) is done above it, for all engines alike.
+//! On its own, that crate never syncs and continues after errors. [`env`] makes it durable by providing files
+//! that sync on flush and reject all operations after the first error. Missing, stale and damaged records are
+//! detected by the layer that all engines share.
 //!
-//! Keys: `group u32, 'h'` for the record of a group, `group u32, 'a', slot u64` for the record of a slot, and
-//! `0xFFFFFFFF, "store"` for the record of the store, all big-endian, so that a group's slots are in order.
+//! The key of a group record is `group u32, 'h'`, that of a slot record is `group u32, 'a', slot u64`, and
+//! that of the store record is `0xFFFFFFFF, "store"`. Integers are big-endian, so that a group's slots sort
+//! in order.
 
 mod env;
 
@@ -32,45 +33,44 @@ use crate::durable::{
     Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, lacking, storage_by_store,
 };
 
-/// How much is written before LevelDB sorts it into a table, in bytes.
+/// The amount of data that LevelDB buffers before writing it to a table.
 const MEMTABLE_BYTES: u64 = 8 << 20;
-/// Less on a small disk, where this many of them must find room.
+/// On a small disk, the memtable is shrunk so that this many fit.
 const MEMTABLES_ON_DISK: u64 = 32;
 const MIN_MEMTABLE_BYTES: u64 = 256 << 10;
-/// How much one compaction writes before it deletes what it has read, at the most, in bytes.
+/// The most that one compaction writes before it deletes its inputs.
 const MAX_COMPACTION_BYTES: u64 = 64 << 20;
-/// How many tables are kept open.
 const MAX_OPEN_TABLES: usize = 200;
-/// So many levels hold that much.
+/// The number of levels needed to hold `MAX_COMPACTION_BYTES`.
 const MERGED_LEVELS: usize = 3;
-/// What LevelDB's small files take, in bytes.
+/// The space allowed for LevelDB's small auxiliary files.
 const SMALL_FILES_BYTES: u64 = 256 << 10;
 
-/// What a key takes beside its record, as LevelDB writes it, at the most.
+/// An upper bound on LevelDB's overhead per key, excluding the record.
 const KEY_BYTES: u64 = 32;
 const DIRECTORY: &str = "leveldb";
 const GROUP: u8 = b'h';
 const SLOT: u8 = b'a';
 const STORE_KEY: &[u8] = b"\xff\xff\xff\xffstore";
 
-/// Storage in LevelDB, made durable: one synced log append per write.
+/// Durable storage in LevelDB, with one synced log append per write.
 ///
-/// Survives `kill -9` and power failures. LevelDB tidies up (compaction) inside [`write`](paxos::Storage::write) now
-/// and then, which delays that call by tens to hundreds of milliseconds.
+/// Survives `kill -9` and power failures. LevelDB occasionally compacts inside
+/// [`write`](paxos::Storage::write), which delays that call by tens to hundreds of milliseconds.
 #[derive(Debug)]
 pub struct LevelDb(Store<LevelDbEngine>);
 
 storage_by_store!(LevelDb);
 
 impl LevelDb {
-    /// Claims the directory, which is created if it does not exist, for this owner; the files are opened by
+    /// Claims `directory` for `owner`, creating it if necessary. The files are opened later, by
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         Self::open_with_fault(directory, owner, u64::MAX)
     }
 
-    /// For tests: as [`open`](Self::open), but LevelDB's `call`-th operation on its files, counted from 0, fails as
-    /// if the disk did.
+    /// For tests: like [`open`](Self::open), but LevelDB's file operation number `call`, counted from 0,
+    /// fails with an I/O error.
     #[doc(hidden)]
     pub fn open_with_fault(
         directory: impl AsRef<Path>,
@@ -84,7 +84,6 @@ impl LevelDb {
     }
 }
 
-/// The database, and whether its files still work.
 pub(crate) struct LevelDbEngine {
     path: PathBuf,
     health: Arc<Health>,
@@ -92,8 +91,8 @@ pub(crate) struct LevelDbEngine {
 }
 
 impl LevelDbEngine {
-    /// Runs one operation. What the files have to say about a failure comes before what LevelDB made of it; and
-    /// LevelDB may panic on damaged tables.
+    /// Runs one operation and catches panics, which damaged tables can cause. An error recorded by the file
+    /// layer takes precedence over the error that LevelDB reports.
     fn run<T>(
         &mut self,
         doing: &str,
@@ -120,7 +119,7 @@ impl LevelDbEngine {
                 StorageError::Corrupt(format!("{doing} {at}: LevelDB panicked: {}", message(&*panic)))
             }
         };
-        // Whatever the database is now, it must not write any more, not even when it is dropped.
+        // The database is in an unknown state, so it must not write again, even when dropped.
         self.health.fail(error.clone());
         Err(error)
     }
@@ -128,23 +127,23 @@ impl LevelDbEngine {
 
 impl Drop for LevelDbEngine {
     fn drop(&mut self) {
-        // After a crash of its own it may panic once more.
+        // A database that has panicked may panic again when dropped.
         let db = self.db.take();
         drop(catch_unwind(AssertUnwindSafe(|| drop(db))));
     }
 }
 
-/// What must be free for a store in this directory to go on: room for the largest compaction.
+/// The free space that the store needs to make progress: enough for the largest compaction.
 pub(crate) fn working_bytes(store: &Path) -> u64 {
     compaction_bytes(&store.join(DIRECTORY)).unwrap_or_default() + 2 * SMALL_FILES_BYTES
 }
 
-/// How much a compaction of the tables in a directory may write before it deletes anything.
+/// The most that a compaction of the tables in `path` may write before it deletes anything.
 fn compaction_bytes(path: &Path) -> io::Result<u64> {
     Ok(bytes_in(path)?.min(MAX_COMPACTION_BYTES))
 }
 
-/// How many bytes are in the files of a directory.
+/// The total size of the files in a directory.
 fn bytes_in(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
@@ -157,7 +156,7 @@ fn bytes_in(path: &Path) -> io::Result<u64> {
 }
 
 impl Engine for LevelDbEngine {
-    /// The log becomes a table.
+    /// Opening converts the log into a table.
     const OPENING_BYTES: u64 = 2 * MEMTABLE_BYTES;
 
     async fn load(&mut self, opening: Opening, visit: &mut Visit<'_>) -> Result<Vec<Finding>, StorageError> {
@@ -183,8 +182,9 @@ impl Engine for LevelDbEngine {
         })
     }
 
-    /// The batch goes to the log, and then to a table. A compaction, which may begin with any write, deletes what it has
-    /// read when all is written anew; and there is no way back from one that fails.
+    /// A batch is written twice: to the log and later to a table. In addition, any write may start a
+    /// compaction, which deletes its inputs only after writing all its output and cannot be rolled back if it
+    /// fails.
     fn make_room(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
         let Some(Room { free, .. }) = directory::room(&self.path) else {
             return Ok(());
@@ -218,7 +218,7 @@ impl Engine for LevelDbEngine {
             for slot in slots {
                 let wanted = encode_key(Key::Slot(group, *slot));
                 let at = |records: &DBIterator| records.current().filter(|(key, _)| *key == wanted);
-                // Neighbours as a rule: the iterator is there already.
+                // Slots are usually consecutive, so the iterator is often in position already.
                 let mut record = at(&records);
                 if record.is_none() {
                     records.seek(&wanted);
@@ -231,7 +231,7 @@ impl Engine for LevelDbEngine {
         })
     }
 
-    /// Deleted records go when tables are merged, which happens as others are written, or now.
+    /// Forces a compaction. Otherwise deleted records disappear only when later writes trigger one.
     async fn give_back(&mut self) -> Result<(), StorageError> {
         let has_room = match (directory::room(&self.path), bytes_in(&self.path)) {
             (Some(room), Ok(held)) => held <= MAX_COMPACTION_BYTES && room.free >= held + SMALL_FILES_BYTES,
@@ -241,7 +241,7 @@ impl Engine for LevelDbEngine {
             return Ok(());
         }
         self.run("tidying up", |db| {
-            // One level at a time.
+            // Each call compacts one level.
             (0..MERGED_LEVELS).try_for_each(|_| db.compact_range(&[], STORE_KEY))
         })
     }
@@ -253,13 +253,13 @@ impl Engine for LevelDbEngine {
     }
 }
 
-/// The options on a disk of this size.
+/// The LevelDB options for a disk of `disk_bytes`.
 fn options(health: &Arc<Health>, disk_bytes: u64) -> Options {
     let memtable_bytes = (disk_bytes / MEMTABLES_ON_DISK).clamp(MIN_MEMTABLE_BYTES, MEMTABLE_BYTES);
     Options {
         env: Rc::new(Box::new(DurableEnv::new(Arc::clone(health)))),
         log: Some(Rc::new(RefCell::new(Logger(Box::new(Messages::new(Arc::clone(health))))))),
-        // An old log may end in a torn record, behind which nothing would ever be found.
+        // An old log may end in a torn record, and anything appended after it would be unreadable.
         reuse_logs: false,
         reuse_manifest: false,
         max_open_files: MAX_OPEN_TABLES,
@@ -290,7 +290,8 @@ fn encode_key(key: Key) -> Vec<u8> {
     bytes
 }
 
-/// A key that is none of ours is passed over: if it was one once, the summaries miss it.
+/// Returns `None` for an unknown key, which is skipped. If it is a corrupted valid key, the summaries reveal
+/// that its record is missing.
 fn decode_key(key: &[u8]) -> Option<Key> {
     if key == STORE_KEY {
         return Some(Key::Store);

@@ -1,10 +1,9 @@
-//! Files of whole blocks, written past the page cache where that can be done.
+//! Block-aligned files, written with direct I/O where possible.
 //!
-//! A log is written once and hardly ever read: copying it into the page cache, one new page after the other, costs more
-//! of the processor than everything else that a commit does. So whole blocks go from aligned memory straight to the
-//! disk (`O_DIRECT`). Where a filesystem does not have that, and for anything that is not aligned, the page cache is
-//! used as usual; the kernel keeps both ways of access consistent, and what makes a write durable is the sync, either
-//! way.
+//! A log is written once and rarely read, and copying it into newly allocated pages of the page cache takes
+//! more CPU time than the rest of a commit. Whole blocks are therefore written from aligned memory straight
+//! to the disk (`O_DIRECT`). Unaligned writes, and filesystems without direct I/O, use the page cache. The
+//! kernel keeps the two paths coherent, and on both it is the sync that makes a write durable.
 
 use std::{
     fs::{File, OpenOptions},
@@ -14,19 +13,19 @@ use std::{
 
 use crate::files;
 
-/// Frames and direct writes begin at multiples of this many bytes: so a torn frame spoils no other.
+/// Frames and direct writes start at multiples of this size, so a torn frame cannot damage another frame.
 pub(super) const BLOCK_BYTES: usize = 4_096;
 
-/// A file that was cut short may end within a block.
+/// Rounds down to a block boundary, because a truncated file may end inside a block.
 pub(super) fn whole_blocks(bytes: u64) -> u64 {
     bytes - bytes % BLOCK_BYTES as u64
 }
 
-/// A file, and the way past the page cache to it.
+/// A file with a second descriptor for direct I/O.
 #[derive(Debug)]
 pub(super) struct BlockFile {
     file: File,
-    /// None once the filesystem has refused it.
+    /// `None` if the filesystem has rejected direct I/O, or after `finish`.
     direct: Option<File>,
 }
 
@@ -35,7 +34,7 @@ impl BlockFile {
         Self::open_as(path, OpenOptions::new().read(true).write(true))
     }
 
-    /// A new and empty file.
+    /// Creates an empty file, which must not exist yet.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         Self::open_as(path, paxos::directory::private().write(true).create_new(true))
     }
@@ -46,12 +45,12 @@ impl BlockFile {
         Ok(Self { file, direct })
     }
 
-    /// Gives up the way past the page cache, and with it one of two file descriptors: nothing more is written.
+    /// Closes the direct I/O descriptor of a file that will not be written again.
     pub(super) fn finish(&mut self) {
         self.direct = None;
     }
 
-    /// Whether aligned blocks go past the page cache.
+    /// Whether aligned writes bypass the page cache.
     pub(super) const fn is_direct(&self) -> bool {
         self.direct.is_some()
     }
@@ -60,11 +59,11 @@ impl BlockFile {
         files::read_exact_at(&self.file, buffer, at)
     }
 
-    /// Writes all bytes: one system call as a rule.
+    /// Writes all of `bytes`, usually in one system call.
     pub(super) fn write_all_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         if let Some(direct) = self.direct.as_ref().filter(|_| is_aligned(bytes, at)) {
             match files::write_all_at(direct, bytes, at) {
-                // What filesystems say that would open the file so, but not write it.
+                // Some filesystems accept `O_DIRECT` on open but reject the write.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.direct = None,
                 written => return written,
             }
@@ -72,12 +71,12 @@ impl BlockFile {
         files::write_all_at(&self.file, bytes, at)
     }
 
-    /// What was written is durable, with what is needed to find it.
+    /// Syncs the data and the metadata needed to read it.
     pub(super) fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    /// As [`sync_data`](Self::sync_data), and all that the filesystem knows of the file.
+    /// Like [`sync_data`](Self::sync_data), but syncs all metadata.
     pub(super) fn sync_all(&self) -> io::Result<()> {
         self.file.sync_all()
     }
@@ -102,28 +101,28 @@ fn open_direct(_: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Memory that begins where a block would, used again and again.
+/// A reusable, block-aligned buffer.
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
-    /// Never grows in place: that could move what is aligned.
+    /// Replaced instead of grown, because reallocation could break the alignment.
     memory: Vec<u8>,
     begin: usize,
     bytes: usize,
 }
 
 impl Blocks {
-    /// So many bytes of zeros, instead of what was there.
+    /// Resizes the buffer to `bytes` and fills it with zeros.
     pub(super) fn zeroed(&mut self, bytes: usize) -> &mut [u8] {
         let sized = self.sized(bytes);
         sized.fill(0);
         sized
     }
 
-    /// So many bytes, to be written over.
+    /// Resizes the buffer to `bytes`. The contents are unspecified.
     pub(super) fn sized(&mut self, bytes: usize) -> &mut [u8] {
         if self.memory.len() < self.begin + bytes {
             self.memory = vec![0; (bytes + BLOCK_BYTES).next_power_of_two()];
-            // Unaligned memory is written by way of the page cache.
+            // If the memory cannot be aligned, writes fall back to the page cache.
             let begin = self.memory.as_ptr().align_offset(BLOCK_BYTES);
             self.begin = if begin < BLOCK_BYTES { begin } else { 0 };
         }
@@ -131,7 +130,6 @@ impl Blocks {
         &mut self.memory[self.begin..self.begin + bytes]
     }
 
-    /// Lets go of what is behind so many bytes.
     pub(super) fn truncate(&mut self, bytes: usize) {
         self.bytes = self.bytes.min(bytes);
     }
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_either_way_is_read() {
+    fn direct_and_buffered_writes_are_both_readable() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("file");
         let mut file = BlockFile::create(&path).expect("a new file");

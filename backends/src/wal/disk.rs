@@ -1,4 +1,4 @@
-//! The files' operations, in one place: what failed is named, and a test can make any of them fail.
+//! The log's file operations, kept in one place so that errors name what failed and tests can inject faults.
 
 use std::{
     fs, io,
@@ -10,7 +10,7 @@ use paxos::storage::StorageError;
 
 use super::blocks::BlockFile;
 
-/// A file and where it is, for what is said about it.
+/// A file and its path, for error messages.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) path: PathBuf,
@@ -18,16 +18,16 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
-    /// Nothing more is written to it.
+    /// Call once the file will not be written again.
     pub(super) fn finish(&mut self) {
         self.file.finish();
     }
 }
 
-/// The disk, as it is or failing from some operation on.
+/// Performs file operations, optionally failing all of them from a given one onward.
 #[derive(Debug)]
 pub(super) struct Disk {
-    /// How many operations succeed before the first fails.
+    /// The number of operations that succeed before the injected fault.
     sound_calls: u64,
 }
 
@@ -87,7 +87,7 @@ impl Disk {
 
     pub(super) fn write(&mut self, file: &mut OpenFile, bytes: &[u8], at: u64) -> Result<(), StorageError> {
         if self.sound_calls == 0 {
-            // A disk that fails in the middle of a write leaves a part of it.
+            // Simulate a torn write.
             let torn = file.file.write_all_at(&bytes[..bytes.len() / 2], at);
             torn.map_err(|error| failed("writing", &file.path, error))?;
         }

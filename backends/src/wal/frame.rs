@@ -1,4 +1,4 @@
-//! A frame: one commit in the log, of all groups.
+//! The frame format. A frame holds one commit of the log, across all groups.
 //!
 //! ```text
 //! frame   = header, entries, records, zeros up to the next block of 4 KiB
@@ -6,10 +6,10 @@
 //! entry   = type u8, group u32, first u64, second u64
 //! ```
 //!
-//! All integers are little-endian. `checksum` is the crc32c of the store's identity, the rest of the header and the
-//! entries; `bytes` is the length of the frame without the zeros. The checksum covers the records too, by way of their
-//! own: every record carries one, over itself, its key and the identity (see [`paxos::record`]), so no byte is summed
-//! up twice. The segment's number tells a frame from those that the file held in an earlier use.
+//! All integers are little-endian. `checksum` is the crc32c of the store's identity, the rest of the header
+//! and the entries. `bytes` is the length of the frame without padding. Each record has its own checksum over
+//! its contents, its key and the identity (see [`paxos::record`]), so every byte is checksummed exactly once.
+//! The segment number distinguishes a frame from stale frames in a recycled file.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -32,44 +32,43 @@ const SLOT: u8 = 3;
 const GROUP_REMOVED: u8 = 4;
 const SLOTS_REMOVED: u8 = 5;
 
-/// Where in the log a frame belongs.
+/// A frame's position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The segment's number.
     pub(super) segment: u64,
-    /// The frame's own number: that of the frame before it, plus 1, over all segments.
+    /// The frame's sequence number, which increases by 1 per frame and continues across segments.
     pub(super) sequence: u64,
-    /// The number of the last commit in it.
+    /// The number of the last commit in the frame.
     pub(super) commit: u64,
 }
 
-/// One change, as a frame tells it.
+/// A change decoded from a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// A record; its place in the frame.
+    /// A key and the byte range of its record within the frame.
     Put(Key, Range<usize>),
     RemoveGroup(GroupId),
     RemoveSlots(GroupId, RangeInclusive<Slot>),
 }
 
-/// A frame that was found, and whose header and entries are sound.
+/// A parsed frame. Its header and entries are verified, but its records are not.
 #[derive(Clone, Debug)]
 pub(super) struct Frame {
     pub(super) position: Position,
     pub(super) changes: Vec<Change>,
-    /// From the header to the last record.
+    /// The frame's bytes, without padding.
     pub(super) bytes: Bytes,
 }
 
-/// Writes and reads the frames of one store.
+/// Encodes and parses the frames of one store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frames {
-    /// The checksum so far: over the store's identity.
+    /// The checksum of the store's identity, which seeds every frame's checksum.
     identity: u32,
     records: Records,
 }
 
-/// An entry before it is put into the frame.
+/// An entry before encoding.
 struct Entry {
     kind: u8,
     group: GroupId,
@@ -99,8 +98,8 @@ impl Frames {
         Self { identity: crc32c::crc32c(&key), records: Records::new(identity) }
     }
 
-    /// Makes the frame of these changes, padding included, in blocks whose contents are replaced. Returns where in
-    /// it the records begin: they follow each other in the order of the changes.
+    /// Encodes `changes` as a padded frame, replacing the contents of `blocks`. Returns the offset of the
+    /// first record; the records are contiguous and in the order of the changes.
     pub(super) fn encode(self, blocks: &mut Blocks, position: Position, changes: &Changes) -> usize {
         let frame = blocks.sized(frame_bytes(changes));
         let whole = frame.len();
@@ -122,12 +121,12 @@ impl Frames {
         }
         let checksum = self.checksum(&frame[..records_at]);
         frame[4..8].copy_from_slice(&checksum.to_le_bytes());
-        // Runs of removed slots take less room than was reckoned with.
+        // The size was an upper bound: each run of removed slots takes only one entry.
         blocks.truncate(padded(bytes));
         records_at
     }
 
-    /// The frame that begins at this place of a segment, if one does.
+    /// Parses the frame at offset `at` of a segment, if a valid one starts there.
     pub(super) fn parse(self, segment: u64, contents: &Bytes, at: usize) -> Option<Frame> {
         let (found, entries, length) = parse_header(contents.get(at..)?)?;
         if found.segment != segment {
@@ -150,7 +149,7 @@ impl Frames {
         (next_record == length).then_some(Frame { position: found, changes, bytes })
     }
 
-    /// Whether all records of the frame are as they were written.
+    /// Whether all records in the frame are intact.
     pub(super) fn is_whole(self, frame: &Frame) -> bool {
         frame.changes.iter().all(|change| {
             let Change::Put(key, place) = change else {
@@ -165,28 +164,28 @@ impl Frames {
         })
     }
 
-    /// Of a frame's header and entries; the place of the checksum itself is left out.
+    /// The checksum of a frame's header and entries, excluding the magic number and the checksum field.
     fn checksum(self, head: &[u8]) -> u32 {
         crc32c::crc32c_append(self.identity, &head[8..])
     }
 }
 
-/// How long the frame of these changes is at most, with its padding.
+/// An upper bound on the length of the frame for `changes`, including padding.
 pub(super) fn frame_bytes(changes: &Changes) -> usize {
     padded(filled_bytes(changes))
 }
 
-/// As [`frame_bytes`], without the padding.
+/// Like [`frame_bytes`], but without padding.
 pub(super) fn filled_bytes(changes: &Changes) -> usize {
     filled(changes.keys().len() as u64, changes.records().len() as u64) as usize
 }
 
-/// As [`filled_bytes`], of so many changes with so many bytes of records.
+/// Like [`filled_bytes`], given the number of changes and the total size of their records.
 pub(super) const fn filled(changes: u64, records: u64) -> u64 {
     HEADER_BYTES as u64 + changes * ENTRY_BYTES as u64 + records
 }
 
-/// Whether somebody began to write this frame at this place, however far he came.
+/// Whether the header of the given frame is at offset `at`, even if the rest of the frame is incomplete.
 pub(super) fn is_begun(contents: &[u8], at: usize, segment: u64, sequence: u64) -> bool {
     let header = contents.get(at..).and_then(parse_header);
     header.is_some_and(|(found, ..)| found.segment == segment && found.sequence == sequence)
@@ -196,7 +195,7 @@ pub(super) fn padded(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
-/// Runs of removed slots become one entry.
+/// Calls `put` for each entry, merging each run of removed slots into one.
 fn for_each_entry(changes: &Changes, mut put: impl FnMut(Entry)) {
     let entry = |kind, group, first: u64, second: u64| Entry { kind, group, first, second };
     let mut removed: Option<(GroupId, Slot, Slot)> = None;
@@ -240,7 +239,7 @@ fn parse_header(mut bytes: &[u8]) -> Option<(Position, u64, u64)> {
     Some((position, bytes.get_u64_le(), bytes.get_u64_le()))
 }
 
-/// The next entry; the caller has checked that there is a whole one.
+/// Decodes the next entry. The caller has checked that `table` holds a complete one.
 fn get_change(table: &mut &[u8], next_record: &mut usize) -> Option<Change> {
     let kind = table.get_u8();
     let group = GroupId(table.get_u32_le());

@@ -1,4 +1,4 @@
-//! The log while it is open: where every record is, and the next frame.
+//! The open log: the record index, appends and compaction.
 
 use std::{
     cmp::Reverse,
@@ -21,19 +21,19 @@ use super::{
 };
 use crate::durable::{Changes, Engine, Extent, GroupMap, Key, Ledger, Opening, SlotMap, Visit};
 
-/// The first segment of a log is this small, in bytes; each later one is twice as large until they are as large as
-/// wanted. Stores that hold little need not fill large files.
+/// The size of a log's first segment. Each later segment doubles in size up to the configured maximum, so
+/// that small stores do not preallocate large files.
 const FIRST_SEGMENT_BYTES: u64 = 256 << 10;
-/// What must be free to go on: the smallest segment, and what a file system needs for it.
+/// The free space needed to make progress: the smallest segment plus filesystem overhead.
 pub(crate) const WORKING_BYTES: u64 = 4 * FIRST_SEGMENT_BYTES;
-/// How much may be held back, in bytes of records, until a commit that must be durable takes it along.
+/// The maximum amount of unsynced data buffered while waiting for the next synced commit.
 const MAX_HELD_BYTES: usize = 1 << 20;
-/// So many segments are no reason to write anything again.
+/// Do not compact at or below this many segments.
 const FEW_SEGMENTS: usize = 4;
-/// How much of a segment is read at once for what must be written again, in bytes.
+/// The read-ahead size for records moved by compaction.
 const MOVE_READ_BYTES: usize = 256 << 10;
 
-/// Where a record is.
+/// The location of a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     /// The segment's number.
@@ -42,42 +42,42 @@ pub(super) struct Place {
     pub(super) bytes: usize,
 }
 
-/// A part of the log.
+/// One file of the log.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
     pub(super) file: OpenFile,
-    /// The length of the file, in whole blocks.
+    /// The length of the file in bytes, rounded down to a block boundary.
     pub(super) capacity: u64,
-    /// Where the next frame goes.
+    /// The offset of the next frame.
     pub(super) end: u64,
-    /// How many of the slots' records in it are the latest of their slot.
+    /// The number of slot records in this segment that are still current.
     pub(super) live_records: u64,
-    /// Their length in bytes.
+    /// The total size of those records.
     pub(super) live_bytes: u64,
 }
 
-/// The log, as an engine.
+/// The write-ahead log engine.
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(super) path: PathBuf,
     max_segment_bytes: u64,
     pub(super) disk: Disk,
-    /// Known once the log is loaded.
+    /// Set when the log is loaded.
     pub(super) frames: Option<Frames>,
-    /// Without gaps in their numbers. Empty before the first frame.
+    /// Numbered consecutively. Empty until the first frame is written.
     pub(super) segments: VecDeque<Segment>,
-    /// The number of the last frame.
+    /// The sequence number of the last frame.
     pub(super) sequence: u64,
     slots: GroupMap<SlotMap<Place>>,
-    /// What is held back, by key: it is read, and written over, before it is in the log.
+    /// Buffered unsynced changes. They can be read and overwritten before they reach the log.
     held: BTreeMap<Key, Option<Bytes>>,
     held_bytes: usize,
-    /// Slots of the oldest segment that must be written again, the last in its file first.
+    /// The slots that compaction must move out of the oldest segment, by descending file offset.
     to_move: Vec<(GroupId, Slot)>,
-    /// The length of the largest of their records in bytes.
+    /// The size of the largest record in `to_move`.
     largest_to_move: usize,
-    /// What was read of that segment last, and from where in it on.
+    /// The offset and contents of the last read-ahead from the oldest segment.
     read_to_move: (u64, Bytes),
     pub(super) spares: Spares,
     /// The last frame, kept for its allocation.
@@ -108,7 +108,7 @@ impl Log {
         self.path.join(format!("segment-{number:016x}"))
     }
 
-    /// How large the next segment should be.
+    /// The desired size of the next segment.
     pub(super) fn wanted_bytes(&self) -> u64 {
         let first = FIRST_SEGMENT_BYTES.min(self.max_segment_bytes);
         let doubled = self.segments.back().map(|last| last.capacity.saturating_mul(2));
@@ -116,7 +116,8 @@ impl Log {
         self.spares.affordable(wanted, first)
     }
 
-    /// How long the next frame is at the most if it takes this beside what is held back, and what is moved along.
+    /// An upper bound on the length of the next frame, given `extent`, the buffered changes and the records
+    /// moved by compaction.
     fn longest_frame(&self, extent: Extent) -> u64 {
         let filled =
             frame::filled(extent.changes + self.held.len() as u64, extent.bytes + self.held_bytes as u64);
@@ -127,7 +128,7 @@ impl Log {
         frame::padded((2 * filled + BLOCK_BYTES as u64).max(with_one) as usize) as u64
     }
 
-    /// Notes that a slot's latest record is here.
+    /// Records the location of a slot's latest record.
     pub(super) fn put(&mut self, group: GroupId, slot: Slot, place: Place) {
         let old = self.slots.entry(group).or_default().insert(slot, place);
         if let Some(old) = old {
@@ -152,7 +153,7 @@ impl Log {
         }
     }
 
-    /// The slots of a group that have a record, within a range.
+    /// The slots of `group` in `first..=last` that have a record.
     pub(super) fn held_slots(&self, group: GroupId, first: Slot, last: Slot) -> Vec<Slot> {
         let slots = self.slots.get(&group);
         slots.map_or_else(Vec::new, |slots| slots.range(first..=last).map(|(slot, _)| slot).collect())
@@ -208,7 +209,7 @@ impl Log {
         self.append(&mut changes, ledger)
     }
 
-    /// Notes what a frame, durable now, has changed.
+    /// Updates the index with the changes of a frame that is now durable.
     fn take_in(&mut self, changes: &Changes, segment: u64, records_at: u64) {
         let mut at = records_at;
         for (key, bytes) in changes.keys() {
@@ -221,7 +222,7 @@ impl Log {
         }
     }
 
-    /// Goes on in a new segment, whose first frame must repeat the records of all groups.
+    /// Starts a new segment. Its first frame must repeat the records of all groups.
     fn begin_segment(&mut self, changes: &mut Changes, ledger: &Ledger) -> Result<(), StorageError> {
         ledger.repeat_groups(changes);
         let wanted = self.wanted_bytes();
@@ -246,7 +247,7 @@ impl Log {
         Ok(())
     }
 
-    /// If most of the log is not needed any more, but its oldest segment is: notes what must be moved from there.
+    /// Schedules the live records of the oldest segment to be moved, if at least half of the log is garbage.
     pub(super) fn select_moves(&mut self) {
         self.to_move.clear();
         self.read_to_move = (0, Bytes::new());
@@ -264,13 +265,13 @@ impl Log {
             found.extend(there.map(|(slot, place)| (place.at, *group, slot, place.bytes)));
         }
         self.largest_to_move = found.iter().map(|(.., bytes)| *bytes).max().unwrap_or_default();
-        // The first in the file is taken first: the disk is read as it likes best.
+        // Records are popped from the end, so the file is read sequentially.
         found.sort_unstable_by_key(|(at, ..)| Reverse(*at));
         self.to_move.extend(found.into_iter().map(|(_, group, slot, _)| (group, slot)));
     }
 
-    /// Lets some of the records that must be moved ride along: what finds room in the last block of the frame, which costs
-    /// nothing, or as much again as the frame has. One at least, so that the move comes to an end.
+    /// Adds some of the records scheduled for moving to a frame. They may double the frame's size and fill
+    /// the rest of its last block, which costs nothing. At least one is added, so that compaction finishes.
     fn add_moved(&mut self, changes: &mut Changes) -> Result<(), StorageError> {
         if self.to_move.is_empty() {
             return Ok(());
@@ -297,7 +298,7 @@ impl Log {
         Ok(())
     }
 
-    /// A record of the oldest segment, read with those behind it.
+    /// Reads a record from the oldest segment, with read-ahead.
     fn read_from_oldest(&mut self, place: Place) -> Result<Bytes, StorageError> {
         let within = |(from, read): &(u64, Bytes)| {
             let at = usize::try_from(place.at.checked_sub(*from)?).ok()?;
@@ -311,7 +312,7 @@ impl Log {
         let behind = usize::try_from(oldest.end - place.at).unwrap_or(usize::MAX);
         let bytes = MOVE_READ_BYTES.min(behind).max(place.bytes);
         let read = match self.disk.read(&oldest.file, place.at, bytes) {
-            // What nobody needs any more may be unreadable.
+            // The read-ahead may have hit an unreadable region that holds only garbage.
             Err(_) if bytes > place.bytes => self.disk.read(&oldest.file, place.at, place.bytes)?,
             read => read?,
         };
@@ -320,7 +321,7 @@ impl Log {
         Ok(record)
     }
 
-    /// Lets go of segments from the oldest on, as long as nothing in them is needed.
+    /// Recycles segments, oldest first, up to the first one that has live records.
     fn recycle(&mut self) -> Result<(), StorageError> {
         let before = self.segments.len();
         while self.segments.len() > 1
@@ -371,7 +372,7 @@ impl Engine for Log {
         if !matches!(provided, Err(StorageError::Full { .. })) || self.to_move.is_empty() {
             return provided;
         }
-        // What could be moved along can wait, too.
+        // Postpone compaction to save space.
         self.to_move.clear();
         self.make_room(extent, ledger)
     }
@@ -403,7 +404,7 @@ impl Engine for Log {
         if !self.held.is_empty() {
             self.append_held(ledger)?;
         }
-        // Ends the thread that prepares files, and closes all of them.
+        // Stops the thread that prepares spare files, and closes all files.
         self.spares = Spares::new(self.path.clone());
         self.segments.clear();
         Ok(())

@@ -1,15 +1,16 @@
-//! Storage in a write-ahead log of our own: one write and one sync per commit, for all groups.
+//! Storage in a purpose-built write-ahead log, with one write and one sync per commit for all groups.
 //!
-//! The log is a row of segments, files that were filled with zeros in advance. A commit is one [frame], written
-//! only when the frame before it is durable; so a crash can spoil the last frame alone, and every earlier one that is
-//! not as it was written has been damaged. The first frame of a segment repeats the records of the store and of all
-//! groups, so older segments are needed for the entries in them only. Segments go from the oldest on, and their files
-//! are used again; what idle groups still hold in the oldest one is written again at the end, bit by bit, together with
-//! other commits. So the log always is a complete history since its first frame.
+//! The log is a sequence of segments, which are files zero-filled in advance. Each commit is one [frame],
+//! written only after the previous frame is durable. A crash can therefore tear only the last frame, and an
+//! invalid earlier frame means damage. The first frame of a segment repeats the store record and all group
+//! records, so older segments are needed only for their entries. Segments are released oldest first, and
+//! their files are reused. Entries that idle groups still hold in the oldest segment are moved to the end of
+//! the log incrementally, as part of other commits. The log is thus always a complete history from its first
+//! frame onward.
 //!
-//! Whether everything is there that must be, whole and up to date, is checked above the engines, for all of them alike.
-//! There, too, the number of the last durable commit is noted: it tells a last frame that was torn from one that was
-//! acknowledged and has been damaged since; the note itself is synced when the store is closed.
+//! The layer that all engines share verifies that every expected record is present, intact and current. It
+//! also records the number of the last durable commit, which distinguishes a torn last frame from one that
+//! was acknowledged and damaged later. That number is synced when the store is closed.
 //!
 //! ```text
 //! wal/segment-0000000000000001    the number is in every frame, too
@@ -33,22 +34,23 @@ pub(crate) use self::log::WORKING_BYTES;
 use self::{blocks::BLOCK_BYTES, disk::Disk, log::Log};
 use crate::durable::{Store, storage_by_store};
 
-/// Storage in a write-ahead log: one write and one sync of a file prepared in advance per write. Writes go past the page
-/// cache (`O_DIRECT`) where the filesystem has that.
+/// Storage in a write-ahead log. Each batch costs one write and one sync of a preallocated file. Writes
+/// bypass the page cache (`O_DIRECT`) if the filesystem supports it.
 ///
-/// Survives `kill -9` and power failures. The index (about 100 bytes per entry) is kept in memory, payloads are not.
-/// Batches that need not be durable yet are held back, up to a mebibyte, and written with the next one.
+/// Survives `kill -9` and power failures. The index (about 100 bytes per entry) is kept in memory, but
+/// payloads are not. Batches that do not require a sync are buffered, up to 1 MiB, and written with the next
+/// batch that does.
 #[derive(Debug)]
 pub struct Wal(Store<Log>);
 
 storage_by_store!(Wal);
 
-/// How a [`Wal`] is laid out. May change from one opening to the next.
+/// Layout options for a [`Wal`]. They may differ each time the store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalOptions {
-    /// How large segments become, in bytes: at least 16 KiB. A log begins with small ones, and a commit that is larger
-    /// gets a segment of its own size. The disk holds the segments that are needed, and up to seven more.
+    /// The target segment size in bytes, at least 16 KiB. A log starts with smaller segments, and a larger
+    /// commit gets a segment sized to fit it. The disk holds the segments in use and up to seven spare ones.
     pub segment_bytes: u64,
 }
 
@@ -59,7 +61,7 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Segments of this many bytes.
+    /// Sets the target segment size in bytes.
     #[must_use]
     pub fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = bytes;
@@ -68,13 +70,13 @@ impl WalOptions {
 }
 
 impl Wal {
-    /// Claims the directory, which is created if it does not exist, for this owner; the files are opened by
+    /// Claims `directory` for `owner`, creating it if necessary. The files are opened later, by
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         Self::open_with(directory, owner, WalOptions::default())
     }
 
-    /// As [`open`](Self::open), laid out as the options say.
+    /// Like [`open`](Self::open), with the given options.
     pub fn open_with(
         directory: impl AsRef<Path>,
         owner: Owner,
@@ -83,8 +85,8 @@ impl Wal {
         Self::open_with_fault(directory, owner, options, u64::MAX)
     }
 
-    /// For tests: as [`open_with`](Self::open_with), but the `call`-th operation on the files of the log, counted from
-    /// 0, and all later ones fail as if the disk did; a write does half its work.
+    /// For tests: like [`open_with`](Self::open_with), but file operation number `call`, counted from 0, and
+    /// all later ones fail with an I/O error. A failing write writes half of its data.
     #[doc(hidden)]
     pub fn open_with_fault(
         directory: impl AsRef<Path>,

@@ -1,4 +1,4 @@
-//! Reads the log when it is opened.
+//! Replays the log when it is opened.
 
 use bytes::Bytes;
 use paxos::storage::{Finding, StorageError};
@@ -13,19 +13,19 @@ use crate::durable::{Key, Opening, Visit};
 
 const SEGMENT_PREFIX: &str = "segment-";
 
-/// The frame that was found last. It is taken in when a later one is found, which proves that it is durable.
+/// The most recently found frame. It is applied once a later frame is found, which proves that it is durable.
 struct Last {
     at: u64,
-    /// Which of the segments it is in.
+    /// An index into `Log::segments`.
     segment: usize,
     frame: Frame,
 }
 
 impl Log {
-    /// Shows all records that frames hold, in the order of the log, and finds its end.
+    /// Passes all records to `visit` in log order, and finds the end of the log.
     ///
-    /// The last frame may have been torn by a crash: then it is dropped as a whole. If it is whole, it may still be
-    /// that only the system's cache holds it, so it is written and synced again before anybody relies on it.
+    /// If a crash tore the last frame, the whole frame is dropped. Even an intact last frame may exist only
+    /// in the page cache, so it is rewritten and synced before anything relies on it.
     pub(super) fn replay(
         &mut self,
         opening: Opening,
@@ -35,7 +35,7 @@ impl Log {
         self.frames = Some(frames);
         self.open_files(opening)?;
         let mut last: Option<Last> = None;
-        // Whether somebody began to write the frame after the last one.
+        // Set if a partially written frame follows the last one.
         let mut begun = None;
         for segment in 0..self.segments.len() {
             let contents = self.disk.read_all(&self.segments[segment].file)?;
@@ -85,7 +85,7 @@ impl Log {
         Ok(finding.into_iter().collect())
     }
 
-    /// Opens the segments that follow each other without a gap up to the newest; other files are spare.
+    /// Opens the run of consecutively numbered segments that ends with the newest. Other files become spares.
     fn open_files(&mut self, opening: Opening) -> Result<(), StorageError> {
         if opening.is_new() {
             self.disk.create_directory(&self.path)?;
@@ -139,7 +139,8 @@ impl Log {
             match change {
                 Change::Put(key, range) => {
                     let place = Place { segment: number, at: at + range.start as u64, bytes: range.len() };
-                    // A copy of what is kept: a slice would keep the whole segment in memory.
+                    // Records that are retained must be copied: a slice would keep the whole segment in
+                    // memory.
                     let copied = || Bytes::copy_from_slice(&frame.bytes[range.clone()]);
                     match key {
                         Key::Store | Key::Group(_) => visit(key, Some(copied())),
@@ -160,7 +161,7 @@ impl Log {
         }
     }
 
-    /// The last frame is whole, or was acknowledged: it stays, durable from now on at the latest.
+    /// Keeps a last frame that is intact or was acknowledged, and ensures that it is durable.
     fn keep_last(&mut self, last: Option<Last>, visit: &mut Visit<'_>) -> Result<(), StorageError> {
         let Some(last) = last else {
             return Ok(());
@@ -172,7 +173,7 @@ impl Log {
         Ok(())
     }
 
-    /// The last frame was torn: it must never be found again.
+    /// Erases a torn last frame, so that no later replay finds it.
     fn drop_torn(&mut self, last: Option<Last>) -> Result<Option<String>, StorageError> {
         let Some(last) = last else {
             return Ok(None);
@@ -189,7 +190,7 @@ impl Log {
         )))
     }
 
-    /// What is to be said if the frame after the last one was begun here.
+    /// Describes the partially written frame at offset `at`, if it is the successor of the last frame.
     fn begun_frame(&self, segment: usize, contents: &[u8], at: usize) -> Option<String> {
         let segment = &self.segments[segment];
         let path = segment.file.path.display();
@@ -197,7 +198,7 @@ impl Log {
         is_begun.then(|| format!("{path}: the frame at byte {at} is cut off"))
     }
 
-    /// Segments after the last frame hold nothing. Their numbers are given away again.
+    /// Recycles the empty segments after the last frame. Their numbers will be reused.
     fn drop_unused(&mut self) -> Result<(), StorageError> {
         while let Some(unused) = self.segments.pop_back_if(|segment| segment.end == 0) {
             let wanted = self.wanted_bytes();

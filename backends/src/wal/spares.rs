@@ -1,9 +1,9 @@
-//! Files for the segments to come: filled with zeros in the background, or taken over from segments that are done with.
+//! Spare files for future segments, either zero-filled in the background or recycled from released segments.
 //!
-//! A write into blocks that the filesystem has written before changes none of its own records, so a sync is one flush
-//! of the disk. That is why files are filled with zeros in advance and used again.
+//! Overwriting blocks that were written before changes no filesystem metadata, so a sync is a single disk
+//! flush. This is why files are zero-filled in advance and reused.
 //!
-//! All this is for speed. Where room is scarce files are small, and those that nobody waits for are given back.
+//! Spares are only an optimization. When space is scarce, files are smaller and unneeded ones are deleted.
 
 use std::{
     fs, io,
@@ -25,32 +25,33 @@ use super::{
 use crate::durable::require;
 
 pub(super) const PREFIX: &str = "spare-";
-/// How many files that are done with are kept: with the default settings a snapshot lets go of four at once, and the log
-/// needs them all again before the next one.
+/// The maximum number of spare files kept. With the default settings, a snapshot releases four segments at
+/// once, and the log needs all of them again before the next snapshot.
 const MAX_READY: usize = 6;
-/// Neither a new file nor all that are kept take more than this part of what is free, but for one of the smallest.
+/// A new file, and all spares together, may each take at most `1 / MAX_PART` of the free space. One file of
+/// the minimum size is always allowed.
 const MAX_PART: u64 = 4;
-/// Files are filled in steps of this many bytes, with pauses between them, so that commits beside it are not held up for
-/// long.
+/// Files are filled in chunks of this size, with pauses in between, so that concurrent commits are not
+/// delayed for long.
 const STEP_BYTES: usize = 128 << 10;
 
-/// A file without a segment.
+/// A file that is not in use as a segment.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
 }
 
-/// What the thread that prepares files is told.
+/// Signals for the thread that prepares files.
 #[derive(Debug, Default)]
 struct Orders {
-    /// Somebody waits for the file.
+    /// A commit is waiting for the file, so do not pause.
     hurry: AtomicBool,
     /// The store is closed.
     stop: AtomicBool,
 }
 
-/// The files without a segment: at most [`MAX_READY`], and one that is being prepared.
+/// The pool of spare files: at most [`MAX_READY`], plus one that is being prepared.
 #[derive(Debug)]
 pub(super) struct Spares {
     directory: PathBuf,
@@ -66,7 +67,7 @@ impl Spares {
         Self { directory, ready: Vec::new(), preparing: None, orders: Arc::default(), next: 1 }
     }
 
-    /// Takes over a file that an earlier life prepared.
+    /// Adopts a spare file left by an earlier incarnation.
     pub(super) fn found(
         &mut self,
         disk: &mut Disk,
@@ -79,7 +80,7 @@ impl Spares {
         self.keep(disk, Spare { path, bytes }, wanted)
     }
 
-    /// Takes over the file of a segment that is done with.
+    /// Adopts the file of a released segment.
     pub(super) fn recycle(
         &mut self,
         disk: &mut Disk,
@@ -88,15 +89,16 @@ impl Spares {
         wanted: u64,
     ) -> Result<(), StorageError> {
         let spare = Spare { path: self.next_path(), bytes };
-        // Renamed in any case: a segment disappears at once, a large file in steps.
+        // Rename even if the file will be deleted: a segment must disappear atomically, and deleting a large
+        // file takes several steps.
         disk.rename(path, &spare.path)?;
         self.keep(disk, spare, wanted)
     }
 
-    /// Sees to it that there is a file for a frame of so many bytes: as a rule one of `wanted` bytes, in which many find
-    /// room; where that is scarce one that has just enough for this one.
+    /// Ensures that there is a spare file for a frame of `frame` bytes. It normally has `wanted` bytes and
+    /// holds many frames, but when space is scarce it may hold only this one.
     pub(super) fn provide(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<(), StorageError> {
-        // A segment should not be for the records of groups alone.
+        // Leave space for more than the group records in the first frame.
         let enough = 2 * frame;
         if self.find(enough).is_none() {
             self.join_preparing();
@@ -109,14 +111,14 @@ impl Spares {
             Err(StorageError::Full { .. }) => {}
             made => return made,
         }
-        // They are too small, and all that can be given back.
+        // The existing spares are too small, and deleting them is the only way to free space.
         for spare in std::mem::take(&mut self.ready) {
             disk.remove(&spare.path)?;
         }
         self.make(enough, frame)
     }
 
-    /// Takes a file for a frame of so many bytes; one with room for more if there is one.
+    /// Takes a file for a frame of `frame` bytes, preferring one with space for further frames.
     pub(super) fn take(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<Spare, StorageError> {
         self.provide(disk, frame, wanted)?;
         let found = self.find(2 * frame).or_else(|| self.find(frame));
@@ -136,19 +138,20 @@ impl Spares {
         self.orders.hurry.store(false, Ordering::Relaxed);
         match prepared {
             Ok(Ok(spare)) => self.ready.push(spare),
-            // Tried again if it is needed.
+            // Retried when the file is needed.
             Ok(Err(error)) => tracing::debug!(%error, "no file could be prepared"),
             Err(_) => tracing::error!("the thread that prepares files panicked"),
         }
     }
 
-    /// Makes a file now, of `most` bytes, or of half of them and so on down to `least` if the disk has no more.
+    /// Creates a file of `most` bytes synchronously. If the disk is too full, halves the size repeatedly,
+    /// down to `least`.
     fn make(&mut self, most: u64, least: u64) -> Result<(), StorageError> {
         self.orders.hurry.store(true, Ordering::Relaxed);
         let mut bytes = most;
         let made = loop {
             let path = self.next_path();
-            // Nothing is written that cannot be completed: others need the room meanwhile.
+            // Check first: a file that cannot be completed would temporarily take space that others need.
             let made = require(&self.directory, bytes).and_then(|()| prepare(path, bytes, &self.orders));
             if bytes == least || !matches!(made, Err(StorageError::Full { .. })) {
                 break made;
@@ -160,7 +163,7 @@ impl Spares {
         Ok(())
     }
 
-    /// How large the next file should be: as wanted, but a small part of what is free; never smaller than `least`.
+    /// The size for the next file: `wanted`, limited to a fraction of the free space, but at least `least`.
     pub(super) fn affordable(&self, wanted: u64, least: u64) -> u64 {
         let most = self.largest_part();
         let mut bytes = wanted;
@@ -174,7 +177,7 @@ impl Spares {
         directory::room(&self.directory).map_or(u64::MAX, |room| room.free / MAX_PART)
     }
 
-    /// Has a file of this size prepared in the background, unless there is one.
+    /// Starts preparing a file of `bytes` in the background, unless a spare is ready or being prepared.
     pub(super) fn prepare(&mut self, bytes: u64) {
         if self.preparing.is_some() || !self.ready.is_empty() {
             return;
@@ -190,7 +193,7 @@ impl Spares {
     }
 
     fn keep(&mut self, disk: &mut Disk, spare: Spare, wanted: u64) -> Result<(), StorageError> {
-        // One is kept in any case: the log goes on in it when the disk is full.
+        // The first spare is kept however little space is free, so that the log can continue on a full disk.
         let kept: u64 = self.ready.iter().map(|ready| ready.bytes).sum();
         let is_dear = || kept > 0 && kept + spare.bytes > self.largest_part();
         if spare.bytes < wanted || self.ready.len() >= MAX_READY || is_dear() {
@@ -212,7 +215,7 @@ impl Spares {
 }
 
 impl Drop for Spares {
-    /// Waits for the thread, which must not touch files that somebody else may open next.
+    /// Joins the thread, which must not touch the files once another store may have opened them.
     fn drop(&mut self) {
         self.orders.stop.store(true, Ordering::Relaxed);
         if let Some(preparing) = self.preparing.take() {
@@ -221,8 +224,7 @@ impl Drop for Spares {
     }
 }
 
-/// Writes a file of zeros and syncs it. One that could not be completed is deleted: it would take the space that others
-/// may need.
+/// Writes a zero-filled file and syncs it. An incomplete file is deleted, so that it does not waste space.
 fn prepare(path: PathBuf, bytes: u64, orders: &Orders) -> Result<Spare, StorageError> {
     match fill(&path, bytes, orders) {
         Ok(()) => Ok(Spare { path, bytes }),
@@ -246,7 +248,7 @@ fn fill(path: &Path, bytes: u64, orders: &Orders) -> io::Result<()> {
         let began = Instant::now();
         file.write_all_at(zeros.as_slice(), filled)?;
         if !file.is_direct() {
-            // Or the page cache would hold it all back, and then write it at once.
+            // Otherwise the page cache would buffer the whole file and write it in one burst.
             file.sync_all()?;
         }
         filled += zeros.as_slice().len() as u64;

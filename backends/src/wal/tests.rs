@@ -1,4 +1,4 @@
-//! What the log's own files go through: torn frames, old contents, damage, recycling.
+//! Tests of the log's files: torn frames, stale contents, damage and recycling.
 
 mod frames;
 
@@ -53,7 +53,7 @@ fn trim(group: GroupId, upto: u64) -> WriteOp {
     WriteOp::Trim { group, upto: Slot(upto) }
 }
 
-/// A log in a directory of its own, and what it must hold.
+/// A log in a temporary directory, with a model of its expected contents.
 struct Bed {
     directory: TempDir,
     segment_bytes: u64,
@@ -86,12 +86,12 @@ impl Bed {
         written.expect("a sound disk");
     }
 
-    /// The store opens, and holds what it must, to the last byte.
+    /// Asserts that the store opens without findings and matches the model exactly.
     async fn is_sound(&self) {
         assert_eq!(self.holds_all().await, []);
     }
 
-    /// As [`is_sound`](Self::is_sound); returns what opening has found.
+    /// Like [`is_sound`](Self::is_sound), but returns the findings instead of rejecting them.
     async fn holds_all(&self) -> Vec<Finding> {
         let (mut wal, recovered) = self.open().await.expect("a sound store");
         assert_eq!(self.model.difference(&recovered), None);
@@ -126,7 +126,7 @@ impl Bed {
         Frames::new(self.identity())
     }
 
-    /// The frames of a segment, with their places.
+    /// The frames of a segment, with their offsets.
     fn frames_in(&self, number: u64, path: &Path) -> Vec<(usize, Frame)> {
         let contents = Bytes::from(fs::read(path).expect("a segment"));
         let places = (0..contents.len()).step_by(BLOCK_BYTES);
@@ -144,8 +144,8 @@ impl Bed {
     }
 }
 
-/// A store whose last write was being made when it crashed: what the segment and the note of the last durable commit
-/// were before, and are after it.
+/// A store that crashed during its last write. `before` and `after` hold the contents of the segment and of
+/// `last-commit` before and after that write.
 struct Torn {
     bed: Bed,
     path: PathBuf,
@@ -156,7 +156,7 @@ struct Torn {
 }
 
 impl Torn {
-    /// `used`: the file has been a segment before, so there are old frames below the last one.
+    /// If `used` is set, the file is recycled, so the last frame overwrites stale frames.
     async fn new(used: bool) -> Self {
         let mut bed = Bed::new(16 << 10);
         let (mut wal, _) = bed.open().await.expect("a new store");
@@ -166,7 +166,7 @@ impl Torn {
             }
         }
         bed.write(&mut wal, vec![accept(A, 50, 10), promise(A, 50)]).await;
-        // The last frame must not be the first of its segment: that case is another one.
+        // The last frame must not be the first of its segment, which is a separate case.
         while bed.last_frame().1 + 3 * BLOCK_BYTES > 16 << 10 {
             bed.write(&mut wal, vec![promise(A, 51)]).await;
         }
@@ -184,7 +184,7 @@ impl Torn {
         Self { bed, path, at, frame, before, after }
     }
 
-    /// Leaves the first `bytes` of the last frame on the disk, and this note.
+    /// Leaves only the first `bytes` of the last frame on disk, and writes `note` to `last-commit`.
     fn tear(&self, bytes: usize, note: &[u8]) {
         let mut contents = self.after.0[..self.at + bytes].to_vec();
         contents.extend_from_slice(&self.before.0[self.at + bytes..]);
@@ -198,7 +198,7 @@ async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
     for used in [false, true] {
         let torn = Torn::new(used).await;
         let mut reported = 0;
-        // Every byte of the header and the entries, and some of the records.
+        // Cut at every byte of the header and the entries, and at some bytes of the records.
         let bytes = torn.frame.bytes.len();
         for cut in (0..400).chain((400..bytes).step_by(97)) {
             torn.tear(cut, &torn.before.1);
@@ -212,7 +212,7 @@ async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
             torn.bed.is_sound().await;
         }
         assert!(reported > 300);
-        // The whole frame, not noted yet.
+        // The frame is complete, but not yet recorded in `last-commit`.
         torn.tear(bytes, &torn.before.1);
         let (_, recovered) = torn.bed.open().await.expect("a sound store");
         assert!(recovered.groups[&A].index.contains_key(&Slot(52)));
@@ -220,8 +220,8 @@ async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
 }
 
 #[tokio::test]
-async fn a_torn_frame_is_wiped_out_before_anything_is_written() {
-    // The next frame may go to another segment; then this one would be found in the middle of the log.
+async fn a_torn_frame_is_erased_before_anything_is_written() {
+    // If the next frame went to another segment, the torn one would end up in the middle of the log.
     let torn = Torn::new(true).await;
     torn.tear(torn.frame.bytes.len() - 1, &torn.before.1);
     assert_eq!(torn.bed.last_frame().1, torn.at, "header and entries are sound");
@@ -234,7 +234,7 @@ async fn a_torn_frame_is_wiped_out_before_anything_is_written() {
 }
 
 #[tokio::test]
-async fn a_frame_that_was_acknowledged_is_never_taken_for_torn() {
+async fn an_acknowledged_frame_is_never_treated_as_torn() {
     let torn = Torn::new(true).await;
     for cut in (0..torn.frame.bytes.len()).step_by(61) {
         torn.tear(cut, &torn.after.1);
@@ -266,14 +266,14 @@ async fn a_closed_log_has_no_torn_frames() {
 }
 
 #[tokio::test]
-async fn segments_are_used_again_and_what_they_held_stays_gone() {
+async fn recycled_segments_do_not_resurrect_old_records() {
     let mut bed = Bed::new(16 << 10);
     for life in 0..6_u64 {
         let (mut wal, _) = bed.open().await.expect("a sound store");
         for slot in life * 40 + 1..=life * 40 + 40 {
             let mut ops = vec![accept(A, slot, 2_000), promise(A, slot), trim(A, slot.saturating_sub(5))];
             if slot % 7 == 0 {
-                // Removed and made anew: what the old one held must not come back.
+                // Remove and recreate the group: its old entries must not reappear.
                 ops.extend([accept(IDLE, slot, 100), WriteOp::RemoveGroup { group: IDLE }]);
                 ops.push(accept(IDLE, slot % 5 + 1, 10));
             }
@@ -402,11 +402,11 @@ async fn a_flipped_bit_in_any_frame_is_found() {
         }
     }
     assert!(refused > 0 && reported > 100, "{refused} refused, {reported} reported");
-    // Most frames' loss is known by what later ones say.
+    // For most frames, later frames reveal what was lost.
     assert!(reported > refused, "{refused} refused, {reported} reported");
 }
 
-/// Everything is as it must be but for slots that are said to be damaged; returns their number.
+/// Asserts that `recovered` matches the model except for slots reported as damaged, and returns their number.
 fn differs_by_damage_only(model: &Model, recovered: &Recovered) -> usize {
     let mut lost = 0;
     let expected = model.recovered();
@@ -437,7 +437,7 @@ async fn a_disk_that_fails_while_the_log_is_opened_loses_nothing() {
         let opened = bed.open_failing(call).await;
         let has_failed = opened.is_err();
         drop(opened);
-        // Opening writes too, and the disk may have failed in the middle of that.
+        // Opening also writes, so the injected fault may have torn a frame.
         let findings = bed.holds_all().await;
         let are_torn = findings.iter().all(|finding| matches!(finding, Finding::TornTail { .. }));
         assert!(are_torn, "{findings:?}");
@@ -450,7 +450,7 @@ async fn a_disk_that_fails_while_the_log_is_opened_loses_nothing() {
 }
 
 #[tokio::test]
-async fn the_files_of_a_log_that_was_trimmed_are_kept_for_the_log_to_come() {
+async fn trimmed_segments_are_kept_as_spares() {
     let mut bed = Bed::new(64 << 10);
     let (mut wal, _) = bed.open().await.expect("a new store");
     let mut slot = 0;
@@ -465,7 +465,7 @@ async fn the_files_of_a_log_that_was_trimmed_are_kept_for_the_log_to_come() {
 }
 
 #[tokio::test]
-async fn what_is_held_back_is_bounded() {
+async fn buffering_of_unsynced_batches_is_bounded() {
     let mut bed = Bed::new(1 << 20);
     let (mut wal, _) = bed.open().await.expect("a new store");
     for slot in 1..=30 {

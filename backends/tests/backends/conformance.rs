@@ -1,4 +1,4 @@
-//! Every backend keeps the contract of `Storage`.
+//! Runs the `Storage` conformance suite against every backend.
 
 use std::path::Path;
 
@@ -22,14 +22,15 @@ paxos::storage_conformance!(wal, || Directory::new(|path, owner| Ok(Box::new(Wal
 
 paxos::storage_conformance!(wal_of_small_segments, SmallSegments::default);
 
-/// Every one of these stores keeps payloads as they are, but a long one perhaps in several pieces.
+/// Corrupts `payload` on disk. All these stores keep payloads verbatim but may split long ones, so only a
+/// prefix is searched for.
 fn flip(directory: &Path, payload: &[u8]) -> bool {
     let is_hit = flip_in_files(directory, &payload[..64]).expect("files that can be written");
     assert!(is_hit, "the payload is nowhere in {}", directory.display());
     is_hit
 }
 
-/// Memory that outlives its store.
+/// A memory disk that outlives its store.
 #[derive(Default)]
 struct InMemory(MemoryDisk);
 
@@ -45,7 +46,7 @@ impl Place for InMemory {
 
 type Open = fn(&Path, Owner) -> Result<Box<dyn Storage>, StorageError>;
 
-/// A directory that a store is opened in.
+/// A temporary directory and the function that opens a store in it.
 struct Directory {
     directory: TempDir,
     open: Open,
@@ -68,7 +69,7 @@ impl Place for Directory {
     }
 }
 
-/// A directory whose log turns over all the time, and can be made to fail at any operation on its files.
+/// A log that changes segments constantly and supports fault injection at any file operation.
 struct SmallSegments(TempDir);
 
 impl Default for SmallSegments {
@@ -94,7 +95,7 @@ impl Place for SmallSegments {
     }
 }
 
-/// A directory whose LevelDB can be made to fail at any operation on its files.
+/// A LevelDB store that supports fault injection at any file operation.
 struct LevelDbPlace(TempDir);
 
 impl Default for LevelDbPlace {

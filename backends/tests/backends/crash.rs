@@ -1,7 +1,7 @@
-//! Stores whose process is killed, whose machine loses power, whose disk fails, or is full: nothing acknowledged is lost, no
-//! batch is there in part.
+//! Tests with killed processes, power failures, failing disks and full disks. No acknowledged write may be
+//! lost, and no batch may be partially applied.
 //!
-//! The writer is a process of its own: this test program again.
+//! The writer is a separate process that runs this test binary.
 
 use std::{
     fs,
@@ -22,14 +22,14 @@ use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, rec
 paxos::storage_crash_conformance!(wal, |directory, owner| Wal::open(directory, owner));
 paxos::storage_crash_conformance!(leveldb, |directory, owner| LevelDb::open(directory, owner));
 paxos::storage_crash_conformance!(sqlite, |directory, owner| Sqlite::open(directory, owner));
-// Its log turns over all the time.
+// Small segments make the log change segments constantly.
 paxos::storage_crash_conformance!(wal_of_small_segments, |directory, owner| {
     Wal::open_with(directory, owner, WalOptions::default().segment_bytes(16 << 10))
 });
 
 const BACKEND: &str = "PAXOS_TEST_BACKEND";
 
-/// Not a test: the process that writes for the tests below.
+/// Not a test: the entry point of the writer process for the tests below.
 #[test]
 fn writer_process() {
     if let Ok(backend) = std::env::var(BACKEND) {
@@ -38,7 +38,7 @@ fn writer_process() {
     }
 }
 
-/// How many batches of the writer are there, whole and unaltered.
+/// The number of the writer's batches that are stored complete and intact.
 fn left(backend: Backend, directory: &Path) -> u64 {
     let found = whole_batches(directory, |directory, owner| paxos_backends::open(backend, directory, owner));
     found.unwrap_or_else(|failure| panic!("{backend}: {failure}"))
@@ -55,8 +55,8 @@ fn has_strace() -> bool {
     works
 }
 
-/// Runs a writer of so many batches under strace. Returns the number of the last acknowledged batch, the error that it
-/// ended with, and strace's log.
+/// Runs a writer of `batches` batches under strace. Returns the number of the last acknowledged batch, the
+/// error that stopped the writer, if any, and strace's log.
 fn traced(
     backend: Backend,
     directory: &Path,
@@ -102,12 +102,13 @@ fn every_acknowledged_batch_has_a_sync_of_its_own() {
 
 #[test]
 fn the_log_costs_one_write_and_one_sync_per_batch() {
-    // With the files' names.
+    // `-y` prints the path of each file descriptor.
     const CALLS: [&str; 3] = ["-y", "-e", "trace=fdatasync,pwrite64,rename,ftruncate,openat"];
     if !has_strace() {
         return;
     }
-    // Few enough for the first segment; the next one is prepared meanwhile, whenever it is.
+    // Few enough to fit in the first segment. The next segment is prepared concurrently, at an unpredictable
+    // time.
     let batches = 25;
     let count = |batches: usize| {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -124,12 +125,12 @@ fn the_log_costs_one_write_and_one_sync_per_batch() {
     };
     let (idle, busy) = (count(0), count(batches));
     let cost: Vec<_> = idle.iter().zip(busy).map(|(idle, busy)| busy - idle).collect();
-    // The second write notes, in another file and without a sync, which commit is durable.
+    // The second write updates `last-commit`, without a sync.
     assert_eq!(cost, [batches, 2 * batches, 0, 0, 0]);
 }
 
 #[test]
-fn a_failed_sync_ends_the_store_and_loses_nothing_acknowledged() {
+fn a_failed_sync_is_fatal_and_loses_nothing_acknowledged() {
     if !has_strace() {
         return;
     }
@@ -183,9 +184,9 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_full_disk_is_told_apart_and_loses_nothing_acknowledged() {
+fn a_full_disk_is_reported_as_such_and_loses_nothing_acknowledged() {
     for backend in DURABLE {
-        // With the larger one the disk fills up while the engine tidies up.
+        // The larger disk fills up during a compaction or checkpoint.
         for mebibytes in [3, 28] {
             let Some(disk) = SmallDisk::mount(mebibytes) else {
                 return;
@@ -224,7 +225,8 @@ async fn fill(backend: Backend, store: &Path) -> u64 {
                 "{backend}: after a full disk: {again:?}"
             );
         }
-        // Nobody is at work in its directory any more; whether it had room to tidy up does not matter.
+        // Closing stops background work in the directory. It may fail for lack of space, which is irrelevant
+        // here.
         drop(storage.close().await);
         return number - 1;
     }

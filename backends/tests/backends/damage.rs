@@ -1,4 +1,4 @@
-//! Damaged files: found, never returned as data and never as absence.
+//! Damage to files must be detected, and never returned as data or as a missing entry.
 
 use std::{
     fs,
@@ -20,15 +20,15 @@ fn payload(group: u32, slot: u64) -> Bytes {
     Bytes::from(format!("group {group}, slot {slot}; ").repeat(1 + (slot % 20) as usize))
 }
 
-/// How the store was left.
+/// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Left {
     Crashed,
     Closed,
 }
 
-/// A store with a bit of everything (old tables, a live log, entries written twice, trims, a removed group); and what
-/// it holds, all of it acknowledged.
+/// Creates a store with old tables, a live log, overwritten entries, trims and a removed group. Returns it
+/// with a model of its contents, all of which were acknowledged.
 fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
     let live = tempfile::tempdir().expect("a temporary directory");
     let copied = tempfile::tempdir().expect("a temporary directory");
@@ -42,7 +42,7 @@ fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
                     (0..3).map(|group| accept(group, slot, life + 1, payload(group, slot))).collect();
                 ops.push(hard_state((slot % 3) as u32, slot, slot));
                 if round == 5 {
-                    // A new leader writes the last few slots anew.
+                    // A new leader overwrites the last few slots.
                     ops.extend((slot - 3..slot).map(|slot| accept(0, slot, life + 9, payload(9, slot))));
                     ops.push(WriteOp::Trim { group: GroupId(1), upto: Slot(slot / 2) });
                     ops.push(WriteOp::RemoveGroup { group: GroupId(7) });
@@ -92,7 +92,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// What a damaged store may do.
+/// Counts of the acceptable outcomes of opening a damaged store.
 #[derive(Debug, Default)]
 struct Outcomes {
     refused: usize,
@@ -100,7 +100,8 @@ struct Outcomes {
     unaltered: usize,
 }
 
-/// Opens a damaged store. It must refuse, or give back everything but what it reports.
+/// Opens a damaged store, which must either refuse to open or return everything that it does not report as
+/// damaged.
 fn examine(backend: Backend, directory: &Path, model: &Model, outcomes: &mut Outcomes, what: &str) {
     block_on(async {
         let (mut storage, recovered) = match recover(backend, directory).await {
@@ -119,7 +120,7 @@ fn examine(backend: Backend, directory: &Path, model: &Model, outcomes: &mut Out
             outcomes.reported += 1;
         }
         drop(storage);
-        // Damage that was found once is not forgotten.
+        // The damage must still be reported after reopening.
         if damaged > 0 {
             let (_, again) = recover(backend, directory).await.expect("the store opens again");
             assert_eq!(damaged_slots(&again, model, what), damaged, "{what}: opened twice");
@@ -127,7 +128,7 @@ fn examine(backend: Backend, directory: &Path, model: &Model, outcomes: &mut Out
     });
 }
 
-/// How many slots are damaged; panics if anything is wrong and not reported.
+/// Returns the number of damaged slots. Panics on any discrepancy that was not reported.
 fn damaged_slots(recovered: &Recovered, model: &Model, what: &str) -> usize {
     let expected = model.recovered();
     assert_eq!(recovered.groups.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>(), "{what}");
@@ -177,7 +178,7 @@ async fn read_all(storage: &mut dyn Storage, recovered: &Recovered, model: &Mode
     }
 }
 
-/// Applies `damage` to a copy of every file in turn, so many times each.
+/// Applies `damage` to each file `times` times, each time in a fresh copy of the store.
 fn every_file(backend: Backend, times: usize, damage: impl Fn(&mut Vec<u8>, usize, usize)) -> Outcomes {
     let mut outcomes = Outcomes::default();
     for left in [Left::Crashed, Left::Closed] {
@@ -231,7 +232,7 @@ fn overwritten_sectors_are_found() {
 }
 
 #[test]
-fn files_cut_short_are_found() {
+fn truncated_files_are_detected() {
     for backend in DURABLE {
         let outcomes = every_file(backend, amount("PAXOS_CUTS", 8), |bytes, time, times| {
             bytes.truncate(bytes.len() * time / times);
@@ -308,7 +309,7 @@ fn a_store_that_was_rolled_back_is_refused() {
             write(&mut *storage, vec![hard_state(0, 1_000, 0)]).await.expect("the store is written");
             storage.close().await.expect("the store closes");
         });
-        // The engine's files as they were before, from a backup perhaps; what is beside them is of today.
+        // Combine the engine's old files, as if restored from a backup, with the current `last-commit`.
         fs::copy(later.path().join("last-commit"), store.path().join("last-commit")).expect("a copy");
         let opened = block_on(recover(backend, store.path())).map(drop);
         assert!(matches!(opened, Err(StorageError::Corrupt(_))), "{backend}: {opened:?}");
@@ -316,7 +317,7 @@ fn a_store_that_was_rolled_back_is_refused() {
 }
 
 #[test]
-fn records_of_another_store_are_not_taken_for_its_own() {
+fn records_of_another_store_are_rejected() {
     for backend in DURABLE {
         let (one, _) = a_store(backend, Left::Crashed);
         let (other, _) = a_store(backend, Left::Crashed);

@@ -1,5 +1,5 @@
-//! Disks without room: nothing is lost, nothing ends, and all goes on when there is some again. And whose files it is that
-//! take it up.
+//! A full disk loses no data and is not fatal, and writes resume once space is freed. Also tests file
+//! permissions.
 
 use std::{
     fs::{self, File},
@@ -48,7 +48,7 @@ impl SmallDisk {
         self.0.path().join("others")
     }
 
-    /// Somebody else takes all room that is left.
+    /// Uses up all remaining space with an unrelated file.
     fn fill(&self) {
         let file = File::options().create(true).append(true).open(self.others());
         let mut file = file.expect("a file of somebody else");
@@ -64,8 +64,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Files may stay open for a moment: SQLite closes them in a thread of its own, and a process that another test starts holds
-        // them until it runs.
+        // Files may stay open briefly: SQLite closes them on its own thread, and a child process forked by
+        // another test holds them until it calls `exec`.
         for _ in 0..100 {
             if Command::new("umount").arg(self.0.path()).output().is_ok_and(|done| done.status.success()) {
                 return;
@@ -91,7 +91,7 @@ async fn holds(storage: &mut dyn Storage, model: &Model) {
     assert!(read == model.read(GroupId(0), all, usize::MAX), "something else is read");
 }
 
-/// Writes until there is no room; returns what was given back.
+/// Writes until the disk is full. Returns the rejected batch and its number.
 async fn write_until_full(storage: &mut dyn Storage, model: &mut Model, from: u64) -> (u64, WriteBatch) {
     for number in from..from + 5_000 {
         let ops = ops(number);
@@ -108,7 +108,7 @@ async fn write_until_full(storage: &mut dyn Storage, model: &mut Model, from: u6
 }
 
 #[test]
-fn a_full_disk_ends_nothing_and_loses_nothing() {
+fn a_full_disk_is_not_fatal_and_loses_nothing() {
     for backend in DURABLE {
         let Some(disk) = SmallDisk::mount(24) else { return };
         block_on(async {
@@ -142,7 +142,7 @@ fn a_full_disk_ends_nothing_and_loses_nothing() {
 }
 
 #[test]
-fn a_store_takes_all_that_it_can_use_of_a_disk_and_opens_again_when_that_is_full() {
+fn a_store_can_fill_the_disk_and_still_reopen() {
     for backend in DURABLE {
         let Some(disk) = SmallDisk::mount(24) else { return };
         block_on(async {
@@ -159,7 +159,7 @@ fn a_store_takes_all_that_it_can_use_of_a_disk_and_opens_again_when_that_is_full
                 }
                 written += 20_000;
             }
-            // LevelDB needs as much again for a compaction.
+            // LevelDB needs the same amount again for a compaction.
             assert!(written > 8 << 20, "{backend}: full with {written} bytes on 24 MiB");
             disk.fill();
             for life in 0..3 {
@@ -174,7 +174,7 @@ fn a_store_takes_all_that_it_can_use_of_a_disk_and_opens_again_when_that_is_full
     }
 }
 
-/// A state of so many mebibytes.
+/// A snapshot source with the given size in MiB.
 struct State(usize);
 
 impl SnapshotSource for State {
@@ -189,7 +189,7 @@ fn save(snapshots: &FileSnapshots, upto: u64, mebibytes: usize) -> Result<(), Sn
 }
 
 #[test]
-fn snapshots_leave_room_to_the_log_and_older_ones_go_first() {
+fn snapshots_leave_space_for_the_log_and_the_oldest_is_deleted_first() {
     let Some(disk) = SmallDisk::mount(32) else { return };
     let directory = disk.0.path().join("snapshots");
     let snapshots = FileSnapshots::open(&directory).expect("a directory").keep(3);
@@ -205,7 +205,7 @@ fn snapshots_leave_room_to_the_log_and_older_ones_go_first() {
     save(&snapshots, 1, 8).expect("there is room");
     save(&snapshots, 2, 8).expect("there is room");
     assert_eq!(held(), [1, 2]);
-    // No third one beside them, nor a fourth beside two.
+    // The disk fits only two snapshots, so saving the third and the fourth must delete older ones.
     save(&snapshots, 3, 8).expect("room is made");
     assert_eq!(held().last(), Some(&3));
     save(&snapshots, 4, 8).expect("room is made");
@@ -239,7 +239,7 @@ fn assert_private(path: &Path, backend: Backend) {
 
 #[cfg(unix)]
 #[test]
-fn nobody_else_may_read_what_is_stored() {
+fn other_users_cannot_read_the_stored_files() {
     use std::os::unix::fs::PermissionsExt as _;
 
     fn open_to_all(path: &Path) {
@@ -264,7 +264,7 @@ fn nobody_else_may_read_what_is_stored() {
                 }
                 assert_private(&store, backend);
                 drop(storage);
-                // As an earlier version has left them.
+                // Restore the permissions that earlier versions used.
                 open_to_all(&store);
             }
             let (_storage, _) = recover(backend, &store).await.expect("the store opens");

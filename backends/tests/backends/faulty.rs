@@ -1,4 +1,4 @@
-//! `FaultyStorage` fails as it was told, and the conformance suite notices what no sound storage does.
+//! `FaultyStorage` injects the configured faults, and the conformance suite detects contract violations.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn entry(slot: u64) -> paxos::WriteOp {
 }
 
 #[test]
-fn without_faults_it_is_as_good_as_what_it_wraps() {
+fn faulty_storage_without_faults_passes_the_suite() {
     let report = block_on(run_all(|| {
         let disk = MemoryDisk::default();
         move |owner| Memory::open(&disk, owner).map(FaultyStorage::new)
@@ -52,7 +52,7 @@ fn lies_and_flips_are_caught_by_the_suite() {
     }
 }
 
-/// Memory that damage does nothing to, or that writes nothing any more once it is damaged.
+/// A memory disk that either ignores damage or discards all writes once it is damaged.
 #[derive(Default)]
 struct Careless {
     disk: MemoryDisk,
@@ -90,7 +90,7 @@ fn unnoticed_damage_and_lost_repairs_are_caught_by_the_suite() {
 }
 
 #[test]
-fn a_failed_call_is_the_last() {
+fn a_failed_call_poisons_the_store() {
     for (fault, expected) in [
         (Fault::Fail, vec![1]),
         (Fault::Full, vec![1]),
@@ -133,7 +133,7 @@ fn a_power_failure_keeps_a_prefix_of_what_was_not_synced() {
 }
 
 #[test]
-fn a_memory_disk_crashes_to_what_was_synced() {
+fn a_crashed_memory_disk_keeps_synced_batches_and_the_requested_prefix() {
     block_on(async {
         for kept in 0..=3 {
             let disk = MemoryDisk::default();

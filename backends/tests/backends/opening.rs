@@ -1,4 +1,4 @@
-//! Which directories are opened, by whom, and what is said about those that are not.
+//! Tests of which directories can be opened, by which owner, and of the errors for those that cannot.
 
 use std::{
     fs,
@@ -83,7 +83,7 @@ fn data_without_an_identity_is_not_overwritten() {
 }
 
 #[test]
-fn a_missing_database_is_not_taken_for_an_empty_one() {
+fn a_missing_database_is_not_treated_as_empty() {
     for (backend, data) in
         [(Backend::Wal, "wal"), (Backend::LevelDb, "leveldb"), (Backend::Sqlite, "sqlite.db")]
     {
@@ -100,7 +100,7 @@ fn a_missing_database_is_not_taken_for_an_empty_one() {
 }
 
 #[test]
-fn a_store_opens_once_at_a_time() {
+fn a_store_cannot_be_open_twice() {
     for backend in DURABLE {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let first = open(backend, directory.path()).expect("a new store");
@@ -111,7 +111,7 @@ fn a_store_opens_once_at_a_time() {
     }
 }
 
-/// Not a test: the process that holds the store until it is killed.
+/// Not a test: the entry point of a process that holds the store open until it is killed.
 #[test]
 fn holder_process() {
     let Ok(directory) = std::env::var(DIRECTORY) else {
@@ -144,7 +144,7 @@ fn a_second_process_is_refused_until_the_first_is_gone() {
 }
 
 #[test]
-fn a_path_that_cannot_be_a_directory_is_said_to_be_so() {
+fn a_path_that_cannot_be_a_directory_gives_a_clear_error() {
     for backend in DURABLE {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         for path in [file.path().to_owned(), file.path().join("below")] {

@@ -1,6 +1,6 @@
-//! Power failures: a filesystem of its own is cut off from one moment to the next, without writing what it has in memory.
+//! Simulates power failures by shutting down a dedicated filesystem without flushing its caches.
 //!
-//! Needs root, and Python for the system call that no safe Rust makes.
+//! Requires root, and Python for an ioctl that safe Rust cannot issue.
 
 use std::{
     path::Path,
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, open, recover, skip, write};
 
-/// The system call `FS_IOC_SHUTDOWN` on the filesystem, telling it to write nothing any more.
+/// Issues the `FS_IOC_SHUTDOWN` ioctl, which stops all further writes to the filesystem.
 const CUT_OFF: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
@@ -58,7 +58,7 @@ impl Disk {
     }
 
     fn unmount(&mut self) {
-        // SQLite's files are closed by a thread that nobody waits for.
+        // SQLite closes its files on a thread that is never joined.
         let mut attempts = 0..100;
         while !succeeds(Command::new("umount").arg(self.path())) {
             assert!(attempts.next().is_some(), "the filesystem is still mounted");
@@ -84,7 +84,7 @@ fn payload(slot: u64) -> Bytes {
     Bytes::from(vec![slot as u8; 50 + (slot * 131 % 9_000) as usize])
 }
 
-/// Writes so many batches after `before`, then pulls the plug while the store is open.
+/// Writes `batches` batches after slot `before`, then cuts the power while the store is open.
 async fn write_until_power_fails(disk: &Disk, storage: &mut dyn Storage, before: u64, batches: u64) -> bool {
     for slot in before + 1..=before + batches {
         let ops = vec![accept(1, slot, slot, payload(slot)), hard_state(2, slot, 0)];
@@ -147,7 +147,7 @@ fn no_damage(findings: &[Finding]) -> bool {
 }
 
 #[test]
-fn a_new_store_is_there_or_not_after_a_power_failure() {
+fn creating_a_store_is_atomic_across_a_power_failure() {
     for backend in DURABLE {
         let Some(mut disk) = Disk::new() else {
             return;

@@ -1,4 +1,4 @@
-//! What the tests of the durable backends share.
+//! Helpers shared by the tests of the durable backends.
 
 #![allow(dead_code, reason = "every test uses a part of it")]
 
@@ -15,7 +15,7 @@ pub(crate) const OWNER: Owner = Owner { cluster: ClusterId(0xBEEF), node: NodeId
 
 pub(crate) const DURABLE: [Backend; 3] = [Backend::Wal, Backend::LevelDb, Backend::Sqlite];
 
-/// A number from the environment: how much of something a test does.
+/// Reads a test's iteration count from an environment variable.
 pub(crate) fn amount(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(default)
 }

@@ -1,4 +1,4 @@
-//! Frames that hold anything at all.
+//! Property tests of frames with arbitrary contents.
 
 use proptest::prelude::*;
 
@@ -50,7 +50,7 @@ fn decoded(frame: &Frame) -> Changes {
 
 proptest! {
     #[test]
-    fn come_back_as_they_were_written(changes in changes(), at in 0..3_usize) {
+    fn frames_round_trip(changes in changes(), at in 0..3_usize) {
         let frames = Frames::new(Identity::default());
         let position = Position { segment: 3, sequence: 8, commit: 9 };
         let mut blocks = Blocks::default();
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_frame(bytes in prop::collection::vec(any::<u8>(), 0..5_000)) {
+    fn arbitrary_bytes_do_not_parse_as_a_frame(bytes in prop::collection::vec(any::<u8>(), 0..5_000)) {
         let mut bytes = bytes;
         if bytes.len() > 8 {
             bytes[..4].copy_from_slice(b"PXWL");
