@@ -1,4 +1,4 @@
-//! Reading arguments, and refusing wrong ones in the words that scripts know.
+//! Argument access and validation, with the error messages of the reference Lua implementation.
 
 use super::super::{
     budget::Fault,
@@ -7,14 +7,14 @@ use super::super::{
     value::{TableId, Text, Value},
 };
 
-/// The offset of a place that is counted from 1, or from the end if it is negative.
+/// Converts a one-based position, which counts from the end if negative, to a zero-based offset.
 pub(super) const fn offset(place: i64, length: usize) -> i64 {
     if place < 0 { place.saturating_add(length as i64) } else { place.saturating_sub(1) }
 }
 
-/// Arguments are counted from 0 here, and from 1 in errors.
+/// Argument positions are zero-based here and one-based in error messages.
 impl Machine<'_> {
-    /// An argument, `nil` if there is none.
+    /// The argument at `place`, or `nil` if it is absent.
     pub(super) fn argument(&self, arguments: Arguments, place: usize) -> Value {
         if place < arguments.count { self.thread.stack[arguments.first + place] } else { Value::Nil }
     }
@@ -23,7 +23,7 @@ impl Machine<'_> {
         &self.thread.stack[arguments.first..arguments.first + arguments.count]
     }
 
-    /// Leaves one result.
+    /// Pushes a single result and returns the result count.
     pub(super) fn give(&mut self, value: Value) -> Result<usize, Fault> {
         self.push(value);
         Ok(1)
@@ -38,7 +38,7 @@ impl Machine<'_> {
         self.give(string)
     }
 
-    /// "bad argument #1 to 'name' (why)".
+    /// Builds the error `bad argument #1 to 'name' (why)`.
     pub(super) fn wrong_argument(&mut self, place: usize, why: &str) -> Fault {
         if let Err(fault) = self.pay_for_name() {
             return fault;
@@ -57,7 +57,7 @@ impl Machine<'_> {
         self.wrong_argument(place, &format!("{expected} expected, got {got}"))
     }
 
-    /// Any value, but there must be one.
+    /// A required argument of any type.
     pub(super) fn any(&mut self, arguments: Arguments, place: usize) -> Result<Value, Fault> {
         if place < arguments.count {
             Ok(self.argument(arguments, place))
@@ -80,7 +80,7 @@ impl Machine<'_> {
         }
     }
 
-    /// A string, or a number's digits.
+    /// A string argument. A number is coerced to a string.
     pub(super) fn text(&mut self, arguments: Arguments, place: usize) -> Result<Text, Fault> {
         match self.argument(arguments, place) {
             Value::String(text) => Ok(text),

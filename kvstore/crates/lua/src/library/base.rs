@@ -1,4 +1,4 @@
-//! The functions that need no table: `pairs`, `pcall`, `tostring` and the like.
+//! The base library: global functions such as `pairs`, `pcall` and `tostring`.
 
 use std::sync::Arc;
 
@@ -38,12 +38,12 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("xpcall", protected_call_with_handler),
 ];
 
-/// How many values a call may leave on the stack.
+/// Maximum number of values that a call may leave on the stack.
 const MAX_RESULTS: usize = 8_000;
 
 fn assert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if m.any(arguments, 0)?.is_true() {
-        // All arguments are results; they are on the stack already.
+        // `assert` returns its arguments, which are already on the stack.
         return Ok(arguments.count);
     }
     match m.optional_text(arguments, 1)? {
@@ -55,14 +55,15 @@ fn assert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     }
 }
 
-/// What scripts get for a global variable that there is not.
+/// The `__index` metamethod of the global table: reading an undefined global is an error.
 pub(super) fn missing_global(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let name = m.text(arguments, 1)?;
     let name = String::from_utf8_lossy(m.heap.strings.get(name)).into_owned();
     Err(m.library_error(&format!("Script attempted to access nonexistent global variable '{name}'")))
 }
 
-/// Nothing is collected during a run, and no script may see how much memory there is: it differs between versions.
+/// Always returns 0. Nothing is collected during a run, and memory use must be hidden from scripts because it
+/// varies between versions.
 fn collect_garbage(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
     m.give_number(0.0)
 }
@@ -143,7 +144,7 @@ fn next(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     Ok(2)
 }
 
-/// Where an error of a call goes no further, it is its text if it is one of a command.
+/// `pcall`. A caught command error, which is a table with an `err` field, is returned as its message.
 fn protected_call(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     m.any(arguments, 0)?;
     let outcome = m.protect(
@@ -175,7 +176,7 @@ fn protected_call_with_handler(m: &mut Machine<'_>, arguments: Arguments) -> Res
     give_outcome(m, at, outcome)
 }
 
-/// `true` and the results, which begin at `at`, or `false` and the error.
+/// Returns `true` followed by the results, which start at `at`, or `false` followed by the error.
 fn give_outcome(m: &mut Machine<'_>, at: usize, outcome: Result<usize, Value>) -> Result<usize, Fault> {
     match outcome {
         Ok(results) => {
@@ -222,7 +223,7 @@ fn select(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let from = m.integer(arguments, 0)?;
     let skipped = if from < 0 { others as i64 + from } else { from - 1 };
     match usize::try_from(skipped) {
-        // The results are the last arguments.
+        // The results are the trailing arguments, which are already on the stack.
         Ok(skipped) => Ok(others.saturating_sub(skipped)),
         Err(_) => Err(m.wrong_argument(0, "index out of range")),
     }
@@ -252,7 +253,7 @@ fn to_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
     m.give(text)
 }
 
-/// A value as text. Tables and functions are told apart by the order in which the script made them.
+/// Converts a value to a string. Tables and functions are identified by creation order instead of by address.
 fn shown(m: &mut Machine<'_>, value: Value) -> Result<Value, Fault> {
     let handler = m.metamethod(value, Known::ToString);
     if !handler.is_nil() {
@@ -307,7 +308,7 @@ fn load_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
     compile(m, source, name)
 }
 
-/// Joins the parts that a function returns until it returns nothing.
+/// Compiles the concatenation of the strings that a reader function returns, up to `nil` or an empty string.
 fn load(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let reader = m.function(arguments, 0)?;
     let name = m.optional_text(arguments, 1)?;
@@ -329,9 +330,9 @@ fn load(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     compile(m, source, name)
 }
 
-/// Leaves the function of a source text, or `nil` and why there is none.
+/// Pushes the compiled function, or `nil` and an error message.
 fn compile(m: &mut Machine<'_>, source: Text, name: Text) -> Result<usize, Fault> {
-    // Compiling takes some 20 ns a byte, and memory for each token.
+    // Compiling takes about 20 ns per byte and allocates for each token.
     m.heap.budget.steps(100 + 2 * source.len())?;
     m.heap.budget.bytes(source.len() * 16)?;
     let strings = &m.heap.strings;
@@ -348,12 +349,13 @@ fn compile(m: &mut Machine<'_>, source: Text, name: Text) -> Result<usize, Fault
     }
 }
 
-/// What errors call a chunk: its name behind `=` or `@`, else the first line of its source.
+/// The chunk name for error messages: the text after a leading `=` or `@`, or else the first line of the
+/// source.
 fn chunk_name(name: &[u8]) -> Vec<u8> {
     const LONGEST: usize = 59;
     match name {
         [b'=', name @ ..] => return name[..name.len().min(LONGEST)].to_vec(),
-        // The end of a file's path says most.
+        // Keep the end of a long path, which is the most informative part.
         [b'@', path @ ..] if path.len() > 52 => return [b"...", &path[path.len() - 52..]].concat(),
         [b'@', path @ ..] => return path.to_vec(),
         _ => {}

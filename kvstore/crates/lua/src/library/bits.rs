@@ -1,4 +1,4 @@
-//! `bit`: operations on 32 bits.
+//! The `bit` library: 32-bit bitwise operations.
 
 use super::{
     super::{budget::Fault, machine::Machine},
@@ -20,8 +20,8 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("tohex", to_hex),
 ];
 
-/// The low 32 bits of an argument as an integer. Added to this number, their place in a float is always the same;
-/// what is too large for that gives what it gives there.
+/// The low 32 bits of a numeric argument. Adding `SHIFT` (2^52 + 2^51) aligns the integer part with the low
+/// bits of the mantissa. Numbers too large for this yield whatever bits end up there.
 fn bits(m: &mut Machine<'_>, arguments: Arguments, place: usize) -> Result<i32, Fault> {
     const SHIFT: f64 = 6_755_399_441_055_744.0;
     Ok((m.number(arguments, place)? + SHIFT).to_bits() as i32)
@@ -53,7 +53,7 @@ fn shift(
     m.give_number(f64::from(function(shifted, by as u32 & 31)))
 }
 
-/// Up to eight digits; a negative number of them asks for capitals.
+/// Formats up to eight hexadecimal digits. A negative digit count selects uppercase.
 fn to_hex(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let value = bits(m, arguments, 0)?;
     let wanted = if arguments.count > 1 { bits(m, arguments, 1)? } else { 8 };

@@ -1,4 +1,4 @@
-//! `coroutine`.
+//! The `coroutine` library.
 
 use super::{
     super::{
@@ -19,7 +19,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("yield", hand_over),
 ];
 
-/// What a coroutine takes before it runs.
+/// The bytes charged for creating a coroutine.
 const THREAD_BYTES: usize = 512;
 
 fn new_thread(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault> {
@@ -56,7 +56,7 @@ fn resume(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     Ok(values.len() + 1)
 }
 
-/// A function that resumes a new coroutine, and passes its errors on.
+/// Returns a function that resumes a new coroutine and propagates its errors.
 fn wrap(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let thread = new_thread(m, arguments)?;
     let function = m.heap.new_native(Callable(resume_wrapped), &[thread])?;

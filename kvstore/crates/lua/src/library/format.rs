@@ -1,11 +1,11 @@
-//! `string.format`, in the forms of C's `printf`.
+//! `string.format`, which follows C's `printf`.
 
 use super::{
     super::{budget::Fault, machine::Machine, number},
     Arguments,
 };
 
-/// How a value is to be written: `%-5.2f` and the like.
+/// The flags, width and precision of a conversion such as `%-5.2f`.
 #[derive(Debug, Default)]
 struct Form {
     left: bool,
@@ -18,7 +18,7 @@ struct Form {
 }
 
 impl Form {
-    /// Reads what stands between `%` and the letter; returns how long it is.
+    /// Parses the text between `%` and the conversion letter. Also returns its length.
     fn read(text: &[u8]) -> Result<(Self, usize), &'static str> {
         let mut form = Self::default();
         let flags = text.iter().take_while(|byte| b"-+ #0".contains(byte)).count();
@@ -44,7 +44,7 @@ impl Form {
         Ok((form, at))
     }
 
-    /// Appends a text with blanks around it.
+    /// Appends `text`, padded to the field width with spaces.
     fn pad(&self, out: &mut Vec<u8>, text: &[u8]) {
         let missing = self.width.saturating_sub(text.len());
         let (before, behind) = if self.left { (0, missing) } else { (missing, 0) };
@@ -53,7 +53,7 @@ impl Form {
         out.extend(std::iter::repeat_n(b' ', behind));
     }
 
-    /// Appends a number with its sign; zeros fill up between them if so wanted.
+    /// Appends a sign and digits, with any zero padding between them.
     fn pad_number(&self, out: &mut Vec<u8>, sign: &str, digits: &str, may_have_zeros: bool) {
         let zeros = if self.zeros && !self.left && may_have_zeros {
             self.width.saturating_sub(sign.len() + digits.len())
@@ -116,7 +116,7 @@ impl Form {
     }
 }
 
-/// At most two digits, and where they end.
+/// Parses at most two digits. Returns their value and the offset after them.
 fn digits(text: &[u8], from: usize) -> Result<(usize, usize), &'static str> {
     let digits = text[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     if digits > 2 {
@@ -126,7 +126,7 @@ fn digits(text: &[u8], from: usize) -> Result<(usize, usize), &'static str> {
     Ok((value, from + digits))
 }
 
-/// A string as the language reads it.
+/// Implements `%q`: appends `text` as a Lua string literal.
 fn quote(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
     for byte in text {
@@ -179,7 +179,7 @@ pub(super) fn format(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
     m.give(super::super::value::Value::String(text))
 }
 
-/// Appends one argument.
+/// Formats one argument.
 fn write(
     m: &mut Machine<'_>,
     out: &mut Vec<u8>,
@@ -193,7 +193,7 @@ fn write(
             let number = m.number(arguments, place)?;
             let written = out.len();
             form.real(out, letter, number);
-            // Some 20 ns a digit.
+            // Formatting takes about 20 ns per digit.
             m.heap.budget.steps(20 + 3 * (out.len() - written) + 5 * form.precision.unwrap_or(0))?;
         }
         b'c' => {

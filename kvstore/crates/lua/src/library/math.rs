@@ -1,4 +1,4 @@
-//! `math`. What processors and systems compute differently comes from one portable source.
+//! The `math` library. Functions whose results vary between platforms use the portable `libm` crate.
 
 use super::{
     super::{budget::Fault, machine::Machine, number, value::Value},
@@ -53,14 +53,14 @@ fn apply_to_two(
     arguments: Arguments,
     function: impl Fn(f64, f64) -> f64,
 ) -> Result<usize, Fault> {
-    // Scripts know errors of the second one first.
+    // Check the second argument first, so that errors match what scripts see in Redis.
     let other = m.number(arguments, 1)?;
     let one = m.number(arguments, 0)?;
     m.heap.budget.steps(2)?;
     m.give_number(function(one, other))
 }
 
-/// The first argument that no other one is better than.
+/// Implements `min` and `max`. The first argument wins a tie.
 fn extreme(
     m: &mut Machine<'_>,
     arguments: Arguments,
@@ -111,7 +111,7 @@ fn seed_random(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
     Ok(0)
 }
 
-/// The next number from 0 up to, but not, 1. A counter whose bits are mixed well.
+/// Returns the next number in `[0, 1)`, using `SplitMix64`.
 fn next_random(state: &mut u64) -> f64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

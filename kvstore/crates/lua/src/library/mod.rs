@@ -1,6 +1,6 @@
-//! What scripts can call, and how these functions get their arguments.
+//! The library functions that scripts can call, and their argument handling.
 //!
-//! Each one is paid for in steps and bytes by what it does, so none takes long whatever a script hands it.
+//! Every function charges steps and bytes in proportion to its work, so no input can make one run for long.
 
 #![allow(clippy::unnecessary_wraps, reason = "all functions of the library have one type")]
 
@@ -26,7 +26,7 @@ use super::{
     value::{TableId, Value},
 };
 
-/// The tables of the library: name, functions, constants.
+/// A library module: its name, functions and constants.
 type Table = (&'static str, &'static [(&'static str, Native)], &'static [(&'static str, Value)]);
 
 const TABLES: [Table; 9] = [
@@ -41,7 +41,7 @@ const TABLES: [Table; 9] = [
     ("redis", redis::FUNCTIONS, redis::CONSTANTS),
 ];
 
-/// The tables that belong to a run: the library's functions by name, and what the script was called with.
+/// The global table, and the `KEYS` and `ARGV` tables that each run fills in.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Globals {
     pub(super) names: TableId,
@@ -49,7 +49,7 @@ pub(super) struct Globals {
     pub(super) arguments: TableId,
 }
 
-/// Builds the library.
+/// Builds the library in `heap` and freezes it.
 pub(super) fn build(heap: &mut Heap) -> Globals {
     match fill_all(heap) {
         Ok(globals) => globals,
@@ -76,7 +76,7 @@ fn fill_all(heap: &mut Heap) -> Result<Globals, Fault> {
     heap.set_named(names, b"_G", Value::Table(names))?;
     let metatable = fill(heap, &[("__index", base::missing_global)], &[])?;
     heap.table_mut(names).metatable = Some(metatable);
-    // Each run fills these two.
+    // Each run replaces the contents of these two tables.
     let (keys, arguments) = (heap.new_table(0, 0)?, heap.new_table(0, 0)?);
     heap.set_named(names, b"KEYS", Value::Table(keys))?;
     heap.set_named(names, b"ARGV", Value::Table(arguments))?;
@@ -84,7 +84,7 @@ fn fill_all(heap: &mut Heap) -> Result<Globals, Fault> {
     Ok(Globals { names, keys, arguments })
 }
 
-/// A table of functions and constants.
+/// Creates a table of functions and constants.
 fn fill(
     heap: &mut Heap,
     functions: &[(&str, Native)],

@@ -1,4 +1,4 @@
-//! `cmsgpack`.
+//! The `cmsgpack` library.
 
 use super::{
     super::{
@@ -13,9 +13,9 @@ use super::{
 pub(super) const FUNCTIONS: &[(&str, Native)] =
     &[("pack", pack), ("unpack", unpack), ("unpack_limit", unpack_limit), ("unpack_one", unpack_one)];
 
-/// Tables that are nested more deeply are written as nil.
+/// Tables nested deeper than this are encoded as nil.
 const MAX_WRITTEN_DEPTH: usize = 16;
-/// Tables that are nested more deeply are refused.
+/// Input nested deeper than this is rejected.
 const MAX_READ_DEPTH: usize = 1_000;
 
 fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
@@ -52,7 +52,7 @@ fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, value: Value, depth: usize) -> 
     m.heap.budget.bytes(out.len() - written)
 }
 
-/// An array if the keys are 1, 2, ... without a gap, else a map.
+/// Encodes a table as an array if its keys are exactly `1..=n`, and otherwise as a map.
 fn write_table(m: &mut Machine<'_>, out: &mut Vec<u8>, table: TableId, depth: usize) -> Result<(), Fault> {
     m.heap.budget.steps(m.heap.table(table).places() / 4)?;
     m.heap.budget.bytes(5)?;
@@ -75,7 +75,8 @@ fn write_table(m: &mut Machine<'_>, out: &mut Vec<u8>, table: TableId, depth: us
     Ok(())
 }
 
-/// A length in the shortest form that has room: within the first byte, or behind one of the others.
+/// Writes a length in the shortest encoding: packed into the `first` marker if it is at most `most`, or else
+/// after the 8-, 16- or 32-bit marker from `others`.
 fn write_length(out: &mut Vec<u8>, length: usize, (first, most): (u8, usize), others: [Option<u8>; 3]) {
     match others {
         _ if length <= most => out.push(first | length as u8),
@@ -91,7 +92,7 @@ fn write_length(out: &mut Vec<u8>, length: usize, (first, most): (u8, usize), ot
     }
 }
 
-/// Integers in the shortest form; others with 32 bits if that loses nothing.
+/// Writes an integer in the shortest encoding, and any other number as an `f32` if that is lossless.
 fn write_number(out: &mut Vec<u8>, number: f64) {
     let is_integer = number.floor() == number && number.abs() < 9_223_372_036_854_775_808.0;
     if !is_integer && number != i64::MIN as f64 {
@@ -138,7 +139,7 @@ fn unpack_limit(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Faul
     unpack_some(m, arguments, limit, offset)
 }
 
-/// Leaves where to go on, or -1 at the end, and the values.
+/// Pushes the offset at which to resume (-1 at the end of the input), followed by the decoded values.
 fn unpack_some(m: &mut Machine<'_>, arguments: Arguments, limit: i64, offset: i64) -> Result<usize, Fault> {
     let text = m.text(arguments, 0)?;
     let (Ok(wanted), Ok(from)) = (usize::try_from(limit), usize::try_from(offset)) else {
@@ -159,7 +160,7 @@ fn unpack_some(m: &mut Machine<'_>, arguments: Arguments, limit: i64, offset: i6
     Ok(values + 1)
 }
 
-/// Leaves up to `most` values; returns how many they are and where they end.
+/// Decodes and pushes up to `most` values. Returns their count and the offset after them.
 fn read_values(m: &mut Machine<'_>, text: Text, from: usize, most: usize) -> Result<(usize, usize), Fault> {
     const MAX_RESULTS: usize = 7_900;
     let mut reader = Reader { text, at: from };
@@ -175,16 +176,16 @@ fn read_values(m: &mut Machine<'_>, text: Text, from: usize, most: usize) -> Res
     Ok((count, reader.at))
 }
 
-/// A table that is being read: how many values it still lacks, and the key that waits for one.
+/// A partially decoded table: the number of values still to come, and any key that awaits its value.
 struct Level {
     table: TableId,
     missing: usize,
-    /// How many items an array has so far; `None` for a map.
+    /// The number of array items so far; `None` for a map.
     items: Option<usize>,
     key: Option<Value>,
 }
 
-/// What a first byte announces.
+/// A complete scalar, or the header of an array or map.
 enum Item {
     Value(Value),
     Array(usize),
@@ -197,7 +198,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads a value with all that it holds.
+    /// Decodes one value, including everything nested in it.
     fn value(&mut self, m: &mut Machine<'_>) -> Result<Value, Fault> {
         let mut levels: Vec<Level> = Vec::new();
         loop {
@@ -236,7 +237,7 @@ impl Reader {
             0xca => number(f64::from(f32::from_bits(self.unsigned(m, 4)? as u32))),
             0xcb => number(f64::from_bits(self.unsigned(m, 8)?)),
             0xcc..=0xce => number(self.unsigned(m, 1 << (first - 0xcc))? as f64),
-            // Also this one has a sign for scripts.
+            // Scripts see even a `uint 64` as signed.
             0xcf => number(self.unsigned(m, 8)? as i64 as f64),
             0xd0..=0xd3 => {
                 let bytes = 1 << (first - 0xd0);
@@ -253,14 +254,14 @@ impl Reader {
         }
     }
 
-    /// An integer without sign, the highest byte first.
+    /// Reads a big-endian unsigned integer.
     fn unsigned(&mut self, m: &mut Machine<'_>, bytes: usize) -> Result<u64, Fault> {
         let Text { start, len } = self.take(m, bytes)?;
         let bytes = m.heap.strings.get(Text { start, len });
         Ok(bytes.iter().fold(0, |value, byte| value << 8 | u64::from(*byte)))
     }
 
-    /// A string is a part of the text.
+    /// Returns a slice of the input, without copying.
     fn string(&mut self, m: &mut Machine<'_>, length: usize) -> Result<Item, Fault> {
         self.take(m, length).map(|text| Item::Value(Value::String(text)))
     }
@@ -274,8 +275,8 @@ impl Reader {
     }
 }
 
-/// Stores a value in the table around it, and that one in its own if it is complete, and so on. Returns the outermost
-/// one once it is complete.
+/// Stores a value in its parent table, and each table that this completes in its own parent. Returns the
+/// top-level value once it is complete.
 fn store(m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<Option<Value>, Fault> {
     let mut value = value;
     while let Some(level) = levels.last_mut() {

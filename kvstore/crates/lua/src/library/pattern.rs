@@ -1,17 +1,16 @@
-//! Matches patterns. Where there is a choice, the others are kept in a list and tried when the first leads nowhere, so
-//! a pattern takes steps but no depth.
+//! Lua pattern matching. Backtracking uses an explicit stack of choice points, so a pattern costs steps but
+//! no native stack space.
 
 use super::super::budget::{Budget, Fault};
 
-/// How many parts of a pattern may be in brackets.
 const MAX_CAPTURES: usize = 32;
-/// How many choices may be open at once.
+/// Maximum number of pending choice points.
 const MAX_CHOICES: usize = 100_000;
 
-/// Why a match has no answer.
+/// The reason that matching was aborted.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The pattern is none.
+    /// The pattern is malformed or too complex.
     Pattern(&'static str),
     Budget(Fault),
 }
@@ -22,32 +21,32 @@ impl From<Fault> for Failure {
     }
 }
 
-/// What a part in brackets has matched.
+/// The state of one capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Capture {
-    /// Its end is not reached.
+    /// The closing parenthesis has not been reached.
     Open(usize),
     Range(usize, usize),
-    /// `()`: a place of the text.
+    /// A position capture, `()`.
     Place(usize),
 }
 
-/// How a match goes on if the way that was tried first fails.
+/// An entry of the backtracking stack: an alternative to try, or a change to undo.
 #[derive(Clone, Copy, Debug)]
 enum Choice {
-    /// There.
+    /// Resume at these offsets.
     At { pattern: usize, text: usize },
-    /// With one repetition less of what `*` or `+` took.
+    /// Retry with one fewer repetition of a `*` or `+` item.
     Fewer { pattern: usize, least: usize, most: usize },
-    /// With one repetition more of what `-` took.
+    /// Retry with one more repetition of a `-` item.
     More { item: usize, pattern: usize, text: usize },
-    /// Not a way: a capture began here.
+    /// Undo the opening of a capture.
     Began,
-    /// Not a way: this capture, which had begun there, ended here.
+    /// Undo the closing of `capture`, which started at `from`.
     Ended { capture: usize, from: usize },
 }
 
-/// A pattern that is compared with a text.
+/// Matches a pattern against a text.
 pub(super) struct Matcher<'t> {
     pub(super) text: &'t [u8],
     pub(super) pattern: &'t [u8],
@@ -61,7 +60,7 @@ impl<'t> Matcher<'t> {
         Self { text, pattern, captures: Vec::new(), choices: Vec::new(), budget }
     }
 
-    /// Where the text that begins at `from` and matches the whole pattern ends.
+    /// Matches the whole pattern at the text offset `from`. Returns the end of the match.
     pub(super) fn matches(&mut self, from: usize) -> Result<Option<usize>, Failure> {
         self.captures.clear();
         self.choices.clear();
@@ -89,7 +88,7 @@ impl<'t> Matcher<'t> {
         self.pattern.get(pattern).copied()
     }
 
-    /// Matches the element at `pattern`; returns where to go on in pattern and text.
+    /// Matches the element at `pattern`. Returns the next offsets in the pattern and the text.
     fn element(&mut self, pattern: usize, text: usize) -> Result<Option<(usize, usize)>, Failure> {
         match (self.at(pattern), self.at(pattern + 1)) {
             (Some(b'('), Some(b')')) => self.begin(Capture::Place(text)).map(|()| Some((pattern + 2, text))),
@@ -105,7 +104,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// A class of characters, perhaps repeated.
+    /// Matches a character class with an optional quantifier.
     fn item(&mut self, item: usize, text: usize) -> Result<Option<(usize, usize)>, Failure> {
         let end = self.class_end(item)?;
         let next = end + 1;
@@ -137,7 +136,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Goes back to the last choice.
+    /// Backtracks to the most recent alternative.
     fn other_way(&mut self) -> Result<Option<(usize, usize)>, Failure> {
         while let Some(choice) = self.choices.pop() {
             match choice {
@@ -180,7 +179,7 @@ impl<'t> Matcher<'t> {
         Ok(())
     }
 
-    /// `%bxy`: from an `x` to the `y` that closes it.
+    /// `%bxy`: matches from an `x` to the `y` that balances it.
     fn balanced(&mut self, signs: usize, text: usize) -> Result<Option<usize>, Failure> {
         let (Some(open), Some(close)) = (self.at(signs), self.at(signs + 1)) else {
             return Err(Failure::Pattern("unbalanced pattern"));
@@ -205,7 +204,7 @@ impl<'t> Matcher<'t> {
         Ok(None)
     }
 
-    /// `%f[set]`: between a character outside of the set and one inside.
+    /// `%f[set]`: matches the boundary from a character outside the set to one inside it.
     fn frontier(&mut self, set: usize, text: usize) -> Result<Option<(usize, usize)>, Failure> {
         if self.at(set) != Some(b'[') {
             return Err(Failure::Pattern("missing '[' after '%f' in pattern"));
@@ -218,13 +217,13 @@ impl<'t> Matcher<'t> {
         Ok((!is_in(before) && is_in(behind)).then_some((end, text)))
     }
 
-    /// `%1`: what a capture has matched, once more.
+    /// `%1`: a backreference to an earlier capture.
     fn repeated(&mut self, digit: u8, text: usize) -> Result<Option<usize>, Failure> {
         let capture =
             usize::from(digit).checked_sub(usize::from(b'1')).and_then(|place| self.captures.get(place));
         let (from, to) = match capture {
             Some(Capture::Range(from, to)) => (from, to),
-            // A place is no text.
+            // A position capture has no text to match.
             Some(Capture::Place(_)) => return Ok(None),
             _ => return Err(Failure::Pattern("invalid capture index")),
         };
@@ -232,7 +231,7 @@ impl<'t> Matcher<'t> {
         Ok(self.text[text..].starts_with(&self.text[*from..*to]).then_some(text + to - from))
     }
 
-    /// Where the class that begins there ends.
+    /// The end offset of the character class that starts at `class`.
     fn class_end(&mut self, class: usize) -> Result<usize, Failure> {
         match self.at(class) {
             Some(b'%') if class + 1 == self.pattern.len() => {
@@ -241,7 +240,7 @@ impl<'t> Matcher<'t> {
             Some(b'%') => Ok(class + 2),
             Some(b'[') => {
                 let mut at = class + 1 + usize::from(self.at(class + 1) == Some(b'^'));
-                // A bracket right at the beginning belongs to the set.
+                // A `]` in the first position is a member of the set.
                 loop {
                     let missing = Failure::Pattern("malformed pattern (missing ']')");
                     let byte = self.at(at).ok_or(missing)?;
@@ -256,7 +255,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Whether the text has a character there that belongs to the class.
+    /// Whether the byte at offset `text` exists and belongs to the class.
     fn is_in(&mut self, class: usize, end: usize, text: usize) -> Result<bool, Failure> {
         let Some(&byte) = self.text.get(text) else { return Ok(false) };
         if text.is_multiple_of(8) {
@@ -274,7 +273,7 @@ impl<'t> Matcher<'t> {
     }
 }
 
-/// Whether a byte belongs to the set between two brackets.
+/// Whether `byte` is in `set`, which is given without its enclosing brackets.
 fn in_set(set: &[u8], byte: u8) -> bool {
     let (negated, mut set) = match set {
         [b'^', set @ ..] => (true, set),
@@ -294,7 +293,7 @@ fn in_set(set: &[u8], byte: u8) -> bool {
     }
 }
 
-/// Whether a byte belongs to the class of a letter: `%a`, `%d`, ... Any other character stands for itself.
+/// Whether `byte` is in a class such as `%a` or `%d`. Any other escaped character matches itself.
 fn in_class(class: u8, byte: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

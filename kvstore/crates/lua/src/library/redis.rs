@@ -1,4 +1,4 @@
-//! `redis`: commands, and what belongs to their replies.
+//! The `redis` library: command execution and reply helpers.
 
 use super::{
     super::{
@@ -14,7 +14,7 @@ use super::{
     Arguments, Native,
 };
 
-/// The version that scripts see.
+/// The Redis version reported to scripts.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -44,10 +44,10 @@ pub(super) const CONSTANTS: &[(&str, Value)] = &[
     ("REDIS_VERSION_NUM", Value::Number(0x0007_0400 as f64)),
 ];
 
-/// What a call costs besides the command's own work.
+/// The fixed cost of a call, in addition to the cost of the command.
 const CALL_STEPS: usize = 10;
 
-/// An error whose text stands for itself, as those of commands.
+/// An error in the same form as a command's: a table with an `err` field and no location prefix.
 fn refuse(m: &mut Machine<'_>, text: &str) -> Fault {
     wrapped(m, b"err", text.as_bytes()).map_or_else(|fault| fault, Fault::Error)
 }
@@ -86,7 +86,7 @@ fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault
             _ => return Err(refuse(m, "ERR Lua redis lib command arguments must be strings or integers")),
         });
     }
-    // What a command stores counts as if the script kept it.
+    // The command may store its arguments, so charge them to the script's memory budget.
     m.heap.budget.bytes(texts.iter().map(|text| text.len()).sum())?;
     let mut reply = std::mem::take(&mut m.reply);
     reply.clear();
@@ -106,7 +106,7 @@ fn error_reply(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
     m.heap.budget.bytes(text.len())?;
     let text = m.heap.strings.get(text);
     let text = text.strip_prefix(b"-").unwrap_or(text);
-    // A single word is no code.
+    // A single-word message has no error code, so it gets `ERR`.
     let has_code = text.contains(&b' ');
     let text = if has_code { text.to_vec() } else { [b"ERR ", text].concat() };
     give_wrapped(m, b"err", &text)
@@ -168,7 +168,7 @@ fn sha1_hex(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
         return Err(refuse(m, "ERR wrong number of arguments"));
     }
     let text = m.text(arguments, 0)?;
-    // Some 3 ns a byte.
+    // Hashing takes about 3 ns per byte.
     m.heap.budget.steps(text.len() / 8)?;
     let hash = sha1::hex(m.heap.strings.get(text));
     m.give_string(hash.as_bytes())

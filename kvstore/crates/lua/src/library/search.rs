@@ -11,7 +11,7 @@ use super::{
     pattern::{Capture, Failure, Matcher},
 };
 
-/// A part of a text that matched, and what its captures did.
+/// The range of a match, and its captures.
 struct Found {
     from: usize,
     to: usize,
@@ -50,13 +50,13 @@ pub(super) fn first_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<u
     }
 }
 
-/// Where a search begins, which the third argument says.
+/// The offset at which a search starts, taken from the third argument.
 fn start(m: &mut Machine<'_>, arguments: Arguments, text: Text) -> Result<usize, Fault> {
     let place = m.optional_integer(arguments, 2, 1)?;
     Ok((offset(place, text.len()).max(0) as usize).min(text.len()))
 }
 
-/// Where the bytes of `wanted` are in `text`.
+/// Finds the first literal occurrence of `wanted` at or after `from`.
 fn find_plain(text: &[u8], wanted: &[u8], from: usize, budget: &mut Budget) -> Result<Option<usize>, Fault> {
     let Some((first, others)) = wanted.split_first() else { return Ok(Some(from)) };
     let mut at = from;
@@ -74,7 +74,8 @@ fn find_plain(text: &[u8], wanted: &[u8], from: usize, budget: &mut Budget) -> R
     Ok(None)
 }
 
-/// The first match at or behind `from`; at `from` only if the pattern begins with `^`, where that has a meaning.
+/// Finds the first match at or after `from`. If `has_anchor` is set, a leading `^` anchors the match at
+/// `from`.
 fn search(
     m: &mut Machine<'_>,
     text: Text,
@@ -100,7 +101,7 @@ fn search(
     }
 }
 
-/// Leaves what the captures matched; without any, the whole match if so wanted.
+/// Pushes the captures. If there are none and `or_all` is set, pushes the whole match.
 fn push_captures(m: &mut Machine<'_>, text: Text, found: &Found, or_all: bool) -> Result<usize, Fault> {
     if found.captures.is_empty() && or_all {
         return m.give(Value::String(text.slice(found.from, found.to)));
@@ -138,7 +139,7 @@ fn next_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault>
         return Ok(0);
     }
     let Some(found) = search(m, text, pattern, from as usize, false)? else { return Ok(0) };
-    // An empty match must not be found again.
+    // Advance past an empty match so that it is not found again.
     let next = found.to + usize::from(found.from == found.to);
     m.heap.set_cell(state[2], Value::Number(next as f64));
     push_captures(m, text, &found, true)
@@ -161,7 +162,7 @@ pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<us
         append(m, &mut out, text.slice(copied, found.from))?;
         replace(m, &mut out, text, &found, replacement)?;
         copied = found.to;
-        // Behind an empty match the next character is kept.
+        // After an empty match, skip one character. It is copied to the output unchanged.
         from = found.to + usize::from(found.from == found.to);
         if anchored {
             break;
@@ -184,7 +185,7 @@ fn append(m: &mut Machine<'_>, out: &mut Vec<u8>, text: Text) -> Result<(), Faul
     Ok(())
 }
 
-/// Appends what stands for a match.
+/// Appends the replacement for one match.
 fn replace(
     m: &mut Machine<'_>,
     out: &mut Vec<u8>,
@@ -220,7 +221,7 @@ fn replace(
     }
 }
 
-/// Appends a template, where `%0` stands for the match and `%1` for its first capture.
+/// Expands a replacement string, in which `%0` is the whole match and `%1` to `%9` are its captures.
 fn fill_in(
     m: &mut Machine<'_>,
     out: &mut Vec<u8>,

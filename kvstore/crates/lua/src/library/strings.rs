@@ -1,4 +1,4 @@
-//! `string`, as far as it needs no patterns.
+//! The `string` library, apart from pattern matching and formatting.
 
 use super::{
     super::{
@@ -28,10 +28,10 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("upper", upper),
 ];
 
-/// How many results a function may have.
+/// Maximum number of values that a function may return.
 const MAX_RESULTS: usize = 7_900;
 
-/// The part of a text between two places, both counted as by [`offset`] and included.
+/// The substring between two inclusive positions, interpreted as by [`offset`].
 fn part(text: Text, from: i64, to: i64) -> Text {
     let from = offset(from, text.len()).max(0) as usize;
     let to = offset(to, text.len()).saturating_add(1).max(0) as usize;
@@ -68,7 +68,7 @@ fn len(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     m.give_number(text.len() as f64)
 }
 
-/// A string of the same length, made of the bytes of the first argument.
+/// Returns a copy of the first argument with `change` applied to its bytes.
 fn map(m: &mut Machine<'_>, arguments: Arguments, change: impl FnOnce(&mut [u8])) -> Result<usize, Fault> {
     let text = m.text(arguments, 0)?;
     m.heap.budget.bytes(text.len())?;

@@ -1,4 +1,4 @@
-//! `struct`: binary forms of numbers and strings, as C lays them out.
+//! The `struct` library: packs numbers and strings in C's binary layout.
 
 use super::{
     super::{
@@ -12,12 +12,12 @@ use super::{
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("size", size), ("unpack", unpack)];
 
-/// The largest integer, in bytes.
+/// Maximum size of an integer, in bytes.
 const MAX_INTEGER: usize = 32;
-/// What `!` alone aligns to.
+/// The alignment selected by `!` without a number.
 const MAX_ALIGNMENT: usize = 8;
 
-/// What a letter of a format stands for.
+/// A field described by a format option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Item {
     Integer {
@@ -26,14 +26,15 @@ enum Item {
     },
     Float,
     Double,
-    /// So many bytes; 0 stands for the number before it, or for all.
+    /// A fixed-length string. A length of 0 means the whole string when packing, and the previously read
+    /// number when unpacking.
     Bytes(usize),
-    /// Up to a zero byte.
+    /// A zero-terminated string.
     Text,
     Padding,
 }
 
-/// A format that is being read.
+/// A parser for format strings.
 struct Format {
     text: Text,
     at: usize,
@@ -46,7 +47,7 @@ impl Format {
         Self { text, at: 0, little: true, alignment: 1 }
     }
 
-    /// The next item, and how many bytes come before it when so many were written.
+    /// Returns the next item and the padding that precedes it, given the current offset `written`.
     fn next(&mut self, m: &mut Machine<'_>, written: usize) -> Result<Option<(Item, usize)>, Fault> {
         while self.at < self.text.len() {
             m.heap.budget.steps(1)?;
@@ -92,7 +93,7 @@ impl Format {
         Ok(None)
     }
 
-    /// The decimal number that comes next, if one does.
+    /// Parses an optional decimal number.
     fn number(&mut self, m: &mut Machine<'_>) -> Result<Option<usize>, Fault> {
         let mut number = None;
         while let Some(digit @ b'0'..=b'9') = m.heap.strings.get(self.text).get(self.at) {
@@ -106,7 +107,7 @@ impl Format {
         Ok(number)
     }
 
-    /// How many bytes align an item.
+    /// The number of padding bytes needed to align `item`.
     fn padding(&self, item: Item, written: usize) -> usize {
         let size = match item {
             Item::Integer { bytes, .. } => bytes,
@@ -118,7 +119,7 @@ impl Format {
         if alignment > 1 { (alignment - (written & (alignment - 1))) & (alignment - 1) } else { 0 }
     }
 
-    /// Bytes in the wanted order, from the lowest first.
+    /// Converts between little-endian and the selected byte order.
     fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if !self.little {
             bytes.reverse();
@@ -158,7 +159,7 @@ fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
         match item {
             Item::Integer { bytes, .. } => {
                 let number = number::to_unsigned(m.number(arguments, place)?);
-                // A larger integer is filled up with zeros.
+                // Integers wider than 8 bytes are zero-extended.
                 let mut integer = number.to_le_bytes().to_vec();
                 integer.resize(bytes, 0);
                 out.extend(format.ordered(integer));
@@ -241,7 +242,7 @@ fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     Ok(m.thread.stack.len() - from)
 }
 
-/// The size of `c0`: the value before it, which it takes away.
+/// Pops the previously unpacked value, which gives the length of a `c0` field.
 fn stated_size(m: &mut Machine<'_>, from: usize) -> Result<usize, Fault> {
     match m.thread.stack.last() {
         Some(Value::Number(number)) if m.thread.stack.len() > from => {
@@ -253,7 +254,7 @@ fn stated_size(m: &mut Machine<'_>, from: usize) -> Result<usize, Fault> {
     }
 }
 
-/// The lowest 64 bits of what is there.
+/// The low 64 bits of a field.
 fn read_bits(m: &Machine<'_>, format: &Format, part: Text) -> u64 {
     let bytes = format.ordered(m.heap.strings.get(part).to_vec());
     bytes.iter().take(8).rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))

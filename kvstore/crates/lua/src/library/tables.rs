@@ -1,4 +1,4 @@
-//! `table`.
+//! The `table` library.
 
 use super::{
     super::{
@@ -54,7 +54,7 @@ fn concat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     m.give(Value::String(joined))
 }
 
-/// Calls a function with each key and value, until it returns something.
+/// Calls a function for each key and value, until it returns a value other than `nil`.
 fn for_each(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
     let function = m.function(arguments, 1)?;
@@ -103,7 +103,7 @@ fn largest_number(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
     m.give_number(largest)
 }
 
-/// Refuses a table of the library.
+/// Fails if the table belongs to the read-only library.
 fn check_changeable(m: &mut Machine<'_>, table: TableId) -> Result<(), Fault> {
     if m.heap.table(table).frozen {
         return Err(m.operation_error("Attempt to modify a readonly table"));
@@ -181,7 +181,7 @@ fn sort(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     Ok(0)
 }
 
-/// Sorts values. Ends after n log n comparisons, whatever they say.
+/// Terminates after O(n log n) comparisons even if the comparator is inconsistent.
 fn merge_sort(
     mut values: Vec<Value>,
     mut is_less: impl FnMut(Value, Value) -> Result<bool, Fault>,

@@ -1,4 +1,4 @@
-//! A small store for scripts to call.
+//! A minimal in-memory store that executes the commands of test scripts.
 
 use std::{
     cell::RefCell,
@@ -11,7 +11,6 @@ use kvstore_resp::{number, write};
 
 use crate::show::show;
 
-/// A value of the store.
 #[derive(Debug)]
 enum Stored {
     Text(Vec<u8>),
@@ -20,7 +19,7 @@ enum Stored {
     Scores(BTreeMap<Vec<u8>, f64>),
 }
 
-/// Keys and values, and what scripts have logged.
+/// The keyspace, and the messages that scripts have logged.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     keys: BTreeMap<Vec<u8>, Stored>,
@@ -29,7 +28,8 @@ pub(crate) struct Store {
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// The value of a key in one of its forms, made if there is none.
+/// Returns the value of a key, creating it if absent. Replies with `WRONGTYPE` if it is not of the given
+/// kind.
 macro_rules! open {
     ($store:expr, $key:expr, $kind:ident, $reply:expr) => {
         match $store.keys.entry($key.to_vec()).or_insert_with(|| Stored::$kind(Default::default())) {
@@ -166,11 +166,11 @@ impl Host for Store {
 }
 
 thread_local! {
-    /// One for all scripts of a test, as a server has it.
+    /// Shared by all scripts of a test, as it is in a server.
     static INTERPRETER: RefCell<Interpreter> = RefCell::default();
 }
 
-/// The reply of a script with these keys and arguments, as bytes.
+/// Runs a script and returns its raw reply.
 pub(crate) fn reply(
     store: &mut Store,
     source: &[u8],
@@ -190,7 +190,7 @@ pub(crate) fn reply(
     Ok(reply.to_vec())
 }
 
-/// The same as a text.
+/// Runs a script with the default limits and formats its reply as text.
 pub(crate) fn run(store: &mut Store, source: &str, keys: &[&str], arguments: &[&str]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| key.as_bytes()).collect();
     let arguments: Vec<_> = arguments.iter().map(|argument| argument.as_bytes()).collect();

@@ -1,14 +1,14 @@
-//! No script hangs, crashes or fills a node: whatever it does, it ends with a reply or has used up its limits.
+//! No script can hang a node, crash it or exhaust its memory: every run either replies or exceeds its limits.
 
 use kvstore_lua::{Exhausted, Limits, Script};
 use proptest::prelude::*;
 
 use crate::host::{Store, reply, run};
 
-/// Less than a script has as a rule, so that the tests are quick.
+/// Lower than the defaults, to keep the tests fast.
 const LIMITS: Limits = Limits { steps: 200_000, bytes: 8 << 20 };
 
-/// Runs a script on a thread with a smaller stack than threads have as a rule, and returns what became of it.
+/// Runs a script on a thread with a smaller stack than the default, and returns the outcome.
 fn ending(source: &str) -> Result<String, Exhausted> {
     let source = source.to_owned();
     let run = move || {
@@ -20,7 +20,7 @@ fn ending(source: &str) -> Result<String, Exhausted> {
 }
 
 #[test]
-fn endless_scripts_use_up_their_steps_and_nothing_catches_that() {
+fn infinite_loops_exhaust_the_budget_and_cannot_catch_it() {
     for source in [
         "while true do end",
         "repeat until false",
@@ -47,7 +47,7 @@ fn endless_scripts_use_up_their_steps_and_nothing_catches_that() {
 }
 
 #[test]
-fn greedy_scripts_use_up_their_bytes() {
+fn unbounded_allocation_exhausts_the_budget() {
     for source in [
         "return ('x'):rep(1e9)",
         "return ('x'):rep(2^53)",
@@ -79,7 +79,7 @@ fn greedy_scripts_use_up_their_bytes() {
 }
 
 #[test]
-fn slow_functions_are_counted_by_what_they_do() {
+fn expensive_functions_are_charged_for_their_work() {
     for source in [
         "return ('a'):rep(160):find('a-a-a-a-a-b')",
         "return ('a'):rep(1000):find(('a?'):rep(1000) .. ('a'):rep(1001))",
@@ -108,7 +108,7 @@ fn slow_functions_are_counted_by_what_they_do() {
 }
 
 #[test]
-fn whatever_is_nested_too_deeply_is_an_error() {
+fn excessive_nesting_is_an_error() {
     let deep = |opening: &str, middle: &str, closing: &str, depth| {
         format!("return {}{middle}{}", opening.repeat(depth), closing.repeat(depth))
     };
@@ -162,8 +162,8 @@ fn whatever_is_nested_too_deeply_is_an_error() {
 }
 
 #[test]
-fn depths_of_several_kinds_add_up() {
-    // Calls through the library, at their end a text that is nested as deeply as one may be.
+fn nested_callbacks_and_nested_syntax_fit_the_stack_together() {
+    // Nest native callbacks, and compile a maximally nested source text in the innermost one.
     let through = |call: &str, depth| {
         format!(
             "local text = 'return ' .. ('('):rep(90) .. '{{' .. ('-{{'):rep(45) .. ('}}'):rep(46) .. (')'):rep(90) \
@@ -184,7 +184,7 @@ fn depths_of_several_kinds_add_up() {
 }
 
 #[test]
-fn long_but_flat_texts_are_scripts() {
+fn long_scripts_without_nesting_are_accepted() {
     let sum = format!("return 1{}", " + 1".repeat(5_000));
     assert_eq!(run(&mut Store::default(), &sum, &[], &[]), "5001");
     let joined = format!("return #('x'{})", " .. 'x'".repeat(5_000));
@@ -202,7 +202,7 @@ fn long_but_flat_texts_are_scripts() {
 }
 
 #[test]
-fn a_text_that_is_slow_to_compile_is_refused() {
+fn scripts_that_are_slow_to_compile_are_rejected() {
     let mut store = Store::default();
     let locals: Vec<_> = (0..190).map(|n| format!("a{n}")).collect();
     let nested = format!("return function() local {} ", locals.join(", ")).repeat(60);
@@ -213,7 +213,7 @@ fn a_text_that_is_slow_to_compile_is_refused() {
 }
 
 #[test]
-fn a_pattern_may_have_many_choices() {
+fn a_pattern_may_have_many_choice_points() {
     assert_eq!(
         run(&mut Store::default(), "return #(('a'):rep(300):match(('a?'):rep(300)))", &[], &[]),
         "300"
@@ -221,7 +221,7 @@ fn a_pattern_may_have_many_choices() {
 }
 
 #[test]
-fn nothing_of_a_run_is_left_to_the_next() {
+fn no_state_leaks_between_runs() {
     let mut store = Store::default();
     let leave = "KEYS.x = 1 setmetatable(KEYS, {__index = function() return 'left' end}) math.randomseed(7) \
                  redis.setresp(3) cjson.encode_max_depth(1) return 1";
@@ -238,7 +238,7 @@ fn the_same_seed_gives_the_same_numbers() {
     assert_eq!(run(&mut Store::default(), source, &[], &[]), first);
 }
 
-/// What programs are made of, so that random ones get further than their first word.
+/// Lua tokens, so that random programs get past their first token.
 const WORDS: &[&str] = &[
     "and ",
     "break ",
@@ -313,7 +313,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn any_text_is_a_script_or_an_error(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40), noise: Vec<u8>) {
+    fn arbitrary_source_never_panics(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40), noise: Vec<u8>) {
         let limits = Limits { steps: 10_000, bytes: 1 << 20 };
         for source in [words.concat().into_bytes(), noise] {
             let _ = Script::compile(&source);
@@ -322,7 +322,7 @@ proptest! {
     }
 
     #[test]
-    fn library_functions_take_any_bytes(bytes: Vec<u8>, pattern in "[%\\[\\]().*+?^$a-c0-9bfz-]{0,16}") {
+    fn library_functions_never_panic_on_arbitrary_bytes(bytes: Vec<u8>, pattern in "[%\\[\\]().*+?^$a-c0-9bfz-]{0,16}") {
         let limits = Limits { steps: 100_000, bytes: 4 << 20 };
         for source in [
             "return {pcall(cjson.decode, ARGV[1])}",

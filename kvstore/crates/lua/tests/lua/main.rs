@@ -1,5 +1,5 @@
-//! The interpreter of scripts: programs with their replies, Redis itself as the reference, limits, and the scripts that
-//! common clients send.
+//! Tests of the Lua interpreter: programs with expected replies, differential tests against Redis, resource
+//! limits, and scripts typical of client libraries.
 
 mod host;
 mod limits;

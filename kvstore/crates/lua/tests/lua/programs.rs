@@ -1,5 +1,5 @@
-//! The programs under `programs/`. Behind each is its reply: `-> ` says that Redis gives the same, `=> ` that it does
-//! not, and then the program says why.
+//! Runs the programs in `programs/`. Each is followed by its expected reply. The prefix `-> ` means that
+//! Redis gives the same reply; `=> ` means that it differs, for a reason stated in the program.
 
 use kvstore_testkit::oracle::Reference;
 
@@ -8,14 +8,14 @@ use crate::{
     show::show,
 };
 
-/// A program, its reply, and whether Redis gives the same.
+/// A program, its expected reply, and whether Redis gives the same reply.
 pub(crate) struct Program {
     pub(crate) source: String,
     pub(crate) reply: String,
     pub(crate) like_redis: bool,
 }
 
-/// The programs of a text.
+/// Parses the programs in a file.
 pub(crate) fn read(text: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     let mut source = Vec::new();
@@ -32,7 +32,7 @@ pub(crate) fn read(text: &str) -> Vec<Program> {
     programs
 }
 
-/// Files with programs, by subject.
+/// The program files, by topic.
 const FILES: [(&str, &str); 12] = [
     ("language", include_str!("programs/language.txt")),
     ("errors", include_str!("programs/errors.txt")),
@@ -51,7 +51,7 @@ const FILES: [(&str, &str); 12] = [
 const KEYS: [&str; 2] = ["k1", "k2"];
 const ARGUMENTS: [&str; 2] = ["a1", "a2"];
 
-/// Runs every program and returns those whose reply is another one.
+/// Runs every program and describes those with an unexpected reply.
 fn failures(mut reply_of: impl FnMut(&Program) -> Option<String>) -> String {
     let mut failures = Vec::new();
     for (file, text) in FILES {
@@ -68,7 +68,7 @@ fn failures(mut reply_of: impl FnMut(&Program) -> Option<String>) -> String {
 }
 
 #[test]
-fn each_program_gives_its_reply() {
+fn each_program_returns_its_expected_reply() {
     let failures = failures(|program| Some(run(&mut Store::default(), &program.source, &KEYS, &ARGUMENTS)));
     assert!(failures.is_empty(), "{failures}");
 }

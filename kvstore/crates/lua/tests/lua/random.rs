@@ -1,5 +1,5 @@
-//! Random programs and calls of the library, from a seed: Redis must say the same. `LUA_SEED=n` and `LUA_PROGRAMS=n`
-//! choose others than the usual ones, and more of them.
+//! Differential tests against Redis, using seeded random programs and library calls. `LUA_SEED=n` selects
+//! another seed, and `LUA_PROGRAMS=n` sets the number of programs.
 
 use fastrand::Rng;
 use kvstore_lua::Limits;
@@ -10,14 +10,14 @@ use crate::{
     show::show,
 };
 
-/// Puts all that a call gives into texts that have no address. A list with gaps has several lengths, so its values up to
-/// the first gap are counted.
+/// A Lua prelude that formats all results of a call without addresses. The length of a table with holes is
+/// ambiguous, so items are counted up to the first hole.
 const SHOW: &str = "local function count(t) local n = 0 while t[n + 1] ~= nil do n = n + 1 end return n end \
                     local function show(...) local r = {} for i = 1, select('#', ...) do local v = select(i, ...) \
                     r[i] = type(v) == 'table' and '{' .. count(v) .. '}' or type(v) == 'function' and 'f' or tostring(v) end \
                     return table.concat(r, ' ; ') end ";
 
-/// Functions, and the kinds of their arguments: see [`argument`].
+/// Functions and the kinds of their arguments; see [`argument`].
 const CALLS: &[(&str, &str)] = &[
     ("string.sub", "sii"),
     ("string.byte", "sii"),
@@ -71,13 +71,14 @@ fn pick<'a>(random: &mut Rng, from: &[&'a str]) -> &'a str {
     from[random.usize(..from.len())]
 }
 
-/// Some of these texts behind one another, as a literal.
+/// A string literal made of randomly chosen `parts`.
 fn joined(random: &mut Rng, parts: &[&str]) -> String {
     let text: String = (0..random.usize(..6)).map(|_| pick(random, parts)).collect();
     format!("'{text}'")
 }
 
-/// An argument of a kind: a number, an integer, a small one, a string, a pattern, ... Now and then another kind.
+/// A random argument of the given kind: number, integer, small integer, string, pattern and so on.
+/// Occasionally it has the wrong type.
 fn argument(random: &mut Rng, kind: char) -> String {
     let kind = if random.u8(..) < 8 { 'x' } else { kind };
     match kind {
@@ -171,7 +172,7 @@ fn call(random: &mut Rng) -> String {
     let given = if random.u8(..) < 20 { random.usize(..=kinds.len()) } else { kinds.len() };
     let arguments: Vec<_> = kinds.chars().take(given).map(|kind| argument(random, kind)).collect();
     let arguments = arguments.join(", ");
-    // Called by the script itself, errors have a place and a name.
+    // Errors include a location and a function name only when Lua code makes the call directly.
     if random.bool() {
         format!("{SHOW} return show(pcall(function() return {name}({arguments}) end))")
     } else if arguments.is_empty() {
@@ -181,7 +182,7 @@ fn call(random: &mut Rng) -> String {
     }
 }
 
-/// An expression over the variables `a`, `b`, `c` and `t`.
+/// A random expression over the variables `a`, `b`, `c` and `t`.
 fn expression(random: &mut Rng, depth: u8) -> String {
     if depth == 0 || random.u8(..4) == 0 {
         let leaves = [
@@ -246,7 +247,8 @@ fn program(random: &mut Rng) -> String {
     )
 }
 
-/// Without what Redis words in another way: the sign of NaN, and names of values that come from an `and` or `or`.
+/// Normalizes known differences from Redis: the sign of NaN, and the names of values produced by `and` or
+/// `or`.
 fn comparable(reply: &[u8]) -> String {
     let mut text = show(reply).replace("-nan", "nan").replace("got no value", "got nil");
     for kind in ["local", "upvalue", "field", "global"] {
@@ -257,7 +259,7 @@ fn comparable(reply: &[u8]) -> String {
             text = text.replacen(" value)", " value", 1);
         }
     }
-    // Addresses say nothing.
+    // Addresses are not comparable.
     for kind in ["table: ", "function: "] {
         while let Some(from) = text.find(kind) {
             let len = text[from + kind.len()..].find(|sign: char| !sign.is_alphanumeric()).unwrap_or(0);
@@ -271,7 +273,7 @@ fn comparable(reply: &[u8]) -> String {
 fn every_replica_stops_a_program_at_the_same_step() {
     let mut random = Rng::with_seed(3);
     let programs: Vec<_> = (0..300).map(|_| (program(&mut random), random.u64(50..3_000))).collect();
-    // Each thread has an interpreter of its own; they have run different programs before.
+    // Each thread has its own interpreter, and each interpreter has run different programs beforehand.
     let endings = |skipped: usize| {
         let programs = programs.clone();
         let run = move |(source, steps): &(String, u64)| {
@@ -293,7 +295,7 @@ fn every_replica_stops_a_program_at_the_same_step() {
 }
 
 #[test]
-fn random_programs_do_what_they_do_in_redis() {
+fn random_programs_behave_as_in_redis() {
     let Some(mut redis) = Reference::start() else { return };
     let number =
         |name, otherwise| std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"));

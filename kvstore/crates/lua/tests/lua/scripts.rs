@@ -1,4 +1,4 @@
-//! Scripts of the kinds that clients' libraries send: locks, rate limits, queues.
+//! Scripts typical of client libraries: locks, rate limiters and queues.
 
 use kvstore_lua::Limits;
 
@@ -22,7 +22,7 @@ fn a_lock_is_released_by_its_owner_only() {
 }
 
 #[test]
-fn a_lock_may_be_taken_again_by_who_has_it() {
+fn a_reentrant_lock_can_be_reacquired_by_its_owner() {
     let take = "
         local owner = redis.call('hget', KEYS[1], 'owner')
         if owner and owner ~= ARGV[1] then
@@ -39,7 +39,7 @@ fn a_lock_may_be_taken_again_by_who_has_it() {
 }
 
 #[test]
-fn a_window_lets_so_many_requests_pass() {
+fn a_sliding_window_limits_requests() {
     let allow = "
         local now = redis.call('TIME')
         local micros = now[1] * 1000000 + now[2]
@@ -57,7 +57,7 @@ fn a_window_lets_so_many_requests_pass() {
 }
 
 #[test]
-fn a_bucket_is_filled_by_time() {
+fn a_token_bucket_refills_over_time() {
     let take = "
         local rate, capacity, now, wanted = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
         local tokens = tonumber(redis.call('get', KEYS[1]) or capacity)

@@ -1,6 +1,6 @@
-//! Replies of version 3 as short texts: `7`, `"text"`, `[1, nil]`, `error ERR ...`.
+//! Formats RESP3 replies compactly: `7`, `"text"`, `[1, nil]`, `error ERR ...`.
 
-/// One whole reply.
+/// Formats exactly one complete reply.
 pub(crate) fn show(reply: &[u8]) -> String {
     let mut rest = reply;
     let shown = value(&mut rest);
@@ -40,19 +40,19 @@ fn value(rest: &mut &[u8]) -> String {
     }
 }
 
-/// So many values, or keys with their values.
+/// Formats `count` values, or `count` key-value pairs if `width` is 2.
 fn several(rest: &mut &[u8], count: &str, width: usize) -> Vec<String> {
     let count: usize = count.parse().expect("a count");
     (0..count).map(|_| (0..width).map(|_| value(rest)).collect::<Vec<_>>().join(": ")).collect()
 }
 
-/// Redis has no order in maps and sets.
+/// Redis does not define an order for maps and sets.
 fn sorted(mut members: Vec<String>) -> String {
     members.sort();
     members.join(", ")
 }
 
-/// An error with the line where it was raised, but not the script's hash.
+/// Removes the script's SHA-1 from an error, keeping the line number.
 fn without_script(text: &str) -> String {
     match text.split_once(" script: ") {
         Some((message, place)) => {

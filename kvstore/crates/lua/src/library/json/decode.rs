@@ -1,4 +1,4 @@
-//! Reads JSON. How deep it is nested takes no depth here, only entries of a list.
+//! The JSON decoder. It keeps an explicit stack, so nesting uses no native stack space.
 
 use super::super::{
     super::{
@@ -10,25 +10,24 @@ use super::super::{
     Arguments,
 };
 
-/// A token, as errors name it.
+/// A token and its name in error messages.
 #[derive(Clone, Copy, Debug)]
 enum Token {
     Sign(&'static str),
     Value(&'static str, Value),
-    /// There is none; why.
+    /// Invalid input, with the reason.
     Error(&'static str),
 }
 
-/// A table that is being read.
+/// A partially decoded array or object.
 enum Level {
     Array(TableId, usize),
     Object(TableId, Value),
 }
 
-/// A text that is being read.
 struct Reader {
     text: Text,
-    /// Where the next token is looked for, and where the last one began.
+    /// The offset of the next unread byte, followed by that of the most recent token.
     at: usize,
     start: usize,
     allows_invalid: bool,
@@ -77,16 +76,16 @@ pub(super) fn decode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
     }
 }
 
-/// What comes behind a value.
+/// What follows a decoded value.
 enum Stored {
-    /// Nothing: this is all.
+    /// The end of the input. Holds the top-level value.
     Complete(Value),
-    /// Another one, which begins with this token.
+    /// Another value, which starts with this token.
     NextBegins(Token),
 }
 
 impl Reader {
-    /// A table for what begins here.
+    /// Creates the table for a new array or object, enforcing the depth limit.
     fn open(&self, m: &mut Machine<'_>, depth: usize) -> Result<TableId, Fault> {
         if depth as i64 >= m.options.json.decode_depth {
             let (depth, at) = (depth + 1, self.start + 1);
@@ -97,7 +96,7 @@ impl Reader {
         m.heap.new_table(0, 0)
     }
 
-    /// The key that a token is, and the colon behind it.
+    /// Checks that `token` is an object key, and consumes the colon after it.
     fn key(&mut self, m: &mut Machine<'_>, token: Token) -> Result<Value, Fault> {
         let Token::Value("T_STRING", key) = token else {
             return Err(self.expected(m, "object key string", token));
@@ -108,7 +107,7 @@ impl Reader {
         }
     }
 
-    /// Stores a value in the table around it, and that one in its own if it is complete, and so on.
+    /// Stores a value in its parent table, and each table that this completes in its own parent.
     fn store(&mut self, m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<Stored, Fault> {
         let mut value = value;
         loop {
@@ -194,7 +193,7 @@ impl Reader {
         }
     }
 
-    /// A string; without escapes it is a part of the text.
+    /// Reads a string. One without escapes is a slice of the input and is not copied.
     fn string(&mut self, m: &mut Machine<'_>) -> Result<Token, Fault> {
         let text = m.heap.strings.get(self.text);
         let from = self.at + 1;
@@ -237,7 +236,7 @@ impl Reader {
     }
 }
 
-/// Appends what stands behind a backslash; returns how long it is.
+/// Decodes the escape sequence after a backslash into `out`. Returns the number of bytes consumed.
 fn escaped(text: &[u8], out: &mut Vec<u8>) -> Result<usize, &'static str> {
     out.push(match text.first() {
         Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
@@ -256,7 +255,7 @@ fn escaped(text: &[u8], out: &mut Vec<u8>) -> Result<usize, &'static str> {
     Ok(1)
 }
 
-/// Four digits, or twice four for a character that takes two.
+/// Decodes the four hexadecimal digits of a `\u` escape, or both escapes of a surrogate pair.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let code = |text: &[u8]| {
         let digits = text.get(..4)?;

@@ -1,4 +1,4 @@
-//! Writes JSON. How deep tables are nested takes no depth here, only entries of a list.
+//! The JSON encoder. It keeps an explicit stack, so nesting uses no native stack space.
 
 use super::{
     super::{
@@ -13,7 +13,7 @@ use super::{
     Invalid,
 };
 
-/// A table that is being written, and how far that is.
+/// A partially encoded table and the position within it.
 enum Level {
     Array { table: TableId, next: usize, length: usize },
     Object { table: TableId, place: usize, is_first: bool },
@@ -41,7 +41,7 @@ pub(super) fn encode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
     m.give(Value::String(text))
 }
 
-/// Writes a value, of a table only the bracket.
+/// Writes a scalar, or the opening bracket of a table.
 fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, levels: &mut Vec<Level>, value: Value) -> Result<(), Fault> {
     match value {
         Value::Nil | Value::Null => out.extend_from_slice(b"null"),
@@ -66,7 +66,8 @@ fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, levels: &mut Vec<Level>, value:
     Ok(())
 }
 
-/// Writes what stands before the next value, closing tables that are complete. `None` if all are.
+/// Closes any finished tables, writes the comma and key before the next value, and returns that value. `None`
+/// when the document is complete.
 fn next_value(
     m: &mut Machine<'_>,
     out: &mut Vec<u8>,
@@ -114,7 +115,8 @@ fn write_key(m: &mut Machine<'_>, out: &mut Vec<u8>, key: Value) -> Result<(), F
     Ok(())
 }
 
-/// How many items a table has if it is an array: all its keys are positive integers, and not too many are missing.
+/// The length of a table if it encodes as an array: all keys are positive integers, and it is not excessively
+/// sparse.
 fn array_length(m: &mut Machine<'_>, table: TableId) -> Result<Option<usize>, Fault> {
     m.heap.budget.steps(m.heap.table(table).places() / 4)?;
     let (mut largest, mut items) = (0.0_f64, 0.0);

@@ -1,4 +1,4 @@
-//! `cjson`. What a script sets holds until its run ends.
+//! The `cjson` library. Settings last until the end of the run.
 
 mod decode;
 mod encode;
@@ -33,7 +33,7 @@ pub(super) const CONSTANTS: &[(&str, Value)] = &[("null", Value::Null)];
 
 const MAX_DEPTH: (i64, i64) = (1, i32::MAX as i64);
 
-/// Sets a number if there is an argument, and returns what holds.
+/// Updates a numeric setting if an argument is given, and returns its current value.
 fn set(
     m: &mut Machine<'_>,
     arguments: Arguments,
@@ -108,13 +108,13 @@ fn decode_invalid_numbers(m: &mut Machine<'_>, arguments: Arguments) -> Result<u
     m.give(Value::Boolean(m.options.json.decode_invalid))
 }
 
-/// There is no buffer to keep.
+/// A no-op for compatibility: the encoder has no persistent buffer.
 fn keep_buffer(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let kept = arguments.count == 0 || m.argument(arguments, 0).is_true();
     m.give(Value::Boolean(kept))
 }
 
-/// The same functions: a run has one set of settings.
+/// Returns the `cjson` table itself, because a run has only one set of settings.
 fn new(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
     let name = m.heap.new_string(b"cjson")?;
     let this = m.index(Value::Table(m.globals), name)?;
