@@ -1,6 +1,8 @@
-//! How many writes does a cluster of three nodes answer in a second, over each backend, in process and over TCP, for 1, 64
-//! and 256 clients? A write of 256 bytes is answered once a majority of the stores have it durably and the leader has
-//! applied it. And with 64 clients, when their commands are dealt out to 1, 4, 16 and 64 groups? Set `PAXOS_BENCH_DIR` to measure another disk than that of the temporary directory.
+//! Write throughput of a three-node cluster for each backend, in process and over TCP, with 1, 64 and 256
+//! clients. A 256-byte write is acknowledged once it is durable on a majority and the leader has applied it.
+//! Also measures 64 clients spread over 1, 4, 16 and 64 groups.
+//!
+//! Stores are created in the temporary directory. Set `PAXOS_BENCH_DIR` to measure another disk.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use criterion::{Criterion, criterion_group, criterion_main};

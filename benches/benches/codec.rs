@@ -1,6 +1,7 @@
-//! What a message costs on its way to and from bytes.
+//! The cost of encoding and decoding a message.
 //!
-//! `cargo bench -p paxos-benches --bench codec`. "elements" are log entries (or heartbeats), "bytes" whole frames.
+//! Run with `cargo bench -p paxos-benches --bench codec`. In the output, "elements" are log entries (or
+//! heartbeats) and "bytes" are whole frames.
 
 use std::{hint::black_box, time::Duration};
 

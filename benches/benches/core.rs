@@ -1,5 +1,5 @@
-//! What does the protocol itself cost? Three replicas of one group in one thread, in memory: commands per second, for
-//! bursts (the window of a closed loop) of 1, 64 and 1 000 commands of 16 bytes.
+//! The cost of the protocol alone, with three in-memory replicas of one group on one thread. Reports commands
+//! per second for closed-loop windows of 1, 64 and 1,000 commands of 16 bytes.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! What does replication cost in this engine, and what in others, with the log in memory?
+//! The cost of replication in this engine compared with others, with the log in memory.
 //!
-//! The protocols alone: three replicas of one group in one thread, for bursts of 1, 64 and 1 000 commands of 16 bytes,
-//! beside OmniPaxos. Whole nodes: three of them in one process, a thread each, for 1, 64 and 256 clients that write 256
-//! bytes, beside openraft.
+//! The protocol alone is compared with OmniPaxos: three replicas of one group on one thread, with batches of
+//! 1, 64 and 1,000 commands of 16 bytes. Complete nodes are compared with openraft: three nodes in one
+//! process, one thread each, with 1, 64 and 256 clients that write 256 bytes.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::time::Duration;
@@ -51,7 +51,7 @@ fn protocols(criterion: &mut Criterion) {
 }
 
 fn nodes(criterion: &mut Criterion) {
-    // As stores in memory should be run: a thread of their own is for those that block.
+    // The recommended setting for in-memory storage: only a store that blocks needs its own thread.
     let config = node::Config { storage_thread: false, ..node::Config::default() };
     let ours = Cluster::start_with(&config, Wire::InProcess, 1, Memory::volatile);
     let theirs = openraft::Cluster::start();

@@ -1,7 +1,8 @@
-//! How many commands does a cluster of three `kvstore` processes answer to clients of the Redis protocol in a second?
-//! Durable `SET`s over each backend, one client, 64, and 64 that send 16 commands at once; and linearizable `GET`s. All of
-//! it, the clients too, on this machine. Set `PAXOS_BENCH_DIR` to measure another disk than that of the temporary
-//! directory.
+//! Throughput of a cluster of three `kvstore` processes, as seen by Redis clients. Measures durable `SET`s on
+//! each backend (1 client, 64 clients, and 64 clients that pipeline 16 commands) and linearizable `GET`s.
+//! Servers and clients all run on this machine.
+//!
+//! Stores are created in the temporary directory. Set `PAXOS_BENCH_DIR` to measure another disk.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::{cell::LazyCell, process::ExitCode, time::Duration};
@@ -11,7 +12,7 @@ use paxos_backends::Backend;
 use paxos_benches::kv::{Load, Servers, serve_if_asked};
 
 fn commands(criterion: &mut Criterion, backend: Backend) {
-    // Started only if any of it is to be measured.
+    // Start the servers only if one of these benchmarks is selected.
     let servers = LazyCell::new(|| Servers::start(backend.name()));
     let mut group = criterion.benchmark_group(format!("kv: commands, {backend}"));
     group.sample_size(10).warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(2));
@@ -20,7 +21,7 @@ fn commands(criterion: &mut Criterion, backend: Backend) {
     {
         group.throughput(Throughput::Elements(clients * pipeline));
         group.bench_function(format!("{load}, clients: {clients}, at once: {pipeline}"), |bencher| {
-            // Else criterion takes the start for a part of the first command, and measures few of them.
+            // Otherwise criterion counts startup as part of the first command and runs too few iterations.
             LazyCell::force(&servers);
             bencher.iter_custom(|bursts| servers.load(load, clients, pipeline, bursts));
         });

@@ -1,5 +1,6 @@
-//! What do the layers between the engine and a machine cost? Commands of 64 bytes with replies of 8, in runs of 256, to
-//! a machine that does next to nothing: alone, in a router, and with sessions whose clients number everything.
+//! The cost of the layers between the engine and a state machine. Applies 64-byte commands with 8-byte
+//! replies, in runs of 256, to a trivial state machine: directly, through a router, and through sessions
+//! whose clients give every command a sequence number.
 //!
 //! `cargo bench -p paxos-benches --bench sessions`
 #![allow(missing_docs, reason = "criterion's macros make public items")]
@@ -43,7 +44,7 @@ impl StateMachine for Nothing {
     }
 }
 
-/// Runs of one command each slot, whose payloads a function makes from the slot.
+/// Applies runs of `RUN` commands, one per slot. `payload` builds each command from its slot number.
 fn bench(
     criterion: &mut Criterion,
     name: &str,

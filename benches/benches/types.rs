@@ -1,7 +1,8 @@
-//! What does one write to a large value cost on a replica, for each of Redis' types? A list, a set, a sorted set, a hash
-//! and a stream of a million members each, in memory, without log and network. While a snapshot is written every first write
-//! to a part of a value copies that part: the second group holds a snapshot all the time, and takes a new one every 1,000
-//! writes.
+//! The cost on a replica of one write to a large value, for each Redis type. Uses a list, set, sorted set,
+//! hash and stream of a million members each, in memory, without log or network.
+//!
+//! While a snapshot is being written, the first write to each part of a value copies that part. To measure
+//! this, the second benchmark always holds a snapshot and takes a new one every 1,000 writes.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use bytes::Bytes;
@@ -10,10 +11,10 @@ use kvstore::machine::{Level, Machine, codec, operations as op};
 use paxos::{ApplyCommand, Ballot, Chosen, ProposalId, SnapshotSource, StateMachine};
 
 const MEMBERS: u64 = 1_000_000;
-/// So many writes come between two snapshots.
+/// The number of writes between snapshots.
 const WRITES: u64 = 1_000;
 
-/// A value of a type, and how member number N gets into it.
+/// A command's name, and a function that builds the command that adds member N.
 type Type = (&'static str, fn(u64) -> Vec<String>);
 
 const TYPES: [Type; 6] = [
@@ -44,7 +45,7 @@ fn apply(machine: &mut Machine, command: Bytes) {
     assert!(replies.iter().all(|reply| reply.first() != Some(&b'-')), "{replies:?}");
 }
 
-/// Holds a million members.
+/// Returns a state machine filled with `MEMBERS` members.
 fn filled(member: fn(u64) -> Vec<String>) -> Machine {
     let mut machine = Machine::default();
     let level = Level::NEWEST.0.to_string();

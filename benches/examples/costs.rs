@@ -1,5 +1,5 @@
-//! Does one piece of counted work so many times: for a profiler that counts instructions. Without arguments: lists them,
-//! with the number of commands that one run counts for.
+//! Runs one workload a given number of times, for a profiler that counts instructions. Without arguments,
+//! lists the workloads and the number of commands per run.
 //!
 //! `valgrind --tool=callgrind target/release/examples/costs "commit window 64" 1000`
 

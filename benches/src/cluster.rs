@@ -1,6 +1,6 @@
-//! How many writes does a whole cluster answer in a second, over one group or many? Three nodes of one process, each with
-//! a thread of its own for everything but its store, as in a process of its own. Generic: a plug-in author runs it on his
-//! own.
+//! Measures the write throughput of a whole cluster, with one group or many. The three nodes share a process,
+//! but each runs on its own thread (apart from its store), as it would in a separate process. The harness is
+//! generic, so that plug-in authors can run it on their own storage.
 //!
 //! ```no_run
 //! use criterion::Criterion;
@@ -32,20 +32,20 @@ use tokio::{
     sync::oneshot,
 };
 
-/// How many nodes the cluster has.
 const NODES: u64 = 3;
-/// How large a command is, in bytes.
+/// The size of a command, in bytes.
 pub const COMMAND_BYTES: usize = 256;
-/// How many clients write at once, each its next command when the last one has been answered.
+/// The numbers of concurrent clients to measure. Each client waits for a reply before sending its next
+/// command.
 pub const CLIENTS: [u64; 3] = [1, 64, 256];
-/// Over how many groups 64 clients are dealt out.
+/// The numbers of groups over which 64 clients are spread.
 pub const GROUPS: [u64; 4] = [1, 4, 16, 64];
 const MANY_CLIENTS: u64 = 64;
 
-/// What the nodes are connected by.
+/// The transport that connects the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
-    /// Queues in memory.
+    /// In-memory queues.
     InProcess,
     /// TCP over loopback.
     Tcp,
@@ -60,7 +60,7 @@ impl fmt::Display for Wire {
     }
 }
 
-/// Counts; whatever it costs is not the machine's.
+/// A state machine that only tracks the applied slot, so that it adds no cost to the measurement.
 #[derive(Default)]
 struct Counter(Slot);
 
@@ -95,7 +95,7 @@ impl SnapshotSource for Counter {
     }
 }
 
-/// A node and the thread that it lives on.
+/// A node and the thread that runs it.
 struct NodeThread {
     groups: Vec<Group>,
     runtime: Handle,
@@ -135,7 +135,7 @@ impl NodeThread {
     }
 }
 
-/// A cluster whose nodes lead a third of the groups each.
+/// A cluster in which each node leads a third of the groups.
 pub struct Cluster(Vec<NodeThread>);
 
 impl fmt::Debug for Cluster {
@@ -145,12 +145,12 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes on empty stores, and waits until each group has the leader that it is to have.
+    /// Starts the nodes on empty stores, and waits until each group has its intended leader.
     pub fn start<S: Storage>(wire: Wire, groups: u64, open: impl FnMut(Owner) -> S) -> Self {
         Self::start_with(&Config::default(), wire, groups, open)
     }
 
-    /// As [`start`](Self::start), with these settings for each node.
+    /// Like [`start`](Self::start), with `config` for every node.
     pub fn start_with<S: Storage>(
         config: &Config,
         wire: Wire,
@@ -206,7 +206,8 @@ impl Cluster {
         leader.unwrap_or(&self.0[0])
     }
 
-    /// So many clients write so many commands each to the leaders of their groups; says how long that took.
+    /// Runs `clients` clients that each send `commands` commands to their group's leader. Returns the elapsed
+    /// time.
     pub fn write(&self, clients: u64, commands: u64) -> Duration {
         let (done, all_done) = mpsc::channel();
         let start = Instant::now();
@@ -223,7 +224,7 @@ impl Cluster {
             });
         }
         drop(done);
-        // Ends when the last client does.
+        // Returns when the last client has dropped its sender.
         let nothing: Result<(), _> = all_done.recv();
         debug_assert!(nothing.is_err());
         start.elapsed()
@@ -239,21 +240,21 @@ impl Drop for Cluster {
     }
 }
 
-/// Measures a backend with each number of [`CLIENTS`]; `open` opens an empty store for a node. The result counts answered
-/// writes per second; one iteration is one write of each client.
+/// Measures a backend with each client count in [`CLIENTS`]. `open` opens an empty store for a node.
+/// Throughput is in acknowledged writes per second, and one iteration is one write per client.
 pub fn answered_writes<S: Storage>(
     criterion: &mut Criterion,
     name: &str,
     wire: Wire,
     open: impl FnMut(Owner) -> S,
 ) {
-    // Started only if any of it is to be measured.
+    // Start the cluster only if one of these benchmarks is selected.
     let cluster = LazyCell::new(|| Cluster::start(wire, 1, open));
     let mut group = benchmark_group(criterion, &format!("cluster: answered writes, {name}, {wire}"));
     for clients in CLIENTS {
         group.throughput(Throughput::Elements(clients));
         group.bench_function(format!("{clients} clients"), |bencher| {
-            // Else criterion takes the start for a part of the first write, and measures few of them.
+            // Otherwise criterion counts startup as part of the first write and runs too few iterations.
             LazyCell::force(&cluster);
             bencher.iter_custom(|rounds| cluster.write(clients, rounds));
         });
@@ -261,7 +262,8 @@ pub fn answered_writes<S: Storage>(
     group.finish();
 }
 
-/// Measures a backend with 64 clients over each number of [`GROUPS`], over TCP; `open` opens an empty store for a node.
+/// Measures a backend over TCP with 64 clients and each group count in [`GROUPS`]. `open` opens an empty
+/// store for a node.
 pub fn writes_over_groups<S: Storage>(
     criterion: &mut Criterion,
     name: &str,
@@ -292,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_client_is_answered_on_either_wire_whatever_its_group() {
+    fn every_client_gets_replies_on_both_transports_and_in_every_group() {
         for (wire, groups) in [(Wire::InProcess, 1), (Wire::Tcp, 5)] {
             let cluster = Cluster::start(wire, groups, Memory::volatile);
             assert!(cluster.write(7, 3) > Duration::ZERO);

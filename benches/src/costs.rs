@@ -1,8 +1,8 @@
-//! Work whose cost is counted, not timed: allocations and instructions per command are the same on every machine, so a
-//! test may compare them with what they were (`benches/costs.txt`).
+//! Workloads whose cost is counted instead of timed. Allocations and instructions per command are the same on
+//! every machine, so a test can compare them with a baseline (`benches/costs.txt`).
 //!
-//! `cargo test -p paxos-benches --test costs` counts allocations; `.ci/costs` counts instructions too, if it finds
-//! `valgrind`, and writes the file anew with `.ci/costs --update`.
+//! `cargo test -p paxos-benches --test costs` counts allocations. `.ci/costs` also counts instructions if
+//! `valgrind` is installed, and `.ci/costs --update` rewrites the baseline.
 
 use std::{fmt, hint::black_box, time::Duration};
 
@@ -18,11 +18,11 @@ use paxos::{
 
 use crate::lockstep::Lockstep;
 
-/// Something that is done again and again.
+/// A repeatable workload.
 pub struct Work {
-    /// What is done.
+    /// The workload's name.
     pub name: &'static str,
-    /// How many commands, or log entries, one run counts for.
+    /// The number of commands or log entries that one run processes.
     pub per_run: u64,
     run: Box<dyn FnMut()>,
 }
@@ -34,7 +34,7 @@ impl fmt::Debug for Work {
 }
 
 impl Work {
-    /// Does it so many times.
+    /// Runs the workload `times` times.
     pub fn run(&mut self, times: u64) {
         for _ in 0..times {
             (self.run)();
@@ -42,7 +42,7 @@ impl Work {
     }
 }
 
-/// All of it, each ready to run.
+/// All workloads, ready to run.
 pub fn all() -> Vec<Work> {
     vec![
         commit("commit window 1", 1),
@@ -63,7 +63,7 @@ pub fn all() -> Vec<Work> {
     ]
 }
 
-/// Bursts of commands through three replicas.
+/// Commits batches of `window` commands on three replicas.
 fn commit(name: &'static str, window: usize) -> Work {
     let mut cluster = Lockstep::new(3, &Config::default());
     let leader = cluster.leader().unwrap_or(NodeId(1));
@@ -114,7 +114,7 @@ fn decode_batch(name: &'static str, commands: u64) -> Work {
     }
 }
 
-/// So many commands of 16 bytes, all of one node.
+/// A batch of 16-byte commands, all proposed by one node.
 fn batch(commands: u64) -> Vec<Command> {
     let command = |sequence| Command {
         id: ProposalId { node: NodeId(2), incarnation: Incarnation(7), sequence },
@@ -135,7 +135,7 @@ fn envelope(message: Message) -> Envelope {
 
 const BALLOT: Ballot = Ballot { round: 12, node: NodeId(2) };
 
-/// So many entries of 256 bytes.
+/// An `Accept` message with 256-byte entries.
 fn accept(entries: usize) -> Message {
     let entry = Entry { kind: EntryKind::Commands, payload: Bytes::from(vec![b'v'; 256]) };
     Message::Accept {

@@ -1,5 +1,5 @@
-//! Three `kvstore` processes and clients of the Redis protocol. The servers are this very program, started again: see
-//! [`serve_if_asked`].
+//! Three `kvstore` processes and Redis clients to load them. Each server is another instance of the current
+//! executable; see [`serve_if_asked`].
 
 use std::{
     cell::Cell,
@@ -19,23 +19,23 @@ use tokio::{
 
 use crate::Directories;
 
-/// Tells a program that it is started as a server.
+/// The environment variable that makes the executable run as a server.
 const AS_SERVER: &str = "PAXOS_BENCH_SERVER";
-/// How many nodes the cluster has.
 const NODES: usize = 3;
-/// How long the cluster may take to serve; far more than it takes.
+/// The startup timeout, far longer than startup normally takes.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Over how many keys clients write.
+/// The number of distinct keys that clients use.
 const KEYS: u64 = 100_000;
-/// How large a value is, in bytes.
+/// The size of a value, in bytes.
 pub const VALUE_BYTES: usize = 256;
 
-/// Call this first in `main`, and end with what it returns: a program that [`Servers`] have started is a server.
+/// Runs the server if [`Servers`] started this process. Call it first in `main`, and exit with the code that
+/// it returns, if any.
 pub fn serve_if_asked() -> Option<ExitCode> {
     env::var_os(AS_SERVER).is_some().then(kvstore::cli::main)
 }
 
-/// What clients send.
+/// The command that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// `SET` with a value of [`VALUE_BYTES`].
@@ -67,7 +67,7 @@ impl Load {
         }
     }
 
-    /// The reply that every request must have.
+    /// The expected reply to every request.
     fn reply(self) -> Vec<u8> {
         match self {
             Self::Set => b"+OK\r\n".to_vec(),
@@ -86,24 +86,24 @@ fn append_value(into: &mut Vec<u8>) {
     into.extend_from_slice(b"\r\n");
 }
 
-/// A cluster of processes with the default settings, and the runtime of its clients.
+/// A cluster of server processes with default settings, and the runtime for its clients.
 #[derive(Debug)]
 pub struct Servers {
     processes: Vec<Child>,
-    /// Where the leader serves clients.
+    /// The leader's client address.
     leader: SocketAddr,
-    /// Each load goes on at the keys behind those of the one before.
+    /// Each load starts at the key where the previous one stopped.
     next_key: Cell<u64>,
     runtime: Runtime,
     _directories: Directories,
 }
 
 impl Servers {
-    /// Starts the cluster with this storage, waits until it serves, and writes every key once.
+    /// Starts the cluster with the given storage backend, waits for a leader, and writes every key once.
     ///
     /// # Panics
     ///
-    /// If it does not serve.
+    /// If the cluster does not start serving.
     pub fn start(storage: &str) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime can be built");
@@ -136,12 +136,12 @@ impl Servers {
         servers
     }
 
-    /// So many clients of the leader send so many bursts of `pipeline` commands each, each burst when the one before is
-    /// answered; says how long that took.
+    /// Runs `clients` clients against the leader and returns the elapsed time. Each sends `bursts` batches of
+    /// `pipeline` commands, and waits for all replies to one batch before sending the next.
     ///
     /// # Panics
     ///
-    /// If a reply is not what it must be.
+    /// If a reply is not the expected one.
     pub fn load(&self, load: Load, clients: u64, pipeline: u64, bursts: u64) -> Duration {
         let first_key = self.next_key.get();
         self.next_key.set((first_key + pipeline * bursts) % KEYS);
@@ -187,7 +187,7 @@ fn free_addresses(count: usize) -> Vec<SocketAddr> {
     listeners.iter().map(address).collect()
 }
 
-/// Asks until a node says that it leads.
+/// Polls the nodes until one reports that it is the leader.
 async fn find_leader(clients: &[SocketAddr]) -> SocketAddr {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -201,7 +201,7 @@ async fn find_leader(clients: &[SocketAddr]) -> SocketAddr {
     }
 }
 
-/// `ROLE`, as Redis has it, begins with the role.
+/// As in Redis, the reply to `ROLE` starts with the role.
 async fn leads(address: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"*1\r\n$4\r\nROLE\r\n").await?;

@@ -1,5 +1,5 @@
-//! Three replicas of one group in one thread: messages arrive at once, writes are durable at once, nothing is lost.
-//! What is left is the cost of the protocol itself.
+//! Three replicas of one group on one thread. Messages arrive instantly, writes are durable instantly and
+//! nothing is lost, so only the cost of the protocol remains.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +13,7 @@ use paxos::{
     core::{Config, Input, Message, Output, PersistId, Phase, Replica, Start, Token},
 };
 
-/// Replicas, and what is on the way between them.
+/// The replicas, with their in-flight messages and writes.
 #[derive(Debug)]
 pub struct Lockstep {
     replicas: BTreeMap<NodeId, Replica>,
@@ -23,16 +23,16 @@ pub struct Lockstep {
     last_token: u64,
     /// Commands applied by the node that proposed them.
     pub answered: u64,
-    /// Commands applied, over all nodes.
+    /// Commands applied, summed over all nodes.
     pub applied: u64,
-    /// Messages sent, one for each node that gets it.
+    /// Messages sent, counted once per recipient.
     pub sent: u64,
-    /// Writes to a log, each with a sync of its own.
+    /// Log writes, each of which would need its own sync.
     pub written: u64,
 }
 
 impl Lockstep {
-    /// `nodes` replicas, one of which leads already.
+    /// Creates `nodes` replicas and runs them until one is the leader.
     pub fn new(nodes: u64, config: &Config) -> Self {
         let membership = Membership::new((1..=nodes).map(|node| Member::voter(NodeId(node), "")));
         let replica = |node| {
@@ -67,13 +67,13 @@ impl Lockstep {
         cluster
     }
 
-    /// The node that leads.
+    /// The current leader, if any.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |replica: &Replica| replica.status(self.now).phase == Phase::Leader;
         self.replicas.iter().find(|(_, replica)| leads(replica)).map(|(node, _)| *node)
     }
 
-    /// Lets time pass and everything happen.
+    /// Advances the clock by `time`, ticks every replica and lets the cluster settle.
     pub fn pass(&mut self, time: Duration) {
         self.now = self.now.plus(time);
         let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
@@ -84,7 +84,7 @@ impl Lockstep {
         self.settle();
     }
 
-    /// Proposes a burst of commands at a node; they happen when the cluster [settles](Self::settle).
+    /// Proposes a batch of commands at `node`. They commit when the cluster [settles](Self::settle).
     pub fn propose(&mut self, node: NodeId, commands: usize, command: &Bytes) {
         for _ in 0..commands {
             self.last_token += 1;
@@ -124,10 +124,10 @@ impl Lockstep {
         }
     }
 
-    /// Delivers messages and finishes writes until there are none. Everything that waits for one node is stepped
+    /// Delivers messages and completes writes until none are left. A node receives all its pending inputs
     /// before it is polled.
     pub fn settle(&mut self) {
-        // A little time passes, so that timers run as they would.
+        // Advance the clock slightly, so that timers fire as they would in a real run.
         self.now = self.now.plus(Duration::from_micros(10));
         while !self.messages.is_empty() || !self.writes.is_empty() {
             for _ in 0..self.writes.len() {

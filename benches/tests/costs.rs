@@ -1,4 +1,5 @@
-//! Commands cost no more allocations than `costs.txt` says, and no more messages and writes than a round takes.
+//! Checks that commands need no more allocations than `costs.txt` allows, and no more messages and writes
+//! than one round.
 
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -6,13 +7,13 @@ use paxos::core::Config;
 use paxos_benches::{costs, lockstep::Lockstep};
 
 const BASELINE: &str = include_str!("../costs.txt");
-/// Runs before the count: what grows has grown then.
+/// Uncounted runs that let buffers reach their steady-state size.
 const WARM_UP: u64 = 300;
 const RUNS: u64 = 300;
-/// Buffers that grow now and then cost a little.
+/// Allows for occasional buffer growth.
 const TOLERANCE: f64 = 0.05;
 
-/// The last of a row's columns.
+/// The workload name, which is the last column of a row.
 fn name_of(row: &str) -> &str {
     row.split('\t').nth(3).unwrap_or(row)
 }
@@ -25,9 +26,10 @@ fn allocated(work: &mut costs::Work) -> (f64, f64) {
     (counted.count_total as f64 / commands, counted.bytes_total as f64 / commands)
 }
 
-/// However many commands come together, they cost one round with one other node: what is sent and written is shared by all.
+/// A batch of any size costs one round trip to one other node, because its commands share the messages and
+/// writes.
 #[test]
-fn a_burst_costs_a_round_of_messages_and_writes() {
+fn a_batch_costs_one_round_of_messages_and_writes() {
     for window in [1, 64, 1_000] {
         let mut cluster = Lockstep::new(3, &Config::default());
         let leader = cluster.leader().expect("a cluster begins with a leader");

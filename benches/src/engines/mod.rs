@@ -1,4 +1,4 @@
-//! Other engines, set up as ours is, to be measured beside it in one run.
+//! Other consensus engines, configured like ours so that they can be compared in one run.
 
 pub mod omnipaxos;
 pub mod openraft;

@@ -1,4 +1,5 @@
-//! Three replicas of OmniPaxos in one thread, on its storage in memory: what [`Lockstep`](crate::lockstep::Lockstep) is for ours.
+//! Three OmniPaxos replicas on one thread, with in-memory storage. The counterpart of
+//! [`Lockstep`](crate::lockstep::Lockstep).
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use omnipaxos::{
 };
 use omnipaxos_storage::memory_storage::MemoryStorage;
 
-/// The log is trimmed when it has grown by so many entries.
+/// The log is trimmed each time it grows by this many entries.
 const KEPT: usize = 10_000;
 
 #[derive(Clone, Debug)]
@@ -25,7 +26,7 @@ struct Replica {
     applied: usize,
 }
 
-/// Three replicas, one of which leads.
+/// Three replicas, one of which is the leader.
 pub struct Lockstep {
     replicas: Vec<Replica>,
     messages: Vec<Message<Command>>,
@@ -42,7 +43,7 @@ impl fmt::Debug for Lockstep {
 }
 
 impl Lockstep {
-    /// Elects a leader. So many commands are sent together at the most.
+    /// Creates the replicas and elects a leader. At most `batch` commands are sent together.
     pub fn new(batch: usize) -> Self {
         let nodes = vec![1, 2, 3];
         let replica = |pid| {
@@ -63,7 +64,7 @@ impl Lockstep {
         }
     }
 
-    /// Proposes a burst of commands at the leader; they happen when the cluster [settles](Self::settle).
+    /// Proposes a batch of commands at the leader. They commit when the cluster [settles](Self::settle).
     pub fn propose(&mut self, commands: usize, command: &Bytes) {
         for _ in 0..commands {
             let appended = self.replicas[self.leader].engine.append(Command(command.clone()));
@@ -71,7 +72,7 @@ impl Lockstep {
         }
     }
 
-    /// Delivers messages until there are none, and reads what is decided.
+    /// Delivers messages until none are left, then reads the decided entries.
     pub fn settle(&mut self) {
         loop {
             for replica in &mut self.replicas {

@@ -1,5 +1,5 @@
-//! Three nodes of openraft in one process, each with a thread of its own, on a log in memory: what
-//! [`Cluster`](crate::cluster::Cluster) is for ours.
+//! Three openraft nodes in one process, each on its own thread, with an in-memory log. The counterpart of
+//! [`Cluster`](crate::cluster::Cluster).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,13 +29,13 @@ use tokio::runtime::{Builder, Handle};
 use crate::cluster::COMMAND_BYTES;
 
 openraft::declare_raft_types!(
-    /// Commands are bytes, and replies empty.
+    /// The type configuration: commands are bytes, and replies are empty.
     pub Types: D = Bytes, R = (), Node = ()
 );
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
-/// Everybody who can be called, by number.
+/// All nodes, indexed by id.
 type Nodes = Arc<[OnceLock<Raft<Types>>; 3]>;
 
 #[derive(Default)]
@@ -108,7 +108,8 @@ impl RaftLogStorage<Types> for Log {
     }
 }
 
-/// Counts; whatever it costs is not the machine's.
+/// A state machine that only tracks the applied log id and the membership, so that it adds no cost to the
+/// measurement.
 #[derive(Clone, Default)]
 struct Counter {
     applied: Option<LogId<u64>>,
@@ -175,7 +176,7 @@ impl RaftStateMachine<Types> for Counter {
     }
 }
 
-/// Calls another node in this process.
+/// An in-process connection to another node.
 #[derive(Clone)]
 struct Line {
     nodes: Nodes,
@@ -242,7 +243,7 @@ impl Debug for Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes and waits until one leads.
+    /// Starts the nodes and waits for a leader.
     pub fn start() -> Self {
         let nodes: Nodes = Arc::default();
         let config = Config { snapshot_policy: SnapshotPolicy::LogsSinceLast(50_000), ..Config::default() };
@@ -261,7 +262,7 @@ impl Cluster {
                     let mut metrics = raft.server_metrics();
                     let _ = nodes[id as usize].set(raft);
                     let _ = ready.send(runtime.handle().clone());
-                    // Until the node is shut down.
+                    // Runs until the node is shut down.
                     while metrics.changed().await.is_ok() {}
                 });
             });
@@ -280,7 +281,7 @@ impl Cluster {
         Self { nodes, runtimes, leader }
     }
 
-    /// So many clients write so many commands each to the leader; says how long that took.
+    /// Runs `clients` clients that each send `commands` commands to the leader. Returns the elapsed time.
     pub fn write(&self, clients: u64, commands: u64) -> Duration {
         let (done, all_done) = mpsc::channel::<()>();
         let start = Instant::now();
@@ -295,7 +296,7 @@ impl Cluster {
             });
         }
         drop(done);
-        // Ends when the last client does.
+        // Returns when the last client has dropped its sender.
         let _ = all_done.recv();
         start.elapsed()
     }

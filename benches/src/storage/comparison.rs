@@ -1,4 +1,4 @@
-//! The measurements, and who takes part in them.
+//! The storage measurements, and the set of backends that they compare.
 
 use std::{
     env, fmt,
@@ -22,18 +22,19 @@ use crate::Directories;
 
 const OWNER: Owner = Owner { cluster: ClusterId(1), node: NodeId(1) };
 const WRITES: &str = "durable-writes";
-/// Every group keeps this many entries when it is trimmed now and then.
+/// The number of entries that each group keeps at its periodic trims.
 const KEPT_SLOTS: u64 = 1_000;
-/// How many entries share a write while a log is made that is recovered or trimmed later.
+/// The batch size used to fill a log before measuring recovery or trimming.
 const FILLING_BATCH: u64 = 1_000;
 
 type Open = Box<dyn FnMut(&Path) -> Box<dyn Storage>>;
 
-/// Storages that are measured one after the other and compared in one table, which is printed at the end, and in one
-/// chart of criterion's HTML report.
+/// A set of storage backends that are measured in sequence. The results are compared in a table printed at
+/// the end, and in a chart in criterion's HTML report.
 ///
-/// [`run`](Self::run) takes criterion's arguments: a name to measure that storage only, `--quick`, `--save-baseline`,
-/// `--baseline`, and others. Stores are made in the temporary directory, or in `PAXOS_BENCH_DIR`.
+/// [`run`](Self::run) accepts criterion's arguments, including a name to measure only that backend,
+/// `--quick`, `--save-baseline` and `--baseline`. Stores are created in `PAXOS_BENCH_DIR` if it is set, and
+/// otherwise in the temporary directory.
 #[derive(Default)]
 pub struct Comparison {
     contenders: Vec<(String, Open)>,
@@ -46,7 +47,7 @@ impl fmt::Debug for Comparison {
 }
 
 impl Comparison {
-    /// All backends that are built in.
+    /// A comparison of all compiled-in backends.
     pub fn of_built_in() -> Self {
         Backend::built_in().fold(Self::default(), |comparison, backend| {
             comparison
@@ -54,7 +55,7 @@ impl Comparison {
         })
     }
 
-    /// Another storage. `open` opens the store in a directory, which is empty the first time.
+    /// Adds a backend. `open` opens its store in a directory, which is empty the first time.
     #[must_use]
     pub fn with<S: Storage>(
         mut self,
@@ -75,14 +76,14 @@ impl Comparison {
         self
     }
 
-    /// Measures everything that the command line asks for, and prints the table.
+    /// Runs the measurements selected on the command line, and prints the table.
     ///
     /// # Panics
     ///
-    /// If a store fails: there is nothing to measure then.
+    /// If a store fails.
     pub fn run(mut self) {
         let mut criterion = Criterion::default().configure_from_args();
-        // Without `--bench` criterion tries whether everything works, once, and measures nothing.
+        // Without `--bench`, criterion runs each benchmark once as a test and measures nothing.
         let is_measured = env::args().any(|argument| argument == "--bench");
         let title = format!("{PAYLOAD_BYTES}-byte entries");
         let mut table = Table::new(title, self.contenders.iter().map(|(name, _)| name.clone()));
@@ -97,7 +98,7 @@ impl Comparison {
 
     fn compare_writes(&mut self, criterion: &mut Criterion, table: &mut Table) {
         let mut group = short(criterion, WRITES.into());
-        // A store in memory is a thousand times as fast as one on a disk.
+        // Use a log scale, because an in-memory store is a thousand times faster than one on disk.
         group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
         for (column, (name, open)) in self.contenders.iter_mut().enumerate() {
             for entries in BATCHES {
@@ -117,7 +118,7 @@ impl Comparison {
     fn compare_recoveries(&mut self, criterion: &mut Criterion, table: &mut Table) {
         let mut group = short(criterion, "recovery".into());
         for (column, (name, open)) in self.contenders.iter_mut().enumerate() {
-            // What is in memory is gone when it is let go.
+            // An in-memory store has nothing to recover once it is dropped.
             let took = if outlives_its_process(open) { recovery(&mut group, name, open) } else { None };
             if let Some(took) = took {
                 let what = format!("recovery of {} entries", number(RECOVERED_SLOTS as f64));
@@ -139,10 +140,10 @@ impl Comparison {
     }
 }
 
-/// Says where criterion has put its report.
+/// A message with the path of criterion's report.
 fn report() -> String {
     let home = env::var_os("CRITERION_HOME").map(PathBuf::from).or_else(|| {
-        // This program is in `release/deps` of the target directory.
+        // The executable is in `release/deps` under the target directory.
         let program = env::current_exe().ok()?;
         Some(program.ancestors().nth(3)?.join("criterion"))
     });
@@ -155,14 +156,14 @@ fn report() -> String {
     }
 }
 
-/// What is kept of a measurement for the table.
+/// The results of one measurement that appear in the table.
 pub(super) struct Figures {
     writes_per_second: f64,
     median: Duration,
     percentile_99: Duration,
 }
 
-/// Durable writes of so many entries each. `None` if they were not asked for.
+/// Measures durable writes of `entries` entries each. Returns `None` if the benchmark was filtered out.
 pub(super) fn durable_writes<S: Storage>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     id: BenchmarkId,
@@ -171,7 +172,7 @@ pub(super) fn durable_writes<S: Storage>(
 ) -> Option<Figures> {
     let mut directories = Directories::default();
     let mut writer = None;
-    // The time of each write, for each of criterion's calls.
+    // The duration of each write, grouped by criterion call.
     let mut calls = Vec::new();
     group.throughput(Throughput::Elements(entries)).bench_function(id, |bencher| {
         let writer =
@@ -199,17 +200,17 @@ pub(super) fn durable_writes<S: Storage>(
     })
 }
 
-/// Criterion calls to warm up, and then once for each sample.
+/// Drops the warm-up calls. Criterion makes those first, followed by one call per sample.
 fn measured<T>(calls: &[T]) -> &[T] {
     &calls[calls.len().saturating_sub(SAMPLES)..]
 }
 
-/// The value at this percentile.
+/// The value at the given percentile.
 fn at<T>(sorted: &[T], percent: usize) -> Option<&T> {
     sorted.get(sorted.len() * percent / 100)
 }
 
-/// The median of what single runs took.
+/// The median duration of a single iteration.
 fn median(calls: &[Vec<Duration>]) -> Option<Duration> {
     let mut times = measured(calls).concat();
     times.sort_unstable();
@@ -226,7 +227,8 @@ fn outlives_its_process(open: &mut Open) -> bool {
     !recovered.groups.is_empty()
 }
 
-/// Opening and recovering a store of [`RECOVERED_SLOTS`] entries that was not closed. `None` if that was not asked for.
+/// Measures opening and recovering a store of [`RECOVERED_SLOTS`] entries that was not closed. Returns `None`
+/// if the benchmark was filtered out.
 pub(super) fn recovery<S: Storage>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
@@ -235,7 +237,7 @@ pub(super) fn recovery<S: Storage>(
     let batches = RECOVERED_SLOTS / FILLING_BATCH;
     let mut directories = Directories::default();
     let directory = directories.create().to_owned();
-    // Filled only if any of it is to be measured.
+    // Fill the store only if this benchmark is selected.
     let mut runtime = None;
     let mut calls = Vec::new();
     group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Bytes(RECOVERED_BYTES as u64));
@@ -264,7 +266,8 @@ pub(super) fn recovery<S: Storage>(
     median(&calls)
 }
 
-/// A durable write that trims [`TRIMMED_SLOTS`] entries over all groups. `None` if that was not asked for.
+/// Measures a durable write that trims [`TRIMMED_SLOTS`] entries across all groups. Returns `None` if the
+/// benchmark was filtered out.
 pub(super) fn trimming<S: Storage>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,

@@ -1,8 +1,7 @@
-//! Storages side by side: how many writes each makes durable in a second, how long it takes to recover a log, and to trim
-//! one.
+//! Compares storage backends by durable write throughput, recovery time and trim time.
 //!
-//! A storage of your own joins the built-in ones in three lines, the whole of a `benches/storage.rs` (with `harness = false`
-//! in `Cargo.toml`):
+//! To compare your own storage with the built-in backends, put these three lines in `benches/storage.rs` and
+//! set `harness = false` in `Cargo.toml`:
 //!
 //! ```no_run
 //! # struct MyStorage;
@@ -30,15 +29,15 @@ pub use self::{
     writer::{GROUPS, PAYLOAD_BYTES, Writer},
 };
 
-/// How many entries share a durable write.
+/// The batch sizes to measure, in entries per durable write.
 pub const BATCHES: [u64; 3] = [1, 10, 100];
-/// How many entries the log has that is recovered.
+/// The number of entries in the log used to measure recovery.
 pub const RECOVERED_SLOTS: u64 = 100_000;
-/// How large it is, in bytes of payloads.
+/// The total payload size of the log used to measure recovery, in bytes.
 pub const RECOVERED_BYTES: usize = RECOVERED_SLOTS as usize * PAYLOAD_BYTES;
-/// How many entries are trimmed at once.
+/// The number of entries removed by one measured trim.
 pub const TRIMMED_SLOTS: u64 = 10_000;
-/// How many samples criterion takes of each measurement.
+/// The number of samples that criterion takes per measurement.
 const SAMPLES: usize = 10;
 
 fn short(criterion: &mut Criterion, name: String) -> BenchmarkGroup<'_, WallTime> {
@@ -48,8 +47,8 @@ fn short(criterion: &mut Criterion, name: String) -> BenchmarkGroup<'_, WallTime
     group
 }
 
-/// Measures one storage with each of [`BATCHES`]; `open` opens the store in a directory. The result counts entries per
-/// second; one iteration is one durable write.
+/// Measures one backend with each batch size in [`BATCHES`]. `open` opens the store in a directory.
+/// Throughput is in entries per second, and one iteration is one durable write.
 #[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
 pub fn durable_commits<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: durable writes, {name}"));
@@ -59,8 +58,7 @@ pub fn durable_commits<S: Storage>(criterion: &mut Criterion, name: &str, mut op
     group.finish();
 }
 
-/// Measures how long a store of [`RECOVERED_BYTES`] takes until it is recovered, from when it is opened. It has not been
-/// closed before.
+/// Measures the time to open and recover a store of [`RECOVERED_BYTES`] that was not closed.
 #[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
 pub fn recovery<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: recovery, {name}"));
@@ -68,7 +66,7 @@ pub fn recovery<S: Storage>(criterion: &mut Criterion, name: &str, mut open: imp
     group.finish();
 }
 
-/// Measures how long a durable write takes that trims [`TRIMMED_SLOTS`] entries over all groups.
+/// Measures the duration of a durable write that trims [`TRIMMED_SLOTS`] entries across all groups.
 #[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
 pub fn trimming<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: trimming, {name}"));

@@ -1,11 +1,11 @@
-//! A table for the terminal: one column for each storage, one row for each thing that was measured.
+//! A table for the terminal, with one column per backend and one row per measurement.
 
 use std::{fmt, time::Duration};
 
 const LABEL_WIDTH: usize = 28;
 const LEAST_WIDTH: usize = 11;
 
-/// What was measured of some storages. Columns and rows without any figure are not shown.
+/// The results of a comparison. Columns and rows without any result are omitted.
 #[derive(Debug)]
 pub(super) struct Table {
     title: String,
@@ -17,7 +17,7 @@ pub(super) struct Table {
 struct Row {
     section: &'static str,
     label: String,
-    /// One for each column, empty where nothing was measured.
+    /// One cell per column, empty where nothing was measured.
     cells: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ impl Table {
     pub(super) fn put(&mut self, section: &'static str, label: &str, column: usize, cell: String) {
         let is_wanted = |row: &Row| row.section == section && row.label == label;
         let place = self.rows.iter().position(is_wanted).unwrap_or_else(|| {
-            // Behind the others of its section.
+            // Insert after the last row of the same section.
             let last = self.rows.iter().rposition(|row| row.section == section);
             let place = last.map_or(self.rows.len(), |last| last + 1);
             let cells = vec![String::new(); self.columns.len()];
@@ -76,7 +76,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// A whole number with commas: `12,345`.
+/// Formats an integer with thousands separators: `12,345`.
 pub(super) fn number(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -89,7 +89,7 @@ pub(super) fn number(value: f64) -> String {
     text
 }
 
-/// Three digits and a unit: `1.25 ms`.
+/// Formats a duration with three significant digits and a unit: `1.25 ms`.
 pub(super) fn duration(value: Duration) -> String {
     let seconds = value.as_secs_f64();
     let (value, unit) = match seconds {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_takes_no_room() {
+    fn rows_and_columns_without_results_are_omitted() {
         let mut table = Table::new("letters".into(), ["a", "b", "c"].map(String::from).into_iter());
         assert_eq!(table.to_string(), "");
         table.put("speed", "alone", 0, "1".into());

@@ -1,4 +1,4 @@
-//! Writes a store like a busy node does.
+//! Generates the storage workload of a busy node.
 
 use std::{
     fmt,
@@ -11,23 +11,23 @@ use paxos::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-/// How many groups share the store.
+/// The number of groups that share the store.
 pub const GROUPS: u64 = 16;
-/// How large an entry's payload is, in bytes.
+/// The size of an entry's payload, in bytes.
 pub const PAYLOAD_BYTES: usize = 256;
-/// So many entries in a row differ: more than any engine compresses together.
+/// The number of distinct payloads, which is more than any engine compresses together.
 const PAYLOADS: usize = 4_099;
 
-/// A store that is written like a busy node writes it: entries over all groups in turn, now and then a new watermark
-/// and a trim.
+/// Writes to a store as a busy node does: it appends entries to the groups in round-robin order, and
+/// periodically advances the commit index and trims the log.
 pub struct Writer {
     storage: Box<dyn Storage>,
-    /// What the entries hold, one behind the other.
+    /// All payloads, concatenated.
     payloads: Bytes,
     runtime: Runtime,
     /// Entries written so far.
     written: u64,
-    /// How many entries each group keeps when it is trimmed now and then; `None`: it is not.
+    /// The number of entries that each group keeps at its periodic trims, or `None` to never trim.
     kept_slots: Option<u64>,
 }
 
@@ -38,18 +38,18 @@ impl fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// Recovers an empty store, which will be written inside a tokio runtime of one thread. Each group keeps so many
-    /// entries when it is trimmed now and then; `None`: it is not.
+    /// Recovers an empty store, which will be written from a current-thread tokio runtime. Each group keeps
+    /// `kept_slots` entries at its periodic trims; `None` disables them.
     ///
     /// # Panics
     ///
-    /// If the store fails, here and below: there is nothing to measure then.
+    /// If the store fails. The same applies to the other methods.
     pub fn new(mut storage: Box<dyn Storage>, kept_slots: Option<u64>) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
         runtime.block_on(storage.recover()).expect("an empty store recovers");
         Self {
             storage,
-            // Like compressed data: no engine shall profit from its being regular.
+            // Pseudorandom bytes resemble compressed data, so no engine benefits from compression.
             payloads: std::iter::repeat_with(rand_byte()).take(PAYLOADS * PAYLOAD_BYTES).collect(),
             runtime,
             written: 0,
@@ -57,7 +57,7 @@ impl Writer {
         }
     }
 
-    /// Writes this many durable batches of this many entries, and says how long the writes took.
+    /// Writes `batches` durable batches of `entries` entries each, and returns the time spent writing.
     pub fn commit(&mut self, batches: u64, entries: u64) -> Duration {
         let batch = |_| {
             let ops = (0..entries).flat_map(|_| self.next_ops()).collect();
@@ -66,14 +66,14 @@ impl Writer {
         (0..batches).map(batch).sum()
     }
 
-    /// Trims all that has been written, and says how long that took.
+    /// Trims everything written so far, and returns the elapsed time.
     pub fn trim(&mut self) -> Duration {
         let upto = Slot(self.written / GROUPS);
         let trim = |group| WriteOp::Trim { group: GroupId(group as u32), upto };
         self.write((0..GROUPS).map(trim).collect())
     }
 
-    /// Lets the store go without closing it, as a crash does.
+    /// Drops the store without closing it, as a crash would.
     pub(super) fn into_runtime(self) -> Runtime {
         self.runtime
     }
