@@ -1,4 +1,4 @@
-//! The keys and values, by hash slot.
+//! The keys and values of one database, organized by hash slot.
 
 mod record;
 mod search;
@@ -26,16 +26,16 @@ use super::{
 };
 use crate::shards::{HASH_SLOTS, hash_slot};
 
-/// How many hash slots share a page.
+/// Number of hash slots per page.
 const PAGE_SLOTS: usize = 128;
 
-/// Neighbouring hash slots.
+/// A group of consecutive hash slots.
 type Page = [HashSlot; PAGE_SLOTS];
 
-/// All records. Ordered by hash slot, then by the keys' hashes, so that walking it gives the same order on every
+/// All records, ordered by hash slot and then by key hash, so that iteration order is the same on every
 /// replica.
 ///
-/// Cloning freezes it, in microseconds: pages, and the hash slots in them, are shared until one side writes to them.
+/// Cloning takes a snapshot in microseconds, because pages and their hash slots are copy-on-write.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     pages: Vec<Arc<Page>>,
@@ -43,42 +43,43 @@ pub struct Keyspace {
     bytes: u64,
     digest: u64,
     with_deadline: u64,
-    /// The sum of all deadlines.
+    /// The sum of all expiry times, for computing the average TTL.
     deadlines: u128,
     pub(super) due: Due,
-    /// The group's clock, in milliseconds since 1970. It goes on with the commands that say what time it is; a key whose
-    /// deadline it has reached is not there any more, whoever asks.
+    /// The group's replicated clock, in Unix milliseconds. It is advanced by commands that carry a timestamp.
+    /// Once it reaches a key's expiry time, the key is invisible to every reader.
     pub clock: u64,
-    /// The revision of the last command applied: the number of commands ever applied, the same on every replica.
+    /// The revision of the last applied command. It counts all commands ever applied and is the same on every
+    /// replica.
     pub revision: u64,
-    /// What the last write has found under its key.
+    /// The state of the key before the most recent write.
     pub(super) found: Found,
-    /// What has been written over, while somebody may want it back.
+    /// The undo log. `Some` while writes may have to be rolled back.
     replaced: Option<Vec<Replaced>>,
-    /// Where a record is put together; empty between two writes.
+    /// A reusable buffer for assembling records. Empty between writes.
     scratch: Vec<u8>,
 }
 
-/// What was there before a write.
+/// The state of a key before a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Found {
-    /// Nothing.
+    /// The key did not exist.
     Nothing,
-    /// A key whose time was over, and which was to be removed.
+    /// The key had expired but had not been removed yet.
     Expired,
-    /// The key, or nobody needs to know.
+    /// The key existed, or its previous state is irrelevant.
     #[default]
     Something,
 }
 
-/// With fewer keys than this they lie in the processor's cache, as a rule: to fetch them would cost more than it gains.
+/// A smaller keyspace usually fits in the CPU cache, so prefetching would cost more than it saves.
 const MIN_FETCHED_KEYS: u64 = 4_096;
-/// So many keys are fetched together, just before they are used: more would push each other out of the cache.
+/// The number of keys prefetched together, just before use. More would evict each other from the cache.
 pub(super) const KEYS_FETCHED_AT_ONCE: usize = 64;
 
-/// To give back the memory of more keys than this takes a while: another thread does it.
+/// A keyspace with more keys than this is slow to free, so it is dropped on a background thread.
 const MAX_KEYS_DROPPED_AT_ONCE: u64 = 10_000;
-/// So many bytes are kept for putting records together.
+/// Maximum capacity that the scratch buffer retains between writes.
 const MAX_IDLE_SCRATCH_BYTES: usize = 64 << 10;
 
 impl Default for Keyspace {
@@ -103,7 +104,7 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// How many keys there are.
+    /// The number of keys.
     pub fn len(&self) -> u64 {
         self.keys
     }
@@ -113,33 +114,33 @@ impl Keyspace {
         self.keys == 0
     }
 
-    /// The bytes of all keys and values.
+    /// The total size of all keys and values in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The sum of all records' digests: it does not depend on the order in which they were written.
+    /// The sum of the digests of all records, which is independent of write order.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// How many keys have a deadline.
+    /// The number of keys with a TTL.
     pub fn with_deadline(&self) -> u64 {
         self.with_deadline
     }
 
-    /// How long the keys with a deadline will stay on average after this time, in milliseconds.
+    /// The average remaining TTL at time `now` of the keys that have one, in milliseconds.
     pub fn average_ttl(&self, now: u64) -> u64 {
         let average = self.deadlines.checked_div(self.with_deadline.into()).unwrap_or_default();
         u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(now)
     }
 
-    /// The record of a key.
+    /// The record of a key, unless it is missing or expired.
     pub fn get(&self, key: &[u8]) -> Option<&Record> {
         self.stored(key).filter(|record| !record.is_gone(self.clock))
     }
 
-    /// The record of a key, though its time may be over.
+    /// The record of a key, even if it has expired.
     pub(super) fn stored(&self, key: &[u8]) -> Option<&Record> {
         let name = Name::of(key);
         self.slot(hash_slot(key)).get(&name)
@@ -155,13 +156,14 @@ impl Keyspace {
         self.slot(slot).is_empty()
     }
 
-    /// The records of one hash slot that stand at this place or behind it, in order.
+    /// Iterates over the records of a hash slot in order, starting at the scan position `place`.
     pub(super) fn walk(&self, slot: u16, place: u64) -> impl Iterator<Item = &Record> {
         self.slot(slot).walk(place << (64 - PLACE_BITS))
     }
 
-    /// Brings what the first [`KEYS_FETCHED_AT_ONCE`] keys are stored in near the processor, in the time that it takes for few.
-    /// One after the other, each search would wait for memory several times. Changes nothing that can be seen.
+    /// Prefetches the first [`KEYS_FETCHED_AT_ONCE`] keys into the CPU cache. Sequential lookups would each
+    /// stall on several cache misses; interleaved, the whole batch takes about as long as a few. Has no
+    /// observable effect.
     pub(super) fn fetch<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
         if self.keys < MIN_FETCHED_KEYS {
             return;
@@ -172,40 +174,40 @@ impl Keyspace {
             .map(|(search, key)| *search = (Search::of(self.slot(hash_slot(key))), Name::of(key).hash))
             .count();
         let (searches, _) = searches.split_at_mut(count);
-        // All go down one level, then the next. No look depends on the one before, so the processor waits for many together.
+        // Advance all searches one level at a time. The loads are independent, so their cache misses overlap.
         while searches.iter().any(|(search, _)| !matches!(search, Search::Over)) {
             black_box(searches.iter().fold(0, |sum, (search, _)| sum ^ search.touch()));
             searches.iter_mut().for_each(|(search, hash)| *search = search.next(*hash));
         }
     }
 
-    /// Stores a value under a key at the current revision, for ever.
+    /// Stores a string at the current revision, without a TTL.
     pub fn set(&mut self, key: &[u8], value: &[u8]) {
         self.set_until(key, value, None);
     }
 
-    /// Stores a value under a key at the current revision, until a deadline.
+    /// Stores a string at the current revision, with an optional expiry time.
     pub fn set_until(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) {
         self.put(key, [value], self.revision, deadline);
     }
 
-    /// Changes the value of a key at the current revision, and leaves it its deadline.
+    /// Replaces the value of a key at the current revision, keeping its TTL.
     pub fn update(&mut self, key: &[u8], value: &[u8]) {
         let deadline = self.get(key).and_then(Record::deadline);
         self.set_until(key, value, deadline);
     }
 
-    /// Stores a value with the revision that it already has.
+    /// Stores a string with an explicit revision.
     pub fn insert(&mut self, key: &[u8], value: &[u8], revision: u64) {
         self.insert_until(key, value, revision, None);
     }
 
-    /// Stores a value with the revision and the deadline that it already has.
+    /// Stores a string with an explicit revision and expiry time.
     pub fn insert_until(&mut self, key: &[u8], value: &[u8], revision: u64, deadline: Option<u64>) {
         self.put(key, [value], revision, deadline);
     }
 
-    /// Appends to the value of a key, an empty one if it is missing; returns the new value's length in bytes.
+    /// Appends to a string, treating a missing key as empty. Returns the new length in bytes.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> usize {
         let before = self.get(key).cloned();
         let value = before.as_ref().map_or(&[][..], Record::value);
@@ -214,8 +216,8 @@ impl Keyspace {
         value.len() + suffix.len()
     }
 
-    /// Writes over the value of a key from an offset on, behind zeros if it ends before; returns the new value's length in
-    /// bytes.
+    /// Overwrites part of a string at `offset`, padding with zero bytes if the string is shorter. Returns the
+    /// new length in bytes.
     pub fn overwrite(&mut self, key: &[u8], offset: usize, part: &[u8]) -> usize {
         let before = self.get(key).cloned();
         let value = before.as_ref().map_or(&[][..], Record::value);
@@ -241,7 +243,7 @@ impl Keyspace {
         self.count(key, sums, before);
     }
 
-    /// Updates the sums and the order of deadlines for a record that has taken the place of another one, or of none.
+    /// Updates the totals and the expiry index after a write. `before` describes the replaced record, if any.
     fn count(&mut self, key: &[u8], sums: Sums, before: Option<Sums>) {
         self.keys += u64::from(before.is_none());
         self.found = match &before {
@@ -257,7 +259,7 @@ impl Keyspace {
         self.due.change(key, before.due, sums.due);
     }
 
-    /// Stores a record as it was, or as it is under another key.
+    /// Stores a complete record, such as one restored from the undo log or built from another key's value.
     fn put_record(&mut self, key: &[u8], record: Record) {
         self.note(key);
         let sums = record.sums();
@@ -279,7 +281,7 @@ impl Keyspace {
         self.put_record(key, record);
     }
 
-    /// Stores the value of a record under a key at the current revision.
+    /// Copies the value of `record` to `key` at the current revision.
     pub(super) fn put_value_of(&mut self, record: &Record, key: &[u8], deadline: Option<u64>) {
         match record.kind() {
             Kind::String => self.set_until(key, record.value(), deadline),
@@ -287,8 +289,8 @@ impl Keyspace {
         }
     }
 
-    /// Changes a collection of this kind, an empty one if the key is missing, at the current revision. A collection that ends up
-    /// empty is removed. If `work` refuses, it must have changed nothing.
+    /// Modifies a collection at the current revision, starting from an empty one if the key is missing. A
+    /// collection that becomes empty is removed. If `work` fails, it must not have changed anything.
     pub(super) fn change<T>(
         &mut self,
         key: &[u8],
@@ -318,21 +320,21 @@ impl Keyspace {
         done
     }
 
-    /// Removes a key; returns what was there.
+    /// Removes a key and returns its record.
     pub fn remove(&mut self, key: &[u8]) -> Option<Record> {
-        // Nothing is copied for a key that is not there.
+        // Check first, so that a missing key triggers no copy-on-write.
         self.get(key)?;
         self.take(key)
     }
 
-    /// Removes a key, though its time may be over.
+    /// Removes a key, even if it has expired.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.pull(key)?;
         self.due.change(key, next_deadline(&record), None);
         Some(record)
     }
 
-    /// Removes a key, but not its next deadline.
+    /// Removes a key without updating the expiry index.
     pub(super) fn pull(&mut self, key: &[u8]) -> Option<Record> {
         self.note(key);
         self.found = Found::Something;
@@ -347,12 +349,12 @@ impl Keyspace {
         Some(record)
     }
 
-    /// Takes over what time it is, and which revision, from another database.
+    /// Copies the clock and the revision from another database.
     pub(super) fn go_on_from(&mut self, other: &Self) {
         (self.clock, self.revision) = (other.clock, other.revision);
     }
 
-    /// Removes everything. The revision stays.
+    /// Removes all keys, keeping the revision and the clock.
     pub fn clear(&mut self) {
         let mut empty = Self { revision: self.revision, clock: self.clock, ..Self::default() };
         empty.replaced = self.replaced.take();
@@ -363,22 +365,22 @@ impl Keyspace {
         old.let_go();
     }
 
-    /// Drops a state that nobody needs, which takes a thread of its own if it is large.
+    /// Drops the keyspace, on a background thread if it is large.
     fn let_go(self) {
         if self.keys > MAX_KEYS_DROPPED_AT_ONCE {
-            // Without a thread the closure, and with it what it holds, is dropped here.
+            // If spawning fails, the closure and the keyspace are dropped on this thread.
             let _ = std::thread::Builder::new().name("flushed".into()).spawn(move || drop(self));
         }
     }
 
-    /// All records, by hash slot, then by the keys' hashes.
+    /// Iterates over all records, ordered by hash slot and then by key hash.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
         let slots = self.pages.iter().flat_map(|page| page.iter());
         slots.flat_map(HashSlot::iter)
     }
 }
 
-/// The hash slot of a key, to be written to: no copy that was frozen shares it any more.
+/// Mutable access to the hash slot of `key`. Copies its page first if a snapshot shares it.
 fn slot_mut<'a>(pages: &'a mut [Arc<Page>], key: &[u8]) -> &'a mut HashSlot {
     let slot = usize::from(hash_slot(key));
     &mut Arc::make_mut(&mut pages[slot / PAGE_SLOTS])[slot % PAGE_SLOTS]
@@ -393,7 +395,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_frozen_copy_does_not_see_later_writes() {
+    fn a_snapshot_does_not_see_later_writes() {
         let mut space = Keyspace::default();
         space.set(b"a", b"1");
         let frozen = space.clone();
@@ -405,9 +407,9 @@ mod tests {
         assert!(frozen.get(b"b").is_none());
     }
 
-    /// What shares a hash tag shares a hash slot: a hundred thousand keys, or as many as a client likes.
+    /// Keys with the same hash tag share a hash slot, so a client can make one slot arbitrarily large.
     #[test]
-    fn the_first_write_to_what_was_frozen_copies_little_of_the_largest_hash_slot() {
+    fn the_first_write_after_a_snapshot_copies_little_of_a_large_hash_slot() {
         let mut space = Keyspace::default();
         for key in 0..100_000 {
             space.set(format!("{{tag}}{key}").as_bytes(), b"value");
@@ -426,9 +428,9 @@ mod tests {
         assert_eq!((space.len(), frozen.len()), (99_999, 100_000));
     }
 
-    /// Beside what it holds, and the 8 bytes of a count.
+    /// Measures the overhead beyond a record's contents and its 8-byte reference count.
     #[test]
-    fn a_record_among_many_takes_little_more_than_its_place() {
+    fn large_hash_slots_add_little_overhead_per_record() {
         const KEYS: u64 = 10_000;
         let mut space = Keyspace::default();
         let taken = allocation_counter::measure(|| {
@@ -444,9 +446,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// Counts, bytes and digest, kept up as writes come, equal what a fresh count over all records gives.
+        /// The incrementally maintained count, size and digest equal those computed from all records.
         #[test]
-        fn what_is_counted_on_the_way_is_what_is_there(
+        fn running_totals_match_a_full_recount(
             steps in prop::collection::vec((0_u8..4, "[a-e]", "[a-z]{0,3}"), 0..60)
         ) {
             let mut space = Keyspace::default();

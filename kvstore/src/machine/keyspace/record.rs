@@ -1,4 +1,4 @@
-//! One key and what is stored under it.
+//! A key with its value and metadata.
 
 use std::{cmp::Ordering, fmt};
 
@@ -10,40 +10,41 @@ use super::super::{
     values::{self, Kind, Table, Tables, Value},
 };
 
-/// How many bits of a key's hash say where it stands in a walk. With the hash slot that makes 53 bits: what clients
-/// that know floating-point numbers only can hold.
+/// The number of key hash bits in a scan position. With the hash slot, a cursor has 53 bits, so clients that
+/// use doubles for all numbers can represent it exactly.
 pub(in crate::machine) const PLACE_BITS: u32 = 39;
 
-/// Of longer records the processor fetches the rest by itself.
+/// The hardware prefetcher loads the rest of a longer record.
 const LINES_FETCHED_OF_A_RECORD: usize = 8;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Revision, digest, the value's kind and the key's length lie before the key, and the value behind it. If the key has a
-/// deadline, that lies between its length and itself.
+/// Record layout: revision, digest, a word with the value's kind and the key's length, the expiry time if
+/// there is one, the key, and the value.
 const REVISION: usize = 0;
 const DIGEST: usize = 8;
 const KEY_BYTES: usize = 16;
 const HEADER_BYTES: usize = 20;
 const DEADLINE_BYTES: usize = 8;
-/// Of the key's length; a key is far smaller.
+/// Flags are stored in the high bits of the key length, which no key is long enough to need.
 const HAS_DEADLINE: u32 = 1 << 31;
 const KIND_AT: u32 = 28;
 const LENGTH_BITS: u32 = (1 << KIND_AT) - 1;
 
-/// A key and what is stored under it. A string or a small collection is one allocation with its key, which a frozen copy
-/// shares: a write to a key that exists touches little memory, and most of its time goes into waiting for that.
+/// A key and its value. A string or small collection is stored with its key in a single allocation, which
+/// snapshots share. This keeps the memory touched by an overwrite small, which matters because cache misses
+/// dominate its cost.
 #[derive(Clone)]
 pub struct Record {
-    /// Records are in the order of the keys' hashes, so that a search looks at one record's bytes only: the right one's.
+    /// Records are ordered by key hash, so a lookup reads the bytes of only the matching record.
     pub(super) hash: u64,
     stored: Stored,
 }
 
 #[derive(Clone)]
 enum Stored {
-    /// With the value.
+    /// The header, key and value in one allocation.
     Whole(Arc<[u8]>),
-    /// The value is too large to be copied by each write.
+    /// A collection that is too large to copy on every write.
     Large(Arc<Large>),
 }
 
@@ -51,27 +52,28 @@ const _: () = assert!(size_of::<Record>() == 24, "a hash slot holds many records
 
 #[derive(Clone)]
 struct Large {
-    /// What lies in front of the value, and the key.
+    /// The header and the key.
     head: Box<[u8]>,
     tables: Vec<Table>,
 }
 
-/// To give back the memory of more rows than this takes a while: another thread does it. Shared rows do not count, since
-/// every script and transaction that writes to a collection drops the version before it.
+/// A collection with more rows than this is slow to free, so it is dropped on a background thread. Shared
+/// rows are not counted, because every script or transaction that writes to a collection drops its previous
+/// version.
 const MAX_ROWS_DROPPED_AT_ONCE: usize = 50_000;
 
 impl Drop for Large {
     fn drop(&mut self) {
         if self.tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_AT_ONCE)) {
             let tables = std::mem::take(&mut self.tables);
-            // Without a thread the closure, and with it what it holds, is dropped here.
+            // If spawning fails, the closure and the tables are dropped on this thread.
             let _ = std::thread::Builder::new().name("removed".into()).spawn(move || drop(tables));
         }
     }
 }
 
 impl Record {
-    /// Puts a record together in `scratch`, which is empty before and after.
+    /// Builds a string record using `scratch`, which is empty before and after the call.
     pub(super) fn new<const PARTS: usize>(
         scratch: &mut Vec<u8>,
         name: &Name<'_>,
@@ -90,7 +92,7 @@ impl Record {
         record
     }
 
-    /// Stores a collection.
+    /// Builds a collection record.
     pub(super) fn of_tables(
         scratch: &mut Vec<u8>,
         name: &Name<'_>,
@@ -111,7 +113,7 @@ impl Record {
         Self { hash: name.hash, stored }
     }
 
-    /// A copy of the tables of a collection. Those of a large one share their nodes with it.
+    /// A copy of a collection's tables. For a large collection, the copy shares its nodes with the original.
     pub(super) fn to_tables(&self) -> Tables {
         match &self.stored {
             Stored::Whole(_) => Tables::unpack(self.kind(), self.key_and_rest().1),
@@ -119,7 +121,7 @@ impl Record {
         }
     }
 
-    /// Lets `work` write to the tables of a collection; if it does, the record gets this revision.
+    /// Passes a collection's tables to `work`. If it modifies them, the record's revision becomes `revision`.
     pub(super) fn change<T>(
         &mut self,
         scratch: &mut Vec<u8>,
@@ -129,7 +131,7 @@ impl Record {
         let (hash, kind, deadline) = (self.hash, self.kind(), self.deadline());
         let mut tables = match &mut self.stored {
             Stored::Whole(_) => self.to_tables(),
-            // No copy may be left here, or each write would copy the nodes on its way.
+            // Move the tables out: a second reference would make every write copy its path through the tree.
             Stored::Large(large) => Tables::of(std::mem::take(&mut Arc::make_mut(large).tables)),
         };
         let done = work(&mut tables);
@@ -149,7 +151,8 @@ impl Record {
         done
     }
 
-    /// Stores another value in the same memory, if it takes as much as the present one and no frozen copy has that too.
+    /// Overwrites a string in place, if the record's size is unchanged and no snapshot shares it. Returns
+    /// whether it did.
     pub(super) fn overwrite(&mut self, value: &[u8], revision: u64, deadline: Option<u64>) -> bool {
         let is_alike = self.kind() == Kind::String
             && value.len() == self.value().len()
@@ -169,7 +172,7 @@ impl Record {
         true
     }
 
-    /// What lies in front of the value, and the value if it is there.
+    /// The header and the key, followed by the value if it is stored inline.
     fn bytes(&self) -> &[u8] {
         match &self.stored {
             Stored::Whole(bytes) => bytes,
@@ -182,7 +185,7 @@ impl Record {
         bytes.map_or(0, u64::from_le_bytes)
     }
 
-    /// The key's length, the value's kind, and whether there is a deadline.
+    /// The header word that holds the key length, the value's kind and the `HAS_DEADLINE` flag.
     fn facts(&self) -> u32 {
         let bytes = self.bytes().get(KEY_BYTES..HEADER_BYTES);
         bytes.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes)
@@ -195,17 +198,17 @@ impl Record {
         rest.split_at_checked((facts & LENGTH_BITS) as usize).unwrap_or_default()
     }
 
-    /// What kind of value it has.
+    /// The data type of the value.
     pub fn kind(&self) -> Kind {
         Kind::of((self.facts() >> KIND_AT & 7) as u8).unwrap_or_default()
     }
 
-    /// Until when it is there, in milliseconds since 1970 by the group's clock; for ever without one.
+    /// The expiry time in Unix milliseconds on the group's clock, or `None` if the key has no TTL.
     pub fn deadline(&self) -> Option<u64> {
         (self.facts() & HAS_DEADLINE != 0).then(|| self.number(HEADER_BYTES))
     }
 
-    /// Whether its time is over.
+    /// Whether the key has expired at time `clock`.
     pub fn is_gone(&self, clock: u64) -> bool {
         self.deadline().is_some_and(|deadline| deadline <= clock)
     }
@@ -215,12 +218,12 @@ impl Record {
         self.key_and_rest().0
     }
 
-    /// The value, if it is a string; else nothing.
+    /// The value of a string. Empty for a collection.
     pub fn value(&self) -> &[u8] {
         if self.kind() == Kind::String { self.key_and_rest().1 } else { &[] }
     }
 
-    /// The value, if it is a collection.
+    /// The tables of a collection. Empty for a string.
     pub(in crate::machine) fn tables(&self) -> Value<'_> {
         match &self.stored {
             Stored::Whole(_) if self.kind() == Kind::String => Value::default(),
@@ -229,7 +232,7 @@ impl Record {
         }
     }
 
-    /// How many bytes it has if its value lies in one piece with its key; else 0.
+    /// The size of the record in bytes if its value is stored inline, and otherwise 0.
     pub(in crate::machine) fn inline_bytes(&self) -> usize {
         match &self.stored {
             Stored::Whole(bytes) => bytes.len(),
@@ -237,7 +240,7 @@ impl Record {
         }
     }
 
-    /// How many bytes the value has.
+    /// The size of the value in bytes.
     pub(crate) fn value_bytes(&self) -> usize {
         match &self.stored {
             Stored::Whole(_) if self.kind() == Kind::String => self.value().len(),
@@ -246,26 +249,26 @@ impl Record {
         }
     }
 
-    /// How much memory it takes, its place in a hash slot included.
+    /// The memory used by the record, including its entry in the hash slot.
     pub fn memory_bytes(&self) -> usize {
-        /// The count of an [`Arc`].
+        /// The reference count of an [`Arc`].
         const COUNT_BYTES: usize = 8;
         size_of::<Self>() + COUNT_BYTES + HEADER_BYTES + self.key().len() + self.value_bytes()
     }
 
-    /// The revision of the command that wrote it last.
+    /// The revision of the last command that wrote the key.
     pub fn revision(&self) -> u64 {
         self.number(REVISION)
     }
 
-    /// Something of each of the first cache lines: all of them are needed, since what takes a record's place takes its
-    /// memory too, as a rule.
+    /// Reads one byte from each of the first cache lines to prefetch them. All are needed, because an
+    /// overwrite usually reuses the record's memory.
     pub(super) fn first_bytes(&self) -> u8 {
         let lines = self.bytes().iter().step_by(CACHE_LINE_BYTES);
         lines.take(LINES_FETCHED_OF_A_RECORD).fold(0, |sum, byte| sum ^ byte)
     }
 
-    /// This record's part of the sums over all records.
+    /// This record's contribution to the keyspace totals.
     pub(super) fn sums(&self) -> Sums {
         let deadline = self.deadline();
         Sums {
@@ -277,39 +280,39 @@ impl Record {
         }
     }
 
-    /// Where it stands in a walk over its hash slot; few records, if any, stand at the same place.
+    /// The record's scan position within its hash slot. Collisions are possible but rare.
     pub(in crate::machine) const fn place(&self) -> u64 {
         self.hash >> (64 - PLACE_BITS)
     }
 }
 
-/// Writes what lies in front of a value, and the key.
+/// Writes the header and the key.
 fn begin(scratch: &mut Vec<u8>, name: &Name<'_>, kind: Kind, deadline: Option<u64>) {
     scratch.extend_from_slice(&[0; HEADER_BYTES]);
     if let Some(deadline) = deadline {
         scratch.extend_from_slice(&deadline.to_le_bytes());
     }
     scratch.extend_from_slice(name.key);
-    // A command is far smaller than 256 MiB.
+    // The key length fits in 28 bits, because commands are far smaller than 256 MiB.
     let facts = name.key.len() as u32
         | u32::from(kind.number()) << KIND_AT
         | if deadline.is_some() { HAS_DEADLINE } else { 0 };
     scratch[KEY_BYTES..HEADER_BYTES].copy_from_slice(&facts.to_le_bytes());
 }
 
-/// Writes the revision, and the digest, of a record whose value is a string and stands at its end.
+/// Writes the revision and digest of a string record whose value starts at `value_at`.
 fn seal(bytes: &mut [u8], value_at: usize, key_hash: u64, revision: u64, deadline: Option<u64>) {
     let digest = record_digest(named(key_hash, deadline), &bytes[value_at..], revision);
     set_head(bytes, revision, digest);
 }
 
-/// The digest of a record whose value is a collection.
+/// The digest of a collection record.
 fn tables_digest(named: u64, kind: Kind, tables: &Tables, revision: u64) -> u64 {
     let (_, content) = tables.sums();
     record_digest(named ^ mix(kind.number().into()), &content.to_le_bytes(), revision)
 }
 
-/// The part of a digest that comes from the key and its deadline.
+/// The contribution of the key and its expiry time to a digest.
 fn named(key_hash: u64, deadline: Option<u64>) -> u64 {
     deadline.map_or(key_hash, |deadline| key_hash ^ mix(!deadline))
 }
@@ -319,17 +322,17 @@ fn set_head(bytes: &mut [u8], revision: u64, digest: u64) {
     bytes[DIGEST..KEY_BYTES].copy_from_slice(&digest.to_le_bytes());
 }
 
-/// What a record adds to the sums over all records.
+/// A record's contribution to the keyspace totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sums {
     pub(super) digest: u64,
-    /// Of key and value.
+    /// The combined size of the key and the value.
     pub(super) bytes: u64,
-    /// 1 if it has a deadline.
+    /// 1 if the key has a TTL, and otherwise 0.
     pub(super) with_deadline: u64,
-    /// 0 if it has none.
+    /// The expiry time, or 0 if the key has no TTL.
     pub(super) deadline: u64,
-    /// When it is gone, or the first of its fields.
+    /// The earliest expiry time of the key or any of its hash fields.
     pub(super) due: Option<u64>,
 }
 
@@ -343,7 +346,7 @@ impl fmt::Debug for Record {
     }
 }
 
-/// What records are ordered by.
+/// The sort key of a record: its key hash, then its key.
 pub(super) trait Named {
     fn hash(&self) -> u64;
     fn key(&self) -> &[u8];
@@ -359,7 +362,7 @@ impl Named for Record {
     }
 }
 
-/// A key that is looked for.
+/// A lookup key and its hash.
 #[derive(Clone, Copy)]
 pub(super) struct Name<'a> {
     pub(super) hash: u64,

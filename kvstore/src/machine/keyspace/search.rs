@@ -1,4 +1,5 @@
-//! A search in steps, each of which waits for memory once: many can be [taken together](super::Keyspace::fetch).
+//! A lookup split into steps of one memory stall each, so that many lookups can be
+//! [interleaved](super::Keyspace::fetch).
 
 use super::{
     record::Record,
@@ -6,7 +7,7 @@ use super::{
     tree::{Branch, Tree},
 };
 
-/// What a search for a hash looks at next.
+/// The next object that a lookup must read.
 #[derive(Clone, Copy)]
 pub(super) enum Search<'a> {
     Few(&'a [Option<Record>]),
@@ -17,7 +18,7 @@ pub(super) enum Search<'a> {
     Over,
 }
 
-/// Reads something of each cache line, which holds at least two of these.
+/// Touches every cache line of `all`. A line holds at least two elements.
 fn lines<T>(all: &[T], read: impl Fn(&T) -> u64) -> u64 {
     all.iter().step_by(2).fold(0, |sum, one| sum ^ read(one))
 }
@@ -30,10 +31,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Reads the memory that the next step needs; the number means nothing.
+    /// Loads the memory that the next step needs. The return value is meaningless.
     pub(super) fn touch(self) -> u64 {
         match self {
-            // The last places are empty, as a rule.
+            // The last entries are usually empty.
             Self::Few(few) => {
                 lines(few.get(..few.len() * 2 / 3).unwrap_or_default(), |record| record.is_some().into())
             }
@@ -45,7 +46,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// One level further down. Among keys with the same hash it may take the wrong way, which only costs time.
+    /// Descends one level. With colliding hashes it may take the wrong branch, which only wastes the
+    /// prefetch.
     pub(super) fn next(self, hash: u64) -> Self {
         let next = match self {
             Self::Few(few) => few.iter().flatten().find(|record| record.hash == hash).map(Self::Record),

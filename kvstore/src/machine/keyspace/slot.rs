@@ -9,13 +9,14 @@ use super::{
     tree::Tree,
 };
 
-/// So many records lie side by side.
+/// Up to this many records are stored in a flat array.
 const FEW: usize = 12;
 
-/// The records of one hash slot, in order. For few a search needs one memory access less than in a tree.
+/// The records of one hash slot, in sorted order. The flat form saves one memory access per lookup compared
+/// with a tree.
 #[derive(Clone, Debug)]
 pub(super) enum HashSlot {
-    /// Without gaps from the front.
+    /// The occupied entries form a prefix of the array.
     Few(Arc<[Option<Record>; FEW]>),
     Many(Tree),
 }
@@ -28,7 +29,7 @@ impl Default for HashSlot {
     }
 }
 
-/// Where it is among few, or would be.
+/// The index of `name` in the array, or its insertion point.
 fn find(few: &[Option<Record>; FEW], name: &impl Named) -> Result<usize, usize> {
     for (at, record) in few.iter().enumerate() {
         let Some(record) = record else {
@@ -65,7 +66,7 @@ impl HashSlot {
         }
     }
 
-    /// Stores a value; tells what the record adds to the sums over all, and what the one before it did.
+    /// Stores a string. Returns the sums of the new record and of the one it replaced, if any.
     pub(super) fn put<const PARTS: usize>(
         &mut self,
         scratch: &mut Vec<u8>,
@@ -77,7 +78,8 @@ impl HashSlot {
         let present = self.get_mut(name);
         let before = present.as_ref().map(|record| record.sums());
         if let Some(present) = present {
-            // As a rule a value's length stays. With the record's memory its key stays too.
+            // The value's length is usually unchanged, so try to reuse the allocation, which already holds
+            // the key.
             let is_overwritten = match value[..] {
                 [value] => present.overwrite(value, revision, deadline),
                 _ => false,
@@ -93,7 +95,7 @@ impl HashSlot {
         (sums, None)
     }
 
-    /// Stores a record; returns the one that was there.
+    /// Stores a record and returns the one it replaced.
     pub(super) fn replace(&mut self, record: Record) -> Option<Record> {
         if let Self::Few(few) = self {
             let place = find(few, &record);
@@ -137,7 +139,7 @@ impl HashSlot {
         self.walk(0)
     }
 
-    /// From this hash on.
+    /// Iterates over the records whose hash is at least `hash`.
     pub(super) fn walk(&self, hash: u64) -> impl Iterator<Item = &Record> {
         let (few, many) = match self {
             Self::Few(few) => (Some(few), None),
@@ -156,7 +158,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn very_many_records_of_a_hash_slot_are_in_order_while_they_come_and_go() {
+    fn a_large_hash_slot_stays_sorted_through_inserts_and_removals() {
         let mut slot = HashSlot::default();
         let hash = |key: u64| key_hash(&key.to_le_bytes());
         let named = |key: u64| record(hash(key), &key.to_string(), key);
@@ -183,9 +185,9 @@ mod tests {
         assert_eq!(slot.iter().count(), 1);
     }
 
-    /// Many keys of one hash lie in several leaves, and whole leaves and branches go.
+    /// Keys with the same hash span several leaves, and entire leaves and branches are removed.
     #[test]
-    fn keys_of_one_hash_are_found_whatever_goes_beside_them() {
+    fn colliding_keys_are_found_after_their_neighbours_are_removed() {
         for (first, last) in [(0, 3), (7, 29), (20, 40), (1, 39)] {
             let (mut slot, mut model) = (HashSlot::default(), BTreeMap::new());
             for index in 0..12_000_u64 {
@@ -223,9 +225,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// However many keys there are, and however many of them have one hash.
+        /// Holds for any number of keys and any number of hash collisions.
         #[test]
-        fn a_hash_slot_is_a_map_in_order(
+        fn a_hash_slot_behaves_like_an_ordered_map(
             steps in prop::collection::vec((0..4_u8, 0..6_u64, "[a-c]{0,2}"), 0..150),
             from in 0..7_u64,
         ) {

@@ -1,7 +1,7 @@
-//! Many records in order: a B-tree.
+//! A copy-on-write B-tree of records.
 //!
-//! A clone shares all nodes until one side writes to them; then that side copies the few on the way to the record. To copy a
-//! node touches all that it holds, each somewhere else in memory: so nodes are small.
+//! Clones share all nodes, and a write copies only those on the path to its record. Nodes are small because
+//! copying one touches each of its children, which are scattered in memory.
 
 use std::{cmp::Ordering, slice};
 
@@ -9,35 +9,35 @@ use triomphe::Arc;
 
 use super::record::{Name, Named, Record, compare};
 
-/// So many records, or branches, a node has at most.
+/// Maximum number of records or branches in a node.
 const MAX_NODE: usize = 32;
-/// A node that has no more looks for a neighbour that can take it in.
+/// A node with at most this many entries tries to merge with a sibling.
 const SMALL_NODE: usize = MAX_NODE / 4;
-/// A leaf that grows gets room for so many records more.
+/// A full leaf grows its capacity by this many records.
 const GROWTH: usize = 2;
 
-/// Records in order of their hashes, then of their keys.
+/// Records ordered by hash, then by key.
 #[derive(Clone, Debug)]
 pub(super) enum Tree {
     Leaf(Arc<Vec<Record>>),
-    /// All branches are as high as each other, and none is empty.
+    /// All branches have the same height, and none is empty.
     Branches(Arc<Vec<Branch>>),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Branch {
-    /// None of its records has a lower hash; of those in front of it, none has a higher one.
+    /// A separator: hashes in this branch are `>= from`, and hashes in earlier branches are `<= from`.
     pub(super) from: u64,
     pub(super) tree: Tree,
 }
 
 impl Tree {
-    /// Of a few records that are in order.
+    /// Creates a single leaf from sorted records.
     pub(super) fn of(records: Vec<Record>) -> Self {
         Self::Leaf(Arc::new(records))
     }
 
-    /// The records, if they are in one leaf.
+    /// The records, if the tree is a single leaf.
     pub(super) fn leaf(&self) -> Option<&[Record]> {
         match self {
             Self::Leaf(records) => Some(records),
@@ -52,7 +52,7 @@ impl Tree {
         }
     }
 
-    /// How many records or branches its topmost node has.
+    /// The number of records or branches in the root.
     pub(super) fn width(&self) -> usize {
         match self {
             Self::Leaf(records) => records.len(),
@@ -70,7 +70,7 @@ impl Tree {
         }
     }
 
-    /// A record, to be written to.
+    /// Mutable access to a record. Copies any shared nodes on the path to it.
     pub(super) fn get_mut(&mut self, name: &Name<'_>) -> Option<&mut Record> {
         match self {
             Self::Leaf(records) => {
@@ -84,7 +84,7 @@ impl Tree {
         }
     }
 
-    /// Stores a record; returns the one that was there.
+    /// Stores a record and returns the one it replaced.
     pub(super) fn replace(&mut self, record: Record) -> Option<Record> {
         let before = self.put(record);
         if let Some(second) = self.divide() {
@@ -94,7 +94,7 @@ impl Tree {
         before
     }
 
-    /// As [`replace`](Self::replace); the topmost node may be too large then.
+    /// Like [`replace`](Self::replace), but may leave the root overfull.
     fn put(&mut self, record: Record) -> Option<Record> {
         match self {
             Self::Leaf(records) => {
@@ -123,7 +123,7 @@ impl Tree {
         }
     }
 
-    /// Parts with its second half if the topmost node is too large.
+    /// If the root is overfull, splits off and returns its second half.
     fn divide(&mut self) -> Option<Branch> {
         if self.width() <= MAX_NODE {
             return None;
@@ -143,7 +143,7 @@ impl Tree {
         })
     }
 
-    /// Removes a record. Nothing is copied if it is not there.
+    /// Removes a record. No nodes are copied if it is absent.
     pub(super) fn take(&mut self, name: &Name<'_>) -> Option<Record> {
         self.get(name)?;
         let taken = self.remove(name);
@@ -185,7 +185,7 @@ impl Tree {
         }
     }
 
-    /// Takes in what comes behind, as high as itself.
+    /// Absorbs the right sibling `next`, which must have the same height.
     fn append(&mut self, next: Self) {
         match (self, next) {
             (Self::Leaf(records), Self::Leaf(more)) => {
@@ -198,7 +198,7 @@ impl Tree {
         }
     }
 
-    /// The records from this hash on.
+    /// Iterates over the records whose hash is at least `hash`.
     pub(super) fn walk(&self, hash: u64) -> Walk<'_> {
         let (mut tree, mut behind) = (self, Vec::new());
         let name = Name { hash, key: &[] };
@@ -223,23 +223,23 @@ impl Tree {
     }
 }
 
-/// Where it is in a leaf, or would be.
+/// The index of `name` in a leaf, or its insertion point.
 fn find(records: &[Record], name: &impl Named) -> Result<usize, usize> {
     records.binary_search_by(|record| compare(record, name))
 }
 
-/// In which branch it is, or would be.
+/// The index of the branch that contains, or would contain, `name`.
 fn place(branches: &[Branch], name: &impl Named) -> usize {
     let is_passed = |branch: &Branch| match branch.from.cmp(&name.hash()) {
         Ordering::Less => true,
-        // Several records may have one hash, and lie in several branches.
+        // Records with the same hash may span several branches.
         Ordering::Equal => branch.tree.first().is_some_and(|first| compare(first, name).is_le()),
         Ordering::Greater => false,
     };
     branches.partition_point(is_passed).saturating_sub(1)
 }
 
-/// Has a small branch and a neighbour become one, if that is not too large.
+/// Merges an underfull branch with a sibling, if the result fits in one node.
 fn join(branches: &mut Vec<Branch>, small: usize) {
     if branches[small].tree.width() > SMALL_NODE {
         return;
@@ -253,10 +253,10 @@ fn join(branches: &mut Vec<Branch>, small: usize) {
     }
 }
 
-/// Records in order.
+/// An in-order iterator over records.
 pub(super) struct Walk<'a> {
     records: slice::Iter<'a, Record>,
-    /// What comes behind them, the nearest last.
+    /// The unvisited branches at each level, deepest last.
     behind: Vec<slice::Iter<'a, Branch>>,
 }
 

@@ -1,22 +1,22 @@
-//! Taking writes back.
+//! The undo log, which allows writes to be rolled back.
 
 use super::{Keyspace, Record};
 
-/// What a write has replaced.
+/// An undo log entry.
 #[derive(Clone, Debug)]
 pub(super) enum Replaced {
-    /// The record of this key, or none.
+    /// The previous record of a key, or `None` if the key did not exist.
     Record(Box<[u8]>, Option<Record>),
-    /// Everything.
+    /// The whole keyspace before it was cleared.
     All(Box<Keyspace>),
-    /// Nothing: a span begins here within another one.
+    /// Marks the start of a nested scope.
     Nothing,
 }
 
-/// So many of the last keys of a span are recognized when they are written again.
+/// Repeated writes to a key are deduplicated against this many of the scope's latest entries.
 const RECENT_KEYS: usize = 16;
 
-/// So many writes had been noted when a span began; `None` if it was the first to need that.
+/// A savepoint: the length of the undo log when a scope began, or `None` for the outermost scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) struct Mark(Option<usize>);
 
@@ -26,7 +26,7 @@ impl Mark {
 }
 
 impl Keyspace {
-    /// Notes what each write replaces from now on.
+    /// Begins a scope whose writes can be rolled back.
     pub(in crate::machine) fn begin(&mut self) -> Mark {
         let mark = Mark(self.replaced.as_ref().map(Vec::len));
         match &mut self.replaced {
@@ -36,13 +36,13 @@ impl Keyspace {
         mark
     }
 
-    /// Whether what writes replace is noted.
+    /// Whether the undo log is active.
     pub(in crate::machine) fn is_noted(&self) -> bool {
         self.replaced.is_some()
     }
 
-    /// Notes what the next write to this key replaces, if somebody may want it back. Once a span is enough, and each time makes
-    /// the write copy a part of the value.
+    /// Saves the current record of `key` if the undo log is active. Once per scope is enough, and every saved
+    /// version forces the next write to copy part of the value.
     pub(super) fn note(&mut self, key: &[u8]) {
         let Some(replaced) = &self.replaced else { return };
         let mut recent = replaced.iter().rev().take(RECENT_KEYS).map_while(|replaced| match replaced {
@@ -55,7 +55,7 @@ impl Keyspace {
         }
     }
 
-    /// What was written since then stays.
+    /// Commits the writes made after `since`.
     pub(in crate::machine) fn keep(&mut self, since: Mark) {
         if since == Mark::OUTERMOST {
             for replaced in self.replaced.take().into_iter().flatten() {
@@ -66,7 +66,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes back what was written since then.
+    /// Rolls back the writes made after `since`.
     pub(in crate::machine) fn undo(&mut self, since: Mark) {
         let mut replaced = self.replaced.take().unwrap_or_default();
         while replaced.len() > since.0.unwrap_or_default()

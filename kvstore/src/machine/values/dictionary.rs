@@ -1,28 +1,29 @@
-//! Members of sets and fields of hashes: the rows of a collection's first table, found by name.
+//! Set members and hash fields: the rows of a collection's first table, looked up by name.
 //!
-//! Few small ones lie in the order in which they came, and are found by a walk over them. Others lie in the order of their
-//! names' hashes, each with its hash in front of its name: where a scan stands among them means the same whatever is written
-//! meanwhile. Which form it is follows from the content alone, so that a replica that was restored goes on like the others.
+//! A small dictionary keeps insertion order and is searched linearly. A large one prefixes each name with its
+//! hash and is sorted by it, so a scan cursor stays valid across writes. The encoding depends only on the
+//! content, so a replica restored from a snapshot behaves like the others.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{super::digest::key_hash, Kind, Row, Rows, Table, Tables, Value};
 
-/// No more members than this are few,
+/// Maximum number of members in the small encoding.
 const FEW: usize = 128;
-/// if they have no more bytes than this, with their values.
+/// Maximum total size of the members and their values in the small encoding.
 const FEW_BYTES: usize = 16 << 10;
 
-/// Of the hash in front of a name.
+/// The size of the hash prefix in the large encoding.
 const HASH_BYTES: usize = 8;
 
-/// So many bits of a hash say where a scan stands: what clients that know floating-point numbers only can hold.
+/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53
+/// exactly.
 const PLACE_BITS: u32 = 53;
 
-/// The table with the members.
+/// Index of the table that holds the members.
 const MEMBERS: usize = 0;
 
-/// The members, to be read. The key of a row is the name.
+/// A read-only view of the members. The key of each returned row is the member's name.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct Members<'a> {
     rows: Rows<'a>,
@@ -32,7 +33,7 @@ pub(in crate::machine) struct Members<'a> {
 impl<'a> Members<'a> {
     pub(in crate::machine) fn of(value: Value<'a>) -> Self {
         let rows = value.table(MEMBERS);
-        // Many have more bytes than few may have, without their hashes too.
+        // Hash prefixes cannot affect this test: a large dictionary exceeds a limit even without them.
         Self { rows, are_few: rows.len() <= FEW && rows.bytes() <= FEW_BYTES }
     }
 
@@ -40,17 +41,17 @@ impl<'a> Members<'a> {
         self.rows.len()
     }
 
-    /// How many bytes they take, with their values.
+    /// The total size of the members and their values.
     pub(in crate::machine) fn bytes(self) -> usize {
         self.rows.bytes()
     }
 
-    /// What a member's row is found by.
+    /// The row key for a member.
     fn key(self, name: &[u8]) -> Cow<'_, [u8]> {
         if self.are_few { name.into() } else { hashed(key_hash(name), name).into() }
     }
 
-    /// Where the row with this key is, or belongs.
+    /// The position of the row with `key`, or its insertion point.
     fn find(self, key: &[u8]) -> Result<usize, usize> {
         if self.are_few {
             self.rows.iter().position(|row| row.key == key).ok_or(self.len())
@@ -59,7 +60,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// The value of a member, if it is there.
+    /// The value of a member, if it exists.
     pub(in crate::machine) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
         if self.are_few {
             self.rows.iter().find(|row| row.key == name).map(|row| row.value)
@@ -86,7 +87,8 @@ impl<'a> Members<'a> {
         self.rows.iter().map(move |row| without_hash(row, hash_bytes))
     }
 
-    /// The members from a place on, each with its own; few are all at place 0, wherever a scan stands.
+    /// Iterates from the cursor `from`, yielding each member with its scan position. A small dictionary
+    /// ignores the cursor and reports every member at position 0.
     pub(in crate::machine) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Row<'a>)> {
         let (hash_bytes, unused_bits) = (self.hash_bytes(), u64::BITS - PLACE_BITS);
         let first = (from << unused_bits).to_be_bytes();
@@ -98,7 +100,7 @@ impl<'a> Members<'a> {
         })
     }
 
-    /// Whether they should lie in the order in which they came.
+    /// Whether the content calls for the small encoding.
     fn should_be_few(self) -> bool {
         self.len() <= FEW && are_few_bytes(self.iter())
     }
@@ -117,7 +119,7 @@ fn without_hash(row: Row<'_>, hash_bytes: usize) -> Row<'_> {
     Row { key: row.key.get(hash_bytes..).unwrap_or_default(), value: row.value }
 }
 
-/// A table of these members, which all differ.
+/// Builds a table from distinct members.
 fn table(members: &[Row<'_>]) -> Table {
     if members.len() <= FEW && are_few_bytes(members.iter().copied()) {
         return Table::of_rows(members.iter().copied());
@@ -129,7 +131,7 @@ fn table(members: &[Row<'_>]) -> Table {
 }
 
 impl Tables {
-    /// A collection of these members, which all differ.
+    /// Builds a collection from distinct members.
     pub(in crate::machine) fn of_members(kind: Kind, members: &[Row<'_>]) -> Self {
         let mut tables = Self::new(kind);
         tables[MEMBERS] = table(members);
@@ -140,7 +142,7 @@ impl Tables {
         Members::of(self.value())
     }
 
-    /// Gives a member a value; whether there was no such member.
+    /// Sets the value of a member. Returns whether the member is new.
     pub(in crate::machine) fn set_member(&mut self, name: &[u8], value: &[u8]) -> bool {
         let members = self.members();
         let (key, were_few) = (members.key(name), members.are_few);
@@ -159,7 +161,7 @@ impl Tables {
         is_new
     }
 
-    /// Removes a member; whether there was one. Without one nothing is written.
+    /// Removes a member and returns whether it existed. If it did not, the tables are not marked as changed.
     pub(in crate::machine) fn remove_member(&mut self, name: &[u8]) -> bool {
         let members = self.members();
         let (found, were_few) = (members.find(&members.key(name)), members.are_few);
@@ -170,9 +172,9 @@ impl Tables {
         found.is_ok()
     }
 
-    /// Removes the members at some positions.
+    /// Removes the members at the given positions.
     pub(in crate::machine) fn remove_members(&mut self, positions: &BTreeSet<usize>) {
-        /// To remove a row takes as long as to write so many at once.
+        /// Removing one row takes as long as writing this many in a bulk rebuild.
         const ROWS_WRITTEN_MEANWHILE: usize = 16;
         let members = self.members();
         let were_few = members.are_few;
@@ -186,7 +188,7 @@ impl Tables {
         self[MEMBERS] = rest;
     }
 
-    /// Changes the form if the content demands it.
+    /// Switches encoding if the content requires it.
     fn settle(&mut self, were_few: bool) {
         let members = Members { rows: self.value().table(MEMBERS), are_few: were_few };
         if members.should_be_few() != were_few {
@@ -206,7 +208,7 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    /// One has an empty name.
+    /// Includes one member with an empty name.
     fn member(number: u16) -> Vec<u8> {
         if number == 20 { Vec::new() } else { number.to_string().into_bytes() }
     }
@@ -215,7 +217,7 @@ mod tests {
         members.iter().map(|row| (row.key.to_vec(), row.value.to_vec())).collect()
     }
 
-    /// All members, as a scan with pages of some size finds them while they stay as they are.
+    /// The members returned by a full scan with the given page size and no concurrent writes.
     fn scanned(members: Members<'_>, page: usize) -> Vec<Vec<u8>> {
         let (mut found, mut from) = (Vec::new(), 0);
         loop {
@@ -233,7 +235,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever was written, members are a map; frozen copies stay; the form does not depend on how it came to be.
+        /// After any sequence of writes, the members match a model map, snapshots are unchanged, and the
+        /// encoding is independent of history.
         #[test]
         fn members_are_a_map(
             steps in prop::collection::vec((0..8_u8, 0..200_u16, 0..300_usize, 1..60_u16), 0..60)

@@ -1,8 +1,8 @@
-//! Fields of hashes: members that may have a deadline of their own.
+//! Hash fields: dictionary members that can have their own TTL.
 //!
-//! A field's value has its deadline in front, 0 if there is none. The second table of a hash holds all deadlines in order, each
-//! with its field behind it. A field whose deadline the group's clock has reached is not there for anybody, though the next tick
-//! has yet to remove it.
+//! Each stored value is prefixed with its expiry time, or 0 for none. The hash's second table is an expiry
+//! index, keyed by expiry time and field name. Once the group's clock reaches a field's expiry time, the
+//! field is invisible, even before the next tick removes it.
 
 use super::{
     super::codec::{put_number, take_number},
@@ -10,7 +10,7 @@ use super::{
     dictionary::Members,
 };
 
-/// The table with the deadlines.
+/// Index of the table that holds the expiry index.
 const DEADLINES: usize = 1;
 
 /// A field of a hash.
@@ -18,7 +18,8 @@ const DEADLINES: usize = 1;
 pub(in crate::machine) struct Field<'a> {
     pub(in crate::machine) name: &'a [u8],
     pub(in crate::machine) value: &'a [u8],
-    /// Until when it is there, in milliseconds since 1970 by the group's clock; for as long as the hash without one.
+    /// The expiry time in Unix milliseconds on the group's clock. With `None`, the field lives as long as the
+    /// hash.
     pub(in crate::machine) deadline: Option<u64>,
 }
 
@@ -34,7 +35,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The fields of a hash that are there at some time.
+/// A view of the fields of a hash that are unexpired at a given time.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Fields<'a> {
     members: Members<'a>,
@@ -47,7 +48,7 @@ impl<'a> Fields<'a> {
         Self { members: Members::of(hash), deadlines: hash.table(DEADLINES), clock }
     }
 
-    /// How many are still stored, and not there any more.
+    /// The number of fields that have expired but are still stored.
     pub(in crate::machine) fn gone(self) -> usize {
         if self.deadlines.is_empty() {
             return 0;
@@ -69,7 +70,7 @@ impl<'a> Fields<'a> {
         self.members.iter().map(Field::of).filter(move |field| field.is_there(self.clock))
     }
 
-    /// The fields at some positions; all are looked at while some are [`gone`](Self::gone).
+    /// The fields at the given positions. Scans all fields if any are [`gone`](Self::gone).
     pub(in crate::machine) fn at(self, positions: &[usize]) -> Vec<Field<'a>> {
         if self.gone() == 0 {
             return positions.iter().filter_map(|at| self.members.at(*at).map(Field::of)).collect();
@@ -78,14 +79,14 @@ impl<'a> Fields<'a> {
         positions.iter().filter_map(|at| there.get(*at).copied()).collect()
     }
 
-    /// The fields from a place on, as [`Members::walk`] has it.
+    /// Like [`Members::walk`], but skips expired fields.
     pub(in crate::machine) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Field<'a>)> {
         let all = self.members.walk(from).map(|(place, row)| (place, Field::of(row)));
         all.filter(move |(_, field)| field.is_there(self.clock))
     }
 }
 
-/// When the next field of a hash is gone.
+/// The earliest expiry time of any field in the hash.
 pub(in crate::machine) fn next_deadline(hash: Value<'_>) -> Option<u64> {
     hash.table(DEADLINES).at(0).and_then(|row| row.key.first_chunk()).map(|first| u64::from_be_bytes(*first))
 }
@@ -99,7 +100,7 @@ impl Tables {
         Fields::of(self.value(), clock)
     }
 
-    /// Stores a field; whether there was none with its name.
+    /// Stores a field. Returns whether it is new, counting an expired field as absent.
     pub(in crate::machine) fn set_field(&mut self, field: Field<'_>, clock: u64) -> bool {
         let Field { name, value, deadline } = field;
         let before = self.stored_field(name);
@@ -118,14 +119,14 @@ impl Tables {
         !was_there
     }
 
-    /// Gives a field another deadline, or none.
+    /// Sets or clears the expiry time of a field.
     pub(in crate::machine) fn set_field_deadline(&mut self, name: &[u8], deadline: Option<u64>, clock: u64) {
         if let Some(value) = self.stored_field(name).map(|field| field.value.to_vec()) {
             self.set_field(Field { name, value: &value, deadline }, clock);
         }
     }
 
-    /// Removes a field; whether it was there.
+    /// Removes a field. Returns whether it existed and had not expired.
     pub(in crate::machine) fn remove_field(&mut self, name: &[u8], clock: u64) -> bool {
         let Some(Field { deadline, .. }) = self.stored_field(name) else {
             return false;
@@ -137,7 +138,7 @@ impl Tables {
         deadline.is_none_or(|deadline| deadline > clock)
     }
 
-    /// Removes fields that are gone, the earliest first, so many at most; returns how many there were.
+    /// Removes up to `most` expired fields, earliest first. Returns the number removed.
     pub(in crate::machine) fn remove_gone_fields(&mut self, clock: u64, most: usize) -> usize {
         let mut removed = 0;
         while removed < most
@@ -152,7 +153,7 @@ impl Tables {
         removed
     }
 
-    /// A field, though it may be gone.
+    /// Looks up a field, even if it has expired.
     fn stored_field<'a>(&'a self, name: &'a [u8]) -> Option<Field<'a>> {
         self.members().get(name).map(|value| Field::of(Row { key: name, value }))
     }
@@ -168,9 +169,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// While time goes on, fields are there until their deadlines, whether or not somebody has removed them.
+        /// As the clock advances, fields disappear at their expiry times, whether or not they have been
+        /// removed.
         #[test]
-        fn fields_are_there_until_their_deadlines(
+        fn fields_are_visible_until_they_expire(
             steps in prop::collection::vec((0..8_u8, 0..200_u16, prop::option::of(1..60_u64)), 0..900)
         ) {
             let mut tables = Tables::new(Kind::Hash);

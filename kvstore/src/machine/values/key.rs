@@ -1,25 +1,25 @@
-//! The keys by which branches know their children.
+//! The separator keys in branch nodes.
 
 use std::{ops::Deref, sync::Arc};
 
 use super::run::compare;
 
-/// So many bytes lie in place.
+/// Keys up to this length are stored inline.
 const SHORT_BYTES: usize = 30;
 
-/// Some bytes. A few lie in place: branches are searched and copied all the time, and that would touch other memory for each
-/// of their keys.
+/// A byte string that is stored inline if short. Branches are searched and copied constantly, and following a
+/// pointer for each key would touch much more memory.
 #[derive(Clone, Debug)]
 pub(super) enum Key {
     Short(u8, [u8; SHORT_BYTES]),
-    /// Its beginning lies in place too: as a rule that decides a comparison.
+    /// The first 8 bytes are also stored inline, which usually decides a comparison.
     Long([u8; 8], Arc<[u8]>),
 }
 
 const _: () = assert!(size_of::<Key>() == 32, "a branch has many");
 
 impl Key {
-    /// Whether it is this key, or comes before it.
+    /// Whether `self <= other`.
     #[inline]
     pub(super) fn is_at_most(&self, other: &[u8]) -> bool {
         match (self, other.first_chunk()) {

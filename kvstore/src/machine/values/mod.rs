@@ -1,15 +1,15 @@
-//! What is stored under a key: a string, or a collection, which is made of tables.
+//! Value representation. A value is either a string or a collection, which consists of tables.
 //!
-//! | kind | tables |
+//! | Kind | Tables |
 //! |---|---|
-//! | list | the elements |
-//! | set, hash | the members or fields; of hashes, the deadlines of fields |
-//! | sorted set | by score; by member, if there are many |
-//! | stream | the entries; groups, consumers and what they have not acknowledged |
+//! | list | elements |
+//! | set, hash | members or fields; for a hash, also the expiry times of fields |
+//! | sorted set | members by score; for a large set, also scores by member |
+//! | stream | entries, groups, consumers and pending entries |
 //!
-//! What a table's rows mean is the business of the file that has the kind's operations. Records, snapshots, digests, backups
-//! and writes that are taken back know nothing but tables. What follows from them alone is content, and the same on every
-//! replica; how rows are dealt out to nodes is not, and must never show in a reply.
+//! Only the module that implements a data type interprets its rows. Records, snapshots, digests, backups and
+//! rollback treat tables as opaque. Anything derived from the rows alone is the same on every replica. The
+//! distribution of rows over tree nodes is not, and must never affect a reply.
 
 mod access;
 pub(in crate::machine) mod dictionary;
@@ -33,26 +33,26 @@ use super::{
     digest::mix,
 };
 
-/// What kind of value a key has.
+/// The data type of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// Bytes.
+    /// A byte string.
     #[default]
     String,
-    /// Elements in the order in which they were put there.
+    /// A sequence of elements in insertion order.
     List,
-    /// Members.
+    /// A set of unique members.
     Set,
-    /// Members in order of their scores.
+    /// A sorted set: members ordered by score.
     Zset,
-    /// Fields with values.
+    /// A map from fields to values.
     Hash,
-    /// Entries in order of their ids.
+    /// A log of entries ordered by ID.
     Stream,
 }
 
 impl Kind {
-    /// All kinds, by the number that stands for them in records, snapshots and backups.
+    /// All kinds, indexed by the number that represents them in records, snapshots and backups.
     const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::Zset, Self::Hash, Self::Stream];
 
     pub(crate) const fn number(self) -> u8 {
@@ -63,7 +63,7 @@ impl Kind {
         Self::ALL.get(usize::from(number)).copied()
     }
 
-    /// As `TYPE` tells it.
+    /// The name reported by `TYPE`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -75,7 +75,7 @@ impl Kind {
         }
     }
 
-    /// How many tables it is made of.
+    /// The number of tables in a value of this kind.
     pub(in crate::machine) const fn tables(self) -> usize {
         match self {
             Self::String => 0,
@@ -85,17 +85,17 @@ impl Kind {
         }
     }
 
-    /// Whether a value without rows in its first table stays; all others are gone with their last row.
+    /// Whether the key survives when its first table is empty. Other kinds are deleted with their last row.
     const fn may_be_empty(self) -> bool {
         matches!(self, Self::Stream)
     }
 }
 
-/// The tables of a collection, to be written to.
+/// The mutable tables of a collection.
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct Tables {
     tables: Vec<Table>,
-    /// Whether somebody wanted to write since they were read.
+    /// Whether any table has been borrowed mutably.
     is_changed: bool,
 }
 
@@ -115,7 +115,7 @@ impl IndexMut<usize> for Tables {
 }
 
 impl Tables {
-    /// Of a new collection.
+    /// Creates the tables of an empty collection.
     pub(in crate::machine) fn new(kind: Kind) -> Self {
         Self { tables: vec![Table::default(); kind.tables()], is_changed: false }
     }
@@ -124,7 +124,7 @@ impl Tables {
         Self { tables, is_changed: false }
     }
 
-    /// The tables of a value that was packed.
+    /// Decodes a packed value.
     pub(super) fn unpack(kind: Kind, packed: &[u8]) -> Self {
         let tables = Packed(packed).map(|(_, run)| Table::of(run));
         Self::of(tables.take(kind.tables()).collect())
@@ -134,7 +134,7 @@ impl Tables {
         self.is_changed
     }
 
-    /// To be read.
+    /// A read-only view.
     pub(in crate::machine) fn value(&self) -> Value<'_> {
         Value(Content::Tables(&self.tables))
     }
@@ -151,12 +151,12 @@ impl Tables {
         sums(&self.tables)
     }
 
-    /// Whether each is a single leaf, so that they can be packed.
+    /// Whether every table is a single leaf, so that the collection can be packed.
     pub(super) fn are_small(&self) -> bool {
         self.tables.iter().all(|table| table.run().is_some())
     }
 
-    /// Writes small tables one after the other, each after the numbers of its rows and bytes.
+    /// Encodes small tables consecutively, each prefixed with its row count and byte length.
     pub(super) fn pack(&self, to: &mut Vec<u8>) {
         for table in &self.tables {
             let run = table.run().unwrap_or_default();
@@ -167,7 +167,7 @@ impl Tables {
     }
 }
 
-/// The bytes of tables, and the digest of their content.
+/// The total size of `tables` and the digest of their content.
 pub(super) fn sums(tables: &[Table]) -> (usize, u64) {
     tables.iter().fold((0, 0), |(bytes, digest), table| {
         let sums = table.sums();
@@ -175,12 +175,12 @@ pub(super) fn sums(tables: &[Table]) -> (usize, u64) {
     })
 }
 
-/// The bytes of packed tables, counted as [`sums`] does.
+/// The total size of packed tables, counted as in [`sums`].
 pub(super) fn packed_bytes(packed: &[u8]) -> usize {
     Packed(packed).map(|(_, run)| run.len()).sum()
 }
 
-/// Small tables: how many rows each has, and the rows.
+/// Iterates over packed tables, yielding the row count and the encoded rows of each.
 struct Packed<'a>(&'a [u8]);
 
 impl<'a> Iterator for Packed<'a> {
@@ -195,7 +195,7 @@ impl<'a> Iterator for Packed<'a> {
     }
 }
 
-/// The tables of a collection, to be read.
+/// A read-only view of the tables of a collection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct Value<'a>(Content<'a>);
 
@@ -220,7 +220,7 @@ impl<'a> Value<'a> {
         Self(Content::Tables(tables))
     }
 
-    /// The rows of one of its tables; none if it is not there.
+    /// The rows of table `number`. Empty if there is no such table.
     pub(in crate::machine) fn table(self, number: usize) -> Rows<'a> {
         match self.0 {
             Content::Packed(bytes) => {

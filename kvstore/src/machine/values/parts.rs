@@ -1,4 +1,4 @@
-//! Collections as parts, which commands put together.
+//! Splits collections into parts from which commands can rebuild them.
 
 use std::iter;
 
@@ -13,7 +13,7 @@ use super::{
 use crate::rdb::part::{Field, Part, Parts};
 
 impl Record {
-    /// The parts of a collection, together with what is in it though its time is over.
+    /// The parts of a collection, including hash fields that have expired but are still stored.
     pub(crate) fn parts(&self) -> Parts<'_> {
         let value = self.tables();
         match self.kind() {

@@ -1,55 +1,57 @@
-//! Sorted sets: members in the order of their scores, equal ones in that of their names.
+//! Sorted sets: members ordered by score, with ties broken by name.
 //!
-//! The first table has a row for each member, whose key is the score and the name: a position in it is a rank. If there are
-//! many members, the second table has their scores, in the order of their names' hashes; among few a member is found by a walk
-//! over all. Which form it is follows from the content alone, so that a replica that was restored goes on like the others.
+//! The first table has one row per member, keyed by score and name, so a row's position is the member's rank.
+//! In a large set, the second table maps members to scores and is ordered by the hash of the name; a small
+//! set is searched linearly. The encoding depends only on the content, so a replica restored from a snapshot
+//! behaves like the others.
 
 use std::ops::Range;
 
 use super::{super::digest::key_hash, Kind, Row, Rows, Table, Tables, Value};
 
-/// No more members than this are few.
+/// Maximum number of members in the small encoding.
 const FEW: usize = 128;
 
-/// The table in the order of the scores.
+/// Index of the table ordered by score.
 const RANKS: usize = 0;
-/// The table with the scores of many members.
+/// Index of the table that maps members to scores. Empty in the small encoding.
 const SCORES: usize = 1;
 
-/// So many bits of a hash say where a scan stands: what clients that know floating-point numbers only can hold.
+/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53
+/// exactly.
 const PLACE_BITS: u32 = 53;
 
-/// Of a score in front of a name.
+/// The size of the score prefix in a row key.
 const SCORE_BYTES: usize = 8;
 
 /// A member and its score.
 pub(in crate::machine) type Ranked<'a> = (&'a [u8], f64);
 
-/// The bytes of a score, which are in order as the scores are. There is one zero.
+/// Encodes a score so that byte order matches numeric order. Negative zero is normalized to zero.
 fn ordered(score: f64) -> [u8; SCORE_BYTES] {
     let bits = (score + 0.0).to_bits();
     let is_negative = bits >> 63 == 1;
     (if is_negative { !bits } else { bits | 1 << 63 }).to_be_bytes()
 }
 
-/// What [`ordered`] has made these bytes of.
+/// The inverse of [`ordered`].
 fn score_of(ordered: [u8; SCORE_BYTES]) -> f64 {
     let bits = u64::from_be_bytes(ordered);
     let is_negative = bits >> 63 == 0;
     f64::from_bits(if is_negative { !bits } else { bits & !(1 << 63) })
 }
 
-/// The key of a member's row.
+/// A member's key in the `RANKS` table.
 fn ranked_key(member: &[u8], score: f64) -> Vec<u8> {
     [&ordered(score), member].concat()
 }
 
-/// The key under which the score of a member is, if there are many.
+/// A member's key in the `SCORES` table.
 fn hashed_key(member: &[u8]) -> Vec<u8> {
     [&key_hash(member).to_be_bytes(), member].concat()
 }
 
-/// Eight bytes in front of a name.
+/// Splits a row key into its 8-byte prefix and the member name.
 fn split(key: &[u8]) -> ([u8; 8], &[u8]) {
     key.split_first_chunk().map(|(first, name)| (*first, name)).unwrap_or_default()
 }
@@ -59,7 +61,7 @@ fn ranked(key: &[u8]) -> Ranked<'_> {
     (member, score_of(score))
 }
 
-/// The members of a sorted set, to be read.
+/// A read-only view of a sorted set.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct Ranking<'a> {
     ranks: Rows<'a>,
@@ -75,12 +77,12 @@ impl<'a> Ranking<'a> {
         self.ranks.len()
     }
 
-    /// How many bytes the members take, with their scores.
+    /// The total size of the members and their scores.
     pub(in crate::machine) fn bytes(self) -> usize {
         self.ranks.bytes()
     }
 
-    /// The score of a member, if it is there.
+    /// The score of a member, if it exists.
     pub(in crate::machine) fn score(self, member: &[u8]) -> Option<f64> {
         if self.len() <= FEW {
             return self.iter().find(|(name, _)| *name == member).map(|(_, score)| score);
@@ -88,19 +90,20 @@ impl<'a> Ranking<'a> {
         self.scores.get(&hashed_key(member)).map(|score| score_of(split(score).0))
     }
 
-    /// The rank of a member, and its score.
+    /// The rank and score of a member.
     pub(in crate::machine) fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         let score = self.score(member)?;
         Some((self.ranks.find(&ranked_key(member, score)).ok()?, score))
     }
 
-    /// How many members have a lower score, or the same one too.
+    /// The number of members with a score below `score`, or also equal to it if `or_equal` is set.
     pub(in crate::machine) fn below(self, score: f64, or_equal: bool) -> usize {
         let next = u64::from_be_bytes(ordered(score)) + u64::from(or_equal);
         self.ranks.find(&next.to_be_bytes()).unwrap_or_else(|at| at)
     }
 
-    /// How many members come before a name, or are called so, if all have the same score.
+    /// The number of members that sort before `name`, or also equal it if `or_equal` is set. Assumes that all
+    /// members have the same score.
     pub(in crate::machine) fn before(self, name: &[u8], or_equal: bool) -> usize {
         let score = self.at(0).map_or(0.0, |(_, score)| score);
         match self.ranks.find(&ranked_key(name, score)) {
@@ -109,7 +112,7 @@ impl<'a> Ranking<'a> {
         }
     }
 
-    /// The member with a rank.
+    /// The member at `rank`.
     pub(in crate::machine) fn at(self, rank: usize) -> Option<Ranked<'a>> {
         self.ranks.at(rank).map(|row| ranked(row.key))
     }
@@ -118,19 +121,19 @@ impl<'a> Ranking<'a> {
         self.ranks.iter().map(|row| ranked(row.key))
     }
 
-    /// The members with some ranks.
+    /// The members in a range of ranks.
     pub(in crate::machine) fn range(self, ranks: Range<usize>) -> impl Iterator<Item = Ranked<'a>> + Clone {
         self.ranks.range(ranks).map(|row| ranked(row.key))
     }
 
-    /// The members with some ranks, the last one first.
+    /// The members in a range of ranks, in reverse order.
     pub(in crate::machine) fn back(self, ranks: Range<usize>) -> impl Iterator<Item = Ranked<'a>> {
         self.ranks.back_from(ranks.end).take(ranks.len()).map(|row| ranked(row.key))
     }
 
-    /// The members from a place on, each with its own, in an order that has nothing to do with their scores: where a scan
-    /// stands means the same whatever is written meanwhile. Few are all at place 0, wherever a scan stands. [`scanned`] tells
-    /// a row's score.
+    /// Iterates from the cursor `from`, yielding each member with its scan position. The order is independent
+    /// of the scores, so a cursor stays valid across writes. A small set ignores the cursor and reports every
+    /// member at position 0. Decode the rows with [`scanned`].
     pub(in crate::machine) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Row<'a>)> {
         const UNUSED_BITS: u32 = u64::BITS - PLACE_BITS;
         let few = if self.len() <= FEW { self.ranks } else { Rows::default() };
@@ -144,12 +147,12 @@ impl<'a> Ranking<'a> {
     }
 }
 
-/// What a [walk](Ranking::walk) has found.
+/// Decodes a row returned by [`walk`](Ranking::walk).
 pub(in crate::machine) fn scanned(row: Row<'_>) -> Ranked<'_> {
     (row.key, score_of(split(row.value).0))
 }
 
-/// The scores of these members, if they are many.
+/// Builds the `SCORES` table, which is empty for a small set.
 fn scores<'a>(members: impl Iterator<Item = Ranked<'a>>) -> Table {
     let mut rows: Vec<_> = members.map(|(member, score)| (hashed_key(member), ordered(score))).collect();
     if rows.len() <= FEW {
@@ -160,7 +163,7 @@ fn scores<'a>(members: impl Iterator<Item = Ranked<'a>>) -> Table {
 }
 
 impl Tables {
-    /// A sorted set of these members, which all differ.
+    /// Builds a sorted set from distinct members.
     pub(in crate::machine) fn of_ranked<'a>(members: impl Iterator<Item = Ranked<'a>> + Clone) -> Self {
         let mut tables = Self::new(Kind::Zset);
         let mut keys: Vec<_> = members.clone().map(|(member, score)| ranked_key(member, score)).collect();
@@ -174,7 +177,8 @@ impl Tables {
         Ranking::of(self.value())
     }
 
-    /// Gives a member a score, in the place of the one that it has. Nothing is written if it is the same; whether it is not.
+    /// Sets the score of a member whose current score is `present`. Returns whether it changed; if not,
+    /// nothing is written.
     pub(in crate::machine) fn set_score(&mut self, member: &[u8], score: f64, present: Option<f64>) -> bool {
         let key = ranked_key(member, score);
         if let Some(present) = present {
@@ -193,14 +197,15 @@ impl Tables {
         true
     }
 
-    /// Removes the members with some ranks.
+    /// Removes the members in a range of ranks.
     pub(in crate::machine) fn remove_ranks(&mut self, ranks: Range<usize>) {
         let len = self.ranking().len();
         let ranks = ranks.start..ranks.end.min(len);
         if ranks.is_empty() {
             return;
         }
-        // The fewer of those that go and those that stay are written.
+        // Either delete the removed members from `SCORES` or rebuild it from the rest, whichever is less
+        // work.
         if len > FEW && ranks.len() <= len / 2 {
             let gone: Vec<_> =
                 self.ranking().range(ranks.clone()).map(|(member, _)| hashed_key(member)).collect();
@@ -217,7 +222,7 @@ impl Tables {
         }
     }
 
-    /// Writes the scores of all members anew, if they are many, and none if they are few.
+    /// Rebuilds the `SCORES` table for a large set, or clears it for a small one.
     fn settle_scores(&mut self) {
         let is_needed = self.ranking().len() > FEW || !self.ranking().scores.is_empty();
         if is_needed {
@@ -250,7 +255,7 @@ mod tests {
         members
     }
 
-    /// All members, as a scan finds them with pages of nine or a few more.
+    /// The members returned by a full scan with pages of at least nine.
     fn found_by_scan(ranking: Ranking<'_>) -> Model {
         let (mut found, mut from) = (Model::new(), 0);
         loop {
@@ -282,7 +287,7 @@ mod tests {
             prop_assert_eq!((ranking.below(*score, false), ranking.below(*score, true)), (below, or_equal));
         }
         prop_assert_eq!(ranking.score(b"missing"), None);
-        // The content decides on the form.
+        // The encoding depends only on the content.
         prop_assert_eq!(tables.sums(), Tables::of_ranked(members.iter().copied()).sums());
         Ok(())
     }
@@ -290,7 +295,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever was written, a sorted set is a map whose members have ranks; frozen copies stay.
+        /// After any sequence of writes, members and ranks match a model, and snapshots are unchanged.
         #[test]
         fn a_sorted_set_is_a_map_with_ranks(
             steps in prop::collection::vec((0..8_u8, 0..250_u16, 1..80_u16, -3..3_i8), 0..40)

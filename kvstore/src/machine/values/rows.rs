@@ -1,4 +1,4 @@
-//! Looking at the rows of a [`Table`](super::Table), or of a small one that is packed into its record.
+//! Read access to the rows of a [`Table`](super::Table), or of a small table packed into its record.
 
 use std::{iter, ops::Range, slice};
 
@@ -7,14 +7,14 @@ use super::{
     tree::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, place_of, search},
 };
 
-/// Where rows are.
+/// The storage behind a `Rows` view.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Place<'a> {
     Run(&'a [u8]),
     Branch(&'a [Child]),
 }
 
-/// All rows of a table, in order.
+/// A read-only view of the rows of a table, in order.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Rows<'a> {
     rows: usize,
@@ -40,7 +40,6 @@ impl<'a> Rows<'a> {
         Self::new(child.sums.rows, place)
     }
 
-    /// How many there are.
     pub(in crate::machine) const fn len(self) -> usize {
         self.rows
     }
@@ -49,7 +48,7 @@ impl<'a> Rows<'a> {
         self.rows == 0
     }
 
-    /// How many bytes they take in runs.
+    /// The total encoded size of the rows.
     pub(super) fn bytes(self) -> usize {
         match self.place {
             Place::Run(run) => run.len(),
@@ -57,7 +56,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// How many bytes they take, if one leaf can hold them.
+    /// The total encoded size of the rows, if they would fit in a single leaf.
     pub(super) fn leaf_bytes(self) -> Option<usize> {
         (self.rows <= MAX_LEAF_ROWS)
             .then(|| self.bytes())
@@ -69,7 +68,7 @@ impl<'a> Rows<'a> {
         self.from(position).next()
     }
 
-    /// The rows from a position on.
+    /// Iterates over the rows, starting at `position`.
     pub(in crate::machine) fn from(self, position: usize) -> impl Iterator<Item = Row<'a>> + Clone {
         let (mut behind, mut at, mut rows) = (Vec::new(), position, self);
         let run = loop {
@@ -97,17 +96,16 @@ impl<'a> Rows<'a> {
         Forward { run, behind }
     }
 
-    /// All rows.
     pub(in crate::machine) fn iter(self) -> impl Iterator<Item = Row<'a>> + Clone {
         self.from(0)
     }
 
-    /// The rows at some positions.
+    /// Iterates over the rows in a range of positions.
     pub(in crate::machine) fn range(self, range: Range<usize>) -> impl Iterator<Item = Row<'a>> + Clone {
         self.from(range.start).take(range.len())
     }
 
-    /// The rows in front of a position, the last one first.
+    /// Iterates backwards over the rows before `position`.
     pub(in crate::machine) fn back_from(self, position: usize) -> impl Iterator<Item = Row<'a>> {
         let mut waiting = vec![(self, position.min(self.rows))];
         let mut last = Vec::new();
@@ -132,7 +130,7 @@ impl<'a> Rows<'a> {
         })
     }
 
-    /// Where the row with this key is among rows that are in order of their keys, or where it would be.
+    /// In a keyed table, the position of the row with `key`, or its insertion point.
     pub(in crate::machine) fn find(self, key: &[u8]) -> Result<usize, usize> {
         let (mut before, mut rows) = (0, self);
         loop {
@@ -153,7 +151,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// What the row with this key holds, among rows that are in order of their keys.
+    /// In a keyed table, the value of the row with `key`.
     pub(in crate::machine) fn get(self, key: &[u8]) -> Option<&'a [u8]> {
         let mut rows = self;
         loop {
@@ -168,7 +166,7 @@ impl<'a> Rows<'a> {
 #[derive(Clone)]
 struct Forward<'a> {
     run: Run<'a>,
-    /// What comes behind it, the nearest last.
+    /// The unvisited children at each level, deepest last.
     behind: Vec<slice::Iter<'a, Child>>,
 }
 

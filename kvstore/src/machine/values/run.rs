@@ -1,4 +1,4 @@
-//! Rows side by side in one piece of memory: the length of the key, the length of the value, both.
+//! A run is a contiguous sequence of rows, each encoded as key length, value length, key and value.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,8 @@ use bytes::BufMut;
 
 use super::super::codec::{put_number, take_number};
 
-/// The order of keys. They are short, and most begin with a hash, a score or a time: numbers are compared faster than bytes.
+/// Compares keys lexicographically. Keys are short and most start with a hash, score or timestamp, so
+/// comparing the leading words as integers is faster than comparing bytes.
 #[inline]
 pub(super) fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let numbers = one.as_chunks().0.iter().zip(other.as_chunks().0);
@@ -16,17 +17,18 @@ pub(super) fn compare(one: &[u8], other: &[u8]) -> Ordering {
     }
 }
 
-/// One row of a [`Table`](super::Table). A table is ordered by its rows' keys, or by position only: then they are empty.
+/// One row of a [`Table`](super::Table). A table is ordered either by key or only by position, in which case
+/// its keys are empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Row<'a> {
-    /// What the row is found by.
+    /// The lookup key.
     pub(in crate::machine) key: &'a [u8],
-    /// What else it holds.
+    /// The payload.
     pub(in crate::machine) value: &'a [u8],
 }
 
 impl Row<'_> {
-    /// How many bytes it takes in a run.
+    /// The encoded size of the row.
     pub(super) fn bytes(&self) -> usize {
         let length = |bytes: &[u8]| bytes.len().checked_ilog2().map_or(1, |bits| bits as usize / 7 + 1);
         length(self.key) + length(self.value) + self.key.len() + self.value.len()
@@ -40,7 +42,7 @@ impl Row<'_> {
     }
 }
 
-/// The rows of a run, in order.
+/// An iterator over the rows of a run.
 #[derive(Clone, Debug, Default)]
 pub(in crate::machine) struct Run<'a>(pub(super) &'a [u8]);
 
@@ -50,7 +52,7 @@ impl<'a> Iterator for Run<'a> {
     #[inline]
     fn next(&mut self) -> Option<Row<'a>> {
         let (key, value, rest) = match self.0 {
-            // Searches walk over rows, most of which are short.
+            // Fast path for one-byte lengths: searches scan many rows, and most rows are short.
             [key @ ..0x80, value @ ..0x80, rest @ ..] => (usize::from(*key), usize::from(*value), rest),
             mut rest => (take_number(&mut rest)? as usize, take_number(&mut rest)? as usize, rest),
         };

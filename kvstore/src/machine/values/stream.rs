@@ -1,16 +1,16 @@
-//! Streams: entries in order of their ids, and groups of consumers who share them.
+//! Streams: entries ordered by ID, and the consumer groups that read them.
 //!
-//! | table | key | value |
+//! | Table | Key | Value |
 //! |---|---|---|
-//! | entries | id | how many fields and values, and each behind its length |
-//! | groups | `f` | [`Facts`] of the stream |
-//! | | `g` and the group's name | [`Group`] |
-//! | consumers | the group, the consumer's name | [`Consumer`] |
-//! | | the consumer | its name |
-//! | pending | the group, an entry's id | [`Delivery`] |
-//! | | the consumer, an entry's id | |
+//! | entries | entry ID | the number of fields and values, then each with a length prefix |
+//! | groups | `f` | the stream's [`Facts`] |
+//! | | `g`, group name | [`Group`] |
+//! | consumers | group, consumer name | [`Consumer`] |
+//! | | consumer | consumer name |
+//! | pending | group, entry ID | [`Delivery`] |
+//! | | consumer, entry ID | |
 //!
-//! Groups and consumers are numbered, see [`Owner`]: what is pending names them often.
+//! Pending entries refer to groups and consumers often, so these are identified by number; see [`Owner`].
 
 use std::{fmt, ops::Range, str};
 
@@ -29,10 +29,10 @@ const GROUPS: usize = 1;
 const CONSUMERS: usize = 2;
 const PENDING: usize = 3;
 
-/// In front of all groups.
+/// The key of the metadata row. It sorts before all groups.
 const FACTS: &[u8] = b"f";
 
-/// The id of an entry: milliseconds since 1970, and a number that tells apart what came within one.
+/// An entry ID: a time in Unix milliseconds, and a sequence number within that millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::machine) struct Id(u128);
 
@@ -44,7 +44,7 @@ impl Id {
         Self((millis as u128) << 64 | number as u128)
     }
 
-    /// From `millis-number`, or only `millis` and a number that is told otherwise.
+    /// Parses `millis-number`, or `millis` alone with `otherwise` as the sequence number.
     pub(in crate::machine) fn parse(text: &[u8], otherwise: u64) -> Option<Self> {
         let mut parts = text.splitn(2, |byte| *byte == b'-');
         let millis = unsigned(parts.next()?)?;
@@ -71,7 +71,7 @@ impl Id {
         self.0.to_be_bytes()
     }
 
-    /// The id at the end of a row's key.
+    /// Decodes the ID at the end of a row's key.
     pub(in crate::machine) fn of(row: Row<'_>) -> Self {
         row.key.last_chunk().map_or(Self::MIN, |key| Self(u128::from_be_bytes(*key)))
     }
@@ -81,7 +81,8 @@ impl Id {
     }
 }
 
-/// A number as C reads it, which Redis leaves it to: with blanks, a sign and zeros in front.
+/// Parses a number the way Redis does through the C library: leading whitespace, a sign and leading zeros are
+/// allowed.
 pub(in crate::machine) fn unsigned(text: &[u8]) -> Option<u64> {
     str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
 }
@@ -92,8 +93,8 @@ impl fmt::Display for Id {
     }
 }
 
-/// A group, or one of its consumers: the number of the group in the upper half, that of the consumer in the lower one. So all
-/// that belongs to a group lies side by side.
+/// Identifies a group or a consumer. The group number is in the high half and the consumer number in the low
+/// half, so all rows of a group are contiguous.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Owner(u64);
 
@@ -104,37 +105,37 @@ impl Owner {
         [&self.0.to_be_bytes(), rest].concat()
     }
 
-    /// Where the rows are that belong to it.
+    /// The positions of this owner's rows.
     fn rows(self, rows: Rows<'_>) -> Range<usize> {
         place(rows, &self.key(&[]))..place(rows, &Self(self.0 + 1).key(&[]))
     }
 
-    /// Where the rows are that belong to this group or to one of its consumers.
+    /// The positions of the rows of this group and all its consumers.
     fn rows_of_all(self, rows: Rows<'_>) -> Range<usize> {
         place(rows, &self.key(&[]))..place(rows, &Self(self.0 + (1 << Self::GROUP_BITS)).key(&[]))
     }
 }
 
-/// Where a key is among rows, or would be.
+/// The position of `key`, or its insertion point.
 fn place(rows: Rows<'_>, key: &[u8]) -> usize {
     rows.find(key).unwrap_or_else(|place| place)
 }
 
-/// What is known of a stream beside its entries.
+/// The metadata of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Facts {
-    /// The id of the last entry that was added; all later ones are greater.
+    /// The ID of the last entry added. Every later ID must be greater.
     pub(in crate::machine) last: Id,
-    /// The greatest id that was deleted from between others.
+    /// The greatest ID that was deleted individually, as opposed to trimmed.
     pub(in crate::machine) deleted: Id,
-    /// How many entries were ever added.
+    /// The number of entries ever added.
     pub(in crate::machine) added: u64,
-    /// How many groups and consumers there have been.
+    /// The number of groups and consumers ever created.
     owners: u64,
 }
 
 impl Facts {
-    /// A number for another group or consumer.
+    /// Allocates a number for a new group or consumer.
     fn number(&mut self) -> Result<u64, Refused> {
         self.owners += 1;
         if self.owners >= u64::from(u32::MAX) {
@@ -144,33 +145,33 @@ impl Facts {
     }
 }
 
-/// A group of consumers, each of whom gets other entries.
+/// A consumer group. Each of its consumers receives different entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Group {
     pub(in crate::machine) owner: Owner,
-    /// The id of the last entry that one of them got.
+    /// The ID of the last entry delivered to the group.
     pub(in crate::machine) last: Id,
-    /// How many of all entries ever added come up to that one, if it is known.
+    /// The number of entries ever added up to and including `last`, if known.
     pub(in crate::machine) read: Option<u64>,
 }
 
-/// Who gets entries as one of a group.
+/// A member of a consumer group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Consumer {
     pub(in crate::machine) owner: Owner,
-    /// When it asked last.
+    /// The time of its last request.
     pub(in crate::machine) seen: u64,
-    /// When it got something last.
+    /// The time at which it last received an entry.
     pub(in crate::machine) active: Option<u64>,
 }
 
-/// An entry that a consumer got and has not acknowledged.
+/// A pending entry: delivered to a consumer but not yet acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) struct Delivery {
     pub(in crate::machine) consumer: Owner,
-    /// When.
+    /// The time of the last delivery.
     pub(in crate::machine) at: u64,
-    /// How often.
+    /// The number of deliveries.
     pub(in crate::machine) count: u64,
 }
 
@@ -184,7 +185,7 @@ fn decoded<const COUNT: usize>(mut bytes: &[u8]) -> [u64; COUNT] {
     [(); COUNT].map(|()| take_number(&mut bytes).unwrap_or_default())
 }
 
-/// A number that may be missing, as another one.
+/// Encodes `None` as 0 and `Some(n)` as `n + 1`.
 fn or_zero(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
 }
@@ -210,7 +211,7 @@ impl Delivery {
     }
 }
 
-/// The fields and values of an entry, as they are stored.
+/// Encodes the fields and values of an entry.
 pub(in crate::machine) fn encode_fields<'a>(fields: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_number(&mut bytes, fields.clone().count() as u64);
@@ -221,7 +222,7 @@ pub(in crate::machine) fn encode_fields<'a>(fields: impl Iterator<Item = &'a [u8
     bytes
 }
 
-/// The fields and values of an entry by turns, and how many they are.
+/// Decodes an entry into its number of items and an iterator over alternating fields and values.
 pub(in crate::machine) fn fields(mut bytes: &[u8]) -> (usize, impl Iterator<Item = &[u8]>) {
     let count = take_number(&mut bytes).unwrap_or_default() as usize;
     let next = move |_| {
@@ -233,7 +234,7 @@ pub(in crate::machine) fn fields(mut bytes: &[u8]) -> (usize, impl Iterator<Item
     (count, (0..count).map_while(next))
 }
 
-/// A stream, to be read.
+/// A read-only view of a stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct Stream<'a>(pub(super) Value<'a>);
 
@@ -242,32 +243,31 @@ impl<'a> Stream<'a> {
         Self(value)
     }
 
-    /// The entries, in order of their ids.
+    /// The entries, ordered by ID.
     pub(in crate::machine) fn entries(self) -> Rows<'a> {
         self.0.table(ENTRIES)
     }
 
-    /// How many entries have smaller ids than this.
+    /// The number of entries with an ID less than `id`.
     pub(in crate::machine) fn before(self, id: Id) -> usize {
         place(self.entries(), &id.key())
     }
 
-    /// How many entries have ids up to this.
+    /// The number of entries with an ID less than or equal to `id`.
     pub(in crate::machine) fn up_to(self, id: Id) -> usize {
         id.next().map_or(self.entries().len(), |next| self.before(next))
     }
 
-    /// The entry with this id.
     pub(in crate::machine) fn entry(self, id: Id) -> Option<Row<'a>> {
         self.entries().at(self.entries().find(&id.key()).ok()?)
     }
 
-    /// The id of the first entry that is left.
+    /// The ID of the first remaining entry.
     pub(in crate::machine) fn first_id(self) -> Id {
         self.entries().at(0).map(Id::of).unwrap_or_default()
     }
 
-    /// The id of the last entry that is left.
+    /// The ID of the last remaining entry.
     pub(in crate::machine) fn last_id(self) -> Id {
         let last = self.entries().len().checked_sub(1);
         last.and_then(|last| self.entries().at(last)).map(Id::of).unwrap_or_default()
@@ -280,9 +280,9 @@ impl<'a> Stream<'a> {
         Facts { last, deleted, added, owners }
     }
 
-    /// The groups in order of their names.
+    /// The groups, ordered by name.
     pub(in crate::machine) fn groups(self) -> impl ExactSizeIterator<Item = (&'a [u8], Group)> {
-        // The first row has the facts.
+        // Skip the metadata row.
         let rows = self.0.table(GROUPS);
         let mut groups = rows.from(1);
         (1..rows.len().max(1)).map(move |_| {
@@ -295,7 +295,7 @@ impl<'a> Stream<'a> {
         self.0.table(GROUPS).get(&group_key(name)).map(Group::decode)
     }
 
-    /// The consumers of a group in order of their names.
+    /// The consumers of a group, ordered by name.
     pub(in crate::machine) fn consumers(
         self,
         group: &Group,
@@ -318,12 +318,13 @@ impl<'a> Stream<'a> {
         self.0.table(CONSUMERS).get(&consumer.key(&[])).unwrap_or_default()
     }
 
-    /// How many entries a group or a consumer has not acknowledged.
+    /// The number of pending entries of a group or consumer.
     pub(in crate::machine) fn pending_count(self, owner: Owner) -> usize {
         owner.rows(self.0.table(PENDING)).len()
     }
 
-    /// The ids from one to another that a group or a consumer has not acknowledged; for a group, with their deliveries.
+    /// The pending entries of a group or consumer with IDs in `first..=last`. For a group, each row's value
+    /// is an encoded `Delivery`.
     pub(in crate::machine) fn pending(
         self,
         owner: Owner,
@@ -336,14 +337,14 @@ impl<'a> Stream<'a> {
         rows.range(from..upto.max(from))
     }
 
-    /// The last id that a group or a consumer has not acknowledged.
+    /// The greatest pending ID of a group or consumer.
     pub(in crate::machine) fn last_pending(self, owner: Owner) -> Option<Id> {
         let rows = self.0.table(PENDING);
         let last = owner.rows(rows).next_back()?;
         rows.at(last).map(Id::of)
     }
 
-    /// Who has an entry that is not acknowledged.
+    /// The delivery state of an entry, if it is pending in `group`.
     pub(in crate::machine) fn delivery(self, group: &Group, id: Id) -> Option<Delivery> {
         self.0.table(PENDING).get(&group.owner.key(&id.key())).map(Delivery::decode)
     }
@@ -354,13 +355,13 @@ fn group_key(name: &[u8]) -> Vec<u8> {
 }
 
 impl State {
-    /// The stream under a key, if it is there.
+    /// The stream stored at `key`, if it exists.
     pub(in crate::machine) fn stream(&self, key: &[u8]) -> Result<Option<Stream<'_>>, Refused> {
         Ok(self.find(key, Kind::Stream)?.map(|record| Stream(record.tables())))
     }
 }
 
-/// What changes streams.
+/// Stream mutations.
 impl Tables {
     pub(in crate::machine) fn stream(&self) -> Stream<'_> {
         Stream(self.value())
@@ -373,7 +374,7 @@ impl Tables {
         self[GROUPS].set(FACTS, &encoded(facts));
     }
 
-    /// Adds an entry whose id is greater than all others.
+    /// Appends an entry. `id` must be greater than all existing IDs.
     pub(in crate::machine) fn add_entry(&mut self, id: Id, fields: &[u8]) {
         self[ENTRIES].push(&id.key(), fields);
         let facts = self.stream().facts();
@@ -384,12 +385,12 @@ impl Tables {
         self[ENTRIES].unset(&id.key());
     }
 
-    /// Removes so many entries from the beginning.
+    /// Removes the oldest `entries` entries.
     pub(in crate::machine) fn trim(&mut self, entries: usize) {
         self[ENTRIES].remove(0..entries);
     }
 
-    /// Adds a group, whose name is new.
+    /// Adds a group. `name` must not be in use.
     pub(in crate::machine) fn add_group(
         &mut self,
         name: &[u8],
@@ -408,7 +409,7 @@ impl Tables {
         self[GROUPS].set(&group_key(name), &encoded([group.owner.0, millis, number, or_zero(group.read)]));
     }
 
-    /// Removes a group with all that belongs to it.
+    /// Removes a group with its consumers and pending entries.
     pub(in crate::machine) fn remove_group(&mut self, name: &[u8], group: &Group) {
         self[GROUPS].unset(&group_key(name));
         for table in [CONSUMERS, PENDING] {
@@ -417,7 +418,7 @@ impl Tables {
         }
     }
 
-    /// Adds a consumer, whose name is new.
+    /// Adds a consumer. `name` must not be in use in the group.
     pub(in crate::machine) fn add_consumer(
         &mut self,
         group: &Group,
@@ -437,7 +438,7 @@ impl Tables {
         self[CONSUMERS].set(&group.owner.key(name), &encoded([owner.0, *seen, or_zero(*active)]));
     }
 
-    /// Removes a consumer, and what it has not acknowledged with it.
+    /// Removes a consumer and its pending entries.
     pub(in crate::machine) fn remove_consumer(&mut self, group: &Group, name: &[u8], consumer: &Consumer) {
         let ids: Vec<Id> = self.stream().pending(consumer.owner, Id::MIN, Id::MAX).map(Id::of).collect();
         for id in ids {
@@ -449,7 +450,7 @@ impl Tables {
         self[CONSUMERS].unset(&group.owner.key(name));
     }
 
-    /// Notes that a consumer has an entry now, whoever had it before.
+    /// Records a delivery, transferring the entry from its previous consumer if necessary.
     pub(in crate::machine) fn deliver(&mut self, group: &Group, id: Id, delivery: &Delivery) {
         let before = self.stream().delivery(group, id).map(|before| before.consumer);
         if before != Some(delivery.consumer) {
@@ -462,7 +463,7 @@ impl Tables {
         self[PENDING].set(&group.owner.key(&id.key()), &encoded([consumer.0, *at, *count]));
     }
 
-    /// Nobody has to acknowledge an entry any more.
+    /// Removes an entry from the pending lists of its group and consumer.
     pub(in crate::machine) fn acknowledge(&mut self, group: &Group, id: Id) {
         if let Some(delivery) = self.stream().delivery(group, id) {
             self[PENDING].unset(&delivery.consumer.key(&id.key()));

@@ -1,23 +1,24 @@
-//! Counts, bytes and digests of rows, kept up while rows come and go.
+//! Incrementally maintained row counts, sizes and digests.
 
 use super::{super::digest::row_digest, run::Row};
 
-/// What is known of rows without a look at them.
+/// A summary of a sequence of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sums {
     pub(super) rows: usize,
-    /// In runs.
+    /// The total encoded size.
     pub(super) bytes: usize,
-    /// Depends on the rows and their order, not on how they are dealt out to nodes.
+    /// Depends on the rows and their order, but not on how they are distributed over nodes.
     pub(super) digest: u64,
-    /// By what the digest of rows in front of these is multiplied.
+    /// The factor by which the digest of preceding rows is multiplied on concatenation.
     power: u64,
 }
 
 impl Sums {
     pub(super) const NONE: Self = Self { rows: 0, bytes: 0, digest: 0, power: 1 };
 
-    /// The order of rows counts only if they have no keys: a sum is easier to keep up.
+    /// Order affects the digest only for rows without keys. Keyed rows use a plain sum, which is cheaper to
+    /// maintain.
     pub(super) fn of(row: Row<'_>) -> Self {
         let power = if row.key.is_empty() { BASE } else { 1 };
         Self { rows: 1, bytes: row.bytes(), digest: row_digest(row.key, row.value), power }
@@ -32,12 +33,12 @@ impl Sums {
         }
     }
 
-    /// Whether it says nothing about their order where this one stands among these rows.
+    /// Whether the digest is independent of the position of `row` among these rows.
     pub(super) const fn are_a_set(self, row: Row<'_>) -> bool {
         self.power == 1 && !row.key.is_empty()
     }
 
-    /// These rows without one that is at their beginning or end, or whose [place does not count](Self::are_a_set).
+    /// Subtracts a row, which must be first, last, or [position-independent](Self::are_a_set).
     pub(super) fn without(self, row: Row<'_>, is_first: bool) -> Self {
         let gone = Self::of(row);
         let inverse = if row.key.is_empty() { BASE_INVERSE } else { 1 };
@@ -50,7 +51,7 @@ impl Sums {
         Self { rows: self.rows - 1, bytes: self.bytes - gone.bytes, digest, power }
     }
 
-    /// These rows after some of them have changed; nothing if their order counts.
+    /// Replaces the contribution `before` with `now`. Returns `None` if the digest depends on row order.
     pub(super) fn with(self, before: Self, now: Self) -> Option<Self> {
         ([self, before, now].iter().all(|sums| sums.power == 1)).then(|| Self {
             rows: self.rows - before.rows + now.rows,
@@ -61,11 +62,11 @@ impl Sums {
     }
 }
 
-/// Odd, so that it has an inverse, and no row's part of a digest is lost.
+/// Odd, so that it is invertible modulo 2^64 and multiplying by it loses no row's contribution.
 const BASE: u64 = 0x9e37_79b9_7f4a_7c15;
 const BASE_INVERSE: u64 = inverse(BASE);
 
-/// Each round doubles the number of bits that are right.
+/// The inverse modulo 2^64 by Newton's method. Each iteration doubles the number of correct bits.
 const fn inverse(odd: u64) -> u64 {
     let (mut inverse, mut round) = (odd, 0);
     while round < 5 {

@@ -1,4 +1,4 @@
-//! Rows in order, any number of them.
+//! An ordered sequence of rows of any size.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use super::{
     tree::{Child, MAX_CHILDREN, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, Which},
 };
 
-/// Rows in order of their keys, or of their positions only: all rows of a table have keys, or none has.
+/// Rows ordered either by key or only by position. Either all rows of a table have keys, or none does.
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct Table {
     root: Node,
@@ -25,14 +25,14 @@ impl Default for Table {
 }
 
 impl Table {
-    /// Of the rows of a run.
+    /// Creates a single-leaf table from an encoded run.
     pub(super) fn of(run: &[u8]) -> Self {
         let mut table = Self { root: Node::Leaf(Arc::new(run.to_vec())), sums: Sums::NONE };
         table.sums = table.root.sums();
         table
     }
 
-    /// Of many rows at once, which takes far less time than to push them one by one.
+    /// Bulk-loads a table, which is much faster than pushing the rows one at a time.
     pub(in crate::machine) fn of_rows<'a>(rows: impl IntoIterator<Item = Row<'a>>) -> Self {
         let (mut level, mut run, mut count) = (Vec::new(), Vec::new(), 0);
         let leaf = |run: &mut Vec<u8>| Child::new(Node::Leaf(Arc::new(std::mem::take(run))));
@@ -53,7 +53,7 @@ impl Table {
         level.pop().map(|Child { node, sums, .. }| Self { root: node, sums }).unwrap_or_default()
     }
 
-    /// All rows, to be read.
+    /// A read-only view of the rows.
     pub(in crate::machine) fn rows(&self) -> Rows<'_> {
         let place = match &self.root {
             Node::Leaf(run) => Place::Run(run),
@@ -62,7 +62,6 @@ impl Table {
         Rows::new(self.sums.rows, place)
     }
 
-    /// How many rows there are.
     pub(in crate::machine) const fn len(&self) -> usize {
         self.sums.rows
     }
@@ -75,12 +74,12 @@ impl Table {
         self.sums
     }
 
-    /// Whether more than so many rows are shared with no clone, and would be freed with it.
+    /// Whether more than `most` rows are unshared and would be freed with this table.
     pub(in crate::machine) fn owns_more_rows_than(&self, most: usize) -> bool {
         self.len() > most && self.root.deduct_own_rows(self.len(), most).is_none()
     }
 
-    /// The rows in one piece, if they are few.
+    /// The encoded rows, if the table is a single leaf.
     pub(super) fn run(&self) -> Option<&[u8]> {
         match &self.root {
             Node::Leaf(run) => Some(run),
@@ -88,24 +87,24 @@ impl Table {
         }
     }
 
-    /// Puts a row in front of the one at a position, or behind the last one.
+    /// Inserts a row before position `at`, or at the end if there is no row there.
     pub(in crate::machine) fn insert(&mut self, at: usize, key: &[u8], value: &[u8]) {
         self.put(Which::Before(at), Row { key, value });
     }
 
-    /// Puts a row in the place of the one at a position, if there is one.
+    /// Replaces the row at position `at`, if there is one.
     pub(in crate::machine) fn replace(&mut self, at: usize, key: &[u8], value: &[u8]) {
         if at < self.len() {
             self.put(Which::At(at), Row { key, value });
         }
     }
 
-    /// Puts a row behind the last one.
+    /// Appends a row.
     pub(in crate::machine) fn push(&mut self, key: &[u8], value: &[u8]) {
         self.insert(self.len(), key, value);
     }
 
-    /// Removes the rows at some positions.
+    /// Removes the rows in a range of positions.
     pub(in crate::machine) fn remove(&mut self, range: Range<usize>) {
         let range = range.start..range.end.min(self.len());
         if range.is_empty() {
@@ -119,7 +118,7 @@ impl Table {
         self.lower();
     }
 
-    /// A branch with a single child is of no use.
+    /// Collapses root branches that have a single child.
     fn lower(&mut self) {
         while let Node::Branch(children) = &mut self.root
             && children.len() == 1
@@ -129,19 +128,19 @@ impl Table {
         }
     }
 
-    /// Puts a row in its place among rows that are in order of their keys; whether there was none with this key.
+    /// Inserts or replaces a row in a keyed table. Returns whether the key is new.
     pub(in crate::machine) fn set(&mut self, key: &[u8], value: &[u8]) -> bool {
         !self.put(Which::Keyed(key), Row { key, value })
     }
 
-    /// Removes the row with this key from rows that are in order of their keys; whether there was one.
+    /// Removes a row from a keyed table. Returns whether it existed.
     pub(in crate::machine) fn unset(&mut self, key: &[u8]) -> bool {
         let was_there = self.root.unset(key, &mut self.sums);
         self.lower();
         was_there
     }
 
-    /// Whether there was a row in whose place it is.
+    /// Returns whether an existing row was replaced.
     fn put(&mut self, which: Which<'_>, row: Row<'_>) -> bool {
         let (at, replaces) = self.root.put(which, row, &mut self.sums);
         let parts = self.root.divided(self.sums, at);

@@ -7,14 +7,14 @@ fn all(rows: Rows<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     rows.iter().map(|row| (row.key.to_vec(), row.value.to_vec())).collect()
 }
 
-/// What a fresh table makes of the same rows.
+/// Builds a new table from the same rows.
 fn rebuilt(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {
     let mut table = Table::default();
     rows.iter().for_each(|(key, value)| table.push(key, value));
     table
 }
 
-/// Short and long keys, many of which begin alike.
+/// Short and long keys, many with a common prefix.
 fn name(key: u32) -> Vec<u8> {
     [&vec![key as u8 % 3; key as usize % 40][..], &key.to_be_bytes()].concat()
 }
@@ -38,9 +38,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Each node on the way takes two: what it holds, and its count.
+/// Each node on the path takes two allocations: its contents and its reference count.
 #[test]
-fn the_first_write_to_a_frozen_table_copies_a_few_nodes_and_nothing_for_each_child() {
+fn the_first_write_after_a_snapshot_allocates_per_level_and_not_per_child() {
     let mut table = Table::default();
     (0..50_000_u32).for_each(|key| _ = table.set(&key.wrapping_mul(0x9e37_79b9).to_be_bytes(), b"value"));
     let frozen = table.clone();
@@ -63,7 +63,8 @@ fn an_earlier_version_of_a_table_owns_only_the_rows_that_were_copied() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Whatever was written, a table holds what a vector would; frozen copies stay; sums do not depend on how it came to be.
+    /// After any sequence of writes, a table matches a model vector, snapshots are unchanged, and the sums
+    /// are independent of history.
     #[test]
     fn a_table_is_a_sequence(steps in prop::collection::vec(step(), 0..40)) {
         let (mut table, mut model) = (Table::default(), Vec::<(Vec<u8>, Vec<u8>)>::new());
@@ -110,14 +111,14 @@ proptest! {
         }
     }
 
-    /// Rows that are in order of their keys are a map.
+    /// A keyed table matches a model map.
     #[test]
     fn an_ordered_table_is_a_map(
         steps in prop::collection::vec((any::<bool>(), 0..700_u32, 0..30_usize), 0..2_000)
     ) {
         let (mut table, mut model) = (Table::default(), std::collections::BTreeMap::new());
         for (sets, key, bytes) in steps {
-            // Some rows fill a leaf by themselves.
+            // Some rows are large enough to fill a leaf.
             let (key, value) = (name(key), vec![7; if bytes == 29 { 5_000 } else { bytes }]);
             if sets || bytes > 20 {
                 prop_assert_eq!(table.set(&key, &value), model.insert(key, value).is_none());

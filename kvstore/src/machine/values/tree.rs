@@ -1,7 +1,7 @@
-//! The nodes of a [`Table`](super::Table): a B-tree whose nodes know how many rows are below them.
+//! The nodes of a [`Table`](super::Table): a counted B-tree, in which each subtree knows its number of rows.
 //!
-//! A clone shares all nodes until one side writes to them; then that side copies the few on the way to the row. So a write
-//! costs the same while a snapshot is taken.
+//! Clones share all nodes, and a write copies only the few on the path to its row, so taking a snapshot does
+//! not slow writes down.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -13,28 +13,28 @@ use super::{
     sums::Sums,
 };
 
-/// A leaf has at most so many rows,
+/// Maximum number of rows in a leaf.
 pub(super) const MAX_LEAF_ROWS: usize = 64;
-/// and so many bytes, unless it is a single row.
+/// Maximum size of a leaf, unless it holds a single row.
 pub(super) const MAX_LEAF_BYTES: usize = 4 << 10;
-/// A leaf that grows gets room for so many bytes more, at least.
+/// Minimum capacity increase when a leaf grows.
 const MIN_GROWTH_BYTES: usize = 128;
-/// A branch has at most so many children.
+/// Maximum number of children of a branch.
 pub(super) const MAX_CHILDREN: usize = 32;
 
-/// Which row is meant.
+/// Selects a row, or a gap between rows.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Which<'a> {
-    /// That at a position.
+    /// The row at a position.
     At(usize),
-    /// None, but the gap in front of that at a position, or behind the last one.
+    /// The gap before the row at a position, or after the last row.
     Before(usize),
-    /// That with a key, or the gap where it would be, among rows that are in order of their keys.
+    /// In a keyed table, the row with this key or the gap where it belongs.
     Keyed(&'a [u8]),
 }
 
 impl Which<'_> {
-    /// Where it is in a run: the position, the offset, and the row itself if it is there.
+    /// Locates the target in a run. Returns its position, its byte offset, and the row if it exists.
     fn within(self, run: &[u8]) -> (usize, usize, Option<Row<'_>>) {
         match self {
             Self::At(at) | Self::Before(at) => {
@@ -47,7 +47,7 @@ impl Which<'_> {
         }
     }
 
-    /// In which child it is, and which of its rows it is there.
+    /// Returns the index of the child that contains the target, and the target relative to that child.
     fn among(self, children: &[Child]) -> (usize, Self) {
         let (mut at, is_gap) = match self {
             Self::At(at) => (at, false),
@@ -55,7 +55,7 @@ impl Which<'_> {
             Self::Keyed(key) => return (place_of(children, key), self),
         };
         let mut place = 0;
-        // What comes between two children becomes the last row of the first one.
+        // A row inserted between two children is appended to the left one.
         while at + usize::from(!is_gap) > children[place].sums.rows && place + 1 < children.len() {
             at -= children[place].sums.rows;
             place += 1;
@@ -67,7 +67,7 @@ impl Which<'_> {
 #[derive(Clone, Debug)]
 pub(super) enum Node {
     Leaf(Arc<Vec<u8>>),
-    /// All its children are as high as each other.
+    /// All children have the same height.
     Branch(Arc<Vec<Child>>),
 }
 
@@ -75,7 +75,7 @@ pub(super) enum Node {
 pub(super) struct Child {
     pub(super) node: Node,
     pub(super) sums: Sums,
-    /// The key of its first row.
+    /// The key of the subtree's first row.
     pub(super) first: Key,
 }
 
@@ -84,14 +84,14 @@ impl Child {
         Self { sums: node.sums(), first: Key::from(node.first_key()), node }
     }
 
-    /// Its node has changed.
+    /// Updates `first` after the node has changed.
     fn refresh(&mut self) {
         if *self.first != *self.node.first_key() {
             self.first = Key::from(self.node.first_key());
         }
     }
 
-    /// Takes in the rows of the next child if both are small.
+    /// Absorbs the right sibling `next` if both are small. Returns whether it did.
     fn merge(&mut self, next: &Self) -> bool {
         let is_merged = match (&mut self.node, &next.node) {
             (Node::Leaf(run), Node::Leaf(next_run))
@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    /// What is left of `budget` without those of its `rows` that no clone shares; `None` if they are more.
+    /// Subtracts the number of unshared rows in this subtree from `budget`. Returns `None` if they exceed it.
     pub(super) fn deduct_own_rows(&self, rows: usize, budget: usize) -> Option<usize> {
         match self {
             Self::Leaf(run) if run.is_unique() => budget.checked_sub(rows),
@@ -142,8 +142,8 @@ impl Node {
         }
     }
 
-    /// Puts a row in the place of another one, or into a gap; tells at which position of its leaf, and whether there was a row.
-    /// The node may be too large then. Keeps up the sums of all of its rows.
+    /// Inserts or replaces a row and updates `sums`. Returns the row's position in its leaf and whether it
+    /// replaced one. May leave the node overfull.
     pub(super) fn put(&mut self, which: Which<'_>, row: Row<'_>, sums: &mut Sums) -> (usize, bool) {
         match self {
             Self::Leaf(run) => {
@@ -168,7 +168,8 @@ impl Node {
                 let children = Arc::make_mut(children);
                 let (place, which) = which.among(children);
                 let child = &mut children[place];
-                // A row that fills a leaf by itself is neither copied nor hashed again for a new neighbour.
+                // Give the new row its own leaf, so that an oversized neighbour is neither copied nor
+                // rehashed.
                 if let Self::Leaf(run) = &child.node
                     && run.len() > MAX_LEAF_BYTES
                     && let (at, _, None) = which.within(run)
@@ -195,8 +196,8 @@ impl Node {
         }
     }
 
-    /// Removes the row with this key from rows that are in order of their keys; whether there was one. The node may be small
-    /// then, or empty. Keeps up the sums of all of its rows.
+    /// Removes the row with `key` from a keyed table and updates `sums`. Returns whether it existed. May
+    /// leave the node underfull or empty.
     pub(super) fn unset(&mut self, key: &[u8], sums: &mut Sums) -> bool {
         match self {
             Self::Leaf(run) => {
@@ -222,7 +223,7 @@ impl Node {
                 } else {
                     child.refresh();
                 }
-                // Only what has become smaller can fit together with its neighbours.
+                // Only the child that shrank can have become mergeable with a sibling.
                 for first in [place, place.wrapping_sub(1)] {
                     if let Some([one, next]) = children.get_mut(first..first.wrapping_add(2))
                         && one.merge(next)
@@ -236,7 +237,7 @@ impl Node {
         true
     }
 
-    /// Removes the rows at some positions. The node may be small then, or empty. Keeps up the sums of all of its rows.
+    /// Removes the rows in a range of positions and updates `sums`. May leave the node underfull or empty.
     pub(super) fn remove(&mut self, range: Range<usize>, sums: &mut Sums) {
         match self {
             Self::Leaf(run) => {
@@ -274,11 +275,12 @@ impl Node {
         }
     }
 
-    /// The parts that it must be divided into, if it is too large, after a row was put at this position.
+    /// Splits a node that is overfull after a write at position `at`. Returns no parts if it needs no split.
     pub(super) fn divided(&self, sums: Sums, at: usize) -> Vec<Child> {
         let parts = match self {
             Self::Leaf(run) if sums.rows > MAX_LEAF_ROWS || sums.bytes > MAX_LEAF_BYTES && sums.rows > 1 => {
-                // Who only adds rows at an end leaves full leaves behind.
+                // Split next to the new row if it is at either end, so that appends and prepends leave full
+                // leaves.
                 let cut = match at {
                     0 => offset(run, 1),
                     _ if at + 1 == sums.rows => offset(run, at),
@@ -294,7 +296,7 @@ impl Node {
             _ => return Vec::new(),
         };
         let parts = parts.map(Child::new).into_iter();
-        // A large row may have come between many small ones.
+        // A part may still be overfull if a large row was inserted among many small ones.
         let whole = |part: Child| {
             let smaller = part.node.divided(part.sums, part.sums.rows / 2);
             if smaller.is_empty() { vec![part] } else { smaller }
@@ -303,12 +305,13 @@ impl Node {
     }
 }
 
-/// Which child has the row with this key, or would have it.
+/// The index of the child that contains, or would contain, `key`.
 pub(super) fn place_of(children: &[Child], key: &[u8]) -> usize {
     children.partition_point(|child| child.first.is_at_most(key)).saturating_sub(1)
 }
 
-/// Where the row with this key is in a run, or would be: the position, the offset, and the row itself if it is there.
+/// Searches a run for `key`. Returns its position or insertion point, the byte offset, and the row if it
+/// exists.
 pub(super) fn search<'a>(run: &'a [u8], key: &[u8]) -> (usize, usize, Option<Row<'a>>) {
     let (mut rows, mut at, mut from) = (Run(run), 0, 0);
     while let Some(row) = rows.next() {
@@ -321,14 +324,14 @@ pub(super) fn search<'a>(run: &'a [u8], key: &[u8]) -> (usize, usize, Option<Row
     (at, from, None)
 }
 
-/// Where the row at a position begins.
+/// The byte offset of the row at position `at`.
 fn offset(run: &[u8], at: usize) -> usize {
     let mut rows = Run(run);
     rows.by_ref().take(at).for_each(drop);
     run.len() - rows.0.len()
 }
 
-/// Writes a row in the place of some bytes of a run.
+/// Replaces the byte range `old` of a run with `row`.
 fn overwrite(run: &mut Vec<u8>, old: Range<usize>, row: Row<'_>) {
     let (before, end) = (run.len(), old.start + row.bytes());
     let after = before - old.end + end;

@@ -1,4 +1,4 @@
-//! Streams as parts, which commands put together.
+//! Splits streams into parts from which commands can rebuild them.
 
 use std::iter;
 
@@ -13,7 +13,7 @@ impl From<Id> for StreamId {
 }
 
 impl<'a> Stream<'a> {
-    /// The parts, what others rely on first.
+    /// The parts of the stream, in dependency order.
     pub(in crate::machine::values) fn parts(self) -> impl Iterator<Item = Part> + 'a {
         let beginning = self.entries().is_empty().then_some(Part::EmptyStream);
         let entries = self.entries().iter().map(|entry| {
