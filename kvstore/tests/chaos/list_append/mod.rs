@@ -47,6 +47,11 @@ enum Form {
     Script,
 }
 
+/// Half of the lists are in database 1. The others need no `SELECT`, whose failure would mask that of `MULTI`.
+fn database_of(key: Key) -> u64 {
+    key % 2
+}
+
 /// The running workload.
 pub(crate) struct ListAppend {
     nodes: Vec<String>,
@@ -59,8 +64,14 @@ impl ListAppend {
         let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
         let spawn = |id| {
             let random = Rng::with_seed(seed ^ 0x1157_0000 ^ id);
-            let worker =
-                Worker { random, started, is_slow: id % 2 == 0, next_value: id << 32, history: Vec::new() };
+            let worker = Worker {
+                random,
+                started,
+                database: id / 2 % 2,
+                is_slow: id % 2 == 0,
+                next_value: id << 32,
+                history: Vec::new(),
+            };
             tokio::spawn(worker.run(nodes.to_vec(), Arc::clone(&stop)))
         };
         let workers = (0..CLIENTS).map(spawn).collect();
@@ -76,13 +87,17 @@ impl ListAppend {
         }
         let committed = history.iter().filter(|each| matches!(each.outcome, Outcome::Committed(_))).count();
         let keys: BTreeSet<Key> = history.iter().flat_map(|each| &each.steps).map(Step::key).collect();
-        let reads: Vec<Step> = keys.into_iter().map(|key| Step::Read(key, Vec::new())).collect();
-        history.push(read_all(&self.nodes, reads).await?);
+        let attempted = history.len();
+        for database in [0, 1] {
+            let keys = keys.iter().filter(|key| database_of(**key) == database);
+            history
+                .push(read_all(&self.nodes, keys.map(|key| Step::Read(*key, Vec::new())).collect()).await?);
+        }
         history::check(&history)?;
         if committed == 0 {
             return Err("nothing was tested: no list transaction committed".into());
         }
-        Ok(format!("{committed} of {} list transactions committed", history.len() - 1))
+        Ok(format!("{committed} of {attempted} list transactions committed"))
     }
 }
 
@@ -104,6 +119,7 @@ async fn read_all(nodes: &[String], reads: Vec<Step>) -> Result<Transaction, Str
 struct Worker {
     random: Rng,
     started: Instant,
+    database: u64,
     /// Whether it pauses within the first transaction of each connection, so that a starting node may become ready meanwhile.
     is_slow: bool,
     next_value: u64,
@@ -136,7 +152,8 @@ impl Worker {
     }
 
     fn step(&mut self) -> Step {
-        let key = self.started.elapsed().as_secs() * KEYS_AT_ONCE + self.random.u64(..KEYS_AT_ONCE);
+        let list = self.started.elapsed().as_secs() * KEYS_AT_ONCE + self.random.u64(..KEYS_AT_ONCE);
+        let key = 2 * list + self.database;
         if self.random.bool() {
             return Step::Read(key, Vec::new());
         }
@@ -145,7 +162,7 @@ impl Worker {
     }
 }
 
-/// Sends a transaction for database 1 in two parts, `delay` apart, and only then reads the replies.
+/// Sends a transaction in two parts, `delay` apart, and only then reads the replies.
 async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: Duration) -> Transaction {
     let [head, tail] = commands(form, &steps);
     let (invoked, mut last) = (Instant::now(), Value::Null);
@@ -170,6 +187,7 @@ async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: D
 /// The commands that set the context, and those that depend on it.
 fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let select = steps.first().filter(|step| database_of(step.key()) == 1).map(|_| words("SELECT 1"));
     if form == Form::Script {
         let keys = steps.iter().map(|step| format!("list-{}", step.key()));
         let values = steps.iter().map(|step| match step {
@@ -177,14 +195,14 @@ fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
             Step::Read(..) => String::new(),
         });
         let eval = ["EVAL".to_owned(), SCRIPT.to_owned(), steps.len().to_string()];
-        return [vec![words("SELECT 1")], vec![eval.into_iter().chain(keys).chain(values).collect()]];
+        return [select.into_iter().collect(), vec![eval.into_iter().chain(keys).chain(values).collect()]];
     }
     let queued = steps.iter().map(|step| match step {
         Step::Append(key, value) => words(&format!("RPUSH list-{key} {value}")),
         Step::Read(key, _) => words(&format!("LRANGE list-{key} 0 -1")),
     });
     let end = words(if form == Form::Exec { "EXEC" } else { "DISCARD" });
-    [vec![words("SELECT 1"), words("MULTI")], queued.chain([end]).collect()]
+    [select.into_iter().chain([words("MULTI")]).collect(), queued.chain([end]).collect()]
 }
 
 fn encode(commands: &[Vec<String>]) -> BytesMut {
