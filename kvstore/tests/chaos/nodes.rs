@@ -150,7 +150,7 @@ impl Nodes {
         } else {
             static REPORT: Once = Once::new();
             REPORT.call_once(|| {
-                missing("faketime, which makes clocks jump,", "install the Debian package faketime")
+                missing("faketime, which makes clocks jump,", "install the Debian package faketime");
             });
         }
         self.running[node - 1] = Some(command.spawn().expect("the node starts"));

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -91,7 +92,7 @@ fn places(contents: &[u8], wanted: &[u8]) -> Vec<usize> {
 fn flip_bits(directory: &Path, byte: impl Fn(&[u8], usize) -> usize) {
     let mut found = BTreeSet::new();
     for file in files(directory) {
-        let mut contents = fs::read(&file).expect("a file");
+        let contents = fs::read(&file).expect("a file");
         let mut bytes = BTreeSet::new();
         for key in HIT {
             for at in places(&contents, value(key).as_bytes()) {
@@ -99,11 +100,10 @@ fn flip_bits(directory: &Path, byte: impl Fn(&[u8], usize) -> usize) {
                 found.insert(key);
             }
         }
-        for byte in &bytes {
-            contents[*byte] ^= 4;
-        }
-        if !bytes.is_empty() {
-            fs::write(&file, contents).expect("a file");
+        // In place: the node may be running, and writing to the same file.
+        for byte in bytes {
+            let file = fs::File::options().write(true).open(&file).expect("a file");
+            file.write_all_at(&[contents[byte] ^ 4], byte as u64).expect("a write");
         }
     }
     assert_eq!(found, BTreeSet::from(HIT), "the values that are in the log");
