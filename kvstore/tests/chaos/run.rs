@@ -116,7 +116,7 @@ impl Run {
         nodes.heal();
         let clocks_were_correct = !nemesis.counts.contains_key(&Fault::Clock);
         let users =
-            <[_; 3]>::from(tokio::join!(users.judge(clocks_were_correct), jobs.judge(), lists.judge()));
+            [users.judge(clocks_were_correct).await, jobs.judge().await, Box::pin(lists.judge()).await];
         let (noted, settled) = settle(&mut nodes, clients).await;
         drop((nodes, disks));
         let lasted = started.elapsed();
