@@ -192,7 +192,13 @@ fn translate(out: &mut BytesMut, from: &[u8], null: &[u8]) {
                 out.put_slice(&line[1..]);
             }
             b'#' => integer(out, i64::from(text == b"t")),
-            b',' => bulk(out, text),
+            b',' | b'(' => bulk(out, text),
+            b'=' => {
+                let bytes = number::integer(text).and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0);
+                // The payload starts with its format, such as `txt:`.
+                bulk(out, rest.get(4..bytes).unwrap_or_default());
+                rest = rest.get(bytes.saturating_add(2)..).unwrap_or_default();
+            }
             b'$' => {
                 let bytes = number::integer(text).and_then(|bytes| usize::try_from(bytes).ok());
                 let (value, after) = rest.split_at(bytes.map_or(0, |bytes| bytes + 2).min(rest.len()));
@@ -209,6 +215,13 @@ fn translate(out: &mut BytesMut, from: &[u8], null: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn big_numbers_and_verbatim_strings_are_bulk_strings_in_resp2() {
+        let mut out = BytesMut::new();
+        downgrade(&mut out, b"*3\r\n(12\r\n=7\r\ntxt:_\r\n\r\n_\r\n");
+        assert_eq!(out, "*3\r\n$2\r\n12\r\n$3\r\n_\r\n\r\n$-1\r\n");
+    }
 
     fn written(write: impl FnOnce(&mut BytesMut)) -> String {
         let mut out = BytesMut::new();
