@@ -100,7 +100,7 @@ fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
     }
     let load = over_tls(
         served.resp,
-        &["bench", "--duration", "2s", "--warm-up", "100ms", "--pipeline", "50"],
+        &["bench", "--duration", "4s", "--warm-up", "100ms", "--pipeline", "50"],
         &trust,
     );
     assert!(load.status.success(), "{}", said(&load));
@@ -299,7 +299,7 @@ fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
     };
     let imported = with_password(&["import", &from]);
     let got = with_password(&["get", "moved"]);
-    let beside = with_password(&["bench", "--beside", &from, "--duration", "1s"]);
+    let beside = with_password(&["bench", "--beside", &from, "--duration", "4s"]);
     redis.kill().and_then(|()| redis.wait()).expect("Redis ends");
     assert!(imported.status.success(), "{}", said(&imported));
     assert_eq!(said(&got).trim(), "here");

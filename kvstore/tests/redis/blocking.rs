@@ -77,6 +77,8 @@ fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which
     assert_eq!(format!("{:?}", waiting.join().unwrap().unwrap()), expected);
     // A string is nothing to wait for.
     let waiting = waits(&cluster, 2, "BLPOP queue 0");
+    // The client counts as blocked before it has looked at the key; this read queues behind that look.
+    ask::<i64>(&mut cluster.connect(2), "EXISTS queue").unwrap();
     for command in ["SET queue text", "DEL queue", "RPUSH queue a"] {
         ask::<()>(&mut client, command).unwrap();
     }

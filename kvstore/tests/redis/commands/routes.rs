@@ -80,7 +80,10 @@ fn cluster_clients_find_the_leader_of_each_slot() {
         if !is_known || !info.contains("cluster_state:ok") || !info.contains("cluster_size:3") {
             return Err(info);
         }
-        Ok(masters(&mut client))
+        // Leadership may still be moving to the preferred nodes.
+        let before = masters(&mut client);
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        if masters(&mut client) == before { Ok(before) } else { Err("the leaders have moved".into()) }
     });
     let mut next = 0;
     for (first, last, port) in ranges {
