@@ -1,28 +1,31 @@
-//! What a command is to clients: its name, its arguments, where its keys are. What carries it out is said elsewhere, in the
-//! row that describes it: of the [replicated state](crate::machine::operations), or of the [server](crate::server::commands).
+//! Command metadata: name, arity, flags and key positions. The implementations are in the tables of the
+//! [state machine](crate::machine::operations) and of the [server](crate::server::commands).
+
+pub(crate) mod key_specs;
 
 use std::{
     iter::{Chain, StepBy},
     ops::{BitOr, Range},
 };
 
+use self::key_specs::Call;
 use crate::resp::{Args, is, number};
 
 /// Where the keys are among a command's arguments: the first and last position and the step from one to the next. A
-/// negative last position counts from the end; all zeros say that there are none.
+/// negative last position counts from the end; all zeros mean that there are no keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
     /// The first key's position; the command's name is at 0.
     pub first: usize,
     /// The last key's position; -1 is the last argument.
     pub last: isize,
-    /// From one key to the next.
+    /// The distance between two keys.
     pub step: usize,
-    /// Where the client says how many keys follow, if it does; 0 if it does not.
+    /// The position of the `numkeys` argument, which the keys follow; 0 if there is none.
     pub count_at: usize,
-    /// From where on one more may stand behind the option `STORE`, as in `SORT`; 0 if there is no such option.
+    /// Where the options start if `STORE` can name another key, as in `SORT`; otherwise 0.
     pub options_at: usize,
-    /// Whether they stand behind the option `STREAMS`, with as many ids behind them.
+    /// Whether the keys follow the `STREAMS` option, and are followed by as many IDs.
     pub has_streams: bool,
 }
 
@@ -37,10 +40,10 @@ impl Keys {
     pub const ALL: Self = Self::between(1, -1, 1);
     /// All arguments but the last one are keys.
     pub const ALL_BUT_LAST: Self = Self::between(1, -2, 1);
-    /// Keys and values by turns.
+    /// Alternating keys and values.
     pub const PAIRS: Self = Self::between(1, -1, 2);
 
-    /// Keys behind the option `STREAMS`, as in `XREAD`.
+    /// Keys after the `STREAMS` option, as in `XREAD`.
     pub const STREAMS: Self = Self { has_streams: true, ..Self::NONE };
 
     /// The keys from one position to another.
@@ -48,24 +51,24 @@ impl Keys {
         Self { first, last, step, count_at: 0, options_at: 0, has_streams: false }
     }
 
-    /// As many keys as the argument at this position says, behind it.
+    /// `numkeys` at this position, followed by that many keys.
     pub const fn counted(count_at: usize) -> Self {
         Self { first: 0, last: 0, step: 0, count_at, options_at: 0, has_streams: false }
     }
 
-    /// One key, which is written, and as many as the argument behind it says.
+    /// A destination key, then `numkeys` and that many source keys.
     pub const fn one_and_counted() -> Self {
         Self { count_at: 2, ..Self::ONE }
     }
 
-    /// These, and the one behind the option `STORE`; options begin at this position.
+    /// Adds the key after the `STORE` option; the options start at this position.
     #[must_use]
     pub const fn and_stored(mut self, options_at: usize) -> Self {
         self.options_at = options_at;
         self
     }
 
-    /// Whether a command with such keys has none.
+    /// Whether the command takes no keys.
     pub const fn is_none(self) -> bool {
         self.step == 0 && self.count_at == 0 && !self.has_streams
     }
@@ -75,7 +78,7 @@ impl Keys {
         self.places(args.len(), |at| args.get(at)).map(move |at| args.get(at))
     }
 
-    /// The positions of the keys among so many arguments.
+    /// The positions of the keys among `len` arguments.
     pub fn places<'a>(self, len: usize, argument: impl Fn(usize) -> &'a [u8]) -> Places {
         let (first, end, step) = if self.count_at > 0 {
             let count = (self.count_at < len).then(|| argument(self.count_at)).and_then(number::integer);
@@ -101,7 +104,7 @@ impl Keys {
     }
 }
 
-/// Where the key is that `SORT` or `GEORADIUS` stores under. The arguments of other options may be any word.
+/// The position of the destination of `SORT` or `GEORADIUS`. Arguments of other options may look like `STORE`.
 fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
     let (mut at, mut found) = (options_at, None);
     while at < len {
@@ -116,7 +119,7 @@ fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8
     found.filter(|at| *at < len)
 }
 
-/// Where the streams begin that `XREAD` reads. The arguments of its other options may be any word.
+/// The position of the first key of `XREAD`. Arguments of other options may look like `STREAMS`.
 fn streams<'a>(len: usize, argument: impl Fn(usize) -> &'a [u8]) -> usize {
     let mut at = 1;
     while at < len && !is(argument(at), "STREAMS") {
@@ -127,41 +130,41 @@ fn streams<'a>(len: usize, argument: impl Fn(usize) -> &'a [u8]) -> usize {
     len.min(at + 1)
 }
 
-/// Positions of keys, and one that stands elsewhere.
+/// A range of key positions, and possibly one more.
 type Places = Chain<StepBy<Range<usize>>, std::option::IntoIter<usize>>;
 
-/// What Redis says of a command in a word each.
+/// Redis' command flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
-    /// Nothing is said of it.
+    /// No flags.
     pub const NONE: Self = Self(0);
     /// It may change data.
     pub const WRITE: Self = Self(1);
     /// It reads data and changes none.
     pub const READONLY: Self = Self(1 << 1);
-    /// It may store more than before, so it is refused when there is no room.
+    /// It may add data, so it is rejected when memory or disk is full.
     pub const DENYOOM: Self = Self(1 << 2);
-    /// It is for operators.
+    /// It is an administrative command.
     pub const ADMIN: Self = Self(1 << 3);
     /// Scripts may not call it.
     pub const NOSCRIPT: Self = Self(1 << 4);
-    /// It is answered while a node cannot serve data yet.
+    /// It is allowed while the node is starting.
     pub const LOADING: Self = Self(1 << 5);
-    /// It is answered though what this node knows may be old.
+    /// It is allowed while the node's data may be stale.
     pub const STALE: Self = Self(1 << 6);
-    /// It takes no longer for more data.
+    /// It runs in constant or logarithmic time.
     pub const FAST: Self = Self(1 << 7);
     /// It cannot be part of a transaction.
     pub const NO_MULTI: Self = Self(1 << 8);
-    /// Where its keys are depends on its arguments.
+    /// The positions of its keys depend on its arguments.
     pub const MOVABLEKEYS: Self = Self(1 << 9);
-    /// It is about channels.
+    /// It is a Pub/Sub command.
     pub const PUBSUB: Self = Self(1 << 10);
-    /// It may wait for something to be there.
+    /// It may block the client.
     pub const BLOCKING: Self = Self(1 << 11);
-    /// It is answered before the client has said who it is.
+    /// It is allowed before authentication.
     pub const NO_AUTH: Self = Self(1 << 12);
 
     const NAMES: [(Self, &str); 13] = [
@@ -180,24 +183,24 @@ impl Flags {
         (Self::MOVABLEKEYS, "movablekeys"),
     ];
 
-    /// These and others.
+    /// The union with `others`.
     #[must_use]
     pub const fn and(self, others: Self) -> Self {
         Self(self.0 | others.0)
     }
 
-    /// These without others.
+    /// These flags with `others` cleared.
     #[must_use]
     pub const fn without(self, others: Self) -> Self {
         Self(self.0 & !others.0)
     }
 
-    /// Whether one of these is set.
+    /// Whether at least one flag of `any` is set.
     pub const fn has(self, any: Self) -> bool {
         self.0 & any.0 != 0
     }
 
-    /// As Redis spells them.
+    /// The names that `COMMAND INFO` reports.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Self::NAMES.into_iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| name)
     }
@@ -220,9 +223,9 @@ pub struct Command {
     pub arity: isize,
     /// Where the keys are.
     pub keys: Keys,
-    /// What Redis says of it.
+    /// Its flags.
     pub flags: Flags,
-    /// Redis' group of commands that it belongs to, for `COMMAND DOCS`.
+    /// Its group in Redis' documentation, for `COMMAND DOCS`.
     pub group: &'static str,
     /// One line for `COMMAND DOCS`.
     pub summary: &'static str,
@@ -239,7 +242,7 @@ impl Command {
         self.flags.has(Flags::WRITE.and(Flags::ADMIN))
     }
 
-    /// Whether it reads keys that are named after members, as `SORT` does for `BY` and `GET`: nobody can tell beforehand which.
+    /// Whether it reads keys that its arguments do not name, as `SORT` does for patterns after `BY` and `GET`.
     pub fn reads_by_pattern<'a>(&self, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
         let is_pattern = |(option, argument): (&[u8], &[u8])| {
             (is(option, "BY") || is(option, "GET")) && argument.contains(&b'*')
@@ -247,7 +250,12 @@ impl Command {
         self.name.starts_with("sort") && arguments.clone().zip(arguments.skip(1)).any(is_pattern)
     }
 
-    /// What Redis says of it, in words.
+    /// The command, called with `args`.
+    pub(crate) fn call<'a>(&self, args: Args<'a>) -> Call<'_, impl Fn(usize) -> &'a [u8]> {
+        Call { command: self, len: args.len(), argument: move |position| args.get(position) }
+    }
+
+    /// The names of its flags.
     pub fn flags(&self) -> Vec<&'static str> {
         self.flags.names().collect()
     }
@@ -262,11 +270,11 @@ impl Command {
 #[derive(Debug)]
 pub struct Names(Vec<(Number, usize)>);
 
-/// A name, which has 24 bytes at the most.
+/// A name of at most 24 bytes, packed into integers for fast comparison.
 type Number = (u128, u64);
 
 impl Names {
-    /// Of these commands; of two with the same name the first one is found.
+    /// Indexes these commands. If two have the same name, the first one is found.
     pub fn of<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Self {
         let numbered = commands.into_iter().enumerate();
         let mut names: Vec<(Number, usize)> = numbered
@@ -286,7 +294,7 @@ impl Names {
     }
 }
 
-/// A name in lower case as a number; `None` if it is longer than any command's.
+/// Packs a name in lower case; `None` if it is too long.
 fn as_number(name: &[u8]) -> Option<Number> {
     let mut padded = [[0; 8]; 3];
     let bytes = padded.as_flattened_mut();

@@ -18,6 +18,8 @@ impl Level {
     pub(super) const METERED: Self = Self(3);
     /// As in Redis, a key survives the millisecond of its expiry time. Earlier versions expire it at the start of that
     /// millisecond, which can be before its TTL has passed.
+    ///
+    /// ACL checks in scripts apply per key spec and per subcommand, and new users have an ID.
     pub(crate) const V4: Self = Self(4);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::V4;

@@ -13,6 +13,7 @@ mod glob;
 mod keyspace;
 mod level;
 pub mod operations;
+mod patterns;
 mod scripts;
 mod snapshot;
 mod state;
@@ -25,7 +26,12 @@ use bytes::{Bytes, BytesMut};
 use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine, sessions::Limits};
 
 use self::{codec::Malformed, events::Feed, keyspace::KEYS_FETCHED_AT_ONCE, operations::Action};
-pub(crate) use self::{copies::Kept, expiry::MAX_REMOVED_AT_ONCE, glob::matches_within};
+pub(crate) use self::{
+    copies::Kept,
+    expiry::MAX_REMOVED_AT_ONCE,
+    glob::matches_within,
+    patterns::{Denied, Patterns},
+};
 pub use self::{
     copies::{Copied, Copies},
     glob::matches,

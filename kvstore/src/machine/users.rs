@@ -1,23 +1,22 @@
-//! Who may use the cluster: names, and what the server makes of them. Nothing here knows what the texts mean, so that releases
-//! that know more rules can work together with others.
+//! The replicated users: names and the text of their rules. The text is opaque here, so releases that
+//! understand different rules can share a cluster.
 
 use std::collections::BTreeMap;
 
 use super::digest;
 
-/// The users of a cluster, which the first group keeps.
+/// The users of a cluster, stored by the first group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Users {
-    /// How often they have changed.
+    /// Incremented by every change.
     revision: u64,
     texts: BTreeMap<String, String>,
 }
 
-/// So many bytes all of them may take.
+/// The limit for all names and rules together.
 const MAX_BYTES: usize = 16 << 20;
 
 impl Users {
-    /// As they were stored.
     pub(super) fn new(revision: u64, texts: BTreeMap<String, String>) -> Self {
         Self { revision, texts }
     }
@@ -34,7 +33,8 @@ impl Users {
         self.texts.iter().map(|(name, text)| (&name[..], &text[..]))
     }
 
-    /// Stores these users, and removes those whose text is empty; false if that is too much.
+    /// Stores these users and removes those whose text is empty. Returns false, and changes nothing, if the
+    /// result would exceed [`MAX_BYTES`].
     pub(super) fn change(&mut self, changes: impl IntoIterator<Item = (String, String)>) -> bool {
         let mut texts = self.texts.clone();
         for (name, text) in changes {
@@ -48,7 +48,7 @@ impl Users {
         true
     }
 
-    /// 0 while there never were any.
+    /// 0 if no user was ever stored.
     pub(super) fn digest(&self) -> u64 {
         if self.revision == 0 {
             return 0;

@@ -42,7 +42,7 @@ pub struct AccessOptions {
     /// What the file holds.
     #[arg(skip)]
     pub password: Secret,
-    /// Refuse clients from other machines as long as everybody may do everything
+    /// Reject remote clients while the default user can read, write or administer without a password
     #[arg(long, env = "KVSTORE_PROTECTED_MODE")]
     pub protected_mode: bool,
 }

@@ -323,7 +323,7 @@ impl Pipeline {
         }
         shared.admit(operation, args.len() - 1)?;
         let group = shared.group_for(operation.command.keys, args, turn.session, self.kind == Kind::Reads)?;
-        match (self.kind, scripts::rights(turn.session, operation)) {
+        match (self.kind, scripts::rights(shared, turn.session, operation)) {
             (Kind::Reads, None) => {
                 self.burst.queries[group].push(shared.query(operation, database, args.from(1)));
             }

@@ -183,3 +183,96 @@ fn the_command_line_shows_no_password() {
         assert_eq!(kvstore::client::shown(half), "(an address with a login)");
     }
 }
+
+#[test]
+fn scripts_and_transactions_need_the_permission_of_each_key() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut admin = cluster.connect(1);
+    let rules = "ACL SETUSER app on >word %R~in %W~out +@all -xgroup|destroy";
+    eventually("users are available", || ask(&mut admin, rules));
+    let mut app = client(&cluster, 1, "app:word@").unwrap();
+    for (line, is_allowed) in [
+        ("COPY in out", true),
+        ("XGROUP CREATE out g 0 MKSTREAM", true),
+        ("XLEN out", true),
+        ("XGROUP DESTROY out g", false),
+        ("XRANGE out - +", false),
+        ("COPY out in", false),
+        ("SORT in GET secret*", false),
+    ] {
+        let script = format!("EVAL return(redis.call(unpack(ARGV))) 0 {line}");
+        let direct = ask(&mut app, &script);
+        ask(&mut app, "MULTI").unwrap();
+        let queued = ask(&mut app, line);
+        ask(&mut app, "DISCARD").unwrap();
+        for result in [direct, queued] {
+            assert_eq!(result.is_ok(), is_allowed, "{line}: {result:?}");
+            assert!(result.err().is_none_or(|error| error.contains("permissions")), "{line}");
+        }
+    }
+    ask(&mut app, "MULTI").unwrap();
+    ask(&mut app, "DEL out").unwrap();
+    ask(&mut admin, "ACL SETUSER app resetkeys %R~in").unwrap();
+    assert!(ask(&mut app, "EXEC").unwrap_err().contains("changed"));
+}
+
+#[test]
+fn a_blocked_client_gets_nothing_after_its_permission_is_revoked() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut admin = cluster.connect(1);
+    eventually("users are available", || ask(&mut admin, "ACL SETUSER app on >word ~jobs +@all"));
+    let mut app = client(&cluster, 1, "app:word@").unwrap();
+    let blocked = std::thread::spawn(move || ask(&mut app, "BLPOP jobs 60"));
+    eventually("the client is blocked", || {
+        let info = cmd("INFO").arg("clients").query::<String>(&mut admin).unwrap();
+        if info.contains("blocked_clients:1") { Ok(()) } else { Err(info) }
+    });
+    ask(&mut admin, "ACL SETUSER app resetkeys").unwrap();
+    ask(&mut admin, "RPUSH jobs secret").unwrap();
+    assert!(blocked.join().unwrap().unwrap_err().contains("No permissions to access a key"));
+}
+
+/// `kvstore` with the environment of the container image, and a configuration file.
+fn in_image(arguments: &[&str], file: &str, variables: &[(&str, &str)]) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("file"), file).unwrap();
+    let dockerfile =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/Dockerfile")).unwrap();
+    let image =
+        dockerfile.lines().filter_map(|line| line.strip_prefix("ENV ")).flat_map(|line| line.split(' '));
+    let mut command = kvstore_testkit::kvstore(arguments);
+    command.envs(image.filter_map(|pair| pair.split_once('='))).envs(variables.iter().copied());
+    let output = command.current_dir(&directory).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn the_defaults_of_the_image_rank_below_the_configuration_file() {
+    for (file, expected) in [
+        ("", "\nresp = \"0.0.0.0:6379\" # from KVSTORE_DEFAULT_RESP"),
+        ("resp = 'off'", "\nresp = \"off\" # from the file"),
+        ("data-dir = '/elsewhere'", "data-dir = \"/elsewhere\" # from the file"),
+        ("tls-client-auth = true", "\nresp = \"127.0.0.1:6379\" # built in"),
+        ("tls-client-auth = true", "the plaintext port accepts clients without a certificate"),
+    ] {
+        let output = format!("\n{}", in_image(&["config", "show", "file"], file, &[]));
+        assert!(output.contains(expected) && !output.contains("unknown variable"), "{file}: {output}");
+    }
+}
+
+#[test]
+fn overrides_of_the_configuration_file_are_logged_without_their_values() {
+    // The node exits before it listens, because its ID is not in the cluster. `--user` precedes the subcommand.
+    let file = "id = 2\ncluster = '1=127.0.0.1:1'\nresp = 'off'\ncluster-id = 'a'";
+    let arguments = ["--user", "app", "serve", "--config", "file", "--cluster-id", "hunter2"];
+    let variables = [("KVSTORE_RESP", "127.0.0.1:1"), ("KVSTORE_PASSWORD", "hunter2")];
+    let log = in_image(&arguments, file, &variables);
+    for expected in [
+        "KVSTORE_RESP overrides 'resp' in the configuration file",
+        "--cluster-id overrides 'cluster-id' in the configuration file",
+        "does not make this node ask for a password",
+        "--id 2 is not in --cluster",
+    ] {
+        assert!(log.contains(expected) && !log.contains("hunter2"), "{expected}: {log}");
+    }
+}

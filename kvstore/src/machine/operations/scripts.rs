@@ -47,6 +47,13 @@ const fn script(name: &'static str, operation: Operation) -> Operation {
     operation.flags(Flags::NOSCRIPT.and(Flags::MOVABLEKEYS))
 }
 
+/// Whether a script may call the command `name`, permissions aside.
+pub(crate) fn is_callable(name: &str) -> bool {
+    let operation = super::named(name.as_bytes());
+    operation.is_some_and(|operation| !operation.command.flags.has(Flags::NOSCRIPT))
+        || answers::find(name.as_bytes()).is_some()
+}
+
 const FREE: Rules<'_> = Rules { has_room: true, grant: None };
 const FULL: Rules<'_> = Rules { has_room: false, grant: None };
 
@@ -84,8 +91,8 @@ fn ask(state: &State, by: By, rules: Rules<'_>, mut operands: Operands<'_>, repl
 }
 
 /// What stands before the operands of a script's own operation.
-fn rights<'a>(operands: &mut Operands<'a>) -> Result<(Grant<'a>, Code), Refused> {
-    let grant = Grant::read(operands.required()?)?;
+fn rights<'a>(state: &State, operands: &mut Operands<'a>) -> Result<(Grant<'a>, Code), Refused> {
+    let grant = Grant::parse(operands.required()?, state.level)?;
     let code = number::integer(operands.required()?).and_then(|code| Code::try_from(code).ok());
     Ok((grant, code.ok_or_else(not_a_script)?))
 }
@@ -95,7 +102,7 @@ fn not_a_script() -> Refused {
 }
 
 fn run_as(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (grant, code) = rights(&mut operands)?;
+    let (grant, code) = rights(state, &mut operands)?;
     let (by, rules) = match code {
         code if code == EVAL.code => (By::Text, FREE),
         code if code == EVAL_WITHOUT_ROOM.code => (By::Text, FULL),
@@ -107,7 +114,7 @@ fn run_as(state: &mut State, mut operands: Operands<'_>, reply: &mut BytesMut) -
 }
 
 fn ask_as(state: &State, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (grant, code) = rights(&mut operands)?;
+    let (grant, code) = rights(state, &mut operands)?;
     let by = match code {
         code if code == EVAL_RO.code => By::Text,
         code if code == EVALSHA_RO.code => By::Sha,

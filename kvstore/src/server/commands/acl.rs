@@ -1,21 +1,25 @@
-//! `ACL`: the users of the cluster, and what they may do.
+//! `ACL`: lists and changes the users of the cluster.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::BytesMut;
 
 use super::{
     ALWAYS, COMMANDS, Context, Flags, Row, Run, Told, find, listed,
     subcommands::{Subcommand, named},
-    users::{CATEGORIES, DEFAULT, Denied, Selector, User, category, millis, with_whole_parentheses},
+    users::{CATEGORIES, DEFAULT, Selector, User, category, command_name, join_selectors},
 };
 use crate::{
-    machine::operations as op,
+    machine::{Denied, Level, operations as op},
     resp::{Args, Value, is, number, write},
     server::{
         Shared,
         groups::value,
-        texts::{ok, shown, texts},
+        texts::{ok, shown, texts, wrong_arity},
     },
 };
 
@@ -24,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     -2,
     ALWAYS.and(Flags::NOSCRIPT).and(Flags::ADMIN),
     Run::Later(|cx| Box::pin(acl(cx))),
-    "Lists and changes the users of the cluster, and what they may do",
+    "Lists and changes users and their permissions",
 )
 .subcommands(KNOWN)];
 
@@ -39,12 +43,12 @@ const KNOWN: &[Subcommand] = &[
     )
     .admin(),
     Subcommand::new("genpass", -2, "[<bits>]", "Return a new password"),
-    Subcommand::new("getuser", 3, "<username>", "Return what a user may do").admin(),
+    Subcommand::new("getuser", 3, "<username>", "Return a user's rules").admin(),
     Subcommand::new("list", 2, "", "Return all users with their rules").admin(),
-    Subcommand::new("load", 2, "", "Refused: the cluster keeps its users itself").admin(),
-    Subcommand::new("log", -2, "[<count> | RESET]", "Return who was turned away by this node, and why")
+    Subcommand::new("load", 2, "", "Not supported: users are replicated, not kept in a file").admin(),
+    Subcommand::new("log", -2, "[<count> | RESET]", "Return the commands and logins that this node denied")
         .admin(),
-    Subcommand::new("save", 2, "", "Refused: the cluster keeps its users itself").admin(),
+    Subcommand::new("save", 2, "", "Not supported: users are replicated, not kept in a file").admin(),
     Subcommand::new("setuser", -3, "<username> [<rule> ...]", "Create or change a user").admin(),
     Subcommand::new("users", 2, "", "Return the names of the users").admin(),
     Subcommand::new("whoami", 2, "", "Return the name of this connection's user"),
@@ -55,7 +59,7 @@ async fn acl(cx: &mut Context<'_>) -> Told {
     let Some(name) = named("acl", KNOWN, *args, reply) else {
         return Ok(());
     };
-    let users = || shared.users.known().users;
+    let users = || shared.users.snapshot().users;
     match name {
         "cat" if args.len() == 2 => {
             write::array(reply, CATEGORIES.len());
@@ -98,13 +102,13 @@ async fn acl(cx: &mut Context<'_>) -> Told {
             }
         }
         "whoami" => write::bulk(reply, session.access.name().as_bytes()),
-        _ => return Err("ERR there is no ACL file: the cluster keeps its users itself, on all nodes".into()),
+        _ => return Err("ERR there is no ACL file: ACL SETUSER stores users durably on all nodes".into()),
     }
     Ok(())
 }
 
 fn text(arg: &[u8]) -> Result<String, String> {
-    String::from_utf8(arg.to_vec()).map_err(|_| "ERR users and their rules are text in UTF-8".to_owned())
+    String::from_utf8(arg.to_vec()).map_err(|_| "ERR usernames and ACL rules must be valid UTF-8".to_owned())
 }
 
 impl Shared {
@@ -113,7 +117,7 @@ impl Shared {
         if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0') {
             return Err("ERR Usernames can't contain spaces or null characters".into());
         }
-        let rules = with_whole_parentheses(rules.iter().map(String::as_str));
+        let rules = join_selectors(rules.iter().map(String::as_str));
         if let Some(open) = rules.iter().find(|rule| rule.starts_with('(') && !rule.ends_with(')')) {
             return Err(format!(
                 "ERR Unmatched parenthesis in acl selector starting at '{}'.",
@@ -121,42 +125,51 @@ impl Shared {
             ));
         }
         self.change_users(|users| {
-            let mut user = users.get(name).map_or_else(User::default, |user| User::clone(user));
+            let mut user = match users.get(name) {
+                Some(user) => User::clone(user),
+                // Older nodes would drop the ID when they change the user.
+                None if self.gate.level() < Level::V4 => User::default(),
+                None => User::with_id(fastrand::u64(1..)),
+            };
             for rule in &rules {
                 // A password is not repeated in the error.
-                let told = if rule.starts_with(['>', '<']) { &rule[..1] } else { rule };
-                let failed =
-                    |why| format!("ERR Error in ACL SETUSER modifier '{}': {why}", shown(told.as_bytes()));
+                let rule_shown = if rule.starts_with(['>', '<']) { &rule[..1] } else { rule };
+                let failed = |reason| {
+                    format!("ERR Error in ACL SETUSER modifier '{}': {reason}", shown(rule_shown.as_bytes()))
+                };
                 user.apply(rule).map_err(failed)?;
             }
-            Ok(vec![(name.to_owned(), user.to_string())])
+            Ok(vec![(name.to_owned(), user.to_stored())])
         })
         .await
+        .map(drop)
     }
 
-    /// Changes users as this says of the present ones, and knows them afterwards.
+    /// Stores the names and rules that `change` derives from the current users, where empty rules delete a
+    /// user, and reloads this node's copy. Returns how many users `change` returned.
     async fn change_users(
         &self,
         change: impl Fn(&BTreeMap<String, Arc<User>>) -> Result<Vec<(String, String)>, String>,
-    ) -> Told {
+    ) -> Result<usize, String> {
         self.gate.wait_for(&op::CHANGE_USERS, self.settings.request_timeout).await;
         if let Some(refusal) = self.gate.refusal("acl", &op::CHANGE_USERS) {
             return Err(refusal);
         }
-        // Somebody else may change them at the same time.
+        // Compare-and-swap on the revision: other clients may change users concurrently.
         for _ in 0..10 {
             self.refresh_users(true).await;
-            let known = self.users.known();
+            let known = self.users.snapshot();
             let mut changes = change(&known.users)?;
-            if changes.is_empty() {
-                return Ok(());
+            let count = changes.len();
+            if count == 0 {
+                return Ok(0);
             }
-            // The password that a new cluster was given counts until users are stored: so it is stored with the first.
+            // `--password-file` applies only until a user is stored, so its password is stored with the first.
             if known.revision == 0
                 && changes.iter().all(|(name, _)| name != DEFAULT)
                 && let Some(user) = known.users.get(DEFAULT)
             {
-                changes.push((DEFAULT.to_owned(), user.to_string()));
+                changes.push((DEFAULT.to_owned(), user.to_stored()));
             }
             let revision = known.revision.to_string();
             let mut operands = vec![revision.as_bytes()];
@@ -166,72 +179,72 @@ impl Shared {
             let reply = written.map_err(|error| self.write_error(&error))?;
             if value(&reply)? == Value::Integer(1) {
                 self.refresh_users(true).await;
-                return Ok(());
+                return Ok(count);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        Err("ERR others change the users all the time; try again".into())
+        Err("ERR the users are being changed concurrently; try again".into())
     }
 }
 
 async fn delete(shared: &Shared, args: Args<'_>, reply: &mut BytesMut) -> Told {
-    let names: Vec<String> = args.from(2).map(text).collect::<Result<_, _>>()?;
-    if names.iter().any(|name| name == DEFAULT) {
+    let names: BTreeSet<String> = args.from(2).map(text).collect::<Result<_, _>>()?;
+    if names.contains(DEFAULT) {
         return Err("ERR The 'default' user cannot be removed".into());
     }
-    let removed = std::sync::atomic::AtomicU64::new(0);
-    shared
+    let removed = shared
         .change_users(|users| {
-            let known = names.iter().filter(|name| users.contains_key(*name));
-            let changes: Vec<_> = known.map(|name| (name.clone(), String::new())).collect();
-            removed.store(changes.len() as u64, std::sync::atomic::Ordering::Relaxed);
-            Ok(changes)
+            let existing = users.keys().filter(|name| names.contains(*name));
+            Ok(existing.map(|name| (name.clone(), String::new())).collect())
         })
         .await?;
-    shared.clients.kill(|session| names.iter().any(|name| name == session.access.name()));
-    write::count(reply, removed.into_inner());
+    // The reload disconnects these clients too, unless it failed.
+    shared.clients.kill(|session| names.contains(session.access.name()));
+    write::count(reply, removed as u64);
     Ok(())
 }
 
-fn dry_run(users: &BTreeMap<String, Arc<User>>, asked: Args<'_>, reply: &mut BytesMut) -> Told {
-    let (name, command) = (text(asked.get(0))?, asked.skip(1));
-    let user = users.get(&name).ok_or_else(|| format!("ERR User '{}' not found", shown(asked.get(0))))?;
-    let index =
-        find(command.get(0)).ok_or_else(|| format!("ERR Command '{}' not found", shown(command.get(0))))?;
-    if !COMMANDS[index].takes(command.len()) {
-        return Err(crate::server::texts::wrong_arity(COMMANDS[index].name));
+/// `args` are the username, then the command.
+fn dry_run(users: &BTreeMap<String, Arc<User>>, args: Args<'_>, reply: &mut BytesMut) -> Told {
+    let (name, command) = (text(args.get(0))?, args.skip(1));
+    let user = users.get(&name).ok_or_else(|| format!("ERR User '{}' not found", shown(args.get(0))))?;
+    let not_found = || format!("ERR Command '{}' not found", shown(command.get(0)));
+    let index = find(command.get(0)).ok_or_else(not_found)?;
+    let (row, full_name) = (&COMMANDS[index], command_name(index, command));
+    if !row.subcommands.is_empty() && command.len() > 1 && full_name == row.name {
+        return Err(not_found());
     }
-    match user.allows(index, command) {
-        Ok(()) => ok(reply),
-        Err(Denied::Command(command)) => {
-            let told = format!("User {name} has no permissions to run the '{command}' command");
-            write::bulk(reply, told.as_bytes());
-        }
-        Err(Denied::Channel(channel)) => {
-            let told = format!("User {name} has no permissions to access the '{}' channel", shown(&channel));
-            write::bulk(reply, told.as_bytes());
-        }
-        Err(Denied::Key(key)) => {
-            let told = format!("User {name} has no permissions to access the '{}' key", shown(&key));
-            write::bulk(reply, told.as_bytes());
-        }
+    if !row.takes(command.len()) {
+        return Err(wrong_arity(&full_name));
     }
+    row.check_subcommand(command)?;
+    let action = match user.check(index, command) {
+        // Redis checks the options of `SORT` only when it executes the command.
+        Ok(()) | Err(Denied::SortOption(_)) => {
+            ok(reply);
+            return Ok(());
+        }
+        Err(Denied::Command) => format!("run the '{full_name}' command"),
+        Err(Denied::Key(position)) => format!("access the '{}' key", shown(command.get(position))),
+        Err(Denied::Channel(position)) => format!("access the '{}' channel", shown(command.get(position))),
+    };
+    write::bulk(reply, format!("User {name} has no permissions to {action}").as_bytes());
     Ok(())
 }
 
-/// As many random hexadecimal digits as the bits need.
+/// `ACL GENPASS`: random bits in hexadecimal.
 fn generated(args: Args<'_>) -> Result<String, String> {
     let bits = match args.len() {
         2 => 256,
         3 => number::integer(args.get(2)).ok_or("ERR value is not an integer or out of range")?,
-        _ => return Err(crate::server::texts::wrong_arity("acl|genpass")),
+        _ => return Err(wrong_arity("acl|genpass")),
     };
     let bits = usize::try_from(bits).ok().filter(|bits| (1..=4096).contains(bits)).ok_or(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
     )?;
     let mut random = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut random)
-        .map_err(|error| format!("ERR this machine gives no random numbers: {error}"))?;
+        .map_err(|error| format!("ERR cannot read the system's random number generator: {error}"))?;
     let mut text = number::hexadecimal(&random);
     text.truncate(bits.div_ceil(4));
     Ok(text)
@@ -248,16 +261,15 @@ fn describe(user: &User, reply: &mut BytesMut) {
     };
     let flags: Vec<String> = user.flags().into_iter().map(str::to_owned).collect();
     list(reply, "flags", &flags);
-    list(reply, "passwords", &user.passwords());
+    list(reply, "passwords", &user.password_hashes());
     let rules = |reply: &mut BytesMut, selector: &Selector| {
         let (commands, keys, channels) = (selector.commands(), selector.keys(), selector.channels());
         texts(reply, &["commands", &commands, "keys", &keys, "channels", &channels]);
     };
-    let [root, others @ ..] = user.selectors() else { return };
-    rules(reply, root);
+    rules(reply, user.root());
     texts(reply, &["selectors"]);
-    write::array(reply, others.len());
-    for selector in others {
+    write::array(reply, user.selectors().len());
+    for selector in user.selectors() {
         write::map(reply, 3);
         rules(reply, selector);
     }
@@ -265,27 +277,32 @@ fn describe(user: &User, reply: &mut BytesMut) {
 
 fn log(shared: &Shared, args: Args<'_>, reply: &mut BytesMut) -> Told {
     if is(args.get(2), "RESET") {
-        shared.users.forget_log();
+        shared.users.log.clear();
         ok(reply);
         return Ok(());
     }
-    let most = if args.len() == 2 { Some(10) } else { number::integer(args.get(2)) };
-    let most = most.ok_or("ERR value is not an integer or out of range")?;
-    let entries = shared.users.log(usize::try_from(most).unwrap_or_default());
+    let count = if args.len() == 2 { Some(10) } else { number::integer(args.get(2)) };
+    let count = count.ok_or("ERR value is not an integer or out of range")?;
+    let entries = shared.users.log.newest(usize::try_from(count).unwrap_or_default());
     write::array(reply, entries.len());
     for entry in entries {
         write::map(reply, 10);
         texts(reply, &["count"]);
         write::count(reply, entry.count);
-        texts(reply, &["reason", entry.reason, "context", entry.context]);
+        texts(reply, &["reason", entry.reason, "context", "toplevel"]);
         texts(reply, &["object", &entry.object, "username", &entry.username]);
-        texts(reply, &["age-seconds", &format!("{:.3}", entry.last.elapsed().as_secs_f64())]);
+        texts(reply, &["age-seconds", &format!("{:.3}", entry.last_seen.elapsed().as_secs_f64())]);
         texts(reply, &["client-info", &entry.client, "entry-id"]);
         write::count(reply, entry.id);
         texts(reply, &["timestamp-created"]);
-        write::count(reply, millis(entry.first));
+        write::count(reply, millis(entry.created));
         texts(reply, &["timestamp-last-updated"]);
         write::count(reply, millis(entry.updated));
     }
     Ok(())
+}
+
+/// Unix time in milliseconds.
+fn millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

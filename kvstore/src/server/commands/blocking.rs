@@ -37,7 +37,7 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{Context, Run, Told};
+use super::{Context, Run, Told, find};
 use crate::{
     machine::operations::{
         self as op, Operation,
@@ -245,6 +245,9 @@ impl Waiter<'_> {
     /// The answer, if there is something for it since this node has applied more.
     async fn again(&self, cx: &mut Context<'_>, watch: &Watch<'_>) -> Result<Option<Bytes>, String> {
         cx.shared.pause.wait(self.operation.is_write(), || cx.session.line.is_closing()).await;
+        // The user may have lost its permissions while the client was blocked.
+        let index = find(self.args.get(0)).ok_or("ERR unknown command")?;
+        cx.shared.users.check(cx.session, index, self.args)?;
         self.find_group(cx)?;
         if !self.operation.is_write() {
             return self.read(HERE).await;

@@ -194,6 +194,11 @@ impl Row {
         let named = self.subcommands.iter().find(|part| is(args.get(1), part.name));
         named.map_or(self.command, |part| part.command(&self.command))
     }
+
+    /// Like [`part`](Self::part), but under the container's name, by which key specs are looked up.
+    fn resolved(&self, args: Args<'_>) -> Command {
+        Command { name: self.name, ..self.part(args) }
+    }
 }
 
 /// The flags of what a node answers whatever state its groups are in.

@@ -92,12 +92,12 @@ pub(in crate::server) struct Rights {
 }
 
 /// The rights that a script takes along to its group; `None` if its client may do everything, or the operation runs no script.
-pub(in crate::server) fn rights(session: &Session, operation: &Operation) -> Option<Rights> {
+pub(in crate::server) fn rights(shared: &Shared, session: &Session, operation: &Operation) -> Option<Rights> {
     // Other commands were judged when they came.
     if operation.command.group != op::EVAL.command.group {
         return None;
     }
-    Some(Rights { grant: session.access.grant()?, code: operation.code.to_string() })
+    Some(Rights { grant: session.access.grant(shared.gate.level())?, code: operation.code.to_string() })
 }
 
 impl Rights {
@@ -119,7 +119,7 @@ async fn read(cx: &mut Context<'_>) -> Told {
     let group = shared.group_for(op::EVAL_RO.command.keys, args, session, true)?;
     let ask = |operation: &Operation, script: &[u8]| {
         let operands = [script].into_iter().chain(args.from(2));
-        let query = match rights(session, operation) {
+        let query = match rights(shared, session, operation) {
             None => shared.query(operation, session.database, operands),
             Some(rights) => shared.query(&op::ASK_AS, session.database, rights.and(operands)),
         };

@@ -1,4 +1,4 @@
-//! Subcommands: how they are found, and the help that tells of them.
+//! Subcommands: their metadata, lookup, and `HELP`.
 
 use bytes::BytesMut;
 
@@ -15,11 +15,11 @@ pub(super) struct Subcommand {
     pub(super) name: &'static str,
     /// How many arguments it takes, both names included; negative: at least that many.
     pub(super) arity: isize,
-    /// Its other arguments, for people.
+    /// The syntax of its other arguments, for `HELP`.
     pub(super) usage: &'static str,
-    /// What it does, in a line.
+    /// A one-line description.
     pub(super) summary: &'static str,
-    /// What Redis says of it and not of the others.
+    /// The flags that it has in addition to its container's.
     flags: Flags,
     keys: Keys,
 }
@@ -39,18 +39,19 @@ impl Subcommand {
         self
     }
 
-    /// It is for operators.
+    /// Marks it as administrative.
     pub(super) const fn admin(self) -> Self {
         self.flags(Flags::ADMIN)
     }
 
-    /// Its key is the argument behind its name.
+    /// Declares the argument after its name as a key.
     pub(super) const fn of_key(mut self, flags: Flags) -> Self {
         (self.flags, self.keys) = (flags, Keys::between(2, 2, 1));
         self
     }
 
-    /// The subcommand as a command of its own, of which its container says what holds for all of them.
+    /// The subcommand as a standalone command. It inherits its container's flags, except those that differ
+    /// between subcommands.
     pub(super) fn command(self, container: &Command) -> Command {
         let of_all = container.flags.without(WRITE | READ | Flags::DENYOOM | Flags::ADMIN);
         let flags = of_all.and(self.flags);
@@ -63,7 +64,7 @@ impl Subcommand {
     }
 }
 
-/// What every command with subcommands has.
+/// Every command with subcommands has this one.
 pub(super) const HELP: Subcommand = Subcommand::new("help", 2, "", "Print this help");
 
 const READ: Flags = Flags::READONLY;
@@ -72,8 +73,8 @@ const STORE: Flags = WRITE.and(Flags::DENYOOM);
 
 const OBJECT: &[Subcommand] = &[
     Subcommand::new("encoding", 3, "<key>", "Return how Redis would store the value").of_key(READ),
-    Subcommand::new("freq", 3, "<key>", "Refused: nobody counts how often a key is read").of_key(READ),
-    Subcommand::new("idletime", 3, "<key>", "Return 0: nobody notes when a key is read").of_key(READ),
+    Subcommand::new("freq", 3, "<key>", "Not supported: accesses are not counted").of_key(READ),
+    Subcommand::new("idletime", 3, "<key>", "Return 0: access times are not recorded").of_key(READ),
     Subcommand::new("refcount", 3, "<key>", "Return 1").of_key(READ),
 ];
 
@@ -82,17 +83,17 @@ const XGROUP: &[Subcommand] = &[
     Subcommand::new("createconsumer", 5, "<key> <group> <consumer>", "Create a consumer").of_key(STORE),
     Subcommand::new("delconsumer", 5, "<key> <group> <consumer>", "Remove a consumer").of_key(WRITE),
     Subcommand::new("destroy", 4, "<key> <group>", "Remove a group").of_key(WRITE),
-    Subcommand::new("setid", -5, "<key> <group> <id|$> ...", "Set which entries a group has got")
-        .of_key(WRITE),
+    Subcommand::new("setid", -5, "<key> <group> <id|$> ...", "Set a group's last delivered ID").of_key(WRITE),
 ];
 
 const XINFO: &[Subcommand] = &[
     Subcommand::new("consumers", 4, "<key> <group>", "Return the consumers of a group").of_key(READ),
     Subcommand::new("groups", 3, "<key>", "Return the groups of a stream").of_key(READ),
-    Subcommand::new("stream", -3, "<key> [FULL [COUNT <count>]]", "Return facts about a stream").of_key(READ),
+    Subcommand::new("stream", -3, "<key> [FULL [COUNT <count>]]", "Return information about a stream")
+        .of_key(READ),
 ];
 
-/// The subcommands of a command that a group carries out.
+/// The subcommands of a command that the state machine executes.
 pub(super) fn of_operation(name: &str) -> &'static [Subcommand] {
     match name {
         "object" => OBJECT,
@@ -102,7 +103,7 @@ pub(super) fn of_operation(name: &str) -> &'static [Subcommand] {
     }
 }
 
-/// The subcommand that is named; the client is told of an error.
+/// The subcommand that `args` name; the error is the reply.
 pub(super) fn find<'a>(
     command: &str,
     known: &'a [Subcommand],
@@ -119,7 +120,7 @@ pub(super) fn find<'a>(
     }
 }
 
-/// The name of the subcommand that is to be carried out; `None` if that was an error, or `HELP`, and is answered.
+/// The name of the subcommand to execute; `None` if the reply, an error or the help text, is already written.
 pub(super) fn named(
     command: &str,
     known: &[Subcommand],
@@ -153,7 +154,7 @@ mod tests {
     use crate::resp::Parser;
 
     #[test]
-    fn what_an_error_advises_to_try_tells_of_every_subcommand() {
+    fn errors_point_to_help_which_lists_every_subcommand() {
         const KNOWN: &[Subcommand] = &[
             Subcommand::new("get", -3, "<name> ...", "Return settings"),
             Subcommand::new("list", 2, "", "Return all"),
@@ -166,11 +167,11 @@ mod tests {
             (name, String::from_utf8(reply.to_vec()).unwrap())
         };
         assert_eq!(asked("CONFIG Get a b\r\n"), (Some("get"), String::new()));
-        for (line, told) in [
+        for (line, error) in [
             ("CONFIG LIST x\r\n", "-ERR wrong number of arguments for 'config|list' command\r\n"),
             ("CONFIG nope\r\n", "-ERR unknown subcommand 'nope'. Try CONFIG HELP.\r\n"),
         ] {
-            assert_eq!(asked(line), (None, told.to_owned()));
+            assert_eq!(asked(line), (None, error.to_owned()));
         }
         let (_, help) = asked("CONFIG help\r\n");
         assert!(help.starts_with("*7\r\n+CONFIG <subcommand>"), "{help}");

@@ -154,7 +154,7 @@ impl Transaction {
             return Err(TOO_LARGE.into());
         }
         self.queued.push(queued);
-        self.rights.get_or_insert_with(|| session.access.grant().unwrap_or_default());
+        self.rights.get_or_insert_with(|| session.access.permissions().unwrap_or_default());
         Ok(())
     }
 
@@ -207,7 +207,7 @@ impl Transaction {
         self.writes |= operation.is_write();
         let facts = Facts { database: self.database.unwrap_or(session.database), ..Facts::default() };
         let operands = args.from(1);
-        let command = match scripts::rights(session, operation) {
+        let command = match scripts::rights(shared, session, operation) {
             None => codec::encoded_with(facts, 0, operation.code, operands),
             Some(rights) => {
                 let run = if operation.is_write() { op::RUN_AS } else { op::ASK_AS };
@@ -224,7 +224,10 @@ impl Transaction {
         if self.is_broken {
             return Err("EXECABORT Transaction discarded because of previous errors.".into());
         }
-        if self.rights.as_ref().is_some_and(|rights| *rights != cx.session.access.grant().unwrap_or_default())
+        if self
+            .rights
+            .as_ref()
+            .is_some_and(|rights| *rights != cx.session.access.permissions().unwrap_or_default())
         {
             return Err("EXECABORT Transaction discarded because the user's rights have changed.".into());
         }

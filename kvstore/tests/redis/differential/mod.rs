@@ -5,6 +5,7 @@
 //! usual one: `AS_REDIS_COMMANDS` (how many, for each version of the protocol), `AS_REDIS_SEED`, and `REDIS_SERVER` (the
 //! program that is compared with).
 
+mod acl;
 mod commands;
 mod compare;
 mod described;
@@ -73,4 +74,13 @@ fn commands_are_described_as_redis_describes_them() {
     let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
     let found = described::differences(&mut theirs, &mut ours);
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn acl_rules_allow_what_they_allow_in_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let found = acl::differences(&mut theirs, &mut ours);
+    assert!(found.is_empty(), "{} differences:\n{}", found.len(), found[..found.len().min(50)].join("\n"));
 }

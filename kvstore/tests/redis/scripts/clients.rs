@@ -120,6 +120,17 @@ fn commands(text: &str) -> Vec<String> {
     commands
 }
 
+/// Rewords the ACL errors of Redis 7.0 for bob's `script`, whose first quoted word is the command that it calls.
+fn with_acl_errors_of_7_4(reply: &str, script: &str) -> String {
+    let called = script.split('\'').nth(1).unwrap_or_default();
+    let command = format!("User bob has no permissions to run the '{called}' command");
+    let key = "No permissions to access a key";
+    reply
+        .replace("The user executing the script can't", "ACL failure in script:")
+        .replace("access at least one of the keys mentioned in the command arguments", key)
+        .replace("run this command or subcommand", &command)
+}
+
 #[test]
 fn scripts_are_answered_as_redis_answers_them() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -129,11 +140,8 @@ fn scripts_are_answered_as_redis_answers_them() {
         let mut ours = connect(&cluster, 1, version);
         ask(&mut ours, "FLUSHALL");
         for command in [commands(SAME_AS_REDIS), commands(SAME_FOR_BOB)].concat() {
-            assert_eq!(
-                ask(&mut ours, &command),
-                ask(&mut redis.line, &command),
-                "{command} in version {version}"
-            );
+            let expected = with_acl_errors_of_7_4(&ask(&mut redis.line, &command), &command);
+            assert_eq!(ask(&mut ours, &command), expected, "{command} in version {version}");
         }
     }
 }

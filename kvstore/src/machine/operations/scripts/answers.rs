@@ -5,6 +5,7 @@
 use bytes::BytesMut;
 
 use crate::{
+    commands::{Command, Flags, Keys},
     machine::{Refused, State, operations::Outcome},
     resp::{is, write},
 };
@@ -12,14 +13,13 @@ use crate::{
 /// Writes the reply to a command with these operands.
 type Answer = fn(&State, &[&[u8]], &mut BytesMut) -> Outcome;
 
-/// Name, number of arguments as in [`Command`](crate::commands::Command), and what answers it.
+/// Name, number of arguments as in [`Command`], and what answers it.
 const ANSWERS: [(&str, isize, Answer); 3] = [("echo", 2, echo), ("ping", -1, ping), ("time", 1, time)];
 
-/// What answers the command, and whether it takes so many arguments, its name included.
-pub(super) fn find(name: &[u8], arguments: usize) -> Option<(bool, Answer)> {
-    let (_, arity, answer) = ANSWERS.into_iter().find(|(known, ..)| is(name, known))?;
-    let takes = if arity < 0 { arguments >= arity.unsigned_abs() } else { arguments == arity.unsigned_abs() };
-    Some((takes, answer))
+/// The command with this name, and its implementation.
+pub(super) fn find(name: &[u8]) -> Option<(Command, Answer)> {
+    let (name, arity, answer) = ANSWERS.into_iter().find(|(known, ..)| is(name, known))?;
+    Some((Command { name, arity, keys: Keys::NONE, flags: Flags::NONE, group: "", summary: "" }, answer))
 }
 
 fn echo(_: &State, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {

@@ -85,14 +85,14 @@ impl<'s> Caller<'s> {
         let state = self.access.state();
         let Some(operation) = operations::named(name).filter(|operation| operation.since() <= state.level)
         else {
-            return self.answer(name, operands, reply).map(|()| 0);
+            return self.answer(name, arguments, reply).map(|()| 0);
         };
         if !operation.command.takes(arguments.len()) {
             return Err(wrong_arity());
         }
         let keys = operation.command.keys.places(arguments.len(), |at| arguments[at]);
         let keys: Vec<&[u8]> = keys.map(|at| arguments[at]).collect();
-        self.check(operation, &keys, operands)?;
+        self.check(operation, &keys, arguments)?;
         let touched = self.bytes(&keys);
         self.command.clear();
         codec::encode(&mut self.command, operation.code, operands.iter().copied());
@@ -109,23 +109,14 @@ impl<'s> Caller<'s> {
     }
 
     /// Whether the script may run a command on these keys, asked in Redis' order.
-    fn check(&self, operation: &Operation, keys: &[&[u8]], operands: &[&[u8]]) -> Outcome {
+    fn check(&self, operation: &Operation, keys: &[&[u8]], arguments: &[&[u8]]) -> Outcome {
         let Command { name, flags, .. } = operation.command;
         if flags.has(Flags::NOSCRIPT) {
             return Err(forbidden());
         }
         let is_about_channels = flags.has(Flags::PUBSUB);
-        match self.rules.grant {
-            Some(grant) if is_about_channels => {
-                grant.check_channel(name, operands.first().copied().unwrap_or_default())?;
-            }
-            Some(grant) => {
-                grant.check(name, operation.is_write(), keys)?;
-                if operation.command.reads_by_pattern(operands.iter().copied()) {
-                    grant.check_pattern(name)?;
-                }
-            }
-            None => {}
+        if let Some(grant) = self.rules.grant {
+            grant.check(&operation.command, arguments)?;
         }
         if operation.is_write() && matches!(self.access, Access::Read(_)) {
             return Err(read_only());
@@ -141,18 +132,18 @@ impl<'s> Caller<'s> {
         keys.iter().find(|key| shards.group_of(key) != self.group).map_or(Ok(()), |key| Err(elsewhere(key)))
     }
 
-    fn answer(&self, name: &[u8], operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {
-        let Some((takes, answer)) = answers::find(name, operands.len() + 1) else {
+    fn answer(&self, name: &[u8], arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome {
+        let Some((command, answer)) = answers::find(name) else {
             let is_forbidden = FORBIDDEN.split(' ').any(|known| is(name, known));
             return Err(if is_forbidden { forbidden() } else { unknown() });
         };
-        if !takes {
+        if !command.takes(arguments.len()) {
             return Err(wrong_arity());
         }
         if let Some(grant) = self.rules.grant {
-            grant.check(&String::from_utf8_lossy(name), false, &[])?;
+            grant.check(&command, arguments)?;
         }
-        answer(self.state(), operands, reply)
+        answer(self.state(), &arguments[1..], reply)
     }
 
     /// How many bytes are stored under these keys.

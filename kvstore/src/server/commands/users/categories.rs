@@ -1,4 +1,4 @@
-//! Redis' categories of commands.
+//! Redis' ACL categories.
 
 use crate::commands::{Command, Flags};
 
@@ -27,7 +27,8 @@ pub(in crate::server) const ALL: [&str; 21] = [
     "scripting",
 ];
 
-/// What tells whether a command, or a subcommand with its full name, belongs to a category; `all` is one too.
+/// The membership test of a category, including `all`; `None` if there is no such category. The test takes
+/// a command, or a subcommand with its full name.
 pub(in crate::server) fn member(category: &str) -> Option<impl Fn(&str, &Command) -> bool> {
     let category = *ALL.iter().chain(&["all"]).find(|known| **known == category)?;
     Some(move |name: &str, command: &Command| category == "all" || of(name, command).contains(&category))
@@ -36,7 +37,7 @@ pub(in crate::server) fn member(category: &str) -> Option<impl Fn(&str, &Command
 /// The categories of a command, or of a subcommand with its full name.
 pub(in crate::server) fn of(name: &str, command: &Command) -> Vec<&'static str> {
     let flags = command.flags;
-    // What a script does is judged when it does it.
+    // A script's reads and writes are checked call by call.
     let is_script = command.group == "scripting";
     let of_flags = [
         (flags.has(Flags::WRITE) && !is_script, "write"),
@@ -52,7 +53,7 @@ pub(in crate::server) fn of(name: &str, command: &Command) -> Vec<&'static str> 
     of_flags.chain(of_subject(name, command.group).iter().copied()).collect()
 }
 
-/// What a command is about, and whether it can do harm beyond the keys that it names, or tells of all of them.
+/// The categories that do not follow from a command's flags.
 fn of_subject(name: &str, group: &str) -> &'static [&'static str] {
     match (name, group) {
         ("readonly" | "readwrite" | "wait" | "waitaof", _) => &["connection"],

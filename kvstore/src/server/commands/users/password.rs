@@ -1,4 +1,4 @@
-//! Passwords: only their hashes are kept, as Redis writes them.
+//! Password hashes, in Redis' format. Passwords themselves are never stored.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,13 +9,13 @@ pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 
-/// Takes as long whatever the answer is.
+/// Compares in constant time.
 pub(super) fn are_equal(one: &Hash, other: &Hash) -> bool {
     let difference = one.iter().zip(other).fold(0, |sum, (one, other)| sum | (one ^ other));
     std::hint::black_box(difference) == 0
 }
 
-/// Reads 64 digits, in lower case.
+/// Parses 64 lowercase hexadecimal digits.
 pub(super) fn parse(text: &str) -> Option<Hash> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if text.len() != 64 || !text.as_bytes().iter().all(is_digit) {
