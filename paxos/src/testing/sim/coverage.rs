@@ -4,18 +4,18 @@ use core::fmt::Write;
 use std::{string::String, vec::Vec};
 
 macro_rules! events {
-    ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// Something rare that a good set of runs meets often.
+    ($(#[$attribute:meta])* $enum:ident: $($name:ident = $text:literal,)*) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Event {
+        pub enum $enum {
             $(#[doc = $text] $name,)*
         }
 
-        impl Event {
-            /// All events, in the order of their declaration.
+        impl $enum {
+            /// All events, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// What happened, in words.
+            /// A description of the event.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)*
@@ -26,6 +26,8 @@ macro_rules! events {
 }
 
 events! {
+    /// A rare situation in the protocol, which a large set of runs should reach many times.
+    Event:
     LeaderWithPendingSlots = "a new leader inherited slots that were not chosen yet",
     LeaderBehind = "a candidate was promised by a node that knew more chosen slots",
     LeaderSteppedDown = "a leader stepped down in mid-life",
@@ -149,15 +151,23 @@ events! {
     RestartedHalfInstalled = "a replica restarted with a snapshot ahead of its log",
 }
 
-/// How often each event was met.
+events! {
+    /// A situation that only some state machines reach, so it is counted but never required.
+    #[non_exhaustive]
+    MachineEvent:
+    HaltedOnAlteredEntry = "a state machine halted on an entry that the simulator had altered",
+}
+
+/// How often each event occurred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
+    /// Indexed by `Event`, followed by `MachineEvent`.
     counts: Vec<u64>,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: std::vec![0; Event::ALL.len()] }
+        Self { counts: std::vec![0; Event::ALL.len() + MachineEvent::ALL.len()] }
     }
 }
 
@@ -172,28 +182,39 @@ impl Coverage {
         }
     }
 
-    /// How often this event was met.
+    pub(super) fn meet_machine(&mut self, event: MachineEvent) {
+        self.counts[Event::ALL.len() + event as usize] += 1;
+    }
+
+    /// How often this protocol event occurred.
     pub fn count(&self, event: Event) -> u64 {
         self.counts[event as usize]
     }
 
-    /// Adds the events of another run.
+    /// How often this state machine event occurred.
+    pub fn count_machine(&self, event: MachineEvent) -> u64 {
+        self.counts[Event::ALL.len() + event as usize]
+    }
+
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
         }
     }
 
-    /// The events that were met less often than this.
+    /// The protocol events that occurred fewer than `limit` times.
     pub fn below(&self, limit: u64) -> Vec<Event> {
         Event::ALL.iter().copied().filter(|event| self.count(*event) < limit).collect()
     }
 
-    /// One line for each event.
+    /// One line for each protocol event, and for each state machine event that occurred.
     pub fn table(&self) -> String {
+        let protocol = Event::ALL.iter().map(|event| (self.count(*event), event.name()));
+        let machine = MachineEvent::ALL.iter().map(|event| (self.count_machine(*event), event.name()));
         let mut table = String::new();
-        for event in Event::ALL {
-            let _ = writeln!(table, "{:>12}  {}", self.count(*event), event.name());
+        for (count, name) in protocol.chain(machine.filter(|(count, _)| *count > 0)) {
+            let _ = writeln!(table, "{count:>12}  {name}");
         }
         table
     }

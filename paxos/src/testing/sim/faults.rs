@@ -233,6 +233,16 @@ impl Plan {
         }
         plan
     }
+
+    /// Scales the byte limits, which are small so that runs reach them, to admit commands of this size.
+    pub(super) fn fit_commands(&mut self, bytes: usize) {
+        let config = &mut self.config;
+        let factor = (2 * bytes).div_ceil(config.max_command_bytes).max(1);
+        config.max_command_bytes *= factor;
+        config.max_pending_bytes *= factor;
+        config.max_window_bytes *= factor;
+        config.max_peer_inflight_bytes *= factor;
+    }
 }
 
 fn draw_config(random: &mut Random) -> Config {

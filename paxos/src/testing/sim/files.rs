@@ -6,6 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{snapshot::SnapshotHeader, types::Slot};
 
+const MAX_CHUNKS: usize = 32;
+
 /// The snapshots of one group on one node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
@@ -58,13 +60,16 @@ impl Files {
         }
     }
 
-    /// How many bytes the whole has, and a piece of it; nothing of nothing if that snapshot is not there.
+    /// Returns the size of a snapshot and one chunk of it, or zero and no bytes if there is no such snapshot.
+    ///
+    /// The simulator's chunks are tiny, so that even a small state needs several. A large state gets larger
+    /// chunks; otherwise its transfer would outlast the liveness checks.
     pub(super) fn read(&self, upto: Slot, offset: u64, max_bytes: usize) -> (u64, Bytes) {
         let Some(file) = self.whole.get(&upto) else {
             return (0, Bytes::new());
         };
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
-        let to = from.saturating_add(max_bytes).min(file.len());
+        let to = from.saturating_add(max_bytes.max(file.len() / MAX_CHUNKS)).min(file.len());
         (file.len() as u64, file.slice(from..to))
     }
 

@@ -108,7 +108,7 @@ use std::{
 use self::cluster::{Cluster, Explain};
 pub use self::{
     command_line::{HELP, command_line, command_line_with},
-    coverage::{Coverage, Event},
+    coverage::{Coverage, Event, MachineEvent},
     disk::DiskState,
     faults::{Fault, FaultSet},
     machine::{Auditor, Checking, Ledger, OnStorage, Script, What, Workload},

@@ -8,7 +8,7 @@ use super::{Cluster, node::group_id};
 use crate::{
     core::Alarm,
     testing::sim::{
-        coverage::Event as Sometimes,
+        coverage::{Event as Sometimes, MachineEvent},
         disk::DiskState,
         faults::{Fault, MS},
         files::Files,
@@ -42,12 +42,15 @@ impl<W: Workload> Cluster<'_, W> {
             return self.align();
         }
         self.wait_until_found_out(victim, group)?;
-        if is_entry && self.quarantine(victim, group).is_none() && self.is_like_its_leader(victim, group) {
+        if self.has_halted(victim) {
+            self.only_victim_is_quarantined(victim, group)?;
+        } else if is_entry && self.quarantine(victim, group).is_none() && self.is_like_its_leader(victim, group) {
             // A peer's snapshot has taken the place of what was altered before anybody could compare it.
             self.nodes[victim].altered = false;
             return self.align();
+        } else {
+            self.must_be_found_out(victim, group)?;
         }
-        self.must_be_found_out(victim, group)?;
         self.others_go_on(victim, group)?;
         self.replace_disk(victim)?;
         self.nodes[victim].altered = false;
@@ -153,7 +156,7 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn wait_until_found_out(&mut self, victim: usize, group: usize) -> Check {
         for _ in 0..PATIENCE_STEPS {
-            if self.quarantine(victim, group).is_none() {
+            if self.quarantine(victim, group).is_none() && !self.has_halted(victim) {
                 self.run_for(100 * MS)?;
             }
         }
@@ -180,6 +183,10 @@ impl<W: Workload> Cluster<'_, W> {
             Quarantine::RolledBack { .. } => Sometimes::RolledBackQuarantined,
         };
         self.coverage.meet(event);
+        self.only_victim_is_quarantined(victim, group)
+    }
+
+    fn only_victim_is_quarantined(&self, victim: usize, group: usize) -> Check {
         for node in 0..self.nodes.len() {
             for other in 0..self.groups.len() {
                 ensure!(
@@ -214,6 +221,24 @@ impl<W: Workload> Cluster<'_, W> {
             self.nodes[victim].id
         );
         Err(Violation::new("quarantine", detail))
+    }
+
+    /// A state machine may fail or panic on a command that the simulator has altered, and on any state that
+    /// results from it. That is not the machine's fault: the node stops, as a halted node does in production,
+    /// and the run continues. Every other violation is passed on.
+    pub(super) fn halt_if_provoked(&mut self, node: usize, violation: Violation) -> Check {
+        // Panics of the protocol core unwind past this point, so both oracles refer to the state machine.
+        if !self.nodes[node].altered || !matches!(violation.oracle, "machine" | "panic") {
+            return Err(violation);
+        }
+        self.say(|| format!("-- n{} halts on its altered log: {}", node + 1, violation.detail));
+        self.coverage.meet_machine(MachineEvent::HaltedOnAlteredEntry);
+        self.crash(node)
+    }
+
+    /// No other fault is injected during an alteration, so a victim that is down has halted.
+    fn has_halted(&self, victim: usize) -> bool {
+        self.nodes[victim].life.is_none()
     }
 
     /// What an oracle finds at a node counts unless its disk was altered.

@@ -2,6 +2,7 @@
 
 use core::fmt::Write;
 use std::{
+    boxed::Box,
     format,
     panic::{AssertUnwindSafe, catch_unwind},
     string::String,
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use super::{Cluster, Group, story::differing_answer};
 use crate::{
     core::{ChosenEntry, Rejection, Token},
-    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
     testing::sim::{
         coverage::Event as Sometimes,
         faults::Fault,
@@ -51,7 +52,7 @@ impl<W: Workload> Cluster<'_, W> {
             .collect();
         let mut replies = Vec::with_capacity(commands.len());
         let run = Chosen { upto: chosen.slot, commands: &commands };
-        let applied = catch_unwind(AssertUnwindSafe(|| life.machine.apply(run, &mut replies)));
+        let applied = call_machine(id, || life.machine.apply(run, &mut replies));
         let workload = self.workload;
         let context = |mut violation: Violation| {
             // The command after the last one that was answered.
@@ -61,10 +62,7 @@ impl<W: Workload> Cluster<'_, W> {
             let _ = write!(violation.detail, "\n    {id} was at slot {}, applying {command}", chosen.slot);
             violation
         };
-        match applied {
-            Ok(applied) => applied.map_err(|error| context(failed(id, &error)))?,
-            Err(panic) => return Err(context(Violation::new("panic", panic_text(&*panic)))),
-        }
+        applied.map_err(context)?;
         life.applied = chosen.slot;
         ensure!(
             replies.len() == commands.len() && life.machine.applied() == chosen.slot,
@@ -126,11 +124,8 @@ impl<W: Workload> Cluster<'_, W> {
         let Some(life) = self.nodes[node].seat_mut(group) else {
             return Ok(());
         };
-        let mut bytes = Vec::new();
-        let source = life.machine.snapshot().map_err(|error| failed(id, &error))?;
-        let written = source.write_to(&mut bytes);
-        ensure!(written.is_ok(), "machine", "{id} cannot write its snapshot: {written:?}");
-        copy.restore(life.applied, &mut &bytes[..]).map_err(|error| failed(id, &error))?;
+        let bytes = write_source(id, call_machine(id, || life.machine.snapshot())?)?;
+        call_machine(id, || copy.restore(life.applied, &mut &bytes[..]))?;
         let applied = life.applied;
         let difference = if copy.applied() != applied {
             Some(format!("it says that it has applied {}", copy.applied()))
@@ -183,7 +178,7 @@ impl<W: Workload> Cluster<'_, W> {
             let Some(life) = self.nodes[node].seat(group) else {
                 return Ok(());
             };
-            let _answer = life.machine.query(query);
+            call_machine(id, || Ok(life.machine.query(query)))?;
             if let Some(ballot) = lease {
                 self.queried_by_lease(node, group, token, (applied, ballot))?;
                 continue;
@@ -207,6 +202,20 @@ impl<W: Workload> Cluster<'_, W> {
     }
 }
 
-pub(super) fn failed(node: NodeId, error: &MachineError) -> Violation {
-    Violation::new("machine", format!("{node}: {error}"))
+/// Calls into a node's state machine, and turns an error or a panic into a violation.
+pub(super) fn call_machine<T>(
+    node: NodeId,
+    call: impl FnOnce() -> Result<T, MachineError>,
+) -> Result<T, Violation> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(result) => result.map_err(|error| Violation::new("machine", format!("{node}: {error}"))),
+        Err(panic) => Err(Violation::new("panic", panic_text(&*panic))),
+    }
+}
+
+pub(super) fn write_source(node: NodeId, source: Box<dyn SnapshotSource>) -> Result<Vec<u8>, Violation> {
+    let mut bytes = Vec::new();
+    let written = call_machine(node, || Ok(source.write_to(&mut bytes)))?;
+    written.map_err(|error| Violation::new("machine", format!("{node} cannot write its snapshot: {error}")))?;
+    Ok(bytes)
 }

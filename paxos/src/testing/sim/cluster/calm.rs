@@ -2,6 +2,8 @@
 
 use std::{format, string::String, vec::Vec};
 
+use bytes::Bytes;
+
 use super::{Cluster, nemesis::Check, node::Node};
 use crate::core::Token;
 use crate::testing::sim::{
@@ -107,14 +109,26 @@ impl<W: Workload> Cluster<'_, W> {
         Ok(())
     }
 
+    /// A command that is within the size limit, so that a healthy cluster has no reason to reject it.
+    fn admissible_command(&mut self) -> Result<Bytes, Violation> {
+        let (unique, limit) = (self.calls.last_token + 1, self.plan.config.max_command_bytes);
+        let mut commands = (0..100).map(|_| self.workload.command(&mut self.random, unique));
+        commands.find(|command| command.len() <= limit).ok_or_else(|| {
+            let detail = format!(
+                "100 commands in a row exceed {limit} bytes, a limit derived from the workload's first commands; \
+                 do not let the size of commands grow with `unique`"
+            );
+            Violation::new("workload", detail)
+        })
+    }
+
     fn probe_group(&mut self, group: usize, oracle: &'static str) -> Check {
         let mut tokens: Vec<(Token, bool)> = Vec::new();
         for node in 0..self.nodes.len() {
             if !self.is_member(node, group) {
                 continue;
             }
-            let unique = self.calls.last_token + 1;
-            let command = self.workload.command(&mut self.random, unique);
+            let command = self.admissible_command()?;
             let write = self.request(node, group, Request::Write(command));
             tokens.extend(write.map(|token| (token, true)));
             let read = self.request(node, group, Request::Read);

@@ -123,6 +123,12 @@ const MAX_EVENTS: u64 = 3_000_000;
 /// How many inputs a paused node's inbox holds before the network drops what comes in.
 const MAX_INBOX: usize = 20_000;
 
+/// Estimates how large the workload's commands get. Uses its own generator, so the run is not affected.
+fn largest_sampled_command<W: Workload>(workload: &W) -> usize {
+    let mut random = Random::new(0);
+    (1..=32).map(|unique| workload.command(&mut random, unique).len()).max().unwrap_or(0)
+}
+
 impl<'a, W: Workload> Cluster<'a, W> {
     /// The whole life of a cluster.
     pub(super) fn run(seed: u64, options: &Options, workload: &'a W, explain: Explain) -> Report {
@@ -149,7 +155,8 @@ impl<'a, W: Workload> Cluster<'a, W> {
 
     fn new(seed: u64, options: &Options, workload: &'a W) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(&mut random, options);
+        let mut plan = Plan::draw(&mut random, options);
+        plan.fit_commands(largest_sampled_command(workload));
         let members = (1..=plan.nodes as u64).map(|id| Member::voter(NodeId(id), format!("{}", NodeId(id))));
         let membership = Membership::new(members);
         let nodes = plan
@@ -241,14 +248,17 @@ impl<'a, W: Workload> Cluster<'a, W> {
             Event::Deliver { to, from, group, message, storage, sent_under } => {
                 self.deliver((from, to), group, (message, storage), sent_under);
             }
-            Event::Round { node, life } if self.lives(node, life) => return self.round(node),
+            Event::Round { node, life } if self.lives(node, life) => {
+                return self.round(node).or_else(|violation| self.halt_if_provoked(node, violation));
+            }
             Event::Tick { node, life, group, at } if self.lives(node, life) => self.tick(node, group, at),
             Event::Synced { node, life } if self.lives(node, life) => return self.synced(node),
             Event::Loaded { node, life, group, from, upto, max_bytes } if self.lives(node, life) => {
                 return self.loaded(node, group, (from, upto), max_bytes);
             }
             Event::Snapshot { node, life, group, work } if self.lives(node, life) => {
-                return self.snapshot_work(node, group, work);
+                let outcome = self.snapshot_work(node, group, work);
+                return outcome.or_else(|violation| self.halt_if_provoked(node, violation));
             }
             Event::Hint { node, group, input } => self.input(node, group, input),
             Event::Watch { node, life } if self.lives(node, life) => self.watch(node),

@@ -1,12 +1,12 @@
 //! How a simulated node saves, sends, receives and installs snapshots.
 
-use std::{format, vec::Vec};
+use std::format;
 
 use bytes::Bytes;
 
 use super::{
     Cluster,
-    apply::failed,
+    apply::{call_machine, write_source},
     node::{Node, Source},
 };
 use crate::{
@@ -125,7 +125,7 @@ impl<W: Workload> Cluster<'_, W> {
             header.upto,
             life.applied
         );
-        let source = life.machine.snapshot().map_err(|error| failed(id, &error))?;
+        let source = call_machine(id, || life.machine.snapshot())?;
         life.saving = Some((header, source));
         self.do_later(node, group, self.plan.snapshot_mean, Work::Save);
         Ok(())
@@ -143,9 +143,7 @@ impl<W: Workload> Cluster<'_, W> {
             self.input(node, group, Input::SnapshotFailed { upto });
             return Ok(());
         }
-        let mut bytes = Vec::new();
-        let written = source.write_to(&mut bytes);
-        ensure!(written.is_ok(), "machine", "{id} cannot write its snapshot: {written:?}");
+        let bytes = write_source(id, source)?;
         self.coverage.meet(Sometimes::SnapshotTaken);
         self.nodes[node].files[group].save(&header, &bytes, self.plan.keep_snapshots);
         self.input(node, group, Input::SnapshotTaken { upto });
@@ -191,7 +189,7 @@ impl<W: Workload> Cluster<'_, W> {
         let Some((upto, file)) = life.installs.restoring.take() else {
             return Ok(());
         };
-        life.machine.restore(upto, &mut &file[..]).map_err(|error| failed(id, &error))?;
+        call_machine(id, || life.machine.restore(upto, &mut &file[..]))?;
         life.applied = upto;
         life.snapshot = upto;
         let digest = life.machine.digest();
@@ -262,7 +260,7 @@ impl<W: Workload> Cluster<'_, W> {
         let Some((header, file)) = self.nodes[node].files[group].open_newest() else {
             return Ok((machine, None));
         };
-        machine.restore(header.upto, &mut &file[..]).map_err(|error| failed(id, &error))?;
+        call_machine(id, || machine.restore(header.upto, &mut &file[..]))?;
         ensure!(
             machine.applied() == header.upto,
             "machine",
