@@ -1,4 +1,4 @@
-//! Snapshots on a simulated disk: whole ones survive a crash, what is being written or received does not.
+//! A simulated snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
 
 use std::{collections::BTreeMap, vec::Vec};
 
@@ -23,13 +23,13 @@ struct Partial {
     bytes: Vec<u8>,
 }
 
-/// What came of a piece.
+/// The result of storing a chunk.
 #[derive(Debug)]
 pub(super) enum Stored {
-    /// So many bytes are there without a gap.
+    /// The number of contiguous bytes received.
     Upto(u64),
     Whole(SnapshotHeader),
-    /// The whole fails its checksum.
+    /// The complete file fails its checksum.
     Damaged,
 }
 
@@ -38,7 +38,7 @@ impl Files {
         self.whole.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// The newest whole snapshot: its header and the machine's bytes.
+    /// The header and the machine's bytes of the newest snapshot.
     pub(super) fn open_newest(&self) -> Option<(SnapshotHeader, Bytes)> {
         self.whole.values().next_back().and_then(unseal)
     }
@@ -48,7 +48,7 @@ impl Files {
         self.whole.get(&upto).and_then(unseal).map(|(_, machine)| machine)
     }
 
-    /// A snapshot is durable from now on; only the `keep` newest ones stay.
+    /// Stores a snapshot durably, and deletes all but the newest `keep`.
     pub(super) fn save(&mut self, header: &SnapshotHeader, machine: &[u8], keep: usize) {
         self.add(header.upto, seal(header, machine), keep);
     }
@@ -73,7 +73,7 @@ impl Files {
         (file.len() as u64, file.slice(from..to))
     }
 
-    /// Keeps a piece of a peer's snapshot.
+    /// Stores a chunk of a peer's snapshot.
     pub(super) fn store(&mut self, upto: Slot, total: u64, offset: u64, data: &[u8], keep: usize) -> Stored {
         let other = |partial: &Partial| partial.upto != upto || partial.total != total;
         if self.partial.as_ref().is_none_or(other) {
@@ -107,13 +107,12 @@ impl Files {
         self.partial.is_some()
     }
 
-    /// All but those as of these slots are gone, or damaged, which comes to the same.
+    /// Loses the snapshots above slot `kept`.
     pub(super) fn lose_above(&mut self, kept: Slot) {
         self.whole.retain(|upto, _| *upto <= kept);
         self.partial = None;
     }
 
-    /// What was not whole is gone.
     pub(super) fn crash(&mut self) {
         self.partial = None;
     }
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_goes_over_in_pieces_and_a_damaged_one_does_not() {
+    fn a_snapshot_is_transferred_in_chunks_unless_one_is_damaged() {
         let (mut from, mut to) = (Files::default(), Files::default());
         from.save(&header(7), b"state", 1);
         for damage in [true, false] {
