@@ -109,7 +109,11 @@ impl<W: Workload> Cluster<'_, W> {
             match result {
                 Some(Ok(leader)) if leader == to => return Ok(()),
                 // The leader has just started a transfer of its own, to its preferred node.
-                Some(Err(TransferRejection::UnderWay { .. } | TransferRejection::OtherLeader { .. })) => {}
+                Some(Err(
+                    TransferRejection::UnderWay { .. }
+                    | TransferRejection::OtherLeader { .. }
+                    | TransferRejection::NoLeader,
+                )) => {}
                 _ => break,
             }
         }
