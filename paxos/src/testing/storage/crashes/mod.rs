@@ -228,7 +228,10 @@ pub fn run_check<S: Storage>(
     };
     match verdict {
         Ok(Verdict::Holds) => {}
-        Ok(Verdict::Skipped(why)) => eprintln!("\n*** SKIPPED {test}: {why} ***\n"),
+        // Not `eprintln!`: the harness captures that and discards it when the test passes.
+        Ok(Verdict::Skipped(why)) => {
+            _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("\nSKIPPED {test}: {why}\n"));
+        }
         Err(failure) => panic!("{failure}"),
     }
 }
