@@ -1,4 +1,4 @@
-//! `export`: all keys as text for other programs.
+//! `kvstore export`: writes all keys as RESP commands or JSON lines.
 
 use std::{
     fs::File,
@@ -17,86 +17,85 @@ use crate::backup::{
 /// The flags of `export`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ExportOptions {
-    /// The file; - for standard output
+    /// The output file; - for standard output
     file: PathBuf,
-    /// What to write
+    /// The output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
-    /// Not from a running cluster but from this backup
+    /// Export this backup instead of a running cluster
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
     #[command(flatten)]
     client: ClientOptions,
 }
 
-/// What is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum Format {
     /// Commands for any Redis: redis-cli --pipe < FILE
     #[default]
     Resp,
-    /// A line of JSON for each key, which 'kvstore import' reads too
+    /// JSON lines, one object per key or part of a collection
     Json,
 }
 
 pub(super) async fn run(options: &ExportOptions) -> Result<Exit, Failure> {
     let file = &options.file;
-    let mut to = NewFile::create(file).map_err(|error| unwritten(file, &error))?;
-    // A thread may still have the file when this is interrupted.
+    let mut to = NewFile::create(file).map_err(|error| write_failure(file, &error))?;
+    // Removes the partial file on interruption, when the writer thread may still own it.
     let _remover = to.remover();
     let keys = if let Some(backup) = &options.backup {
         let from = File::open(backup).map_err(|error| restore::unreadable(backup, &error.into()))?;
         write(BufReader::new(from), &mut to, options.format).map_err(|error| match error {
-            Unwritten::From(error) => restore::unreadable(backup, &error),
-            Unwritten::To(error) => unwritten(file, &error),
+            ExportError::Read(error) => restore::unreadable(backup, &error),
+            ExportError::Write(error) => write_failure(file, &error),
         })?
     } else {
-        // What comes from the cluster is a backup; a thread reads it on the other side of a pipe.
+        // The cluster streams a backup, which a thread converts at the other end of a pipe.
         let (from, mut pipe) = io::pipe().map_err(|error| Failure::error(error.to_string()))?;
         let format = options.format;
-        let writing = std::thread::spawn(move || {
+        let writer = std::thread::spawn(move || {
             let written = write(BufReader::new(from), &mut to, format);
             (written, to)
         });
         let received = backup::receive(&options.client, &mut pipe).await;
         drop(pipe);
-        let (written, filled) =
-            writing.join().map_err(|_| Failure::error("the thread that writes has failed"))?;
-        to = filled;
+        let (written, output) = writer.join().map_err(|_| Failure::error("the writer thread panicked"))?;
+        to = output;
         match (written, received) {
-            (Err(Unwritten::To(error)), _) => return Err(unwritten(file, &error)),
+            (Err(ExportError::Write(error)), _) => return Err(write_failure(file, &error)),
             (_, Err(failure)) => return Err(failure),
-            (Err(Unwritten::From(error)), _) => {
-                return Err(Failure::error(format!("what came is no backup: {error}")));
+            (Err(ExportError::Read(error)), _) => {
+                return Err(Failure::error(format!("the cluster sent an invalid backup: {error}")));
             }
             (Ok(keys), Ok(_)) => keys,
         }
     };
-    to.finish().map_err(|error| unwritten(file, &error))?;
+    to.finish().map_err(|error| write_failure(file, &error))?;
     complain(format_args!("exported {}", backup::keys(keys)));
     Ok(Exit::Ok)
 }
 
-fn unwritten(file: &Path, error: &io::Error) -> Failure {
+fn write_failure(file: &Path, error: &io::Error) -> Failure {
     Failure::error(format!("cannot write {}: {error}", file.display()))
 }
 
-/// Which side has failed.
-enum Unwritten {
-    From(FileError),
-    To(io::Error),
+/// Distinguishes a bad backup from a failure to write the output.
+enum ExportError {
+    Read(FileError),
+    Write(io::Error),
 }
 
-/// Writes all keys of a backup; how many there are.
-fn write(from: impl Read, to: &mut impl Write, format: Format) -> Result<u64, Unwritten> {
-    let mut backup = Reader::open(from).map_err(Unwritten::From)?;
+/// Writes all keys of a backup and returns their number.
+fn write(from: impl Read, to: &mut impl Write, format: Format) -> Result<u64, ExportError> {
+    let mut backup = Reader::open(from).map_err(ExportError::Read)?;
     let (mut keys, mut commands) = (0, Commands::default());
-    while let Some(record) = backup.record().map_err(Unwritten::From)? {
+    while let Some(record) = backup.record().map_err(ExportError::Read)? {
         let written = match format {
             Format::Resp => commands.write(to, &record),
             Format::Json => Line::write(&mut *to, &record),
         };
-        written.map_err(Unwritten::To)?;
+        written.map_err(ExportError::Write)?;
         keys += u64::from(!record.is_more);
     }
     Ok(keys)

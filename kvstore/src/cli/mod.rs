@@ -166,7 +166,7 @@ enum Verb {
     Backup(Box<backup::BackupVerb>),
     /// Write all keys as text for other programs
     Export(Box<export::ExportOptions>),
-    /// Store the keys of a running Redis or Valkey, or of a file
+    /// Import the keys of a running Redis, Valkey or Redis Cluster, or of a file
     Import(Box<import::ImportOptions>),
     /// Show who leads, or make another node lead
     Leader(admin::LeaderOptions),

@@ -14,6 +14,7 @@ mod keyspace;
 mod level;
 pub mod operations;
 mod patterns;
+mod replay;
 mod scripts;
 mod snapshot;
 mod state;
@@ -31,6 +32,7 @@ pub(crate) use self::{
     expiry::MAX_REMOVED_AT_ONCE,
     glob::matches_within,
     patterns::{Denied, Patterns},
+    replay::Replay,
 };
 pub use self::{
     copies::{Copied, Copies},

@@ -55,6 +55,12 @@ impl State {
         self.leave_to(self.space.revision);
     }
 
+    /// Lets the current command take as long as it needs. Only for a state that no client waits for.
+    pub(super) fn lift_cost_limit(&self) {
+        // Commands multiply the remaining budget, so it stays far below `u64::MAX`.
+        self.steps.set(1 << 48);
+    }
+
     /// What is chosen at random from now on follows from this number.
     pub(super) fn leave_to(&self, chance: u64) {
         self.chance.set(digest::mix(chance));

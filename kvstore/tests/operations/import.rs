@@ -1,8 +1,10 @@
 //! Keys come from Redis and go to other programs.
 
+mod from_redis;
+
 use std::{
     collections::BTreeMap,
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::{TcpListener, TcpStream},
     path::Path,
     process::Output,
@@ -49,9 +51,12 @@ fn questions(kind: &str) -> &'static [&'static str] {
 }
 
 fn contents(cluster: &Cluster) -> Contents {
-    let mut client = cluster.connect(1);
+    contents_of(cluster.connect(1), 16)
+}
+
+fn contents_of(mut client: redis::Connection, databases: u8) -> Contents {
     let mut contents = Contents::new();
-    for database in 0..16 {
+    for database in 0..databases {
         redis::cmd("SELECT").arg(database).exec(&mut client).expect("a database");
         let keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query(&mut client).expect("keys");
         for key in keys {
@@ -143,29 +148,33 @@ fn keys_come_from_redis_and_what_cannot_is_listed() {
     check(kvstore(&cluster, &["import", &file]));
     flush(&cluster);
 
-    // As a running Redis sends it: signs of life while it writes the snapshot, then its length, and then new commands.
+    // Redis 5 sends keepalives while it writes the snapshot, then its length, and later commands after it.
     let listener = TcpListener::bind("127.0.0.1:0").expect("an address");
     let url = format!("redis://:secret@{}", listener.local_addr().expect("an address"));
-    let master = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().expect("a client");
-        let mut commands = BufReader::new(stream.try_clone().expect("a stream"));
-        let mut asked = |lines: usize| {
-            let lines = (0..lines).map(|_| {
-                let mut line = String::new();
-                commands.read_line(&mut line).expect("a line");
-                line.trim_end().to_owned()
-            });
-            lines.collect::<Vec<_>>()
-        };
-        assert_eq!(asked(7), ["*3", "$4", "AUTH", "$7", "default", "$6", "secret"]);
-        stream.write_all(b"+OK\r\n").expect("it reads");
-        assert_eq!(asked(3), ["*1", "$4", "SYNC"]);
-        let head = format!("\n\n${}\r\n", SNAPSHOT.len());
-        let sent = [head.as_bytes(), SNAPSHOT, b"*1\r\n$4\r\nPING\r\n"].concat();
-        stream.write_all(&sent).expect("it reads");
+    let snapshot =
+        [format!("\n\n${}\r\n", SNAPSHOT.len()).as_bytes(), SNAPSHOT, b"*1\r\n$4\r\nPING\r\n"].concat();
+    let server = std::thread::spawn(move || {
+        let login: [(&str, &[u8]); 2] =
+            [("AUTH default secret", b"-ERR wrong number of arguments\r\n"), ("AUTH secret", b"+OK\r\n")];
+        let probe: &[(&str, &[u8])] =
+            &[("HELLO 2", b"-ERR unknown command\r\n"), ("INFO server", b"$21\r\nredis_mode:standalone\r\n")];
+        let sync: &[(&str, &[u8])] = &[
+            ("REPLCONF capa eof", b"+OK\r\n"),
+            ("REPLCONF rdb-only 1", b"-ERR Unrecognized REPLCONF option\r\n"),
+            ("REPLCONF version 9.0.0", b"-ERR Unrecognized REPLCONF option\r\n"),
+            ("SYNC", &snapshot),
+        ];
+        for exchanges in [probe, sync] {
+            let (mut stream, _) = listener.accept().expect("a client");
+            for (expected, reply) in login.iter().chain(exchanges) {
+                let command = redis::Parser::new().parse_value(&mut stream).expect("a command");
+                assert_eq!(words(&command), expected.as_bytes());
+                stream.write_all(reply).expect("the client reads");
+            }
+        }
     });
     check(kvstore(&cluster, &["import", &url]));
-    master.join().expect("it was asked rightly");
+    server.join().expect("the expected commands");
 
     let refused = told(&kvstore(&cluster, &["import", "/dev/null"]));
     assert!(refused.contains("cannot import /dev/null: it is empty"), "{refused}");

@@ -112,6 +112,10 @@ pub struct Snapshot<R> {
     checksum: u64,
     read_bytes: u64,
     is_valkey: bool,
+    has_checksum: bool,
+    is_aof_base: bool,
+    is_aof_preamble: bool,
+    is_cluster_shard: bool,
     database: u64,
     /// What is not a key, and has been passed over.
     passed_over: Vec<&'static str>,
@@ -137,6 +141,10 @@ impl<R: Read> Snapshot<R> {
             checksum: 0,
             read_bytes: 0,
             is_valkey: false,
+            has_checksum: true,
+            is_aof_base: false,
+            is_aof_preamble: false,
+            is_cluster_shard: false,
             database: 0,
             passed_over: Vec::new(),
             is_at_end: false,
@@ -178,7 +186,23 @@ impl<R: Read> Snapshot<R> {
         if !(snapshot.is_valkey || head.starts_with(b"REDIS")) || !version.iter().all(u8::is_ascii_digit) {
             return Err(RdbError::Foreign);
         }
+        snapshot.has_checksum = snapshot.is_valkey || version >= &b"0005"[..];
         Ok(snapshot)
+    }
+
+    /// Whether the auxiliary fields read so far mark this as the base file of a multi-part AOF.
+    pub const fn is_aof_base(&self) -> bool {
+        self.is_aof_base
+    }
+
+    /// Whether the auxiliary fields read so far mark this as the start of an AOF of any kind.
+    pub const fn is_aof_preamble(&self) -> bool {
+        self.is_aof_base || self.is_aof_preamble
+    }
+
+    /// Whether hash slot metadata was read, which recent versions write in cluster mode.
+    pub const fn is_cluster_shard(&self) -> bool {
+        self.is_cluster_shard
     }
 
     /// How much has been read.
@@ -186,9 +210,14 @@ impl<R: Read> Snapshot<R> {
         self.read_bytes
     }
 
-    /// Takes something out that the snapshot has beside keys and that has been passed over: a library of functions, or what a
-    /// module keeps. None is left in the end.
+    /// The former name of [`take_skipped`](Self::take_skipped).
+    #[deprecated = "renamed to `take_skipped`"]
     pub fn take_passed_over(&mut self) -> Option<&'static str> {
+        self.take_skipped()
+    }
+
+    /// Removes and returns the description of a skipped item that is not a key, such as a function library.
+    pub fn take_skipped(&mut self) -> Option<&'static str> {
         self.passed_over.pop()
     }
 
@@ -200,21 +229,26 @@ impl<R: Read> Snapshot<R> {
                 // How long ago the next key was used, and how often.
                 248 => _ = self.length()?,
                 249 => _ = self.byte()?,
-                // Who wrote it, and the like.
-                250 => {
-                    self.skip_string()?;
-                    self.skip_string()?;
-                }
+                // Auxiliary fields.
+                250 => match (&self.string()?[..], &self.string()?[..]) {
+                    (b"aof-base", b"1") => self.is_aof_base = true,
+                    (b"aof-preamble", b"1") => self.is_aof_preamble = true,
+                    (b"slot-info", _) => self.is_cluster_shard = true,
+                    _ => {}
+                },
                 // How much there is of a database, and of a hash slot.
                 251 => self.skip_lengths(2)?,
-                244 => self.skip_lengths(3)?,
+                244 => {
+                    self.skip_lengths(3)?;
+                    self.is_cluster_shard = true;
+                }
                 252 => deadline = Some(u64::from_le_bytes(self.take()?)),
                 253 => deadline = Some(u64::from(u32::from_le_bytes(self.take()?)) * 1_000),
                 254 => self.database = self.length()?,
                 255 => self.end()?,
                 245 => {
                     self.skip_string()?;
-                    self.passed_over.push("library of functions");
+                    self.passed_over.push(FUNCTION_LIBRARY);
                 }
                 247 => {
                     self.skip_lengths(3)?;
@@ -234,7 +268,7 @@ impl<R: Read> Snapshot<R> {
 
     fn end(&mut self) -> Result<()> {
         let expected = self.checksum;
-        let found = u64::from_le_bytes(self.take()?);
+        let found = if self.has_checksum { u64::from_le_bytes(self.take()?) } else { 0 };
         // Redis can be told to compute none.
         if found != 0 && found != expected {
             return Err(self.damaged("the checksum does not match"));
@@ -321,6 +355,24 @@ impl<R: Read> Snapshot<R> {
         };
         Ok(integer.to_string().into_bytes())
     }
+}
+
+/// How [`Snapshot::take_skipped`] describes a function library.
+pub const FUNCTION_LIBRARY: &str = "library of functions";
+
+/// Decodes the reply to `DUMP`: a type, a value, the RDB version and a checksum.
+pub fn read_dump(payload: &[u8]) -> Result<Value> {
+    const FIRST_VALKEY_VERSION: u16 = 80;
+    let truncated = || RdbError::Cut { at: payload.len() as u64 };
+    let (checked, checksum) = payload.split_last_chunk().ok_or_else(truncated)?;
+    let (value, version) = checked.split_last_chunk().ok_or_else(truncated)?;
+    let mut reader = Snapshot::within(value, Dialect::Redis);
+    if crc64(0, checked) != u64::from_le_bytes(*checksum) {
+        return Err(reader.damaged("the checksum does not match"));
+    }
+    reader.is_valkey = u16::from_le_bytes(*version) >= FIRST_VALKEY_VERSION;
+    let kind = reader.byte()?;
+    reader.value(kind)
 }
 
 #[cfg(test)]

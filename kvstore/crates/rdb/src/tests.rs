@@ -13,7 +13,7 @@ fn read(mut snapshot: Snapshot<&[u8]>) -> Result<(Vec<Key>, Option<&'static str>
     while let Some(key) = snapshot.key()? {
         keys.push(key);
     }
-    Ok((keys, snapshot.take_passed_over()))
+    Ok((keys, snapshot.take_skipped()))
 }
 
 #[test]
@@ -106,4 +106,13 @@ fn values_of_redis_8_and_valkey_are_read() {
     let stream = [&b"\x1a\x01k\x00"[..], &[1; 8], b"\x00\x05\x05\x01\x01p\x01\x01i\x01\x02\x01\x01"].concat();
     let facts = Part::Stream { last: StreamId(1, 1), added: 1, deleted: StreamId(1, 1) };
     assert_eq!(of(b"REDIS0013", &stream), Value::Parts(vec![facts]));
+}
+
+#[test]
+fn a_checksum_is_expected_from_version_5_on() {
+    let file = |version: &[u8]| [b"REDIS", version, b"\xfe\x00\x00\x03key\x05value\xff"].concat();
+    let (keys, _) = read(Snapshot::open(&file(b"0004")[..]).unwrap()).unwrap();
+    let value = Value::String(b"value".into());
+    assert_eq!(keys, [Key { database: 0, name: b"key".into(), deadline: None, value }]);
+    assert!(matches!(read(Snapshot::open(&file(b"0005")[..]).unwrap()), Err(RdbError::Cut { .. })));
 }

@@ -1,4 +1,4 @@
-//! Where keys are stored.
+//! Writes batches of keys to the cluster.
 
 use std::{
     collections::BTreeMap,
@@ -8,122 +8,127 @@ use std::{
 
 use bytes::BytesMut;
 
-use super::super::{ClientOptions, Failure};
 use crate::{
+    cli::{ClientOptions, Failure, with_advice},
     client::{Client, beside},
     resp::Value,
 };
 
-/// The pause before a batch is sent again that came at a bad moment.
-const PAUSE: Duration = Duration::from_millis(200);
-/// The codes of errors that pass.
-const PASSING: [&str; 6] = ["LOADING", "CLUSTERDOWN", "UNAVAILABLE", "UNKNOWN", "BUSY", "TRYAGAIN"];
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Error codes after which a batch is sent again.
+const TRANSIENT_CODES: [&str; 6] = ["LOADING", "CLUSTERDOWN", "UNAVAILABLE", "UNKNOWN", "BUSY", "TRYAGAIN"];
 
-/// Keys of one database that are sent together.
+/// Keys of one database that are sent in one pipeline.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) database: u64,
     pub(super) keys: Vec<KeyCommands>,
 }
 
-/// The commands that store one key, from its beginning: they may be carried out twice.
+/// The commands that store one key. They start by replacing it, so the sequence is idempotent.
 #[derive(Debug)]
 pub(super) struct KeyCommands {
-    pub(super) commands: BytesMut,
+    pub(super) bytes: BytesMut,
     pub(super) count: usize,
 }
 
-/// Why a batch is not stored as a whole.
-enum Setback {
-    Passing(String),
-    Final(String),
+/// Why a batch was not stored completely.
+enum StoreError {
+    Transient(String),
+    Permanent(String),
 }
 
-/// The first endpoint that takes keys, the next one when it is gone, or the node that it names.
+impl StoreError {
+    fn from_reply(error: String) -> Self {
+        if error.split(' ').next().is_some_and(|code| TRANSIENT_CODES.contains(&code)) {
+            Self::Transient(error)
+        } else {
+            Self::Permanent(error)
+        }
+    }
+}
+
+/// A connection to the cluster that fails over between endpoints and follows `MOVED`.
 pub(super) struct Target<'a> {
     options: &'a ClientOptions,
     client: Option<Client>,
-    next: usize,
-    /// The address that the last node has named.
-    redirected: Option<String>,
+    next_endpoint: usize,
+    /// The address in the last `MOVED` reply.
+    redirect: Option<String>,
 }
 
 impl<'a> Target<'a> {
     pub(super) const fn new(options: &'a ClientOptions) -> Self {
-        Self { options, client: None, next: 0, redirected: None }
+        Self { options, client: None, next_endpoint: 0, redirect: None }
     }
 
-    /// Stores a batch, again if it came at a bad moment, within the timeout.
+    /// Stores a batch, retrying transient errors until the timeout.
     pub(super) async fn store(&mut self, mut batch: Batch) -> Result<(), Failure> {
         let deadline = Instant::now() + self.options.timeout;
         loop {
             let before = batch.keys.len();
             match self.attempt(&mut batch).await {
                 Ok(()) => return Ok(()),
-                Err(Setback::Passing(_)) if batch.keys.len() < before => {}
-                Err(Setback::Passing(_)) if Instant::now() + PAUSE <= deadline => {
-                    tokio::time::sleep(PAUSE).await;
+                Err(StoreError::Transient(_)) if batch.keys.len() < before => {}
+                Err(StoreError::Transient(_)) if Instant::now() + RETRY_DELAY <= deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(Setback::Passing(why) | Setback::Final(why)) => {
+                Err(StoreError::Transient(error) | StoreError::Permanent(error)) => {
                     return Err(Failure::error(format!(
-                        "the import stopped: {why}; what came before that is stored"
+                        "the import is incomplete: cannot write to database {} of the target: {}",
+                        batch.database,
+                        with_advice(&error)
                     )));
                 }
             }
         }
     }
 
-    async fn connect(&mut self) -> Result<Client, Setback> {
-        let endpoint = self.options.endpoints.iter().cycle().nth(self.next);
-        let endpoint =
-            endpoint.ok_or_else(|| Setback::Final("there is no endpoint to store keys at".into()))?;
-        let address =
-            self.redirected.take().map_or_else(|| endpoint.clone(), |other| beside(endpoint, &other));
-        self.next += 1;
+    async fn connect(&mut self) -> Result<Client, StoreError> {
+        let endpoint = self.options.endpoints.iter().cycle().nth(self.next_endpoint);
+        let endpoint = endpoint.ok_or_else(|| StoreError::Permanent("--endpoints is empty".into()))?;
+        let address = self.redirect.take().map_or_else(|| endpoint.clone(), |other| beside(endpoint, &other));
+        self.next_endpoint += 1;
         Client::connect(&address, self.options.timeout)
             .await
-            .map_err(|error| Setback::Passing(error.to_string()))
+            .map_err(|error| StoreError::Transient(error.to_string()))
     }
 
-    /// If some keys belong to other nodes, only these are left in the batch.
-    async fn attempt(&mut self, batch: &mut Batch) -> Result<(), Setback> {
+    /// Sends the batch once. After `MOVED` replies, only the redirected keys remain in it.
+    async fn attempt(&mut self, batch: &mut Batch) -> Result<(), StoreError> {
         let mut client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
         };
-        // Alone, since keys must not go to another database if it is refused.
+        // Not pipelined: if `SELECT` fails, the keys must not go to another database.
         let selected = client.call(&[b"SELECT", batch.database.to_string().as_bytes()]).await;
-        if let Value::Error(error) = selected.map_err(|error| Setback::Passing(error.to_string()))? {
-            return Err(setback(error));
+        if let Value::Error(error) = selected.map_err(|error| StoreError::Transient(error.to_string()))? {
+            return Err(StoreError::from_reply(error));
         }
-        let bytes = batch.keys.iter().map(|key| &key.commands[..]).collect::<Vec<_>>().concat();
-        let mut owners = batch.keys.iter().enumerate().flat_map(|(at, key)| iter::repeat_n(at, key.count));
-        let (mut moved, mut refused) = (BTreeMap::new(), None);
-        let exchanged =
-            client.exchange(&bytes, owners.clone().count(), |reply| match (owners.next(), reply) {
-                (Some(at), Value::Error(error)) if error.starts_with("MOVED") => _ = moved.insert(at, error),
-                (_, Value::Error(error)) => _ = refused.get_or_insert(error),
+        let bytes = batch.keys.iter().map(|key| &key.bytes[..]).collect::<Vec<_>>().concat();
+        let mut key_of_reply =
+            batch.keys.iter().enumerate().flat_map(|(index, key)| iter::repeat_n(index, key.count));
+        let (mut moved, mut first_error) = (BTreeMap::new(), None);
+        let exchange = client.exchange(&bytes, key_of_reply.clone().count(), |reply| {
+            match (key_of_reply.next(), reply) {
+                (Some(index), Value::Error(error)) if error.starts_with("MOVED") => {
+                    moved.insert(index, error);
+                }
+                (_, Value::Error(error)) => _ = first_error.get_or_insert(error),
                 _ => {}
-            });
-        exchanged.await.map_err(|error| Setback::Passing(error.to_string()))?;
-        if let Some(error) = refused {
-            return Err(setback(error));
+            }
+        });
+        exchange.await.map_err(|error| StoreError::Transient(error.to_string()))?;
+        if let Some(error) = first_error {
+            return Err(StoreError::from_reply(error));
         }
-        let mut places = 0..;
-        batch.keys.retain(|_| places.next().is_some_and(|at| moved.contains_key(&at)));
+        let mut indexes = 0..;
+        batch.keys.retain(|_| indexes.next().is_some_and(|index| moved.contains_key(&index)));
         let Some(error) = moved.into_values().next() else {
             self.client = Some(client);
             return Ok(());
         };
-        self.redirected = error.split(' ').nth(2).map(str::to_owned);
-        Err(Setback::Passing(error))
-    }
-}
-
-fn setback(error: String) -> Setback {
-    if PASSING.iter().any(|code| error.starts_with(code)) {
-        Setback::Passing(error)
-    } else {
-        Setback::Final(error)
+        self.redirect = error.split(' ').nth(2).map(str::to_owned);
+        Err(StoreError::Transient(error))
     }
 }

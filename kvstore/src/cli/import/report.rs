@@ -1,0 +1,72 @@
+//! What an import stored, and what it did not.
+
+use std::collections::BTreeMap;
+
+use crate::cli::{backup::keys, complain, terminal::say};
+
+/// How many example keys are listed for each reason to skip.
+const MAX_EXAMPLES: usize = 3;
+
+/// The outcome of an import.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) imported: u64,
+    pub(super) expired: u64,
+    /// Items that were read but cannot be stored, by description.
+    skipped: BTreeMap<String, Skipped>,
+    /// Parts of the source that could not be read.
+    missing: Vec<String>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct Skipped {
+    count: u64,
+    examples: Vec<String>,
+}
+
+impl Report {
+    /// Records an item that cannot be stored. `key` is empty if the item has none.
+    pub(super) fn skip(&mut self, what: impl Into<String>, key: &[u8]) {
+        let Skipped { count, examples } = self.skipped.entry(what.into()).or_default();
+        *count += 1;
+        if !key.is_empty() && examples.len() < MAX_EXAMPLES {
+            examples.push(printable(key));
+        }
+    }
+
+    /// Records a part of the source that could not be read.
+    pub(super) fn missing(&mut self, what: impl Into<String>) {
+        self.missing.push(what.into());
+    }
+
+    /// Records something that the operator should know, but that does not make the import incomplete.
+    pub(super) fn warn(&mut self, warning: impl Into<String>) {
+        self.warnings.push(warning.into());
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.skipped.is_empty() && self.missing.is_empty()
+    }
+
+    pub(super) fn print(&self, verb: &str) {
+        say!("{verb} {}; {} had expired", keys(self.imported), self.expired);
+        for warning in &self.warnings {
+            complain(format_args!("warning: {warning}"));
+        }
+        for (what, Skipped { count, examples }) in &self.skipped {
+            let more = if *count > examples.len() as u64 { ", ..." } else { "" };
+            let examples =
+                if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
+            complain(format_args!("not imported: {count} x {what}{examples}"));
+        }
+        for what in &self.missing {
+            complain(format_args!("missing: {what}"));
+        }
+    }
+}
+
+/// The start of a key or command name, escaped for a terminal.
+pub(super) fn printable(bytes: &[u8]) -> String {
+    bytes.escape_ascii().take(80).map(char::from).collect()
+}

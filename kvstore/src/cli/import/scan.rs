@@ -1,0 +1,132 @@
+//! Reads a server with `SCAN` and `DUMP`, which hosted services allow when they forbid `SYNC`.
+
+use anyhow::{Result, bail, ensure};
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    connection::Connection,
+    sink::{Sink, unix_millis},
+};
+use crate::{
+    rdb::{self, Key},
+    resp::{Value, write::command},
+};
+
+/// Also the number of `DUMP` replies that the server may have to buffer for us.
+const SCAN_COUNT: &str = "200";
+/// Where probing for databases ends, for proxies that accept any number.
+const MAX_PROBED_DATABASES: u64 = 256;
+
+/// Reads every key that exists from start to end of the scan. Values are not from one point in time.
+pub(super) fn read(server: &mut Connection, sink: &mut Sink) -> Result<()> {
+    let replication = server.info("replication")?.unwrap_or_default();
+    ensure!(
+        !replication.iter().any(|(name, value)| name == "master_link_status" && value != "up"),
+        "this replica is disconnected from its primary, so its data may be stale"
+    );
+    // `PEXPIRETIME` (Redis 7) is exact; `PTTL` is off by the time that the reply takes.
+    let has_expiretime = matches!(server.call(&["PEXPIRETIME", ""])?, Value::Integer(_));
+    let mut selected = 0;
+    for database in databases(server)? {
+        if database != selected
+            && let Value::Error(error) = server.call(&["SELECT", &database.to_string()])?
+        {
+            sink.report.missing(format!("database {database}: {error}"));
+            continue;
+        }
+        selected = database;
+        let mut cursor = "0".to_owned();
+        loop {
+            let keys;
+            (cursor, keys) = scan(server, &cursor)?;
+            dump(server, database, &keys, has_expiretime, sink)?;
+            if cursor == "0" {
+                break;
+            }
+        }
+    }
+    match server.call(&["FUNCTION", "LIST"])? {
+        Value::Array(libraries) => {
+            libraries.iter().for_each(|_| sink.report.skip(rdb::FUNCTION_LIBRARY, b""));
+        }
+        Value::Error(error) if error.starts_with("NOPERM") => {
+            sink.report
+                .warn("FUNCTION LIST is not allowed; if the source has functions, they are not imported");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The databases that may have keys. Leaves database 0 selected.
+fn databases(server: &mut Connection) -> Result<Vec<u64>> {
+    let mut databases = vec![0];
+    if let Some(fields) = server.info("keyspace")? {
+        let numbers = fields.iter().filter_map(|(name, _)| name.strip_prefix("db")?.parse::<u64>().ok());
+        databases.extend(numbers.filter(|number| *number > 0));
+        return Ok(databases);
+    }
+    for database in 1..MAX_PROBED_DATABASES {
+        match server.call(&["SELECT", &database.to_string()])? {
+            Value::Error(error) if error.starts_with("NOPERM") => {
+                bail!("cannot tell which databases have keys; allow INFO or SELECT for this user")
+            }
+            Value::Error(_) => break,
+            _ => databases.push(database),
+        }
+    }
+    server.call(&["SELECT", "0"])?;
+    Ok(databases)
+}
+
+/// One page of keys, and the next cursor.
+fn scan(server: &mut Connection, cursor: &str) -> Result<(String, Vec<Bytes>)> {
+    let reply = server.call(&["SCAN", cursor, "COUNT", SCAN_COUNT])?;
+    let Value::Array(page) = &reply else { bail!("SCAN failed: {}", reply.to_text()) };
+    let [cursor, Value::Array(keys)] = &page[..] else { bail!("malformed reply to SCAN") };
+    let keys = keys.iter().map(|key| match key {
+        Value::Bulk(key) => Ok(key.clone()),
+        _ => bail!("malformed reply to SCAN"),
+    });
+    Ok((cursor.to_text(), keys.collect::<Result<_>>()?))
+}
+
+fn dump(
+    server: &mut Connection,
+    database: u64,
+    keys: &[Bytes],
+    has_expiretime: bool,
+    sink: &mut Sink,
+) -> Result<()> {
+    let mut pipeline = BytesMut::new();
+    for key in keys {
+        command(&mut pipeline, &[b"DUMP", key]);
+        command(&mut pipeline, &[if has_expiretime { b"PEXPIRETIME" } else { b"PTTL" }, key]);
+    }
+    server.send(&pipeline)?;
+    let base = if has_expiretime { 0 } else { unix_millis() };
+    for key in keys {
+        match (server.reply()?, server.reply()?) {
+            // Deleted or expired since `SCAN` returned it.
+            (Value::Null, _) | (_, Value::Integer(-2)) => {}
+            (Value::Bulk(payload), Value::Integer(expiry)) => match rdb::read_dump(&payload) {
+                Ok(value) => {
+                    let deadline = u64::try_from(expiry).ok().map(|millis| base + millis);
+                    sink.add(Key { database, name: key.to_vec(), deadline, value })?;
+                }
+                Err(rdb::RdbError::Newer { what, .. }) => sink.report.skip(what, key),
+                Err(_) => sink.report.skip("key with a corrupt DUMP payload", key),
+            },
+            (Value::Error(error), _) | (_, Value::Error(error)) => {
+                let code = error.split(' ').next().unwrap_or_default();
+                // These depend on the key. Any other error would repeat for every key.
+                let is_about_key =
+                    matches!(code, "MOVED" | "ASK") || code == "NOPERM" && !error.contains("command");
+                ensure!(is_about_key, "{error}");
+                sink.report.skip(format!("key for which the source replied {code}"), key);
+            }
+            _ => bail!("malformed reply to DUMP"),
+        }
+    }
+    Ok(())
+}

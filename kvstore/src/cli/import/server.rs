@@ -1,0 +1,94 @@
+//! Reads one running server: a snapshot by `SYNC`, or key by key where that is forbidden.
+
+use std::{
+    io::{BufRead, Read},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{
+    connection::Connection,
+    scan,
+    sink::{Sink, read_snapshot},
+    url::Url,
+};
+use crate::{rdb::Snapshot, resp::Value};
+
+/// The shortest timeout during `SYNC`, and Redis' default `repl-timeout`: a server may pause while it forks.
+const MIN_SYNC_TIMEOUT: Duration = Duration::from_mins(1);
+const MAX_LINE_BYTES: u64 = 4 << 10;
+
+/// Whether the server is a node of a Redis Cluster. ACLs and proxies may hide any of the commands that tell.
+pub(super) fn is_cluster(url: &Url, timeout: Duration) -> Result<bool> {
+    let mut server = Connection::open(url, timeout)?;
+    let mode = match server.call(&["HELLO", "2"])? {
+        Value::Array(fields) => {
+            let mut pairs = fields.as_chunks().0.iter();
+            pairs.find(|[name, _]| name.to_text() == "mode").map(|[_, mode]| mode.to_text())
+        }
+        Value::Error(error) if error.starts_with("NOAUTH") => {
+            bail!("the server requires a password; write redis://user:password@host:port")
+        }
+        _ => None,
+    };
+    let mode = if mode.is_some() {
+        mode
+    } else {
+        let mut fields = server.info("server")?.into_iter().flatten();
+        fields.find(|(name, _)| name == "redis_mode" || name == "server_mode").map(|(_, mode)| mode)
+    };
+    match mode.as_deref() {
+        Some("sentinel") => bail!("this is a Sentinel; import from the address in 'SENTINEL MASTERS'"),
+        Some(mode) => Ok(mode == "cluster"),
+        None => Ok(matches!(server.call(&["CLUSTER", "NODES"])?, Value::Bulk(_))),
+    }
+}
+
+/// Reads all keys of one server.
+pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
+    let mut server = Connection::open(url, timeout)?;
+    server.timeout = timeout.max(MIN_SYNC_TIMEOUT);
+    // `capa eof` lets the server stream the snapshot without writing dump.rdb, and `rdb-only` keeps it from
+    // buffering later writes for us. `SYNC` also works on servers that reject them.
+    server.call(&["REPLCONF", "capa", "eof"])?;
+    server.call(&["REPLCONF", "rdb-only", "1"])?;
+    // Valkey otherwise streams an older RDB version, and aborts at the first hash field with a TTL.
+    server.call(&["REPLCONF", "version", "9.0.0"])?;
+    server.send_command(&["SYNC"])?;
+    let header = read_header(&mut server)?;
+
+    if let Some(marker) = header.strip_prefix("$EOF:") {
+        read_snapshot(&mut Snapshot::open(&mut server)?, sink, Sink::add)?;
+        let mut end = Vec::new();
+        server.take(marker.len() as u64).read_to_end(&mut end)?;
+        ensure!(end == marker.as_bytes(), "the snapshot is not followed by its end marker");
+        return Ok(());
+    }
+    if let Some(length) = header.strip_prefix('$') {
+        let length = length.parse().with_context(|| format!("unexpected reply to SYNC: {header}"))?;
+        return read_snapshot(&mut Snapshot::open(server.take(length))?, sink, Sink::add);
+    }
+    let error = header.trim_start_matches('-');
+    // Other codes, such as LOADING and NOMASTERLINK, mean that the server's data is not current.
+    ensure!(error.starts_with("ERR") || error.starts_with("NOPERM"), "the server rejected SYNC: {error}");
+    // A new connection, since a server may close this one after the error.
+    scan::read(&mut Connection::open(url, timeout)?, sink)
+        .with_context(|| format!("the server rejected SYNC ({error}), and SCAN with DUMP failed"))?;
+    sink.report.warn(format!(
+        "{url} does not allow SYNC and was read with SCAN and DUMP: writes during the import may be missing"
+    ));
+    Ok(())
+}
+
+/// Reads the first line of the reply to `SYNC`. Empty lines before it are keepalives.
+fn read_header(server: &mut Connection) -> Result<String> {
+    loop {
+        let mut line = Vec::new();
+        let count = server.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
+        ensure!(count > 0, "the server closed the connection after SYNC");
+        if !line.trim_ascii().is_empty() {
+            return Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned());
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Turns the keys of a source into batches of commands for the target.
+
+use std::{
+    collections::BTreeSet,
+    io::Read,
+    mem,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::{Result, anyhow};
+use bytes::BytesMut;
+use tokio::sync::mpsc;
+
+use super::{
+    report::Report,
+    target::{Batch, KeyCommands},
+};
+use crate::{
+    backup::text::{self, Contents, Taken},
+    machine::DATABASES,
+    rdb::{
+        Key, Snapshot, Value,
+        part::{self, Part},
+    },
+    resp::{Limits, Parser},
+    shards::hash_slot,
+};
+
+const MAX_BATCH_KEYS: usize = 1_000;
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// Receives keys on the thread that reads the source. Blocks while the target is behind.
+pub(super) struct Sink {
+    pub(super) report: Report,
+    /// While a shard is read: the hash slots of other shards. Its keys in them are stale copies that no
+    /// client sees, and must not overwrite those of the owner.
+    pub(super) foreign_slots: BTreeSet<u16>,
+    sender: mpsc::Sender<Batch>,
+    batch: Batch,
+    batch_bytes: usize,
+}
+
+impl Sink {
+    pub(super) fn new(sender: mpsc::Sender<Batch>) -> Self {
+        Self {
+            report: Report::default(),
+            foreign_slots: BTreeSet::new(),
+            sender,
+            batch: Batch::default(),
+            batch_bytes: 0,
+        }
+    }
+
+    /// Adds a key that was decoded from the RDB format.
+    pub(super) fn add(&mut self, Key { database, name, deadline, value }: Key) -> Result<()> {
+        let value = match value {
+            Value::String(value) => Contents::String(value),
+            Value::Parts(parts) => {
+                skip_dangling_pending(&name, &parts, &mut self.report);
+                let mut commands = BytesMut::new();
+                let parts = parts.into_iter().flat_map(Part::split);
+                let count = parts.map(|part| part::encode([&part], &name, &mut commands)).sum();
+                Contents::Made { commands, count, is_more: false }
+            }
+            Value::Other(what) => {
+                self.report.skip(what, &name);
+                return Ok(());
+            }
+        };
+        self.add_encoded(&Taken { database, key: name, value, deadline })
+    }
+
+    /// Adds a key whose value is a string or the commands that build a whole collection.
+    pub(super) fn add_encoded(&mut self, key: &Taken) -> Result<()> {
+        let Some(commands) = self.commands(key) else { return Ok(()) };
+        let is_full = self.batch.keys.len() >= MAX_BATCH_KEYS || self.batch_bytes >= MAX_BATCH_BYTES;
+        if is_full || self.batch.database != key.database {
+            self.flush()?;
+        }
+        self.report.imported += 1;
+        self.batch_bytes += commands.bytes.len();
+        self.batch.database = key.database;
+        self.batch.keys.push(commands);
+        Ok(())
+    }
+
+    /// Hands the current batch to the target.
+    pub(super) fn flush(&mut self) -> Result<()> {
+        if self.batch.keys.is_empty() {
+            return Ok(());
+        }
+        self.batch_bytes = 0;
+        self.sender.blocking_send(mem::take(&mut self.batch)).map_err(|_| anyhow!("the target has failed"))
+    }
+
+    /// Whether the target has failed, so that reading on is pointless.
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    /// The commands that store a key; `None`, and an entry in the report, if it has expired or is skipped.
+    fn commands(&mut self, Taken { database, key, value, deadline }: &Taken) -> Option<KeyCommands> {
+        if deadline.is_some_and(|expires_at| expires_at <= unix_millis()) {
+            self.report.expired += 1;
+            return None;
+        }
+        if *database >= DATABASES.into() {
+            self.report.skip(format!("key in database {database}; only 0 to {} exist", DATABASES - 1), key);
+            return None;
+        }
+        if !self.foreign_slots.is_empty() && self.foreign_slots.contains(&hash_slot(key)) {
+            self.report.skip("key on a shard that does not own its hash slot", key);
+            return None;
+        }
+        let mut bytes = BytesMut::new();
+        let (count, what) = match value {
+            Contents::String(value) => {
+                text::set(&mut bytes, key, value, *deadline);
+                (1, "string")
+            }
+            Contents::Made { commands, count, is_more } => {
+                (count + text::make(&mut bytes, key, commands, *deadline, *is_more), "collection with a part")
+            }
+        };
+        let limit = Limits::default().max_command_bytes;
+        if bytes.len() > limit && Parser::default().parse(&mut bytes).is_err() {
+            self.report.skip(format!("{what} longer than {limit} bytes"), key);
+            return None;
+        }
+        Some(KeyCommands { bytes, count })
+    }
+}
+
+/// Passes every key of a snapshot to `add`, and reports what else the snapshot holds.
+pub(super) fn read_snapshot(
+    snapshot: &mut Snapshot<impl Read>,
+    sink: &mut Sink,
+    mut add: impl FnMut(&mut Sink, Key) -> Result<()>,
+) -> Result<()> {
+    while let Some(key) = snapshot.key()? {
+        add(sink, key)?;
+    }
+    while let Some(what) = snapshot.take_skipped() {
+        sink.report.skip(what, b"");
+    }
+    Ok(())
+}
+
+/// Reports the pending entries of a stream whose message was deleted: `XCLAIM` cannot recreate them.
+pub(super) fn skip_dangling_pending(key: &[u8], parts: &[Part], report: &mut Report) {
+    let pending = parts.iter().filter_map(|part| match part {
+        Part::Pending { id, .. } => Some(id),
+        _ => None,
+    });
+    let mut dangling: BTreeSet<_> = pending.collect();
+    for part in parts {
+        if let Part::Entry(id, _) = part {
+            dangling.remove(id);
+        }
+    }
+    if !dangling.is_empty() {
+        report.skip("stream's pending entries for messages that were deleted or trimmed", key);
+    }
+}
+
+pub(super) fn unix_millis() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}

@@ -1,0 +1,271 @@
+//! Imports from real Redis servers and their files, and compares every key with the source.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use kvstore_testkit::{Cluster, eventually, free_ports, has_tool};
+
+use super::{Contents, cluster, contents, contents_of, flush, kvstore, told};
+
+/// A `redis-server` on a TCP port. Dropping it kills the process.
+struct Redis {
+    process: Child,
+    port: u16,
+    directory: tempfile::TempDir,
+}
+
+impl Redis {
+    fn start(config: &str) -> Self {
+        let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
+        let defaults = format!("bind 127.0.0.1\nport {port}\nsave \"\"\nrepl-diskless-sync-delay 0");
+        fs::write(directory.path().join("redis.conf"), format!("{defaults}\n{config}")).expect("a file");
+        let mut command = Command::new("redis-server");
+        command.arg("redis.conf").current_dir(&directory).stdout(Stdio::null());
+        let redis = Self { process: command.spawn().expect("redis-server starts"), port, directory };
+        eventually("Redis answers", || redis::cmd("PING").exec(&mut redis.try_connect()?));
+        redis
+    }
+
+    fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.port)
+    }
+
+    fn try_connect(&self) -> redis::RedisResult<redis::Connection> {
+        redis::Client::open(self.url())?.get_connection()
+    }
+
+    fn connect(&self) -> redis::Connection {
+        self.try_connect().expect("a connection")
+    }
+
+    /// Runs commands that are separated by semicolons, on one connection.
+    fn run(&self, commands: &str) {
+        let mut client = self.connect();
+        for command in commands.split(';') {
+            let words: Vec<_> = command.split_whitespace().collect();
+            redis::cmd(words[0]).arg(&words[1..]).exec(&mut client).expect(command);
+        }
+    }
+
+    fn wait_for(&self, command: &[&str], wanted: &str) {
+        eventually(wanted, || {
+            let reply: String = redis::cmd(command[0]).arg(&command[1..]).query(&mut self.connect()).unwrap();
+            if reply.contains(wanted) { Ok(()) } else { Err(reply) }
+        });
+    }
+
+    fn contents(&self) -> Contents {
+        contents_of(self.connect(), 16)
+    }
+
+    /// A copy of the AOF directory, and its base and incremental files.
+    fn copy_aof(&self) -> (tempfile::TempDir, PathBuf, PathBuf) {
+        let copy = tempfile::tempdir().expect("a directory");
+        let mut files = Vec::new();
+        for file in fs::read_dir(self.directory.path().join("appendonlydir")).expect("an AOF") {
+            let file = file.expect("a file");
+            let path = copy.path().join(file.file_name());
+            fs::copy(file.path(), &path).expect("a copy");
+            files.push(path);
+        }
+        let find =
+            |part| files.iter().find(|file| file.to_string_lossy().contains(part)).expect(part).clone();
+        let (base, incremental) = (find(".base."), find(".incr."));
+        (copy, base, incremental)
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+const EVERY_TYPE: &str = "SET string v; SET expiring v EX 10000; SET counter 1; RPUSH list a b c; SADD set a b c;
+    ZADD zset 1 a 2.5 b; HSET hash f v n 1; XADD stream 1-1 f v; XADD stream 2-1 f w; XGROUP CREATE stream g 0;
+    XREADGROUP GROUP g ann COUNT 1 STREAMS stream >; SELECT 5; SET string other";
+
+/// Changes that depend on `EVERY_TYPE`, including some that Redis rewrites before it logs them.
+const CHANGES: &str = "INCR counter; INCRBYFLOAT counter 0.5; APPEND string w; RENAME string renamed;
+    PERSIST expiring; EXPIRE list 10000; BLMOVE list moved LEFT RIGHT 0; SPOP set; ZINCRBY zset 2 a;
+    HINCRBYFLOAT hash n 0.5; XREADGROUP GROUP g bob STREAMS stream >; XACK stream g 1-1;
+    MULTI; SETBIT bits 9 1; COPY zset copy DB 2; EXEC; EVAL return(redis.call('INCR',KEYS[1])) 1 scripted;
+    SELECT 9; SET flushed v; FLUSHDB; SWAPDB 5 6";
+
+/// Imports into the emptied cluster, and checks the exit code, the output and every key.
+#[track_caller]
+fn check(cluster: &Cluster, source: impl AsRef<Path>, code: i32, message: &str, expected: &Contents) {
+    flush(cluster);
+    let output = kvstore(cluster, &["import", &source.as_ref().to_string_lossy()]);
+    let text = told(&output);
+    assert!(output.status.code() == Some(code) && text.contains(message), "{}: {text}", output.status);
+    assert_eq!(&contents(cluster), expected, "{text}");
+}
+
+#[test]
+fn a_server_is_imported_whether_or_not_it_allows_sync() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let cluster = cluster();
+    for (config, message) in [
+        ("repl-diskless-sync yes", "imported 9 keys"),
+        ("repl-diskless-sync no", "imported 9 keys"),
+        ("rename-command SYNC \"\"", "read with SCAN and DUMP"),
+        ("user default on nopass ~* &* +@all -@dangerous +keys +sort", "read with SCAN and DUMP"),
+    ] {
+        let redis = Redis::start(config);
+        redis.run(EVERY_TYPE);
+        check(&cluster, redis.url(), 0, message, &redis.contents());
+    }
+}
+
+#[test]
+fn a_dry_run_counts_keys_without_writing_them() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run(EVERY_TYPE);
+    let output = kvstore(&cluster, &["import", "--dry-run", &redis.url()]);
+    assert!(output.status.success() && told(&output).contains("would import 9 keys"), "{}", told(&output));
+    assert_eq!(contents(&cluster), Contents::new());
+}
+
+/// Three shards with 300 keys in all.
+fn redis_cluster() -> Vec<Redis> {
+    let buses = free_ports(3);
+    let start = |bus| {
+        Redis::start(&format!("cluster-enabled yes\ncluster-require-full-coverage no\ncluster-port {bus}"))
+    };
+    let shards: Vec<_> = buses.iter().map(start).collect();
+    for (at, slots) in ["0 4999", "5000 9999", "10000 16383"].into_iter().enumerate() {
+        shards[at].run(&format!("CLUSTER SET-CONFIG-EPOCH {}; CLUSTER ADDSLOTSRANGE {slots}", at + 1));
+    }
+    for (from, to) in [(0, 1), (0, 2), (1, 2)] {
+        shards[from].run(&format!("CLUSTER MEET 127.0.0.1 {} {}", shards[to].port, buses[to]));
+    }
+    for shard in &shards {
+        shard.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
+        let mut client = shard.connect();
+        for key in 0..300 {
+            let stored = redis::cmd("RPUSH").arg(key).arg(&[shard.port, key]).exec(&mut client);
+            assert!(stored.is_ok() || stored.is_err_and(|error| error.code() == Some("MOVED")));
+        }
+    }
+    shards
+}
+
+#[test]
+fn all_shards_of_a_cluster_are_imported_and_missing_slots_are_named() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let (cluster, mut shards) = (cluster(), redis_cluster());
+    let union = |shards: &[Redis]| shards.iter().flat_map(|shard| contents_of(shard.connect(), 1)).collect();
+    let (seed, all) = (shards[0].url(), union(&shards));
+    check(&cluster, &seed, 0, "imported 300 keys", &all);
+
+    let id: String = redis::cmd("CLUSTER").arg("MYID").query(&mut shards[0].connect()).expect("an id");
+    shards[1].run(&format!("CLUSTER SETSLOT 5001 MIGRATING {id}"));
+    check(&cluster, &seed, 1, "slots 5001, which were migrating", &all);
+    shards[1].run("CLUSTER SETSLOT 5001 STABLE");
+
+    let stopped = shards.pop().expect("a shard").url();
+    let remaining = union(&shards);
+    check(&cluster, &seed, 1, &format!("missing: shard {stopped} with slots 10000-16383"), &remaining);
+    shards[0].run("CLUSTER DELSLOTSRANGE 10000 16383");
+    check(&cluster, &seed, 1, "missing: slots 10000-16383, which no node", &remaining);
+}
+
+/// A server whose AOF has `EVERY_TYPE` in the base file and `CHANGES` in the incremental file, and the
+/// contents of the base file.
+fn redis_with_aof(config: &str) -> (Redis, Contents) {
+    let redis =
+        Redis::start(&format!("appendonly yes\nappendfsync always\nenable-debug-command local\n{config}"));
+    redis.run(EVERY_TYPE);
+    redis.run("BGREWRITEAOF");
+    redis.wait_for(&["INFO", "persistence"], "aof_rewrite_in_progress:0");
+    let base = redis.contents();
+    redis.run(CHANGES);
+    // The reference is Redis' own replay: version 7.0 does not log a consumer group's `entries-read`.
+    redis.run("DEBUG LOADAOF");
+    (redis, base)
+}
+
+#[test]
+fn an_aof_is_imported_whole_as_a_directory_or_a_single_file() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let cluster = cluster();
+    for config in ["aof-use-rdb-preamble yes", "aof-use-rdb-preamble no\naof-timestamp-enabled yes"] {
+        let (redis, _) = redis_with_aof(config);
+        let ((directory, base, incremental), expected) = (redis.copy_aof(), redis.contents());
+        check(&cluster, &directory, 0, "imported 13 keys", &expected);
+        check(&cluster, &base, 0, "all parts", &expected);
+
+        // The layout before Redis 7.
+        let single = redis.directory.path().join("appendonly.aof");
+        fs::write(&single, [base, incremental].map(|file| fs::read(file).unwrap()).concat()).unwrap();
+        check(&cluster, &single, 0, "imported 13 keys", &expected);
+    }
+}
+
+#[test]
+fn an_incomplete_aof_fails_and_says_what_is_missing() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let (cluster, (redis, in_base)) = (cluster(), redis_with_aof(""));
+    let before_transaction = redis.contents();
+    redis.run("MULTI; SET first v; SET second v; EXEC");
+    let (directory, base, incremental) = redis.copy_aof();
+    let log = fs::read(&incremental).unwrap();
+
+    fs::write(&incremental, &log[..log.len() - 3]).unwrap();
+    check(&cluster, &directory, 1, "missing: the EXEC for the MULTI", &before_transaction);
+    fs::write(&incremental, [&log[..], b"*3\r\n$3\r\nSET\r\n$5\r\nfi"].concat()).unwrap();
+    let message = format!("missing: the rest of the command at byte {}", log.len());
+    check(&cluster, &directory, 1, &message, &redis.contents());
+    fs::write(&incremental, [&log[..], b"garbage\r\n", &log].concat()).unwrap();
+    check(&cluster, &directory, 1, &format!("byte {} is corrupt", log.len()), &Contents::new());
+    fs::write(&incremental, [&log[..], b"*2\r\n$8\r\nJSON.DEL\r\n$1\r\nk\r\n"].concat()).unwrap();
+    check(&cluster, &directory, 1, "cannot replay JSON.DEL", &Contents::new());
+    fs::remove_file(&incremental).unwrap();
+    check(&cluster, &directory, 1, "incr.aof, which the manifest lists", &Contents::new());
+
+    let renamed = redis.directory.path().join("renamed.rdb");
+    fs::copy(base, &renamed).unwrap();
+    check(&cluster, &renamed, 1, "only the base file", &in_base);
+}
+
+#[test]
+fn nothing_expires_during_replay_and_newer_commands_are_translated() {
+    let commands = "SET extended 1 PXAT 1000; PEXPIREAT extended 2000; INCR extended;
+        PEXPIREAT extended 4000000000000;
+        SET expired 1 PXAT 1000; INCR expired; SET guarded a; SET guarded b IFEQ a;
+        MSETEX 2 m 1 n 2 NX PXAT 4000000000000; HSETEX h PXAT 1000 FIELDS 2 old 1 kept 1;
+        HSETEX h KEEPTTL FIELDS 1 old 2; HSETEX h FIELDS 2 kept 2 taken 2; HGETDEL h FIELDS 1 taken;
+        HPEXPIREAT h 1000 FIELDS 1 kept; HPERSIST h FIELDS 1 kept";
+    let encode = |command: &str| {
+        redis::Cmd::new().arg(command.split_whitespace().collect::<Vec<_>>()).get_packed_command()
+    };
+    let cluster = cluster();
+    let file = cluster.directory.path().join("appendonly.aof");
+    fs::write(&file, commands.split(';').flat_map(encode).collect::<Vec<_>>()).unwrap();
+    let expected = [
+        ("extended", "string", "2", 4_000_000_000_000),
+        ("guarded", "string", "b", -1),
+        ("m", "string", "1", 4_000_000_000_000),
+        ("n", "string", "2", 4_000_000_000_000),
+        ("h", "hash", "kept 2", -1),
+    ];
+    let expected =
+        expected.map(|(key, kind, value, time)| ((0, key.into()), (kind.into(), value.into(), time)));
+    check(&cluster, &file, 0, "imported 5 keys; 1 had expired", &expected.into());
+}
