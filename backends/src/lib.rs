@@ -2,19 +2,20 @@
 //!
 //! | backend | feature | survives | for |
 //! |---|---|---|---|
-//! | [`Memory`] | `memory` (default) | nothing | tests, and services that may lose everything |
-//! | `Wal` | `wal` | `kill -9`, power failure | the fastest one: a log of our own |
-//! | `LevelDb` | `leveldb` | `kill -9`, power failure | an LSM tree in a known format |
-//! | `Sqlite` | `sqlite` | `kill -9`, power failure | data that any SQLite tool can look into |
+//! | [`Memory`] | `memory` (default) | nothing | tests, and services that can afford to lose all data |
+//! | `Wal` | `wal` | `kill -9`, power failure | the highest speed: a purpose-built log |
+//! | `LevelDb` | `leveldb` | `kill -9`, power failure | an LSM tree in a well-known format |
+//! | `Sqlite` | `sqlite` | `kill -9`, power failure | data that any SQLite tool can inspect |
 //!
-//! Which of those that are built in is used is decided at run time, by [`open`]. All keep many groups in one store,
-//! share one durable sync between everything in a write, check every record's checksum, and report what is damaged,
-//! missing or out of date. Directories belong to one node of one cluster, to one process at a time, and to one user: nobody
-//! else can read them.
+//! [`open`] selects one of the compiled-in backends at run time. Every backend keeps many groups in one
+//! store, uses a single sync for a whole write batch, verifies each record's checksum, and reports damaged,
+//! missing and stale records. A directory belongs to one node of one cluster, is open in one process at a
+//! time, and is readable only by the user who owns it.
 //!
-//! A full disk does not end a store: a batch for which there is no room is given back
-//! ([`NoRoom`](paxos::StorageError::NoRoom)), reads go on, and a store can be opened there, too. Only `sqlite` and `leveldb`
-//! end with an error if another program takes the room between their look for it and the write.
+//! A full disk is not fatal: a batch that does not fit is returned to the caller
+//! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The
+//! exception is that `sqlite` and `leveldb` fail if another program uses up the space between their check and
+//! the write.
 //!
 //! ```
 //! use paxos::{ClusterId, NodeId, storage::Owner};

@@ -1,19 +1,23 @@
-//! The benchmarks' pieces: use them to measure a plug-in of your own beside those of this project.
+//! The building blocks of the benchmarks. Use them to compare your own plug-in with those of this project.
 //!
-//! | `cargo bench -p paxos-benches --bench` | asks |
+//! | `cargo bench -p paxos-benches --bench` | question |
 //! |---|---|
-//! | `codec` | What does a message cost on its way to and from bytes? |
+//! | `codec` | What does encoding and decoding a message cost? |
 //! | `core` | What does the protocol itself cost: three replicas in one thread, in memory? |
-//! | `sessions` | What does exactly-once cost a command? |
-//! | `storage` | How many writes does each backend make durable in a second? How long does it take to recover a log, and to trim one? |
-//! | `cluster` | How many writes does a cluster of three nodes answer, over each backend and transport? |
-//! | `engine --features engines` | What does replication cost here, and what in OmniPaxos and openraft? |
-//! | `types --features kv` | What does a write to a value with a million members cost, for each type of Redis? |
-//! | `kv --features kv` | How many commands do three `kvstore` processes answer to clients of the Redis protocol? |
+//! | `sessions` | What does exactly-once execution cost per command? |
+//! | `storage` | What are each backend's durable write throughput, recovery time and trim time? |
+//! | `cluster` | What is the write throughput of three nodes, for each backend and transport? |
+//! | `engine --features engines` | What does replication cost compared with OmniPaxos and openraft? |
+//! | `types --features kv` | What does a write to a million-member value cost, for each Redis type? |
+//! | `kv --features kv` | What throughput do Redis clients get from three `kvstore` processes? |
 //!
-//! `storage` ends in a table of all backends and takes a minute or two, all of them together less than 15. Stores are made in the temporary directory, or in `PAXOS_BENCH_DIR`.
-//! Timings belong to the machine: compare what ran on the same one, quiet, in one run. What does not depend on the machine,
-//! allocations and instructions per command, is in [`costs`], and guarded by a test.
+//! `storage` takes a minute or two and prints a table of all backends. All benchmarks together take less than
+//! 15 minutes. Stores are created in `PAXOS_BENCH_DIR` if it is set, and otherwise in the temporary
+//! directory.
+//!
+//! Timings depend on the machine, so compare only results from a single run on an otherwise idle machine. The
+//! machine-independent costs, allocations and instructions per command, are in [`costs`] and are guarded by a
+//! test.
 
 use std::{
     env,
@@ -29,16 +33,16 @@ pub mod kv;
 pub mod lockstep;
 pub mod storage;
 
-/// Directories for stores, removed with it.
+/// Temporary directories for stores, which are deleted when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Directories(Vec<tempfile::TempDir>);
 
 impl Directories {
-    /// A new one, in `PAXOS_BENCH_DIR` or else where temporary files are.
+    /// Creates a directory in `PAXOS_BENCH_DIR` if it is set, and otherwise in the temporary directory.
     ///
     /// # Panics
     ///
-    /// If there can be none.
+    /// If the directory cannot be created.
     pub fn create(&mut self) -> &Path {
         let parent = env::var_os("PAXOS_BENCH_DIR").map_or_else(env::temp_dir, PathBuf::from);
         self.0.push(tempfile::tempdir_in(parent).expect("a temporary directory"));
