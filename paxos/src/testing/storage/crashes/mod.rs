@@ -34,7 +34,7 @@ mod trace;
 mod writer;
 
 use std::{
-    eprintln, format, fs,
+    format, fs,
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
