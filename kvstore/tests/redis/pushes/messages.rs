@@ -153,7 +153,10 @@ fn users_listen_and_publish_where_they_may() {
     ] {
         assert_eq!(app.say(line), expected, "{line}");
     }
-    assert!(app.say("EVAL return(redis.call('publish','other','x')) 0").contains("t publish to the channel"));
+    assert!(
+        app.say("EVAL return(redis.call('publish','other','x')) 0")
+            .contains("No permissions to access a channel")
+    );
     assert!(app.say("PSUBSCRIBE app:*").starts_with("*3"), "that very pattern is allowed");
     let mut mute = Client::of_node(cluster.resp[0]);
     mute.say("AUTH mute pw");
