@@ -6,7 +6,9 @@ mod typed_services;
 
 use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};
 
+/// An unoptimized build runs a fifth of `default`; `.ci/planted` runs all of them with optimizations.
 fn seeds(default: u64) -> u64 {
+    let default = if cfg!(debug_assertions) { default / 5 } else { default };
     std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
 }
 
@@ -58,7 +60,7 @@ fn without_faults_no_message_is_lost_and_no_leader_crashes() {
 #[test]
 fn a_fault_class_can_be_tried_alone() {
     let options = Options { faults: FaultSet::NONE.with(Fault::CrashAll), ..Options::default() };
-    let coverage = passing_runs(40, &options, &Checking);
+    let coverage = passing_runs(seeds(40), &options, &Checking);
     assert_eq!(coverage.count(Event::Cut), 0);
     assert!(coverage.count(Event::AllCrashed) > 0);
 }
@@ -66,7 +68,7 @@ fn a_fault_class_can_be_tried_alone() {
 #[test]
 fn groups_share_writes_to_one_disk() {
     let options = Options { nodes: Some(3), groups: Some(3), ..Options::default() };
-    assert!(passing_runs(20, &options, &Checking).count(Event::SharedWrite) > 0);
+    assert!(passing_runs(seeds(20), &options, &Checking).count(Event::SharedWrite) > 0);
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn full_and_damaged_disks_are_survived() {
         faults: FaultSet::NONE.with(Fault::FullDisk).with(Fault::Damage),
         ..Options::default()
     };
-    let coverage = passing_runs(100, &options, &Checking);
+    let coverage = passing_runs(seeds(100), &options, &Checking);
     assert!(coverage.count(Event::FullAtSync) > 0 && coverage.count(Event::RepairedByLearning) > 0);
 }
 
