@@ -60,7 +60,7 @@ fn without_faults_no_message_is_lost_and_no_leader_crashes() {
 #[test]
 fn a_fault_class_can_be_tried_alone() {
     let options = Options { faults: FaultSet::NONE.with(Fault::CrashAll), ..Options::default() };
-    let coverage = passing_runs(seeds(40), &options, &Checking);
+    let coverage = passing_runs(40, &options, &Checking);
     assert_eq!(coverage.count(Event::Cut), 0);
     assert!(coverage.count(Event::AllCrashed) > 0);
 }

@@ -128,7 +128,7 @@ fn halts(coverage: &Coverage) -> u64 {
 #[test]
 fn a_service_that_cannot_decode_an_altered_command_is_not_blamed() {
     let jobs = OfTyped(Jobs { job_bytes: |_| 0 });
-    assert!(halts(&passing_runs(seeds(30), &Options::default(), &jobs)) > 0);
+    assert!(halts(&passing_runs(seeds(30).max(20), &Options::default(), &jobs)) > 0);
     assert!(halts(&passing_runs(seeds(150), &short_runs(), &jobs)) > 0);
 }
 
