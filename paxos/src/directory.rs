@@ -2,10 +2,31 @@
 //! keep files, those of this project among them; no part of the crate's interface.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File, OpenOptions, TryLockError},
     io::{self, ErrorKind},
     path::Path,
 };
+
+/// An exclusive lock on a file, released on drop.
+///
+/// Closing the file would not be enough: a child process that another thread is spawning shares the lock until its `exec`,
+/// and a store that is reopened meanwhile would seem to be in use.
+#[derive(Debug)]
+pub struct Lock(File);
+
+impl Lock {
+    /// Locks `file` without waiting.
+    pub fn acquire(file: File) -> Result<Self, TryLockError> {
+        file.try_lock().map(|()| Self(file))
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // If this fails, closing the file releases the lock.
+        let _ = self.0.unlock();
+    }
+}
 
 /// Makes the entries of a directory durable: what was created, renamed or removed in it.
 pub fn sync(path: &Path) -> io::Result<()> {
@@ -250,5 +271,15 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         create(file.path()).unwrap_err();
         create(&file.path().join("below")).unwrap_err();
+    }
+
+    #[test]
+    fn a_lock_is_released_although_a_child_process_has_inherited_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lock = Lock::acquire(file.reopen().unwrap()).unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        assert!(Lock::acquire(file.reopen().unwrap()).is_err());
+        drop(lock);
+        Lock::acquire(file.reopen().unwrap()).unwrap();
     }
 }

@@ -37,8 +37,8 @@ const LAST_COMMIT_BYTES: usize = 8 + 4;
 pub(super) struct Directory {
     path: PathBuf,
     identity: Identity,
-    /// Kept open to hold the lock. `None` once the store is closed.
-    lock: Option<File>,
+    /// `None` once the store is closed.
+    lock: Option<directory::Lock>,
     last_commit: File,
     last_synced: u64,
 }
@@ -111,7 +111,7 @@ fn wrong_format(path: &Path, found: String) -> StorageError {
     }
 }
 
-fn lock(path: &Path) -> Result<File, StorageError> {
+fn lock(path: &Path) -> Result<directory::Lock, StorageError> {
     let file = path.join(LOCK);
     let lock = directory::private()
         .write(true)
@@ -119,8 +119,8 @@ fn lock(path: &Path) -> Result<File, StorageError> {
         .truncate(false)
         .open(&file)
         .map_err(|error| failed("creating", &file, error))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
+    match directory::Lock::acquire(lock) {
+        Ok(lock) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked { directory: path.display().to_string() }),
         Err(TryLockError::Error(error)) => Err(failed("locking", &file, error)),
     }

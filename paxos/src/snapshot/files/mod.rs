@@ -61,8 +61,7 @@ pub struct FileSnapshots {
     directory: PathBuf,
     keep: usize,
     disk: Disk,
-    /// Held open for its lock.
-    _lock: File,
+    _lock: crate::directory::Lock,
     shelves: Mutex<BTreeMap<GroupId, Arc<Shelf>>>,
     poisoned: OnceLock<String>,
 }
@@ -477,7 +476,7 @@ impl Write for Writer<'_> {
     }
 }
 
-fn lock_directory(directory: &Path) -> Result<File, SnapshotError> {
+fn lock_directory(directory: &Path) -> Result<crate::directory::Lock, SnapshotError> {
     let path = directory.join(LOCK);
     let lock = crate::directory::private()
         .write(true)
@@ -485,8 +484,8 @@ fn lock_directory(directory: &Path) -> Result<File, SnapshotError> {
         .truncate(false)
         .open(&path)
         .map_err(failed("creating", &path))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
+    match crate::directory::Lock::acquire(lock) {
+        Ok(lock) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
             Err(SnapshotError::Locked { directory: directory.display().to_string() })
         }
