@@ -121,7 +121,12 @@ pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;
 #[cfg(feature = "std")]
+mod persistent;
+#[cfg(feature = "std")]
 pub mod record;
+#[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+mod recovery;
 #[cfg(feature = "std")]
 pub mod replay;
 #[cfg(feature = "runtime")]
@@ -152,6 +157,7 @@ pub use self::{
 };
 #[cfg(feature = "std")]
 pub use self::{
+    persistent::{Persistent, Provenance},
     snapshot::{FileSnapshots, MemorySnapshots, SnapshotError, SnapshotStore},
     state_machine::*,
     storage::{Storage, StorageError},

@@ -150,6 +150,8 @@ pub enum Message {
         /// The slot that the snapshot is of.
         upto: Slot,
         /// How many bytes the whole snapshot has; zero when the sender does not have that one any more.
+        /// Two more values come without data: `u64::MAX` while the sender is writing a snapshot, and
+        /// `u64::MAX - 1` if its log ends below `upto`.
         total: u64,
         /// Where the piece begins, in bytes.
         offset: u64,

@@ -28,7 +28,8 @@
 //! earlier entries held decides which later commands are duplicates; from the first one above its snapshot, if it began
 //! with one. A driver whose state machine is ahead skips what the machine has.
 //!
-//! **Snapshots** exist only with a driver that keeps them ([`Config::snapshots`]).
+//! **Snapshots** exist only with a driver that keeps them ([`Config::snapshots`]). A driver whose state machine is
+//! on disk can have most of them replaced by checkpoints: [`Replica::use_checkpoints`].
 //!
 //! **Crash**: a replica is made anew from what the store holds, [`Replica::new`].
 //!
@@ -43,7 +44,7 @@
 //! | what users of this node wait for | `requests` |
 //! | whom this replica follows, and how long it waits for a leader | `follower` |
 //! | how far the state machine is | `apply` |
-//! | the snapshots here, and who needs the log behind them | `snapshots` |
+//! | the snapshots here, and who needs the log behind them | `snapshots`, `checkpoints` |
 //! | what is read back from the store, and for whom | `loading` |
 //! | what is known of memberships that are not learned yet | `membership` |
 //! | what is missing or damaged here, and who is asked for it | `catch_up` |
@@ -70,6 +71,7 @@ mod apply;
 mod audit;
 pub mod batch;
 mod catch_up;
+mod checkpoints;
 mod config;
 mod election;
 #[cfg(feature = "testing")]
@@ -334,6 +336,7 @@ impl Replica {
             leader.tell_watermark(base);
             Next::Stay
         });
+        self.base.tend_checkpoints();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
             self.base.trim(&peers.unwrap_or_default());
@@ -353,6 +356,8 @@ impl Replica {
             base.questions_deadline(),
             base.transfers_deadline(),
             base.catch_up_deadline(),
+            base.checkpoints_deadline(),
+            base.foreign_at().filter(|at| *at > base.now),
         ];
         times.into_iter().flatten().min()
     }

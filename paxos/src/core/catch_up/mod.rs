@@ -21,14 +21,17 @@
 //!   fetched from a peer as a snapshot that does. Until then the node votes for what its log holds, tells nobody anything
 //!   of what it has lost, and its state machine waits.
 
+mod distrust;
 mod fetching;
+mod no_chunk;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
 
-use self::fetching::Fetching;
+pub(super) use self::no_chunk::NoChunk;
+use self::{distrust::Distrust, fetching::Fetching};
 use super::{Base, log::NewlyChosen, message::Message, next::Next};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
@@ -42,6 +45,7 @@ pub(super) struct CatchUp {
     /// The last slot of which it was said that nobody can tell what is chosen there.
     undecidable: Option<Slot>,
     fetching: Fetching,
+    distrust: Option<Distrust>,
 }
 
 /// A question for entries that goes from one peer to the next until somebody has them.
@@ -142,6 +146,7 @@ impl Base {
         if !newly.is_empty() {
             self.catch_up.missing.close();
             self.log.note_source(from);
+            self.note_taught_by(from);
             self.acknowledge();
         }
         (newly, is_other)
