@@ -5,12 +5,12 @@ use std::{env, process::ExitCode};
 use paxos::testing::sim::{Checking, HELP, Retrying, command_line_with};
 
 const MORE_HELP: &str = "
-Of this program:
+Additional options:
 
-    --sessions       clients have sessions and repeat their commands at other nodes, instead of the default workload
-    --plant NAME     plant a bug (builds with --cfg paxos_planted only)";
+    --sessions       clients use sessions and retry their commands at other nodes
+    --plant NAME     plant a bug (needs a build with --cfg paxos_planted)";
 
-/// What one types to start this program.
+/// The command that starts this program.
 const PROGRAM: &str = "cargo run --release -p paxos --features testing --example simulate --";
 
 fn main() -> ExitCode {

@@ -1,9 +1,12 @@
-//! Your own service in simulated clusters: `cargo run --release -p paxos --features testing --example
-//! simulate_your_machine`, with `-- --help` for what else it can do.
+//! Runs your own service in simulated clusters:
 //!
-//! The service here is a small bank. Bugs can be planted in it, of the kinds that are made most often: `-- --bug HashOrder`
-//! and the others of [`Bug`]. Reports show what was asked and answered as the values that they are, and the shortest story
-//! that shows the bug. What one writes for that is the part between the two lines.
+//! ```sh
+//! cargo run --release -p paxos --features testing --example simulate_your_machine
+//! ```
+//!
+//! The service here is a small bank, and the code between the two rules is all that the simulator needs. Add
+//! `-- --bug HashOrder`, or another [`Bug`], to plant a common mistake and see its failure report.
+//! `-- --help` lists the other options.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -14,11 +17,11 @@ use std::{
 use paxos::typed::TypedStateMachine;
 use serde::{Deserialize, Serialize};
 
-// ---------------------------------------------------------------------------------------------------------------------
+// ----------------------------------------------------------------------------------------------------
 
 use paxos::testing::sim::{OfTyped, Random, TypedWorkload, command_line};
 
-/// Clients that put money into accounts and ask for the balance.
+/// Clients that deposit money and query balances.
 struct Banking(Bug);
 
 impl TypedWorkload for Banking {
@@ -40,15 +43,15 @@ impl TypedWorkload for Banking {
 
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = std::env::args().collect();
-    if let Some(place) = arguments.iter().position(|argument| argument == "--bug") {
-        return planted(arguments.split_off(place), &arguments);
+    if let Some(position) = arguments.iter().position(|argument| argument == "--bug") {
+        return planted(arguments.split_off(position), &arguments);
     }
     command_line(&OfTyped(Banking(Bug::None)))
 }
 
-// ---------------------------------------------------------------------------------------------------------------------
+// ----------------------------------------------------------------------------------------------------
 
-/// Runs the simulator with the bug that the last arguments name.
+/// Runs the simulator with the bug named in `bug`, the arguments from `--bug` on.
 fn planted(bug: Vec<String>, before: &[String]) -> ExitCode {
     let known = [Bug::HashOrder, Bug::ForgottenField, Bug::Clock];
     let wanted = bug.get(1).and_then(|name| known.into_iter().find(|bug| format!("{bug:?}") == *name));
@@ -65,11 +68,11 @@ fn planted(bug: Vec<String>, before: &[String]) -> ExitCode {
 enum Bug {
     #[default]
     None,
-    /// The reply tells the accounts in the order of a hash map, which is another one in every process.
+    /// The reply lists the accounts in hash map order, which differs between replicas.
     HashOrder,
     /// The snapshot holds the balances, but not the number of deposits.
     ForgottenField,
-    /// The reply says when the money came: every replica looks at its own clock.
+    /// The reply contains the time, which each replica reads from its own clock.
     Clock,
 }
 
@@ -92,7 +95,7 @@ struct Bank {
     bug: Bug,
     balances: BTreeMap<String, u64>,
     deposits: u64,
-    /// The number of deposits, where it is forgotten.
+    /// The deposit count that `Bug::ForgottenField` replies with.
     #[serde(skip)]
     forgotten: u64,
 }
@@ -134,7 +137,7 @@ mod tests {
         (1..=60).find_map(|seed| run(seed, &Options::default(), &OfTyped(Banking(bug))).failure)
     }
 
-    /// The report of a bug, which is one of machines that disagree.
+    /// The failure report for a bug that makes replicas disagree.
     fn report(bug: Bug) -> String {
         let failure = first_failure(bug).expect("the bug is found");
         assert_eq!(failure.violation.oracle, "I8");
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_machine_passes() {
+    fn a_correct_machine_passes() {
         assert_eq!(first_failure(Bug::None), None);
     }
 
@@ -150,9 +153,10 @@ mod tests {
     fn a_machine_that_depends_on_the_order_of_a_hash_map_is_caught() {
         let report = report(Bug::HashOrder);
         assert!(report.contains("something that is not in the log"), "{report}");
-        // One account has no order: two deposits are the shortest story.
-        let (_, story) = report.split_once("the shortest story").expect("there is a story");
-        assert_eq!(story.matches("Deposit { account: ").count(), 2, "{report}");
+        // The order only matters with two accounts, so the shortest sequence has two deposits.
+        let (_, sequence) =
+            report.split_once("the shortest sequence").expect("the report has an explanation");
+        assert_eq!(sequence.matches("Deposit { account: ").count(), 2, "{report}");
     }
 
     #[test]

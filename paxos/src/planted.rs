@@ -1,5 +1,6 @@
-//! Bugs for the simulator to find. They exist in builds with `--cfg paxos_planted` only, and one of them is switched on
-//! by name; in every other build [`is`] is a constant and the bugs compile to nothing.
+//! Deliberate bugs that prove the simulator can find them. They exist only in builds with
+//! `--cfg paxos_planted`, where one is enabled by name. In any other build [`is`] is a constant and the bugs
+//! compile to nothing.
 
 #[cfg(paxos_planted)]
 mod switch {
@@ -51,15 +52,16 @@ mod switch {
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-    /// Switches one bug on, for the whole process.
+    /// Enables one bug for the whole process.
     pub fn plant(name: &str) -> Result<(), String> {
-        let place = NAMES.iter().position(|known| *known == name);
-        let place = place.ok_or_else(|| format!("unknown bug {name:?}; known are {}", NAMES.join(", ")))?;
-        PLANTED.store(place, Ordering::Relaxed);
+        let index = NAMES.iter().position(|known| *known == name);
+        let index =
+            index.ok_or_else(|| format!("unknown bug {name:?}; expected one of {}", NAMES.join(", ")))?;
+        PLANTED.store(index, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Switches on the bug that `PAXOS_PLANT` names, if any: the scenario made for it must fail then.
+    /// Enables the bug named by `PAXOS_PLANT`, if any. The scenario written for that bug must then fail.
     #[cfg(feature = "std")]
     pub fn plant_by_environment() {
         if let Ok(name) = std::env::var("PAXOS_PLANT")
@@ -81,7 +83,7 @@ pub use self::switch::plant_by_environment;
 #[cfg(paxos_planted)]
 pub use self::switch::{NAMES, plant};
 
-/// Whether this bug is planted: never.
+/// No bug is planted in a normal build.
 #[cfg(not(paxos_planted))]
 pub(crate) const fn is(_name: &str) -> bool {
     false

@@ -222,7 +222,7 @@ impl Replica {
     /// [`Start::snapshot`](super::Start::snapshot) was the header of a checkpoint.
     pub fn use_checkpoints(&mut self, starts_from_checkpoint: bool) {
         let newest = self.base.snapshots.newest();
-        let checkpoints = self.base.snapshots.checkpoints.insert(Default::default());
+        let checkpoints = self.base.snapshots.checkpoints.insert(alloc::boxed::Box::default());
         if starts_from_checkpoint {
             checkpoints.last = newest;
         } else if newest > Slot::ZERO {

@@ -85,6 +85,7 @@ pub trait SnapshotStore: Send + Sync + 'static {
 ///
 /// A checkpoint has the form of a snapshot, but holds only the state that is not in the machine's database. The
 /// methods of [`SnapshotStore`] never return it; [`remove_group`](SnapshotStore::remove_group) deletes it.
+#[allow(clippy::type_complexity)]
 pub trait CheckpointStore {
     /// Replaces the group's checkpoint, whatever its slot; on return the new one is durable. An error or a crash
     /// leaves the old one or the new one. Never called while [`save`](SnapshotStore::save) runs for the group.

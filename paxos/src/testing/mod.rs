@@ -1,4 +1,5 @@
-//! Conformance suites for the plug-in traits, a seeded simulator of whole clusters, and a judge of what clients saw.
+//! Conformance suites for the plug-in traits, a deterministic cluster simulator, and a linearizability
+//! checker.
 
 pub mod linearizability;
 pub mod sim;

@@ -1,12 +1,12 @@
-//! Tells whether a [`SnapshotStore`] is right: a conformance suite.
+//! The conformance suite for [`SnapshotStore`].
 //!
-//! Every check becomes a test of its own:
+//! One macro call in a test file turns every check into a test:
 //!
 //! ```
 //! # use paxos::snapshot::MemorySnapshots;
 //! paxos::snapshot_conformance!(my_snapshots, || {
-//!     let kept = MemorySnapshots::new(); // an empty place to keep snapshots in, a temporary directory as a rule
-//!     move || Ok(kept.clone()) // opens the store that is there, keeping two snapshots of each group
+//!     let kept = MemorySnapshots::new(); // an empty location, usually a temporary directory
+//!     move || Ok(kept.clone()) // opens the store, configured to keep two snapshots per group
 //! });
 //! ```
 
@@ -19,7 +19,7 @@ use crate::{
     types::{GroupId, Slot},
 };
 
-/// Why a check failed, in words.
+/// Why a check failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(String);
 
@@ -31,13 +31,13 @@ impl core::fmt::Display for Failure {
 
 impl From<SnapshotError> for Failure {
     fn from(error: SnapshotError) -> Self {
-        Self(format!("an unexpected error: {error}"))
+        Self(format!("unexpected error: {error}"))
     }
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self(format!("an unexpected error: {error}"))
+        Self(format!("unexpected error: {error}"))
     }
 }
 
@@ -51,10 +51,10 @@ macro_rules! ensure {
     };
 }
 
-mod bed;
+mod fixture;
 
-use self::bed::{
-    A, B, Bed, Failing, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
+use self::fixture::{
+    A, B, Failing, Fixture, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
 };
 
 type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
@@ -62,13 +62,14 @@ type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
 /// One named property of a snapshot store.
 #[derive(Clone, Copy)]
 pub struct Check {
-    /// What holds, with underscores.
+    /// The property, as a snake-case sentence.
     pub name: &'static str,
-    property: fn(&mut Bed<'_>) -> Outcome,
+    property: fn(&mut Fixture<'_>) -> Outcome,
 }
 
 impl Check {
-    /// Runs it on places of its own, each made by `new_place`, which returns what opens the store there.
+    /// Runs the check on fresh locations. `new_place` creates a location and returns a closure that opens the
+    /// store there.
     pub fn run<P, S>(&self, mut new_place: impl FnMut() -> P) -> Result<(), Failure>
     where
         P: FnMut() -> Result<S, SnapshotError> + 'static,
@@ -80,7 +81,7 @@ impl Check {
         };
         let mut open = new_place();
         let store = Some(open()?);
-        (self.property)(&mut Bed { new_place: &mut new_place, open, store, places: Vec::new() })
+        (self.property)(&mut Fixture { new_place: &mut new_place, open, store, places: Vec::new() })
     }
 }
 
@@ -90,8 +91,8 @@ impl core::fmt::Debug for Check {
     }
 }
 
-/// Runs the check with this name; panics if it fails. What
-/// [`snapshot_conformance!`](crate::snapshot_conformance) calls.
+/// Runs the named check, and panics if it fails. Used by
+/// [`snapshot_conformance!`](crate::snapshot_conformance).
 pub fn run_check<P, S>(name: &str, new_place: impl FnMut() -> P)
 where
     P: FnMut() -> Result<S, SnapshotError> + 'static,
@@ -104,273 +105,276 @@ where
     }
 }
 
-fn a_new_store_is_empty(bed: &mut Bed<'_>) -> Outcome {
-    holds_nothing(bed.store(), A)?;
-    let missing = bed.store().open(A, Slot(1)).map(|_| ());
+fn a_new_store_is_empty(fixture: &mut Fixture<'_>) -> Outcome {
+    holds_nothing(fixture.store(), A)?;
+    let missing = fixture.store().open(A, Slot(1)).map(|_| ());
     ensure!(matches!(missing, Err(SnapshotError::Missing { .. })), "{missing:?}");
-    let missing = bed.store().read_chunk(A, Slot(1), 0, 10);
+    let missing = fixture.store().read_chunk(A, Slot(1), 0, 10);
     ensure!(matches!(missing, Err(SnapshotError::Missing { .. })), "{missing:?}");
     Ok(())
 }
 
-fn a_saved_snapshot_comes_back_as_it_was(bed: &mut Bed<'_>) -> Outcome {
+fn a_saved_snapshot_comes_back_as_it_was(fixture: &mut Fixture<'_>) -> Outcome {
     let sizes = [0, 1, 1_000, 65_535, 65_536, 65_537, 1_000_000];
     for (upto, bytes) in (1..).zip(sizes) {
-        save(bed.store(), A, upto, bytes)?;
-        holds(bed.store(), A, upto, bytes)?;
-        let found = bed.store().newest(A)?.newest;
+        save(fixture.store(), A, upto, bytes)?;
+        holds(fixture.store(), A, upto, bytes)?;
+        let found = fixture.store().newest(A)?.newest;
         ensure!(found == Some(header(A, upto)), "the header is {found:?}");
-        bed.reopen()?;
-        holds(bed.store(), A, upto, bytes)?;
+        fixture.reopen()?;
+        holds(fixture.store(), A, upto, bytes)?;
     }
     Ok(())
 }
 
-fn the_newest_counts_whatever_the_order(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 300, 10)?;
-    save(bed.store(), A, 20, 10)?;
-    holds(bed.store(), A, 300, 10)?;
-    bed.reopen()?;
-    holds(bed.store(), A, 300, 10)
+fn the_newest_counts_whatever_the_order(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 300, 10)?;
+    save(fixture.store(), A, 20, 10)?;
+    holds(fixture.store(), A, 300, 10)?;
+    fixture.reopen()?;
+    holds(fixture.store(), A, 300, 10)
 }
 
-fn a_snapshot_may_be_saved_twice(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 5, 10)?;
-    save(bed.store(), A, 5, 1_000)?;
-    holds(bed.store(), A, 5, 1_000)
+fn a_snapshot_may_be_saved_twice(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 5, 10)?;
+    save(fixture.store(), A, 5, 1_000)?;
+    holds(fixture.store(), A, 5, 1_000)
 }
 
-fn groups_are_apart(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 5, 100)?;
-    save(bed.store(), B, 7, 200)?;
-    holds(bed.store(), A, 5, 100)?;
-    holds(bed.store(), B, 7, 200)?;
-    bed.store().remove_group(A)?;
-    holds_nothing(bed.store(), A)?;
-    holds(bed.store(), B, 7, 200)?;
-    bed.reopen()?;
-    holds_nothing(bed.store(), A)?;
-    holds(bed.store(), B, 7, 200)?;
-    bed.store().remove_group(GroupId(99))?;
-    save(bed.store(), A, 1, 10)?;
-    holds(bed.store(), A, 1, 10)
+fn groups_are_apart(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 5, 100)?;
+    save(fixture.store(), B, 7, 200)?;
+    holds(fixture.store(), A, 5, 100)?;
+    holds(fixture.store(), B, 7, 200)?;
+    fixture.store().remove_group(A)?;
+    holds_nothing(fixture.store(), A)?;
+    holds(fixture.store(), B, 7, 200)?;
+    fixture.reopen()?;
+    holds_nothing(fixture.store(), A)?;
+    holds(fixture.store(), B, 7, 200)?;
+    fixture.store().remove_group(GroupId(99))?;
+    save(fixture.store(), A, 1, 10)?;
+    holds(fixture.store(), A, 1, 10)
 }
 
-fn a_source_that_fails_leaves_nothing(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 5, 100)?;
-    let failed = bed.store().save(&header(A, 9), Box::new(Failing));
-    ensure!(matches!(&failed, Err(SnapshotError::Source(why)) if why.contains("told to fail")), "{failed:?}");
-    holds(bed.store(), A, 5, 100)?;
-    bed.reopen()?;
-    holds(bed.store(), A, 5, 100)?;
-    save(bed.store(), A, 9, 100)?;
-    holds(bed.store(), A, 9, 100)
+fn a_source_that_fails_leaves_nothing(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 5, 100)?;
+    let failed = fixture.store().save(&header(A, 9), Box::new(Failing));
+    ensure!(
+        matches!(&failed, Err(SnapshotError::Source(why)) if why.contains("injected failure")),
+        "{failed:?}"
+    );
+    holds(fixture.store(), A, 5, 100)?;
+    fixture.reopen()?;
+    holds(fixture.store(), A, 5, 100)?;
+    save(fixture.store(), A, 9, 100)?;
+    holds(fixture.store(), A, 9, 100)
 }
 
-fn the_newest_two_are_kept(bed: &mut Bed<'_>) -> Outcome {
+fn the_newest_two_are_kept(fixture: &mut Fixture<'_>) -> Outcome {
     for upto in 1..=5 {
-        save(bed.store(), A, upto, 100)?;
+        save(fixture.store(), A, upto, 100)?;
     }
-    gives(bed.store(), A, 5, 100)?;
-    gives(bed.store(), A, 4, 100)?;
+    gives(fixture.store(), A, 5, 100)?;
+    gives(fixture.store(), A, 4, 100)?;
     for upto in 1..=3 {
-        let gone = bed.store().open(A, Slot(upto)).map(|_| ());
+        let gone = fixture.store().open(A, Slot(upto)).map(|_| ());
         ensure!(matches!(gone, Err(SnapshotError::Missing { .. })), "{upto}: {gone:?}");
     }
     Ok(())
 }
 
-fn what_a_peer_fetches_is_not_dropped_under_it(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 1, 10_000)?;
-    let bytes = whole(bed.store(), A, 1)?;
+fn what_a_peer_fetches_is_not_dropped_under_it(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 1, 10_000)?;
+    let bytes = whole(fixture.store(), A, 1)?;
     let mut fetched = Vec::new();
     for upto in 2..=10 {
-        let chunk = bed.store().read_chunk(A, Slot(1), fetched.len() as u64, 1_500)?;
+        let chunk = fixture.store().read_chunk(A, Slot(1), fetched.len() as u64, 1_500)?;
         fetched.extend(chunk.data);
-        save(bed.store(), A, upto, 100)?;
+        save(fixture.store(), A, upto, 100)?;
     }
     ensure!(fetched == bytes, "{} bytes fetched of {}", fetched.len(), bytes.len());
-    save(bed.store(), A, 11, 100)?;
-    let gone = bed.store().read_chunk(A, Slot(1), 0, 1);
-    ensure!(gone.is_err(), "nobody fetches it any more, and it is kept");
+    save(fixture.store(), A, 11, 100)?;
+    let gone = fixture.store().read_chunk(A, Slot(1), 0, 1);
+    ensure!(gone.is_err(), "an old snapshot is still kept after its transfer has ended");
     Ok(())
 }
 
-fn what_is_being_read_stays_readable(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 1, 200_000)?;
-    let mut reader = bed.store().open(A, Slot(1))?;
+fn what_is_being_read_stays_readable(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 1, 200_000)?;
+    let mut reader = fixture.store().open(A, Slot(1))?;
     let mut read = vec![0; 10];
     reader.read_exact(&mut read)?;
     for upto in 2..=5 {
-        save(bed.store(), A, upto, 100)?;
+        save(fixture.store(), A, upto, 100)?;
     }
     reader.read_to_end(&mut read)?;
     ensure!(read == state(A, 1, 200_000), "{} bytes", read.len());
     Ok(())
 }
 
-fn pieces_of_any_length_make_the_whole(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 3, 3_000)?;
-    let bytes = whole(bed.store(), A, 3)?;
+fn pieces_of_any_length_make_the_whole(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 3, 3_000)?;
+    let bytes = whole(fixture.store(), A, 3)?;
     for length in [1, 7, 1_000, bytes.len(), bytes.len() + 1] {
         let mut pieces = Vec::new();
         while pieces.len() < bytes.len() {
-            let chunk = bed.store().read_chunk(A, Slot(3), pieces.len() as u64, length)?;
+            let chunk = fixture.store().read_chunk(A, Slot(3), pieces.len() as u64, length)?;
             ensure!(chunk.total == bytes.len() as u64, "a total of {}", chunk.total);
-            ensure!(!chunk.data.is_empty(), "nothing at {}", pieces.len());
+            ensure!(!chunk.data.is_empty(), "an empty chunk at offset {}", pieces.len());
             pieces.extend(chunk.data);
         }
-        ensure!(pieces == bytes, "pieces of {length} bytes make something else");
+        ensure!(pieces == bytes, "chunks of {length} bytes do not add up to the snapshot");
     }
     for beyond in [bytes.len() as u64, u64::MAX] {
-        let chunk = bed.store().read_chunk(A, Slot(3), beyond, 10)?;
+        let chunk = fixture.store().read_chunk(A, Slot(3), beyond, 10)?;
         ensure!(chunk.data.is_empty(), "{} bytes beyond the end", chunk.data.len());
     }
     Ok(())
 }
 
-fn a_transferred_snapshot_is_the_same(bed: &mut Bed<'_>) -> Outcome {
+fn a_transferred_snapshot_is_the_same(fixture: &mut Fixture<'_>) -> Outcome {
     for (upto, (bytes, piece)) in (1..).zip([(0, 1), (100, 7), (200_000, 4_096), (200_000, 1 << 30)]) {
-        let sent = bed.transferred(A, upto, bytes)?;
-        let stored = store_all(bed.store(), upto, &sent, piece)?;
+        let sent = fixture.transferred(A, upto, bytes)?;
+        let stored = store_all(fixture.store(), upto, &sent, piece)?;
         ensure!(stored == Received::Whole(Box::new(header(A, upto))), "{stored:?} at the end");
-        holds(bed.store(), A, upto, bytes)?;
-        ensure!(whole(bed.store(), A, upto)? == sent, "the bytes have changed");
-        bed.reopen()?;
-        holds(bed.store(), A, upto, bytes)?;
+        holds(fixture.store(), A, upto, bytes)?;
+        ensure!(whole(fixture.store(), A, upto)? == sent, "the bytes have changed");
+        fixture.reopen()?;
+        holds(fixture.store(), A, upto, bytes)?;
     }
     Ok(())
 }
 
-fn an_incomplete_transfer_is_no_snapshot(bed: &mut Bed<'_>) -> Outcome {
-    let sent = bed.transferred(A, 9, 1_000)?;
-    let stored = store_piece(bed.store(), 9, &sent, 0..sent.len() - 1)?;
+fn an_incomplete_transfer_is_no_snapshot(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 9, 1_000)?;
+    let stored = store_piece(fixture.store(), 9, &sent, 0..sent.len() - 1)?;
     ensure!(stored == Received::UpTo(sent.len() as u64 - 1), "{stored:?}");
-    holds_nothing(bed.store(), A)?;
-    let missing = bed.store().open(A, Slot(9)).map(|_| ());
+    holds_nothing(fixture.store(), A)?;
+    let missing = fixture.store().open(A, Slot(9)).map(|_| ());
     ensure!(missing.is_err(), "an incomplete snapshot can be read");
-    save(bed.store(), A, 5, 10)?;
-    bed.reopen()?;
-    holds(bed.store(), A, 5, 10)
+    save(fixture.store(), A, 5, 10)?;
+    fixture.reopen()?;
+    holds(fixture.store(), A, 5, 10)
 }
 
-fn a_transfer_goes_on_after_a_restart(bed: &mut Bed<'_>) -> Outcome {
-    let sent = bed.transferred(A, 9, 300_000)?;
-    store_piece(bed.store(), 9, &sent, 0..200_000)?;
-    bed.reopen()?;
-    let Received::UpTo(next) = store_piece(bed.store(), 9, &sent, 0..10)? else {
+fn a_transfer_goes_on_after_a_restart(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 9, 300_000)?;
+    store_piece(fixture.store(), 9, &sent, 0..200_000)?;
+    fixture.reopen()?;
+    let Received::UpTo(next) = store_piece(fixture.store(), 9, &sent, 0..10)? else {
         return Err(Failure("complete after two thirds".into()));
     };
-    ensure!((100_000..=200_000).contains(&next), "it goes on from {next} of 200000 stored bytes");
+    ensure!((100_000..=200_000).contains(&next), "the transfer resumes at {next}, with 200000 bytes stored");
     let next = next as usize;
-    let stored = store_piece(bed.store(), 9, &sent, next..sent.len())?;
+    let stored = store_piece(fixture.store(), 9, &sent, next..sent.len())?;
     ensure!(matches!(stored, Received::Whole(_)), "{stored:?}");
-    holds(bed.store(), A, 9, 300_000)
+    holds(fixture.store(), A, 9, 300_000)
 }
 
-fn a_piece_that_does_not_follow_changes_nothing(bed: &mut Bed<'_>) -> Outcome {
-    let sent = bed.transferred(A, 9, 1_000)?;
-    let stored = store_piece(bed.store(), 9, &sent, 50..100)?;
-    ensure!(stored == Received::UpTo(0), "without a beginning: {stored:?}");
-    store_piece(bed.store(), 9, &sent, 0..100)?;
+fn a_piece_that_does_not_follow_changes_nothing(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 9, 1_000)?;
+    let stored = store_piece(fixture.store(), 9, &sent, 50..100)?;
+    ensure!(stored == Received::UpTo(0), "without the first chunk: {stored:?}");
+    store_piece(fixture.store(), 9, &sent, 0..100)?;
     for (piece, what) in [(0..100, "repeated"), (50..150, "overlapping"), (200..300, "beyond a gap")] {
-        let stored = store_piece(bed.store(), 9, &sent, piece)?;
+        let stored = store_piece(fixture.store(), 9, &sent, piece)?;
         ensure!(stored == Received::UpTo(100), "{what}: {stored:?}");
     }
-    let stored = store_piece(bed.store(), 9, &sent, 100..sent.len())?;
+    let stored = store_piece(fixture.store(), 9, &sent, 100..sent.len())?;
     ensure!(matches!(stored, Received::Whole(_)), "{stored:?}");
-    holds(bed.store(), A, 9, 1_000)
+    holds(fixture.store(), A, 9, 1_000)
 }
 
-fn another_snapshot_begins_anew(bed: &mut Bed<'_>) -> Outcome {
-    let (old, new) = (bed.transferred(A, 9, 1_000)?, bed.transferred(A, 12, 2_000)?);
-    store_piece(bed.store(), 9, &old, 0..500)?;
-    let stored = store_piece(bed.store(), 12, &new, 500..600)?;
+fn another_snapshot_begins_anew(fixture: &mut Fixture<'_>) -> Outcome {
+    let (old, new) = (fixture.transferred(A, 9, 1_000)?, fixture.transferred(A, 12, 2_000)?);
+    store_piece(fixture.store(), 9, &old, 0..500)?;
+    let stored = store_piece(fixture.store(), 12, &new, 500..600)?;
     ensure!(stored == Received::UpTo(0), "nothing of it is stored yet: {stored:?}");
-    let stored = store_all(bed.store(), 12, &new, 700)?;
+    let stored = store_all(fixture.store(), 12, &new, 700)?;
     ensure!(matches!(stored, Received::Whole(_)), "{stored:?}");
-    holds(bed.store(), A, 12, 2_000)?;
-    let stored = store_piece(bed.store(), 9, &old, 500..600)?;
+    holds(fixture.store(), A, 12, 2_000)?;
+    let stored = store_piece(fixture.store(), 9, &old, 500..600)?;
     ensure!(stored == Received::UpTo(0), "the older one was dropped: {stored:?}");
     Ok(())
 }
 
-fn a_damaged_transfer_is_never_a_snapshot(bed: &mut Bed<'_>) -> Outcome {
-    let sent = bed.transferred(A, 9, 150)?;
+fn a_damaged_transfer_is_never_a_snapshot(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 9, 150)?;
     for at in 0..sent.len() {
         let mut damaged = sent.to_vec();
         damaged[at] ^= 1 << (at % 8);
-        let stored = store_all(bed.store(), 9, &damaged.into(), 64);
+        let stored = store_all(fixture.store(), 9, &damaged.into(), 64);
         ensure!(
             matches!(stored, Err(SnapshotError::Damaged { .. })),
             "with a bit of byte {at} flipped: {stored:?}"
         );
-        holds_nothing(bed.store(), A)?;
+        holds_nothing(fixture.store(), A)?;
     }
     for length in 0..sent.len() {
-        let stored = store_all(bed.store(), 9, &sent.slice(..length), 1 << 20);
+        let stored = store_all(fixture.store(), 9, &sent.slice(..length), 1 << 20);
         ensure!(
             matches!(stored, Err(SnapshotError::Damaged { .. })),
             "cut off after {length} bytes: {stored:?}"
         );
     }
     let longer: Bytes = [&sent[..], b"!"].concat().into();
-    ensure!(store_all(bed.store(), 9, &longer, 64).is_err(), "a byte follows its end");
-    holds_nothing(bed.store(), A)?;
-    bed.reopen()?;
-    holds_nothing(bed.store(), A)?;
-    let stored = store_all(bed.store(), 9, &sent, 64)?;
+    ensure!(store_all(fixture.store(), 9, &longer, 64).is_err(), "a trailing byte was accepted");
+    holds_nothing(fixture.store(), A)?;
+    fixture.reopen()?;
+    holds_nothing(fixture.store(), A)?;
+    let stored = store_all(fixture.store(), 9, &sent, 64)?;
     ensure!(matches!(stored, Received::Whole(_)), "sent again: {stored:?}");
-    holds(bed.store(), A, 9, 150)
+    holds(fixture.store(), A, 9, 150)
 }
 
-fn exchanged_parts_are_noticed(bed: &mut Bed<'_>) -> Outcome {
-    // Each part is good by itself, and the two snapshots are equally long.
-    let (one, other) = (bed.transferred(A, 20, 300_000)?, bed.transferred(A, 21, 300_000)?);
+fn exchanged_parts_are_noticed(fixture: &mut Fixture<'_>) -> Outcome {
+    // Both snapshots are valid and have the same length, so only a checksum over the whole file can detect
+    // this.
+    let (one, other) = (fixture.transferred(A, 20, 300_000)?, fixture.transferred(A, 21, 300_000)?);
     ensure!(one.len() == other.len(), "{} and {} bytes", one.len(), other.len());
     for cut in (0..one.len()).step_by(10_007).skip(1) {
         let mixed: Bytes = [&one[..cut], &other[cut..]].concat().into();
-        let stored = store_all(bed.store(), 20, &mixed, 50_000);
+        let stored = store_all(fixture.store(), 20, &mixed, 50_000);
         ensure!(
             matches!(stored, Err(SnapshotError::Damaged { .. })),
-            "from byte {cut} on of another snapshot: {stored:?}"
+            "spliced with another snapshot at byte {cut}: {stored:?}"
         );
     }
-    holds_nothing(bed.store(), A)
+    holds_nothing(fixture.store(), A)
 }
 
-fn a_snapshot_of_something_else_is_refused(bed: &mut Bed<'_>) -> Outcome {
-    let elsewhere = bed.transferred(B, 9, 100)?;
-    let stored = store_all(bed.store(), 9, &elsewhere, 1 << 20);
-    ensure!(stored.is_err(), "of another group: {stored:?}");
-    let older = bed.transferred(A, 8, 100)?;
-    let stored = store_all(bed.store(), 9, &older, 1 << 20);
-    ensure!(stored.is_err(), "as of another slot: {stored:?}");
+fn a_snapshot_of_something_else_is_refused(fixture: &mut Fixture<'_>) -> Outcome {
+    let elsewhere = fixture.transferred(B, 9, 100)?;
+    let stored = store_all(fixture.store(), 9, &elsewhere, 1 << 20);
+    ensure!(stored.is_err(), "a snapshot of another group: {stored:?}");
+    let older = fixture.transferred(A, 8, 100)?;
+    let stored = store_all(fixture.store(), 9, &older, 1 << 20);
+    ensure!(stored.is_err(), "a snapshot of another slot: {stored:?}");
     let too_much = Chunk { total: 10, data: older.slice(..20) };
-    let stored = bed.store().store_chunk(A, Slot(8), 0, too_much);
+    let stored = fixture.store().store_chunk(A, Slot(8), 0, too_much);
     ensure!(stored.is_err(), "longer than its total: {stored:?}");
-    let nothing = bed.store().store_chunk(A, Slot(8), 0, Chunk::default());
+    let nothing = fixture.store().store_chunk(A, Slot(8), 0, Chunk::default());
     ensure!(nothing.is_err(), "empty: {nothing:?}");
-    holds_nothing(bed.store(), A)
+    holds_nothing(fixture.store(), A)
 }
 
-fn a_transfer_does_not_touch_what_is_there(bed: &mut Bed<'_>) -> Outcome {
-    save(bed.store(), A, 5, 100)?;
-    let sent = bed.transferred(A, 9, 1_000)?;
+fn a_transfer_does_not_touch_what_is_there(fixture: &mut Fixture<'_>) -> Outcome {
+    save(fixture.store(), A, 5, 100)?;
+    let sent = fixture.transferred(A, 9, 1_000)?;
     let mut damaged = sent.to_vec();
     damaged[500] ^= 1;
-    ensure!(store_all(bed.store(), 9, &damaged.into(), 100).is_err(), "damage went unnoticed");
-    holds(bed.store(), A, 5, 100)?;
-    store_all(bed.store(), 9, &sent, 100)?;
-    holds(bed.store(), A, 9, 1_000)?;
-    gives(bed.store(), A, 5, 100)
+    ensure!(store_all(fixture.store(), 9, &damaged.into(), 100).is_err(), "damage went unnoticed");
+    holds(fixture.store(), A, 5, 100)?;
+    store_all(fixture.store(), 9, &sent, 100)?;
+    holds(fixture.store(), A, 9, 1_000)?;
+    gives(fixture.store(), A, 5, 100)
 }
 
-fn threads_may_save_send_and_receive_at_once(bed: &mut Bed<'_>) -> Outcome {
-    let sent = bed.transferred(A, 1_000, 100_000)?;
-    save(bed.store(), B, 1, 50_000)?;
-    let store: Arc<dyn SnapshotStore> =
-        Arc::from(bed.store.take().expect("bed.store() has just given it out"));
+fn threads_may_save_send_and_receive_at_once(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 1_000, 100_000)?;
+    save(fixture.store(), B, 1, 50_000)?;
+    let store: Arc<dyn SnapshotStore> = Arc::from(fixture.store.take().expect("the store was just used"));
     let worker = |work: fn(&dyn SnapshotStore, &Bytes) -> Outcome| {
         let (store, sent) = (store.clone(), sent.clone());
         thread::spawn(move || work(&*store, &sent))
@@ -388,16 +392,16 @@ fn threads_may_save_send_and_receive_at_once(bed: &mut Bed<'_>) -> Outcome {
     holds(&*store, B, 1, 50_000)
 }
 
-/// Declares the suite: the list [`CHECKS`] and the macro that makes a test of each.
+/// Defines [`CHECKS`], and the macro that generates one test per check.
 macro_rules! suite {
     (($d:tt) $($name:ident,)*) => {
         /// All checks of the suite.
         pub static CHECKS: &[Check] = &[$(Check { name: stringify!($name), property: $name },)*];
 
-        /// Tests a snapshot store: `snapshot_conformance!(name, new_place)` expands to a module with one `#[test]` for
-        /// every check of [`paxos::testing::snapshots`](crate::testing::snapshots). `new_place` is a function without
-        /// arguments that returns a closure, which opens the store at a new place, empty at first; the store is to keep
-        /// two snapshots of each group.
+        /// Tests a snapshot store: `snapshot_conformance!(name, new_place)` expands to a module with one
+        /// `#[test]` for every check of [`paxos::testing::snapshots`](crate::testing::snapshots). `new_place`
+        /// takes no arguments and returns a closure that opens the store at a new, empty location. The store
+        /// must be configured to keep two snapshots per group.
         #[macro_export]
         macro_rules! snapshot_conformance {
             ($d module:ident, $d new_place:expr) => {

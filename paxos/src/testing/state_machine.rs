@@ -1,4 +1,4 @@
-//! Conformance suite for [`StateMachine`]: whether a service keeps the contract that replication relies on.
+//! The conformance suite for [`StateMachine`]: checks the contract that replication relies on.
 //!
 //! ```
 //! # use bytes::Bytes;
@@ -30,16 +30,16 @@ use crate::{
     types::{Ballot, Incarnation, NodeId, ProposalId, Slot},
 };
 
-/// Bytes that no service can expect, and any peer of a careless client may get chosen.
+/// Commands that no service expects, but that a faulty client may propose.
 const GARBAGE: [&[u8]; 4] =
     [b"", b"\xff", b"\x00\x00\x00\x00\x00\x00\x00\x00", b"\x9f\x9f\x9f\xf8 not a command"];
 
-/// Puts machines made by `new` (each with an empty state of its own) through the contract with these commands and some
-/// garbage; `queries` should between them show the whole state. Some fifty varied commands are a good start.
+/// Checks machines created by `new`, each with its own empty state, using these commands and some garbage.
+/// Together the `queries` should reveal the whole state. About fifty varied commands are a good start.
 ///
 /// # Errors
 ///
-/// The first rule that was broken: what was expected and what happened.
+/// Describes the first violation: what was expected and what happened.
 pub fn check<M: StateMachine>(
     new: impl Fn() -> M,
     commands: &[Bytes],
@@ -48,21 +48,21 @@ pub fn check<M: StateMachine>(
     let log = Log::new(commands);
     let check = Check { new: &new, log: &log, queries };
     check.a_new_machine_is_empty()?;
-    let reference = check.runs_of_any_length_give_the_same()?;
+    let reference = check.run_length_does_not_matter()?;
     check.queries_change_nothing(&reference)?;
     for cut in [0, 1, log.entries.len() / 2, log.entries.len()] {
         check.a_snapshot_equals_the_log_up_to_it(&reference, cut)?;
     }
-    check.a_cut_snapshot_is_an_error_at_worst()
+    check.a_truncated_snapshot_causes_no_panic()
 }
 
-/// As [`check`], for a machine that keeps its state on a disk: `open` opens the same state each time, and `clear` empties it
-/// while no machine has it open. Also stops the machine in the middle of the commands again and again, without closing it,
-/// and goes on with another one from where that starts, as a node does after a crash.
+/// Like [`check`], for a machine that keeps its state on disk. `open` opens the same state each time, and
+/// `clear` empties it while it is closed. Also drops the machine repeatedly and continues with a reopened
+/// one, as a node does after a crash.
 ///
 /// # Errors
 ///
-/// The first rule that was broken: what was expected and what happened.
+/// Describes the first violation: what was expected and what happened.
 pub fn check_on_disk<M: StateMachine>(
     open: impl Fn() -> M,
     clear: impl Fn(),
@@ -80,7 +80,7 @@ pub fn check_on_disk<M: StateMachine>(
     drop(machine);
     for length in [1, 4, 9] {
         clear();
-        check.it_goes_on_after_each_stop(&reference, length)?;
+        check.resumes_after_each_restart(&reference, length)?;
     }
     clear();
     Ok(())
@@ -91,14 +91,14 @@ struct Entry {
     commands: Vec<ApplyCommand>,
 }
 
-/// All that [a machine may be sent](StateMachine#what-it-is-sent): the commands, garbage, and the first command again, from
-/// several nodes and lives, spread over entries of different lengths, with empty ones at both ends and between them, and
-/// with ballots that go up and down.
+/// A log with everything that [a machine may receive](StateMachine): the commands, garbage and a repeat of
+/// the first command, from several nodes and incarnations. Entries vary in length, some are empty (including
+/// the first and last), and ballots go up and down.
 struct Log {
     entries: Vec<Entry>,
 }
 
-/// How many commands the entries hold, by turns.
+/// The number of commands in successive entries, repeating.
 const COMMANDS: [usize; 6] = [0, 1, 0, 0, 3, 7];
 
 impl Log {
@@ -111,7 +111,7 @@ impl Log {
             let ballot = Ballot { round: 9 - slot.0 % 4, node: NodeId(1 + slot.0 % 3) };
             let count = COMMANDS[entries.len() % COMMANDS.len()];
             let commands = rest.by_ref().take(count).map(|(payload, index): (_, u64)| {
-                // Two nodes by turns, each with a new life after ten commands.
+                // Two nodes alternate, and each restarts after ten commands.
                 let (node, nth) = (NodeId(1 + index % 2), index / 2);
                 let id = ProposalId { node, incarnation: Incarnation(1 + nth / 10), sequence: 1 + nth % 10 };
                 ApplyCommand { slot, ballot, id, payload: payload.clone() }
@@ -123,7 +123,7 @@ impl Log {
     }
 }
 
-/// All that can be seen of a machine.
+/// The observable state of a machine.
 #[derive(Debug, PartialEq, Eq)]
 struct View {
     applied: Slot,
@@ -131,9 +131,9 @@ struct View {
     answers: Vec<Bytes>,
 }
 
-/// What the whole log gives.
+/// The results of applying the whole log.
 struct Reference {
-    /// Replies to each entry.
+    /// The replies to each entry.
     replies: Vec<Vec<Bytes>>,
     view: View,
 }
@@ -154,7 +154,7 @@ impl<M: StateMachine> Check<'_, M> {
         })
     }
 
-    /// Applies entries as one run, and returns the replies to each of them.
+    /// Applies entries as one run, and returns the replies to each entry.
     fn run(machine: &mut M, entries: &[Entry]) -> Result<Vec<Vec<Bytes>>, String> {
         let Some(last) = entries.last() else {
             return Ok(Vec::new());
@@ -165,8 +165,8 @@ impl<M: StateMachine> Check<'_, M> {
         let mut replies = std::vec![earlier.clone()];
         caught("apply", || machine.apply(chosen, &mut replies))?.map_err(|error| {
             format!(
-                "apply failed in the run up to slot {}: {error}; a command that the service rejects, garbage too, is a \
-                 reply, the same on every replica: an error halts the replica for good",
+                "apply failed in the run up to slot {}: {error}; an error halts the replica permanently, so a rejected or \
+                 undecodable command must produce a reply instead",
                 last.slot
             )
         })?;
@@ -198,7 +198,7 @@ impl<M: StateMachine> Check<'_, M> {
         expect("durable() of a new machine", &Slot::ZERO, &machine.durable())
     }
 
-    fn runs_of_any_length_give_the_same(&self) -> Result<Reference, String> {
+    fn run_length_does_not_matter(&self) -> Result<Reference, String> {
         let mut machine = (self.new)();
         let replies = Self::run_all(&mut machine, &self.log.entries, 1)?;
         let reference = Reference { replies, view: self.view(&machine)? };
@@ -211,18 +211,18 @@ impl<M: StateMachine> Check<'_, M> {
         Ok(reference)
     }
 
-    /// Stops behind each run, and is sent everything again that was not durable.
-    fn it_goes_on_after_each_stop(&self, reference: &Reference, length: usize) -> Result<(), String> {
+    /// Drops the machine after each run, and applies again whatever was not durable.
+    fn resumes_after_each_restart(&self, reference: &Reference, length: usize) -> Result<(), String> {
         let entries = &self.log.entries;
         let last = entries.last().map_or(Slot::ZERO, |entry| entry.slot);
         let mut reached = Slot::ZERO;
         loop {
             let mut machine = (self.new)();
             let start = machine.applied();
-            expect("durable() of a machine that is opened, as its applied()", &start, &machine.durable())?;
+            expect("durable() of a newly opened machine", &start, &machine.durable())?;
             if start < reached {
                 return Err(format!(
-                    "the machine starts at slot {start}, and had said that {reached} is durable"
+                    "the machine starts at slot {start}, but had reported slot {reached} as durable"
                 ));
             }
             let rest = entries.split_at(start.0 as usize).1;
@@ -233,16 +233,12 @@ impl<M: StateMachine> Check<'_, M> {
                 expect(&format!("after a restart, the replies at slot {}", entry.slot), expected, replies)?;
             }
             if machine.applied() == last {
-                return expect(
-                    "after several restarts, what the machine shows",
-                    &reference.view,
-                    &self.view(&machine)?,
-                );
+                return expect("after several restarts, the state", &reference.view, &self.view(&machine)?);
             }
             let durable = machine.durable();
             if durable == reached && run.len() < rest.len() && durable < machine.applied() {
-                // It makes its state durable less often than it was stopped here.
-                return self.it_goes_on_after_each_stop(reference, length * 2);
+                // It syncs less often than it was restarted, so it would never make progress.
+                return self.resumes_after_each_restart(reference, length * 2);
             }
             reached = durable;
         }
@@ -254,7 +250,7 @@ impl<M: StateMachine> Check<'_, M> {
         for run in self.log.entries.chunks(3) {
             replies.extend(Self::run(&mut machine, run)?);
             let first = self.view(&machine)?;
-            expect("what the same queries answer the second time", &first, &self.view(&machine)?)?;
+            expect("the answers to repeated queries", &first, &self.view(&machine)?)?;
         }
         self.same_tail("with queries between the commands, ", reference, 0, &replies, &machine)
     }
@@ -267,7 +263,7 @@ impl<M: StateMachine> Check<'_, M> {
         let at_cut = self.view(&origin)?;
         let frozen = Self::freeze(&origin)?;
         let late = Self::freeze(&origin)?;
-        expect("what a machine shows after snapshot()", &at_cut, &self.view(&origin)?)?;
+        expect("the state after snapshot()", &at_cut, &self.view(&origin)?)?;
         let bytes = write(frozen)?;
         let replies = Self::run_all(&mut origin, tail, 4)?;
         let what = format!("after a snapshot at slot {upto}, ");
@@ -284,21 +280,23 @@ impl<M: StateMachine> Check<'_, M> {
             let what = format!("from a snapshot at slot {upto}, {how}, ");
             caught("restore", || machine.restore(upto, &mut &bytes[..]))?
                 .map_err(|error| format!("{what}restore failed: {error}"))?;
-            expect(&format!("{what}what the machine shows"), &at_cut, &self.view(&machine)?)?;
+            expect(&format!("{what}the state"), &at_cut, &self.view(&machine)?)?;
             let replies = Self::run_all(&mut machine, tail, 4)?;
             self.same_tail(&what, reference, cut, &replies, &machine)?;
         }
         Ok(())
     }
 
-    fn a_cut_snapshot_is_an_error_at_worst(&self) -> Result<(), String> {
+    fn a_truncated_snapshot_causes_no_panic(&self) -> Result<(), String> {
         let mut machine = (self.new)();
         Self::run_all(&mut machine, &self.log.entries, 4)?;
         let bytes = write(Self::freeze(&machine)?)?;
         for length in [0, bytes.len() / 2, bytes.len().saturating_sub(1)] {
             let mut machine = (self.new)();
-            // Whether it is noticed is the service's business: the engine checks its snapshots itself.
-            let _ = caught("restore of a cut snapshot", || machine.restore(Slot(1), &mut &bytes[..length]))?;
+            // Detecting the truncation is optional, because the node verifies snapshots itself.
+            let _ = caught("restore of a truncated snapshot", || {
+                machine.restore(Slot(1), &mut &bytes[..length])
+            })?;
         }
         Ok(())
     }
@@ -307,7 +305,7 @@ impl<M: StateMachine> Check<'_, M> {
         caught("snapshot", || machine.snapshot())?.map_err(|error| format!("snapshot failed: {error}"))
     }
 
-    /// A machine that has applied the entries from `first` on has given the same replies, and shows the same.
+    /// Compares the replies from entry `first` on, and the final state, with the reference.
     fn same_tail(
         &self,
         what: &str,
@@ -320,7 +318,7 @@ impl<M: StateMachine> Check<'_, M> {
         for ((expected, entry), reply) in expected.zip(replies) {
             expect(&format!("{what}the replies at slot {}", entry.slot), expected, reply)?;
         }
-        expect(&format!("{what}what the machine shows at the end"), &reference.view, &self.view(machine)?)
+        expect(&format!("{what}the final state"), &reference.view, &self.view(machine)?)
     }
 }
 

@@ -1,27 +1,40 @@
-//! Some seeds of the cluster simulator, and proof that a seed is a run.
+//! Short runs of the cluster simulator.
 //!
-//! `PAXOS_SEEDS` sets how many; the `simulate` example runs more of them, faster, in release.
+//! `PAXOS_SEEDS` overrides the number of seeds. The `simulate` example is faster for long runs.
 
-use paxos::testing::sim::{Checking, Event, Fault, FaultSet, Options, Retrying, run};
+mod typed_services;
 
-fn amount() -> u64 {
-    std::env::var("PAXOS_SEEDS").map_or(40, |text| text.parse().expect("PAXOS_SEEDS is a number of seeds"))
+use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};
+
+fn seeds(default: u64) -> u64 {
+    std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
 }
 
-#[test]
-fn seeds_pass() {
-    for seed in 1..=amount() {
-        let report = run(seed, &Options::default(), &Checking);
+/// All faults, in runs that are cheap enough for many seeds in an unoptimized build.
+fn short_runs() -> Options {
+    Options { groups: Some(1), clients: Some(2), storms: Some(1), ..Options::default() }
+}
+
+/// Runs the first `seeds` seeds, which must all pass, and returns their combined coverage.
+fn passing_runs(seeds: u64, options: &Options, workload: &impl Workload) -> Coverage {
+    let mut coverage = Coverage::default();
+    for seed in 1..=seeds {
+        let report = run(seed, options, workload);
         if let Some(failure) = report.failure {
-            panic!(
-                "{failure}\nreplay: cargo run --release -p paxos --features testing --example simulate -- --seed {seed} --trace"
-            );
+            panic!("{failure}");
         }
+        coverage.add(&report.coverage);
     }
+    coverage
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_default_workload_passes() {
+    passing_runs(seeds(40), &Options::default(), &Checking);
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
     for seed in 1..=10 {
         let (first, second) =
             (run(seed, &Options::default(), &Checking), run(seed, &Options::default(), &Checking));
@@ -32,7 +45,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-fn without_faults_nothing_is_lost_and_nobody_is_deposed() {
+fn without_faults_no_message_is_lost_and_no_leader_crashes() {
     let options = Options { nodes: Some(3), faults: FaultSet::NONE, ..Options::default() };
     for seed in 1..=10 {
         let report = run(seed, &options, &Checking);
@@ -45,31 +58,19 @@ fn without_faults_nothing_is_lost_and_nobody_is_deposed() {
 #[test]
 fn a_fault_class_can_be_tried_alone() {
     let options = Options { faults: FaultSet::NONE.with(Fault::CrashAll), ..Options::default() };
-    let crashes: u64 = (1..=40)
-        .map(|seed| {
-            let report = run(seed, &options, &Checking);
-            assert_eq!(report.failure, None);
-            assert_eq!(report.coverage.count(Event::Cut), 0);
-            report.coverage.count(Event::AllCrashed)
-        })
-        .sum();
-    assert!(crashes > 0);
+    let coverage = passing_runs(40, &options, &Checking);
+    assert_eq!(coverage.count(Event::Cut), 0);
+    assert!(coverage.count(Event::AllCrashed) > 0);
 }
 
 #[test]
-fn groups_share_disks_and_fail_apart() {
+fn groups_share_writes_to_one_disk() {
     let options = Options { nodes: Some(3), groups: Some(3), ..Options::default() };
-    let mut shared = 0;
-    for seed in 1..=20 {
-        let report = run(seed, &options, &Checking);
-        assert_eq!(report.failure, None);
-        shared += report.coverage.count(Event::SharedWrite);
-    }
-    assert!(shared > 0, "no write carried several groups");
+    assert!(passing_runs(20, &options, &Checking).count(Event::SharedWrite) > 0);
 }
 
 #[test]
-fn spelling_out_what_a_seed_draws_changes_nothing() {
+fn fixing_options_to_the_drawn_values_gives_the_same_run() {
     for seed in 1..=5 {
         let drawn = run(seed, &Options::default(), &Checking);
         let spelled_out =
@@ -79,32 +80,23 @@ fn spelling_out_what_a_seed_draws_changes_nothing() {
 }
 
 #[test]
-fn full_disks_stop_their_nodes_only_and_damaged_ones_are_repaired() {
+fn full_and_damaged_disks_are_survived() {
     let options = Options {
         nodes: Some(5),
         faults: FaultSet::NONE.with(Fault::FullDisk).with(Fault::Damage),
         ..Options::default()
     };
-    let (mut full, mut damaged) = (0, 0);
-    for seed in 1..=100 {
-        let report = run(seed, &options, &Checking);
-        assert_eq!(report.failure, None);
-        full += report.coverage.count(Event::FullAtSync);
-        damaged += report.coverage.count(Event::RepairedByLearning);
-    }
-    assert!(full > 0 && damaged > 0);
+    let coverage = passing_runs(100, &options, &Checking);
+    assert!(coverage.count(Event::FullAtSync) > 0 && coverage.count(Event::RepairedByLearning) > 0);
 }
 
 #[test]
 fn commands_of_sessions_have_one_effect_and_one_answer() {
-    for seed in 1..=amount() {
-        let report = run(seed, &Options::default(), &Retrying);
-        assert_eq!(report.failure, None);
-    }
+    passing_runs(seeds(40), &Options::default(), &Retrying);
 }
 
 mod checkers {
-    //! The simulator finds what is wrong with a user's state machine.
+    //! The simulator detects bugs in a user's state machine.
 
     use bytes::Bytes;
     use paxos::{
@@ -196,7 +188,7 @@ mod checkers {
         assert!(found(Defect::Snapshot));
     }
 
-    /// A service whose author has put sessions round his machine, but not into his snapshots.
+    /// A machine with sessions whose snapshots omit the session table.
     struct Forgetful(Sessions<Ledger>);
 
     impl StateMachine for Forgetful {
@@ -250,7 +242,7 @@ mod checkers {
         }
     }
 
-    /// One replica: nobody else could be compared with, so that only the auditor can notice.
+    /// With a single replica there is nothing to compare, so only the auditor can detect this.
     #[test]
     fn sessions_that_a_snapshot_forgets_are_found() {
         let options = Options { nodes: Some(1), ..Options::default() };
@@ -262,7 +254,7 @@ mod checkers {
     }
 
     #[test]
-    fn a_failing_run_is_shrunk_to_what_it_needs() {
+    fn shrinking_keeps_only_the_necessary_faults() {
         let workload = Defective(Defect::Snapshot);
         let options = Options {
             nodes: Some(3),

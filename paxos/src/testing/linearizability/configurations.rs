@@ -1,4 +1,4 @@
-//! Sets of configurations without superfluous ones.
+//! Sets of configurations from which dominated ones are removed.
 
 use std::{
     collections::HashMap,
@@ -6,16 +6,16 @@ use std::{
     vec::{self, Vec},
 };
 
-/// One way to explain all answers so far.
+/// One way to explain all responses so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Configuration<S> {
     pub(super) state: S,
-    /// Operations under way that have taken effect, sorted.
+    /// The pending operations that have taken effect, sorted.
     done: Vec<usize>,
     used: Used,
 }
 
-/// How many operations of each kind without an answer have taken effect: kinds with at least one, sorted.
+/// How many unanswered operations of each kind have taken effect. Sorted by kind, without zero counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Used(Vec<(usize, u32)>);
 
@@ -24,7 +24,7 @@ impl Used {
         self.0.binary_search_by_key(&kind, |(kind, _)| *kind).map_or(0, |at| self.0[at].1)
     }
 
-    /// Whether whatever can follow on `other` can follow on this.
+    /// Whether every continuation of `other` is also possible from `self`.
     fn covers(&self, other: &Self) -> bool {
         self.0.len() <= other.0.len() && self.0.iter().all(|(kind, count)| *count <= other.of(*kind))
     }
@@ -35,7 +35,7 @@ impl<S> Configuration<S> {
         Self { state, done: Vec::new(), used: Used::default() }
     }
 
-    /// The same with another state.
+    /// A copy with a different state.
     pub(super) fn with(&self, state: S) -> Self {
         Self { state, done: self.done.clone(), used: self.used.clone() }
     }
@@ -50,7 +50,7 @@ impl<S> Configuration<S> {
         }
     }
 
-    /// Whether the operation, which is answered now, has taken effect.
+    /// Removes a completed operation, and returns whether it had taken effect.
     pub(super) fn forget(&mut self, operation: usize) -> bool {
         let at = self.done.binary_search(&operation);
         if let Ok(at) = at {
@@ -71,7 +71,7 @@ impl<S> Configuration<S> {
     }
 }
 
-/// Configurations none of which makes another superfluous.
+/// Configurations of which none dominates another.
 #[derive(Debug)]
 pub(super) struct Configurations<S>(HashMap<(S, Vec<usize>), Vec<Used>>);
 
@@ -82,7 +82,7 @@ impl<S> Default for Configurations<S> {
 }
 
 impl<S: Clone + Eq + Hash> Configurations<S> {
-    /// False if it is superfluous.
+    /// Returns false if `new` is dominated by a configuration in the set.
     pub(super) fn insert(&mut self, new: &Configuration<S>) -> bool {
         let same = self.0.entry((new.state.clone(), new.done.clone())).or_default();
         if same.iter().any(|used| used.covers(&new.used)) {
@@ -112,7 +112,7 @@ impl<S: Clone + Eq + Hash> Configurations<S> {
         each.into_iter()
     }
 
-    /// Some of the states, each once.
+    /// Up to `limit` distinct states.
     pub(super) fn states(&self, limit: usize) -> Vec<S> {
         let mut states = Vec::new();
         for (state, _) in self.0.keys() {

@@ -1,10 +1,11 @@
-//! Whether what clients saw of a service could have come from one machine that does one thing at a time.
+//! Checks that a history of client operations is linearizable.
 //!
-//! A history is what clients noted: what they asked for, when, and what was answered when; or that no answer came,
-//! and then the operation may have happened at any moment after it was asked for, or never. A history is
-//! *linearizable* if every operation can be given a moment between its invocation and its answer, such that a single
-//! machine doing them in that order would have answered the same (Herlihy and Wing). Independent objects, such as the
-//! keys of a store, are judged one by one: that is as strict, and far cheaper.
+//! A history records each operation's input, its invocation time, and its response with the time of arrival.
+//! An operation without a response may have taken effect at any time after its invocation, or never. A
+//! history is *linearizable* if each operation can be assigned an instant between its invocation and its
+//! response, such that executing the operations in that order gives the recorded responses (Herlihy and
+//! Wing). Check independent objects, such as the keys of a store, separately: that is equally strict and far
+//! cheaper.
 //!
 //! ```
 //! use paxos::testing::linearizability::{Model, Operation, Verdict, check};
@@ -36,17 +37,17 @@
 //! assert_eq!((operation, possible), (3, vec![6]));
 //! ```
 //!
-//! # How it searches
+//! # Algorithm
 //!
-//! The search goes through invocations and answers in the order of time (Lowe, "Testing for linearizability", section
-//! on just-in-time linearization) and holds all *configurations* that explain what was answered so far: a state, those
-//! operations under way that have taken effect, and those without an answer that were used. What is answered needs no
-//! memory, so a configuration is small however long the history is. Three rules keep them few, none of which loses a
-//! linearization:
+//! The search processes invocations and responses in time order (Lowe, "Testing for linearizability", section
+//! on just-in-time linearization). It keeps every *configuration* that explains the responses so far. A
+//! configuration consists of a state, the pending operations that have taken effect, and the unanswered
+//! operations that have taken effect. Completed operations are not stored, so the size of a configuration
+//! does not depend on the length of the history. Three rules prune the search without losing a linearization:
 //!
-//! * An operation under way that can only leave the state alone, and would be answered as noted, does so at once.
-//! * Operations without an answer that ask for the same are interchangeable: they are counted.
-//! * One configuration makes another superfluous that differs only in having used more of those.
+//! - A pending operation that changes nothing takes effect as soon as it would give the recorded response.
+//! - Unanswered operations with equal inputs are interchangeable, so they are only counted.
+//! - A configuration is dropped if it differs from another only in having used more unanswered operations.
 
 mod configurations;
 #[cfg(test)]
@@ -61,101 +62,100 @@ use std::{
 
 use self::configurations::{Configuration, Configurations};
 
-/// How many of the states that were possible a [`Verdict::Violation`] names.
+/// The maximum number of states listed in a [`Verdict::Violation`].
 const MAX_POSSIBLE: usize = 16;
 
-/// What the service should do, one operation at a time: a small, deterministic program.
+/// The sequential specification of a service: a small, deterministic program.
 pub trait Model {
-    /// All that answers depend on.
+    /// Everything that responses depend on.
     type State: Clone + Eq + Hash + Debug;
-    /// What clients ask for.
+    /// A client's request.
     type Input: Clone + Eq + Hash + Debug;
-    /// What they are answered.
+    /// The response to a request.
     type Output: Eq + Debug;
 
-    /// The state before anything happened.
+    /// The state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// The state after an operation, and its answer.
+    /// Returns the state after an operation, and the response.
     fn apply(&self, state: &Self::State, input: &Self::Input) -> (Self::State, Self::Output);
 
-    /// Whether an operation that was answered like this changed nothing, in whatever state it happened: a read, or a
-    /// condition that was not met. The search is faster for knowing; a wrong `true` makes it miss linearizations.
+    /// Whether an operation with this response is read-only in every state, such as a read or a failed
+    /// compare-and-set. This speeds up the search; a wrong `true` makes it miss linearizations.
     fn changes_nothing(&self, input: &Self::Input, output: &Self::Output) -> bool {
         let _ = (input, output);
         false
     }
 }
 
-/// One operation of a history. The unit of its times is the caller's; all must be read from one clock that never goes
-/// back.
+/// One operation of a history. Times may use any unit, but must all come from one monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation<I, O> {
-    /// What the client asked for.
+    /// The client's request.
     pub input: I,
-    /// When, before it was sent.
+    /// A time just before the request was sent.
     pub invoked: u64,
-    /// When the answer had arrived, and the answer; `None` if the outcome is unknown.
+    /// A time just after the response arrived, and the response; `None` if the outcome is unknown.
     pub answer: Option<(u64, O)>,
 }
 
 impl<I, O> Operation<I, O> {
-    /// An operation that was answered.
+    /// An operation that received a response.
     ///
     /// # Panics
     ///
-    /// If it was answered before it was invoked: the history would mean nothing.
+    /// If the response precedes the invocation.
     pub fn answered(input: I, invoked: u64, at: u64, output: O) -> Self {
         assert!(
             invoked <= at,
-            "an operation was invoked at {invoked} and answered before, at {at}; times must come from one clock"
+            "an operation was answered before it was invoked ({at} < {invoked}); use one monotonic clock"
         );
         Self { input, invoked, answer: Some((at, output)) }
     }
 
-    /// An operation that may have happened at any time after its invocation, or never. What certainly did not happen
-    /// does not belong into a history.
+    /// An operation that may have taken effect at any time after its invocation, or never. Leave operations
+    /// that are known to have failed out of the history.
     pub fn unknown(input: I, invoked: u64) -> Self {
         Self { input, invoked, answer: None }
     }
 }
 
-/// What [`check`] found.
+/// The result of [`check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict<S> {
-    /// There is an order that explains every answer.
+    /// Some order explains every response.
     Linearizable {
-        /// How many configurations the search looked at.
+        /// How many configurations the search visited.
         visited: usize,
     },
-    /// No order explains the answer of this operation together with those before it.
+    /// No order explains this operation's response together with the earlier ones.
     Violation {
-        /// The position in the history.
+        /// The operation's index in the history.
         operation: usize,
-        /// States that the object may have had during the operation (some, if there are many).
+        /// States that the object could have had during the operation; only some, if there are many.
         possible: Vec<S>,
     },
-    /// The search was given up at its bound: neither a pass nor a failure.
+    /// The search reached its limit. This is neither a pass nor a failure.
     Undecided {
-        /// The position in the history of the operation that it was working at.
+        /// The index of the operation that the search had reached.
         operation: usize,
     },
 }
 
 impl<S> Verdict<S> {
-    /// Whether the history was found to be linearizable; an undecided one was not.
+    /// Whether the history is known to be linearizable. False for [`Undecided`](Self::Undecided).
     pub fn is_linearizable(&self) -> bool {
         matches!(self, Self::Linearizable { .. })
     }
 }
 
-/// Judges the history, in any order, of one object. The search ends undecided once it has visited so many
-/// configurations; histories of a few clients need a few for each operation.
+/// Checks the history of one object. The operations may be listed in any order. The search gives up after
+/// visiting `max_visited` configurations; a history with few clients needs only a few per operation.
 ///
 /// # Panics
 ///
-/// If an operation was answered before it was invoked.
+/// If a response precedes its invocation.
 pub fn check<M: Model>(
     model: &M,
     history: &[Operation<M::Input, M::Output>],
@@ -177,14 +177,14 @@ pub fn check<M: Model>(
     Verdict::Linearizable { visited: search.visited }
 }
 
-/// At equal times invocations come first: the operations may have overlapped.
+/// At equal times invocations sort first, because the operations may have overlapped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Invoked,
     Answered,
 }
 
-/// Invocations and answers in the order of time.
+/// Invocations and responses in time order.
 fn events<I, O>(history: &[Operation<I, O>]) -> impl Iterator<Item = (usize, Event)> {
     let mut events = Vec::with_capacity(history.len() * 2);
     for (index, operation) in history.iter().enumerate() {
@@ -201,11 +201,11 @@ fn events<I, O>(history: &[Operation<I, O>]) -> impl Iterator<Item = (usize, Eve
 struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [Operation<M::Input, M::Output>],
-    /// Operations under way whose answers are still to come.
+    /// Operations that have been invoked and whose response comes later in the history.
     open: Vec<usize>,
-    /// Inputs without an answer, and how many of each have been invoked.
+    /// The inputs of unanswered operations, each with its number of invocations so far.
     unanswered: Vec<(&'a M::Input, u32)>,
-    /// Positions in `unanswered`.
+    /// Indices into `unanswered`.
     kinds: HashMap<&'a M::Input, usize>,
     configurations: Configurations<M::State>,
     visited: usize,
@@ -241,7 +241,7 @@ impl<'a, M: Model> Search<'a, M> {
         self.unanswered[kind].1 += 1;
     }
 
-    /// Keeps the configurations that can be reached by letting operations take effect, `operation` the last of them.
+    /// Keeps the configurations that are reachable by a sequence of operations ending with `operation`.
     fn answer(&mut self, operation: usize) -> Result<(), Verdict<M::State>> {
         let before = std::mem::take(&mut self.configurations);
         let mut seen = Configurations::default();
@@ -273,7 +273,7 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(())
     }
 
-    /// Lets everything take effect that can change nothing, and notes the configuration if it is a new one.
+    /// Applies all read-only operations that fit the state, then queues the configuration if it is new.
     fn offer(
         &self,
         mut configuration: Configuration<M::State>,
@@ -293,14 +293,14 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// The state after an operation, if it is then answered as noted.
+    /// The state after an operation, provided that it gives the recorded response.
     fn done(&self, state: &M::State, operation: usize) -> Option<M::State> {
         let Operation { input, answer, .. } = &self.history[operation];
         let (after, output) = self.model.apply(state, input);
         answer.as_ref().is_some_and(|(_, answered)| *answered == output).then_some(after)
     }
 
-    /// What one more operation can make of a configuration.
+    /// The configurations that one more operation leads to.
     fn successors(&self, configuration: &Configuration<M::State>) -> Vec<Configuration<M::State>> {
         let mut successors = Vec::new();
         for &operation in &self.open {

@@ -1,4 +1,4 @@
-//! Good and bad histories of a register, and comparison with a search that tries every order.
+//! Valid and invalid register histories, and a comparison with a brute-force search.
 
 use std::{vec, vec::Vec};
 
@@ -59,8 +59,8 @@ impl Model for Register {
 
 type History = Vec<Operation<Input, Output>>;
 
-/// Inputs and outputs that follow on each other without overlap.
-fn in_turn(operations: &[(Input, Option<Output>)]) -> History {
+/// A history in which no operations overlap.
+fn sequential(operations: &[(Input, Option<Output>)]) -> History {
     let timed = operations.iter().zip((0..).step_by(10));
     timed
         .map(|((input, output), at)| match output {
@@ -75,7 +75,7 @@ fn passes(history: &History) {
     assert!(verdict.is_linearizable(), "{verdict:?}: {history:#?}");
 }
 
-/// The operation that cannot be explained.
+/// Returns the index of the operation that cannot be explained.
 fn fails(history: &History) -> usize {
     match check(&Register, history, MAX_VISITED) {
         Verdict::Violation { operation, .. } => operation,
@@ -89,8 +89,8 @@ fn an_empty_history_is_linearizable() {
 }
 
 #[test]
-fn operations_in_turn_do_what_the_register_does() {
-    passes(&in_turn(&[
+fn sequential_operations_follow_the_register_model() {
+    passes(&sequential(&[
         (Get, Some(Value(None))),
         (Set(4), Some(Done)),
         (Incr, Some(Count(5))),
@@ -104,14 +104,14 @@ fn operations_in_turn_do_what_the_register_does() {
 
 #[test]
 fn a_stale_read_is_caught() {
-    let history = in_turn(&[(Set(1), Some(Done)), (Set(2), Some(Done)), (Get, Some(Value(Some(1))))]);
+    let history = sequential(&[(Set(1), Some(Done)), (Set(2), Some(Done)), (Get, Some(Value(Some(1))))]);
     let verdict = check(&Register, &history, MAX_VISITED);
     let possible = vec![Some(2)];
     assert_eq!(verdict, Verdict::Violation { operation: 2, possible });
 }
 
 #[test]
-fn a_read_may_see_either_side_of_a_write_under_way_but_not_go_back() {
+fn a_read_may_precede_or_follow_a_concurrent_write_but_not_go_back() {
     let overlapping = |first, second| {
         vec![
             Operation::answered(Set(1), 0, 100, Done),
@@ -128,10 +128,10 @@ fn a_read_may_see_either_side_of_a_write_under_way_but_not_go_back() {
 #[test]
 fn a_lost_update_is_caught() {
     assert_eq!(
-        fails(&in_turn(&[(Incr, Some(Count(1))), (Incr, Some(Count(2))), (Get, Some(Value(Some(1)))),])),
+        fails(&sequential(&[(Incr, Some(Count(1))), (Incr, Some(Count(2))), (Get, Some(Value(Some(1)))),])),
         2
     );
-    // Two that overlap may come in either order, but not both first.
+    // Overlapping increments may take effect in either order, but only one can be first.
     let both = |second| {
         vec![Operation::answered(Incr, 0, 20, Count(1)), Operation::answered(Incr, 10, 30, Count(second))]
     };
@@ -141,15 +141,15 @@ fn a_lost_update_is_caught() {
 
 #[test]
 fn an_increment_that_happened_twice_is_caught() {
-    assert_eq!(fails(&in_turn(&[(Incr, Some(Count(1))), (Get, Some(Value(Some(2))))])), 1);
-    // Of unknown outcome: once at the most.
-    assert_eq!(fails(&in_turn(&[(Incr, None), (Get, Some(Value(Some(2))))])), 1);
+    assert_eq!(fails(&sequential(&[(Incr, Some(Count(1))), (Get, Some(Value(Some(2))))])), 1);
+    // An operation with an unknown outcome takes effect at most once.
+    assert_eq!(fails(&sequential(&[(Incr, None), (Get, Some(Value(Some(2))))])), 1);
 }
 
 #[test]
 fn a_write_of_unknown_outcome_may_be_seen_at_once_late_or_never() {
     let read = |values: [Option<i64>; 3]| {
-        in_turn(&[
+        sequential(&[
             (Set(7), None),
             (Get, Some(Value(values[0]))),
             (Set(8), Some(Done)),
@@ -160,9 +160,9 @@ fn a_write_of_unknown_outcome_may_be_seen_at_once_late_or_never() {
     passes(&read([Some(7), Some(8), Some(8)]));
     passes(&read([None, Some(8), Some(7)]));
     passes(&read([None, Some(8), Some(8)]));
-    // Not twice, not before its invocation.
+    // It cannot take effect twice, or before its invocation.
     assert_eq!(fails(&read([Some(7), Some(8), Some(7)])), 4);
-    let too_early = in_turn(&[(Get, Some(Value(Some(7)))), (Set(7), None)]);
+    let too_early = sequential(&[(Get, Some(Value(Some(7)))), (Set(7), None)]);
     assert_eq!(fails(&too_early), 0);
 }
 
@@ -172,7 +172,7 @@ fn increments_of_unknown_outcome_are_counted() {
         let mut operations = vec![(Incr, None); 40];
         operations.push((Get, Some(Value(Some(count)))));
         operations.push((Incr, Some(Count(41))));
-        in_turn(&operations)
+        sequential(&operations)
     };
     for count in [1, 20, 40] {
         passes(&seen(count));
@@ -183,12 +183,12 @@ fn increments_of_unknown_outcome_are_counted() {
 #[test]
 fn a_comparison_with_an_old_value_is_caught() {
     assert_eq!(
-        fails(&in_turn(&[(Set(1), Some(Done)), (Set(2), Some(Done)), (Cas(1, 3), Some(Count(1))),])),
+        fails(&sequential(&[(Set(1), Some(Done)), (Set(2), Some(Done)), (Cas(1, 3), Some(Count(1))),])),
         2
     );
-    assert_eq!(fails(&in_turn(&[(Set(1), Some(Done)), (Cas(1, 3), Some(Count(0)))])), 1);
-    // The failure of one of unknown outcome is no reason for anything.
-    passes(&in_turn(&[(Set(1), Some(Done)), (Cas(2, 3), None), (Get, Some(Value(Some(1))))]));
+    assert_eq!(fails(&sequential(&[(Set(1), Some(Done)), (Cas(1, 3), Some(Count(0)))])), 1);
+    // A compare-and-set with an unknown outcome may have failed without any effect.
+    passes(&sequential(&[(Set(1), Some(Done)), (Cas(2, 3), None), (Get, Some(Value(Some(1))))]));
 }
 
 #[test]
@@ -210,18 +210,18 @@ fn reads_that_disagree_on_the_order_of_two_writes_are_caught() {
 }
 
 #[test]
-fn the_order_of_real_time_counts() {
-    // The set was answered before the delete began.
+fn real_time_order_is_enforced() {
+    // The set completed before the delete was invoked.
     let history = vec![Operation::answered(Set(1), 0, 10, Done), Operation::answered(Del, 11, 20, Count(0))];
     assert_eq!(fails(&history), 1);
-    // At the same moment they may have overlapped.
+    // With equal timestamps they may have overlapped.
     let history = vec![Operation::answered(Set(1), 0, 10, Done), Operation::answered(Del, 10, 20, Count(0))];
     passes(&history);
 }
 
 #[test]
-fn a_search_that_ends_at_its_bound_says_so() {
-    let history = in_turn(&[(Set(1), Some(Done)), (Set(2), Some(Done))]);
+fn a_search_that_reaches_its_limit_is_undecided() {
+    let history = sequential(&[(Set(1), Some(Done)), (Set(2), Some(Done))]);
     let verdict = check(&Register, &history, 1);
     assert_eq!(verdict, Verdict::Undecided { operation: 0 });
     assert!(!verdict.is_linearizable());
@@ -245,8 +245,8 @@ fn any_input(random: &mut Random, values: u64) -> Input {
     }
 }
 
-/// What clients note of a register that does one thing at a time. Each operation takes effect at its place, and its
-/// invocation and its answer are spread round that, without going over those of its own client.
+/// Generates the history of a correct register. Operations take effect in sequence. Each invocation and
+/// response is placed at random around that instant, without overlapping other operations of the same client.
 fn execution(
     random: &mut Random,
     length: u64,
@@ -272,7 +272,7 @@ fn execution(
         let input = any_input(random, values);
         let invoked = (now - random.below(spread)).max(free_at[client]);
         if random.chance(unknown_permille) {
-            // Takes effect now, or later, or never; the client goes on elsewhere.
+            // The operation takes effect now, later or never, and the client moves on.
             match random.below(3) {
                 0 => state = Register.apply(&state, &input).0,
                 1 => late.push(input),
@@ -308,7 +308,7 @@ fn a_long_history_takes_few_steps() {
     passes(&history);
 }
 
-/// A number that nobody wrote is put into one read.
+/// One read returns a value that was never written.
 #[test]
 fn histories_with_a_planted_read_fail() {
     for seed in 0..200 {
@@ -323,7 +323,7 @@ fn histories_with_a_planted_read_fail() {
     }
 }
 
-/// The count goes back by one, or forward by one too many, at some place.
+/// At a random position, the count is one too low or one too high.
 #[test]
 fn histories_with_a_lost_or_doubled_increment_fail() {
     for seed in 0..200 {
@@ -333,7 +333,7 @@ fn histories_with_a_lost_or_doubled_increment_fail() {
         let mut history = Vec::new();
         for (number, at) in (0..40_i64).zip((0_u64..).step_by(10)) {
             count += 1;
-            // Neighbours overlap.
+            // Consecutive operations overlap.
             history.push(Operation::answered(Incr, at, at + random.below(25), Count(count)));
             if number == faulty_at {
                 count += if doubled { 1 } else { -1 };
@@ -343,7 +343,7 @@ fn histories_with_a_lost_or_doubled_increment_fail() {
     }
 }
 
-/// Whether some order explains the rest, trying every one.
+/// Whether any order explains the remaining operations, by brute force.
 fn any_order(rest: &[Operation<Input, Output>], state: Option<i64>) -> bool {
     if rest.iter().all(|operation| operation.answer.is_none()) {
         return true;
@@ -361,7 +361,7 @@ fn any_order(rest: &[Operation<Input, Output>], state: Option<i64>) -> bool {
 }
 
 #[test]
-fn the_verdict_is_that_of_trying_every_order() {
+fn the_verdict_matches_a_brute_force_search() {
     let mut good = 0;
     let mut bad = 0;
     for seed in 0..6_000 {
@@ -369,7 +369,7 @@ fn the_verdict_is_that_of_trying_every_order() {
         let clients = random.between(2, 4) as usize;
         let mut history = execution(random, 6, clients, 3, 300);
         if random.chance(700) {
-            // Any answer that the operation could have had.
+            // Replace one response by a plausible one.
             let changed = random.index(history.len());
             let operation = &mut history[changed];
             let state = random.chance(700).then(|| random.below(4).cast_signed());

@@ -1,4 +1,4 @@
-//! A program that runs simulated clusters, for any workload.
+//! A command-line runner for any workload.
 
 use std::{
     env, eprint, eprintln, format,
@@ -15,33 +15,35 @@ use std::{
     vec::Vec,
 };
 
-use super::{Coverage, Failure, Fault, FaultSet, Options, Progress, Report, Workload, run, shrink_telling};
+use super::{
+    Coverage, Failure, Fault, FaultSet, Options, Progress, Report, Workload, run, shrink_with_progress,
+};
 
-/// What [`command_line`] understands.
+/// The help text of [`command_line`].
 pub const HELP: &str = "\
-Runs whole simulated clusters under faults and checks the protocol's invariants.
+Runs simulated clusters under faults and checks the protocol's invariants.
 
-    [--seeds N] [--from S]    run N seeds (default 100) from seed S (default 1) on
-    --seed S [--trace]        run one seed, with a line for everything that happens
-    --seed S --shrink         find a smaller run than that of seed S which fails in the same way
+    [--seeds N] [--from S]    run N seeds (default 100), starting at S (default 1)
+    --seed S [--trace]        run one seed; --trace prints every event
+    --seed S --shrink         find a smaller run that fails in the same way as seed S
 
     --nodes N        always N nodes instead of 1 to 5
     --groups N       always N groups on the nodes' disks instead of 1 to 3
     --clients N      always N clients instead of 1 to 6
-    --storms N       always N storms of faults, each with a calm after it, instead of 1 or 2
-    --faults A,B,..  only these classes of faults (none: no faults); without, all of them
+    --storms N       always N periods of faults, each followed by a calm period, instead of 1 or 2
+    --faults A,B,..  inject only these fault classes, or `none` (default: all)
     --threads N      default: one per core
     --first          stop at the first failure
-    --coverage       print what the runs have met; exit code 1 if something was met fewer than 10 times
+    --coverage       count rare events; exit with 1 if a protocol event occurred fewer than 10 times
     --help           this text
 
 The last line is `N passed, M failed`; the exit code is 1 if a seed failed.";
 
-/// How many seeds must pass without a class of faults before that is taken to be needed.
+/// The number of seeds that must pass without a fault class before `--shrink` considers it necessary.
 const SHRINK_TRIES: u64 = 300;
 
-/// The `main` of a program that simulates clusters with your workload: runs what its arguments ask for (`--help` lists
-/// them) and prints what came out, with the command that shows a failure again.
+/// The `main` function of a program that simulates your workload. Runs the seeds selected by the arguments
+/// (see `--help`), and prints each failure with the command that reproduces it.
 ///
 /// ```no_run
 /// use paxos::testing::sim::{Checking, command_line};
@@ -56,28 +58,28 @@ pub fn command_line<W: Workload>(workload: &W) -> ExitCode {
     command_line_with(&program, arguments, workload)
 }
 
-/// As [`command_line`], for a program that has arguments of its own: they are a part of `program`, which is what one types
-/// to start it, and not of `arguments`.
+/// Like [`command_line`], for a program with arguments of its own. Remove those from `arguments` and include
+/// them in `program`, the command that starts the program.
 pub fn command_line_with<W: Workload>(
     program: &str,
     arguments: impl Iterator<Item = String>,
     workload: &W,
 ) -> ExitCode {
     match parse(arguments) {
-        Ok(Some(asked)) if asked.shrink => shrink(program, &asked, workload),
-        Ok(Some(asked)) => simulate(program, &asked, workload),
+        Ok(Some(args)) if args.shrink => shrink(program, &args, workload),
+        Ok(Some(args)) => simulate(program, &args, workload),
         Ok(None) => {
             println!("{HELP}");
             ExitCode::SUCCESS
         }
         Err(problem) => {
-            eprintln!("{problem}; --help shows what can be said");
+            eprintln!("{problem}; see --help");
             ExitCode::from(2)
         }
     }
 }
 
-struct Asked {
+struct Arguments {
     seeds: u64,
     from: u64,
     threads: usize,
@@ -87,8 +89,8 @@ struct Asked {
     options: Options,
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Asked>, String> {
-    let mut asked = Asked {
+fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, String> {
+    let mut args = Arguments {
         seeds: 100,
         from: 1,
         threads: thread::available_parallelism().map_or(1, usize::from),
@@ -101,29 +103,29 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Asked>, Strin
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
         match word.as_str() {
             "--help" | "-h" => return Ok(None),
-            "--seeds" => asked.seeds = number(&word, &value()?)?,
-            "--from" => asked.from = number(&word, &value()?)?,
+            "--seeds" => args.seeds = number(&word, &value()?)?,
+            "--from" => args.from = number(&word, &value()?)?,
             "--seed" => {
-                asked.from = number(&word, &value()?)?;
-                asked.seeds = 1;
+                args.from = number(&word, &value()?)?;
+                args.seeds = 1;
             }
-            "--threads" => asked.threads = number(&word, &value()?)?.clamp(1, 256) as usize,
-            "--nodes" => asked.options.nodes = Some(within(&word, &value()?, 9)?),
-            "--groups" => asked.options.groups = Some(within(&word, &value()?, 9)?),
-            "--clients" => asked.options.clients = Some(within(&word, &value()?, 99)?),
-            "--storms" => asked.options.storms = Some(within(&word, &value()?, 99)? as u32),
-            "--shrink" => asked.shrink = true,
-            "--faults" => asked.options.faults = fault_set(&value()?)?,
-            "--trace" => asked.options.trace = Some(|line| println!("{line}")),
-            "--first" => asked.first = true,
-            "--coverage" => asked.coverage = true,
+            "--threads" => args.threads = number(&word, &value()?)?.clamp(1, 256) as usize,
+            "--nodes" => args.options.nodes = Some(within(&word, &value()?, 9)?),
+            "--groups" => args.options.groups = Some(within(&word, &value()?, 9)?),
+            "--clients" => args.options.clients = Some(within(&word, &value()?, 99)?),
+            "--storms" => args.options.storms = Some(within(&word, &value()?, 99)? as u32),
+            "--shrink" => args.shrink = true,
+            "--faults" => args.options.faults = fault_set(&value()?)?,
+            "--trace" => args.options.trace = Some(|line| println!("{line}")),
+            "--first" => args.first = true,
+            "--coverage" => args.coverage = true,
             _ => return Err(format!("unknown argument {word}")),
         }
     }
-    if (asked.options.trace.is_some() || asked.shrink) && asked.seeds != 1 {
+    if (args.options.trace.is_some() || args.shrink) && args.seeds != 1 {
         return Err("--trace and --shrink need one --seed".into());
     }
-    Ok(Some(asked))
+    Ok(Some(args))
 }
 
 fn number(option: &str, text: &str) -> Result<u64, String> {
@@ -151,15 +153,15 @@ fn fault_set(text: &str) -> Result<FaultSet, String> {
     Ok(set)
 }
 
-/// What to type to see a run again.
-fn again(program: &str, seed: u64, options: &Options) -> String {
+/// The command that reproduces a run.
+fn replay_command(program: &str, seed: u64, options: &Options) -> String {
     format!("{program} --seed {seed}{}", options.flags())
 }
 
-fn shrink<W: Workload>(program: &str, asked: &Asked, workload: &W) -> ExitCode {
+fn shrink<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCode {
     let mut shown = String::new();
     let is_terminal = stderr().is_terminal();
-    let tell = |Progress { runs, smallest, failure }: Progress<'_>| {
+    let on_progress = |Progress { runs, smallest, failure }: Progress<'_>| {
         let flags = format!("--seed {}{}", failure.seed, smallest.flags());
         if flags != shown {
             eprintln!("{}after {runs} runs: {flags}", if is_terminal { "\r" } else { "" });
@@ -170,13 +172,14 @@ fn shrink<W: Workload>(program: &str, asked: &Asked, workload: &W) -> ExitCode {
             eprintln!("{runs} runs");
         }
     };
-    let Some(shrunk) = shrink_telling(asked.from, &asked.options, workload, SHRINK_TRIES, tell) else {
-        println!("seed {} passes: there is nothing to shrink", asked.from);
+    let Some(shrunk) = shrink_with_progress(args.from, &args.options, workload, SHRINK_TRIES, on_progress)
+    else {
+        println!("seed {} passes: there is nothing to shrink", args.from);
         return ExitCode::FAILURE;
     };
     eprintln!();
     println!("{}", shrunk.failure);
-    println!("    replay: {} --trace", again(program, shrunk.failure.seed, &shrunk.options));
+    println!("    replay: {} --trace", replay_command(program, shrunk.failure.seed, &shrunk.options));
     println!("found in {} runs", shrunk.runs);
     ExitCode::SUCCESS
 }
@@ -192,54 +195,54 @@ struct Totals {
     hash: u64,
 }
 
-fn simulate<W: Workload>(program: &str, asked: &Asked, workload: &W) -> ExitCode {
+fn simulate<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCode {
     let begin = Instant::now();
-    let next = AtomicU64::new(asked.from);
-    let end = asked.from.saturating_add(asked.seeds);
+    let next = AtomicU64::new(args.from);
+    let end = args.from.saturating_add(args.seeds);
     let stop = AtomicBool::new(false);
     let totals = Mutex::new(Totals::default());
     thread::scope(|scope| {
-        for _ in 0..asked.threads {
+        for _ in 0..args.threads {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= end || stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let report = run(seed, &asked.options, workload);
-                    if report.failure.is_some() && asked.first {
+                    let report = run(seed, &args.options, workload);
+                    if report.failure.is_some() && args.first {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    let mut totals = totals.lock().expect("no thread panics while it counts");
-                    count(program, asked, &mut totals, report);
+                    let mut totals = totals.lock().expect("no thread panics while it holds the totals");
+                    count(program, args, &mut totals, report);
                 }
             });
         }
     });
-    let totals = totals.into_inner().expect("no thread panics while it counts");
-    summary(asked, totals, begin)
+    let totals = totals.into_inner().expect("no thread panics while it holds the totals");
+    summary(args, totals, begin)
 }
 
-fn count(program: &str, asked: &Asked, totals: &mut Totals, report: Report) {
+fn count(program: &str, args: &Arguments, totals: &mut Totals, report: Report) {
     totals.coverage.add(&report.coverage);
     totals.hash ^= report.hash;
     totals.messages += report.messages;
     totals.answered += report.answered;
     totals.virtual_seconds += report.virtual_micros / 1_000_000;
     if let Some(failure) = report.failure {
-        let again = again(program, failure.seed, &asked.options);
-        println!("{failure}\n    replay: {again} --trace\n    smaller: {again} --shrink");
+        let command = replay_command(program, failure.seed, &args.options);
+        println!("{failure}\n    replay: {command} --trace\n    smaller: {command} --shrink");
         totals.failed.push(failure);
     } else {
         totals.passed += 1;
     }
 }
 
-fn summary(asked: &Asked, mut totals: Totals, begin: Instant) -> ExitCode {
+fn summary(args: &Arguments, mut totals: Totals, begin: Instant) -> ExitCode {
     let seconds = begin.elapsed().as_secs_f64().max(0.001);
     let runs = totals.passed + totals.failed.len() as u64;
     println!(
-        "{runs} runs in {seconds:.1} s ({:.0} a minute): {} messages, {} commands, {} s of virtual time, fingerprint {:016x}",
+        "{runs} runs in {seconds:.1} s ({:.0} per minute): {} messages, {} commands, {} s of virtual time, fingerprint {:016x}",
         60.0 * runs as f64 / seconds,
         totals.messages,
         totals.answered,
@@ -247,11 +250,11 @@ fn summary(asked: &Asked, mut totals: Totals, begin: Instant) -> ExitCode {
         totals.hash,
     );
     let mut good = totals.failed.is_empty();
-    if asked.coverage {
+    if args.coverage {
         print!("{}", totals.coverage.table());
         for event in totals.coverage.below(10) {
             good = false;
-            println!("met fewer than 10 times: {}", event.name());
+            println!("reached fewer than 10 times: {}", event.name());
         }
     }
     totals.failed.sort_by_key(|failure| failure.seed);
@@ -268,21 +271,21 @@ mod tests {
 
     use super::*;
 
-    fn said(words: &str) -> Result<Option<Asked>, String> {
+    fn parse_line(words: &str) -> Result<Option<Arguments>, String> {
         parse(words.split_whitespace().map(ToString::to_string))
     }
 
     #[test]
-    fn what_a_report_says_to_type_is_understood() {
-        let asked = said("--nodes 3 --faults Loss,Crash --storms 2 --seed 7").unwrap().unwrap();
-        let again = again("simulate", asked.from, &asked.options);
-        assert_eq!(again, "simulate --seed 7 --nodes 3 --storms 2 --faults Loss,Crash");
-        let words = again.split_once(' ').unwrap().1;
-        assert_eq!(said(words).unwrap().unwrap().options.flags(), asked.options.flags());
+    fn a_replay_command_parses_to_the_same_options() {
+        let args = parse_line("--nodes 3 --faults Loss,Crash --storms 2 --seed 7").unwrap().unwrap();
+        let command = replay_command("simulate", args.from, &args.options);
+        assert_eq!(command, "simulate --seed 7 --nodes 3 --storms 2 --faults Loss,Crash");
+        let words = command.split_once(' ').unwrap().1;
+        assert_eq!(parse_line(words).unwrap().unwrap().options.flags(), args.options.flags());
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn errors_name_the_invalid_argument() {
         for (words, expected) in [
             ("--seed", "--seed needs a value"),
             ("--seeds many", "--seeds needs a whole number"),
@@ -290,7 +293,7 @@ mod tests {
             ("--faults Rain", "unknown fault \"Rain\""),
             ("--shrink", "need one --seed"),
         ] {
-            let problem = said(words).err().unwrap();
+            let problem = parse_line(words).err().unwrap();
             assert!(problem.contains(expected), "{problem}");
         }
     }

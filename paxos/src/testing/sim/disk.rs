@@ -1,4 +1,4 @@
-//! A disk that forgets what was not synced, shared by the groups of a node.
+//! A simulated disk, shared by the groups of a node, that loses unsynced writes in a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,20 +10,20 @@ use crate::{
     types::{Accepted, Ballot, ChosenMembership, GroupId, HardState, Membership, Slot, WriteOp},
 };
 
-/// What a store of one group holds.
+/// The stored state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
-    /// Promise and chosen watermark.
+    /// The promise and the commit index.
     pub hard: HardState,
     /// All slots up to this one are trimmed.
     pub trimmed: Slot,
-    /// What the slots hold.
+    /// The accepted entries.
     pub entries: BTreeMap<Slot, Accepted>,
     /// Slots whose records are damaged.
     pub damaged: BTreeSet<Slot>,
 }
 
-/// What a disk holds of a group that has never written anything.
+/// The state of a group that has never written anything.
 static NOTHING: DiskState = DiskState {
     hard: HardState { promised: Ballot::ZERO, chosen: Slot::ZERO, membership: Slot::ZERO, quarantine: None },
     trimmed: Slot::ZERO,
@@ -49,14 +49,14 @@ impl DiskState {
         }
     }
 
-    /// The record of a slot goes bad, if there is one.
+    /// Corrupts the record of a slot, if there is one.
     pub(super) fn damage(&mut self, slot: Slot) {
         if self.entries.remove(&slot).is_some() {
             self.damaged.insert(slot);
         }
     }
 
-    /// The first damaged slots, side by side, among these.
+    /// The first run of consecutive damaged slots in `from..=upto`.
     pub(super) fn damaged_run(&self, from: Slot, upto: Slot) -> Vec<Slot> {
         let Some(first) = self.damaged.range(from..).next().filter(|first| **first <= upto) else {
             return Vec::new();
@@ -65,7 +65,7 @@ impl DiskState {
         run.take_while(|slot| self.damaged.contains(slot)).collect()
     }
 
-    /// As [`Storage::read`](crate::Storage::read), with an inclusive end; ends before a damaged slot.
+    /// Like [`Storage::read`](crate::Storage::read), but `upto` is inclusive. Stops before a damaged slot.
     pub fn read(&self, from: Slot, upto: Slot, max_bytes: usize) -> Vec<(Slot, Accepted)> {
         let mut bytes = 0;
         let mut found = Vec::new();
@@ -84,8 +84,8 @@ impl DiskState {
         found
     }
 
-    /// The membership in force at the watermark: `first` if the log has had none, an unknown one if the log
-    /// does not hold it any more.
+    /// The membership in force at the commit index. That is `first` if the log has never changed it, and an
+    /// empty membership if its entry is trimmed or damaged.
     pub fn membership(&self, first: &Membership) -> ChosenMembership {
         let at = self.hard.membership;
         let trimmed = at > Slot::ZERO && at <= self.trimmed;
@@ -103,7 +103,7 @@ impl DiskState {
         found.unwrap_or_else(|| ChosenMembership::first(first.clone()))
     }
 
-    /// What a restarted replica is told: everything above the chosen watermark.
+    /// The entries above the commit index, which a replica is given when it restarts.
     pub fn tail(&self) -> Vec<(Slot, Accepted)> {
         self.entries
             .range(self.hard.chosen.next()..)
@@ -112,7 +112,7 @@ impl DiskState {
     }
 }
 
-/// What a disk holds, for each group.
+/// The stored state of all groups on a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents(BTreeMap<GroupId, DiskState>);
 
@@ -121,7 +121,6 @@ impl Contents {
         self.0.get(&group).unwrap_or(&NOTHING)
     }
 
-    /// The hard states as they are now, for comparison later.
     pub(super) fn hard_states(&self) -> BTreeMap<GroupId, HardState> {
         let states = self.0.iter();
         states.map(|(group, state)| (*group, state.hard)).collect()
@@ -136,21 +135,21 @@ impl Contents {
     }
 }
 
-/// One atomic write. It may carry changes of several groups.
+/// One atomic write, possibly with changes of several groups.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
-    /// Whose writes it carries.
+    /// The persist requests that it contains.
     pub(super) ids: Vec<(GroupId, PersistId)>,
     pub(super) ops: Vec<WriteOp>,
     sync: bool,
-    /// In which round of its node it was made: writes of one round are one.
+    /// The node's event-loop iteration. Writes of the same iteration are merged.
     round: u64,
 }
 
-/// The disk of one node: what is durable, and the writes that a crash may lose.
+/// One node's disk: the durable state, and the writes that a crash may lose.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// How often the store was opened; durable at once.
+    /// How often the store has been opened. Always durable.
     pub(super) incarnation: u64,
     /// Survives every crash.
     pub(super) durable: Contents,
@@ -161,18 +160,19 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// The disk is lost; another one takes its place, empty. Lives go on being counted.
+    /// Replaces the disk with an empty one. Incarnation numbers continue.
     pub(super) fn replace(&mut self) {
         *self = Self { incarnation: self.incarnation, ..Self::default() };
     }
 
-    /// The disk is as it was when it held this. Nothing is being written.
-    pub(super) fn set_back(&mut self, to: &Contents) {
+    /// Rolls the disk back to earlier contents. No write may be pending.
+    pub(super) fn roll_back(&mut self, to: &Contents) {
         self.durable = to.clone();
         self.view = to.clone();
     }
 
-    /// The last byte of what is stored in a slot changes, unnoticed. False if there is none. Nothing is being written.
+    /// Silently flips a bit in the last byte of a slot's entry. Returns false if the slot has no payload. No
+    /// write may be pending.
     pub(super) fn alter(&mut self, group: GroupId, slot: Slot) -> bool {
         let held = self.durable.0.get_mut(&group);
         let Some(accepted) = held.and_then(|state| state.entries.get_mut(&slot)) else {
@@ -188,7 +188,7 @@ impl Disk {
         true
     }
 
-    /// The record of a slot goes bad, unless it is just being overwritten.
+    /// Corrupts the record of a slot, unless a pending write overwrites it.
     pub(super) fn damage(&mut self, group: GroupId, slot: Slot) {
         let overwrites = |op: &WriteOp| matches!(op, WriteOp::Accept { group: of, slot: at, .. } if *of == group && *at == slot);
         if !self.pending.iter().flat_map(|write| &write.ops).any(overwrites) {
@@ -198,7 +198,7 @@ impl Disk {
         }
     }
 
-    /// The record of a slot can be read again, as it was.
+    /// Makes a corrupted record readable again, with its contents in `from`.
     pub(super) fn recover(&mut self, group: GroupId, slot: Slot, from: &Contents) {
         for contents in [&mut self.durable, &mut self.view] {
             let state = contents.0.entry(group).or_default();
@@ -210,7 +210,7 @@ impl Disk {
         }
     }
 
-    /// Takes a write of a group; joins it to what other groups write in the same round.
+    /// Queues a group's write, merging it with other writes of the same iteration.
     pub(super) fn submit(
         &mut self,
         group: GroupId,
@@ -233,7 +233,7 @@ impl Disk {
         }
     }
 
-    /// Begins to sync everything that waits, if something asks for it and no sync is under way.
+    /// Starts a sync of all pending writes, if one of them needs it and no sync is in progress.
     pub(super) fn begin_sync(&mut self) -> bool {
         let wanted = self.syncing == 0 && self.pending.iter().any(|write| write.sync);
         if wanted {
@@ -242,30 +242,30 @@ impl Disk {
         wanted
     }
 
-    /// Something asks for all that waits to be durable.
+    /// Marks all pending writes as needing a sync.
     pub(super) fn want_sync(&mut self) {
         for write in &mut self.pending {
             write.sync = true;
         }
     }
 
-    /// What the sync under way writes.
-    pub(super) fn under_way(&self) -> impl Iterator<Item = &Write> {
+    /// The writes covered by the sync in progress.
+    pub(super) fn syncing_writes(&self) -> impl Iterator<Item = &Write> {
         self.pending.iter().take(self.syncing)
     }
 
-    /// The sync under way succeeded: its writes, in order, are durable now.
+    /// Completes the sync in progress, and returns the writes that it made durable.
     pub(super) fn finish_sync(&mut self) -> Vec<Write> {
         let count = core::mem::take(&mut self.syncing);
         self.make_durable(count)
     }
 
-    /// What a crash now could lose.
+    /// The writes that a crash could lose.
     pub(super) const fn unsynced(&self) -> &VecDeque<Write> {
         &self.pending
     }
 
-    /// The node dies. The first `keep` unsynced writes happen to have reached the disk; the others are lost.
+    /// Simulates a crash in which the first `keep` unsynced writes reach the disk and the rest are lost.
     pub(super) fn crash(&mut self, keep: usize) -> Vec<Write> {
         let kept = self.make_durable(keep);
         self.pending.clear();

@@ -1,4 +1,4 @@
-//! The queue of everything that is going to happen.
+//! The simulator's event queue.
 
 use core::cmp::Reverse;
 use std::{collections::BinaryHeap, vec::Vec};
@@ -11,37 +11,36 @@ use crate::{
     types::{NodeId, Slot, StorageId},
 };
 
-/// Something that is going to happen.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A message arrives. `sent_under` is the highest ballot that was known when it was sent, for late copies.
+    /// A message arrives. For a replayed copy, `sent_under` is the highest ballot at the time of sending.
     Deliver {
         to: usize,
         from: usize,
         group: usize,
         message: Message,
-        /// The sender's disk when it was sent.
+        /// The sender's storage id at the time of sending.
         storage: StorageId,
         sent_under: Option<crate::Ballot>,
     },
-    /// A node finds time for what waits in its inbox.
+    /// A node processes its inbox.
     Round {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Tick {
         node: usize,
-        life: u64,
+        incarnation: u64,
         group: usize,
         at: u64,
     },
     Synced {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Loaded {
         node: usize,
-        life: u64,
+        incarnation: u64,
         group: usize,
         from: Slot,
         upto: Slot,
@@ -49,7 +48,7 @@ pub(super) enum Event {
     },
     Snapshot {
         node: usize,
-        life: u64,
+        incarnation: u64,
         group: usize,
         work: Work,
     },
@@ -58,44 +57,45 @@ pub(super) enum Event {
         group: usize,
         input: Input,
     },
-    /// A node's beats to all others are due.
+    /// A node's failure detector is due to send heartbeats.
     Watch {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
-    /// A node's beat arrives.
+    /// A node-level heartbeat arrives.
     Heard {
         to: usize,
         from: usize,
         beat: Beat,
     },
     Client(usize),
-    Impatient(Token),
+    ClientTimeout(Token),
     Fault,
-    /// A user of this node wants another membership.
+    /// A client requests a membership change at this node.
     Reconfigure {
         node: usize,
         group: usize,
     },
-    /// The next step of a succession.
+    /// The next step of [`Fault::Succession`].
     Succeed {
         epoch: u64,
         group: usize,
         past: Vec<(usize, usize)>,
     },
-    /// A fault strikes a node out of turn.
+    /// A fault hits a node, outside the regular fault schedule.
     StrikeNode {
         node: usize,
         fault: Fault,
     },
-    /// The leader of a group goes, out of turn.
+    /// A group's leader is crashed or isolated, outside the regular fault schedule.
     Strike {
         group: usize,
     },
-    /// A query has run under a lease of this ballot, on a machine that had applied so much; its answer is ready.
+    /// The answer to a lease read is ready. `queried` holds the applied slot and the lease's ballot at the
+    /// time of the query.
     Answer {
         node: usize,
-        life: u64,
+        incarnation: u64,
         group: usize,
         token: Token,
         queried: (Slot, crate::Ballot),
@@ -109,7 +109,7 @@ pub(super) enum Event {
 /// The slow steps of saving, sending and restoring a snapshot.
 #[derive(Debug)]
 pub(super) enum Work {
-    /// The frozen machine is written.
+    /// Writes the frozen state.
     Save,
     Load {
         to: NodeId,
@@ -129,19 +129,19 @@ pub(super) enum Work {
 /// The end of a fault, or its next step.
 #[derive(Debug)]
 pub(super) enum Undo {
-    Mend(Vec<(usize, usize)>),
-    /// These links are cut in their turn, for so long.
+    Heal(Vec<(usize, usize)>),
+    /// Cuts these links for this many microseconds.
     Cut(Vec<(usize, usize)>, u64),
     Resume(usize),
     Restart(usize),
     FastDisk(usize),
     FreeDisk(usize),
-    /// The leader is heard again, and goes on.
+    /// Reconnects the leader during [`Fault::Gap`].
     BridgeGap(usize),
     Crash(usize),
 }
 
-/// An event in the queue, ordered by time and then by the order of scheduling.
+/// A queued event. Events are ordered by time, then by the order in which they were scheduled.
 #[derive(Debug)]
 struct Scheduled {
     at: u64,
@@ -169,13 +169,13 @@ impl Ord for Scheduled {
     }
 }
 
-/// What is going to happen, the next thing first.
+/// Future events, earliest first.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     events: BinaryHeap<Reverse<Scheduled>>,
-    /// How many there have been.
+    /// The number of events ever pushed.
     scheduled: u64,
-    /// How many have happened.
+    /// The number of events popped.
     happened: u64,
 }
 
@@ -186,7 +186,7 @@ impl Queue {
         self.events.push(Reverse(Scheduled { at, sequence, event }));
     }
 
-    /// What happens next, and when, unless that is after `end`.
+    /// Removes the next event and returns it with its time, unless that is after `end`.
     pub(super) fn pop_until(&mut self, end: u64) -> Option<(u64, Event)> {
         if self.events.peek()?.0.at > end {
             return None;
@@ -196,7 +196,7 @@ impl Queue {
         Some((next.at, next.event))
     }
 
-    /// How many events have happened: names the one that happens.
+    /// The number of events popped so far, which also identifies the current event.
     pub(super) const fn happened(&self) -> u64 {
         self.happened
     }

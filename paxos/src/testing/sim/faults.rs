@@ -1,4 +1,4 @@
-//! What a run is like: drawn once from its seed.
+//! Fault classes, and the parameters of a run, which are drawn from its seed.
 
 use core::{fmt, time::Duration};
 use std::vec::Vec;
@@ -8,8 +8,8 @@ use crate::core::{Config, Lease};
 
 macro_rules! faults {
     ($($name:ident = $text:literal,)*) => {
-        /// A class of faults. Each is absent from a good part of the runs, so that no class hides what another
-        /// would show.
+        /// A class of faults. Each is left out of many runs, so that it cannot mask a bug that another would
+        /// expose.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Fault {
             $(#[doc = $text] $name,)*
@@ -19,7 +19,7 @@ macro_rules! faults {
             /// All classes.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The name for the command line.
+            /// The name used on the command line.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)*
@@ -35,36 +35,36 @@ faults! {
     Replay = "Messages arrive again, seconds later.",
     Reordering = "Messages overtake each other.",
     Clog = "A link delivers nothing for a while, then everything.",
-    Partition = "The nodes fall into two sides.",
+    Partition = "The nodes are split into two partitions.",
     Cut = "Two nodes cannot reach each other.",
     OneWayCut = "One node's messages do not reach another.",
-    Isolation = "The leader is cut off from everybody else.",
-    Succession = "One leader after the other reaches a single node, proposes, and is cut off.",
-    Gap = "What a leader proposes is lost, what it proposes next is not, and it crashes.",
-    Crash = "A minority of the nodes crashes and comes back.",
-    CrashAll = "All nodes crash at once and come back.",
-    Pause = "A node stands still for a while.",
-    SlowDisk = "A disk takes long for a while.",
+    Isolation = "The leader is cut off from all other nodes.",
+    Succession = "Successive leaders each reach a single node, propose, and are cut off.",
+    Gap = "A leader's proposal is lost, its next one arrives, and it crashes.",
+    Crash = "A minority of the nodes crashes and restarts.",
+    CrashAll = "All nodes crash at once and restart.",
+    Pause = "A node is paused for a while.",
+    SlowDisk = "A disk is slow for a while.",
     FailedSync = "A sync fails, which stops its node.",
     FullDisk = "A disk is full for a while: syncs fail, and its node cannot start again.",
-    Damage = "Records of the log are damaged, while their node lives or is down; each slot stays whole at a quorum.",
+    Damage = "Log records are corrupted, but each slot stays intact at a quorum.",
     Drift = "Clocks run up to 5 % fast or slow.",
     Refusal = "The transport refuses messages to nodes that it cannot reach.",
     Hangup = "Broken connections are noticed.",
     Overload = "Clients propose in bursts.",
     Oddities = "Clients propose empty and oversized commands, and cancel.",
-    LateAnswers = "What a leader is told reaches it late, when what it says has ceased to reach anybody.",
+    LateAnswers = "Replies reach a leader late, after its own messages have been cut off.",
     Transfer = "Leadership is transferred on request.",
-    Lull = "Clients have nothing to ask for a while, so that groups rest.",
-    Reconfiguration = "The members of the groups change, sometimes by force and to all others at once.",
-    LostDisk = "A node loses its disk and comes back with an empty one. A minority at the most.",
+    Lull = "Clients are idle for a while, so that groups quiesce.",
+    Reconfiguration = "Memberships change, sometimes by force and to a disjoint set of voters.",
+    LostDisk = "At most a minority of the nodes lose their disks and restart with empty ones.",
     SnapshotSwap = "Machines are replaced by copies restored from their snapshots.",
     Snapshots = "Snapshots are taken, and the log is trimmed behind them.",
     SnapshotFailure = "A snapshot cannot be written.",
-    SnapshotDamage = "A snapshot is damaged where it is read for a peer.",
-    SlowInstall = "Snapshots take long to be installed.",
-    Absence = "A node that does not lead is cut off for long.",
-    Alteration = "At the end an entry on one node's disk is altered, or the disk is set back.",
+    SnapshotDamage = "A snapshot chunk is corrupted when it is read for a peer.",
+    SlowInstall = "Installing a snapshot is slow.",
+    Absence = "A follower is cut off for a long time.",
+    Alteration = "At the end of the run, one node's disk is rolled back or has an entry altered.",
 }
 
 /// A set of fault classes.
@@ -74,7 +74,7 @@ pub struct FaultSet(u64);
 impl FaultSet {
     /// No faults at all.
     pub const NONE: Self = Self(0);
-    /// Every class may be drawn.
+    /// Every class.
     pub const ALL: Self = Self(u64::MAX);
 
     /// Whether this class is in the set.
@@ -82,18 +82,18 @@ impl FaultSet {
         self.0 & 1 << fault as u64 != 0
     }
 
-    /// The set with this class too.
+    /// Adds a class.
     #[must_use]
     pub const fn with(self, fault: Fault) -> Self {
         Self(self.0 | 1 << fault as u64)
     }
 
-    /// How many classes are in the set.
+    /// The number of classes in the set.
     pub fn count(self) -> usize {
         Fault::ALL.iter().filter(|fault| self.has(**fault)).count()
     }
 
-    /// The set without this class.
+    /// Removes a class.
     #[must_use]
     pub const fn without(self, fault: Fault) -> Self {
         Self(self.0 & !(1 << fault as u64))
@@ -101,7 +101,7 @@ impl FaultSet {
 }
 
 impl fmt::Display for FaultSet {
-    /// The names, with commas between them; `none` for an empty set.
+    /// The names separated by commas, or `none`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut faults = Fault::ALL.iter().filter(|fault| self.has(**fault));
         match faults.next() {
@@ -117,11 +117,11 @@ impl fmt::Display for FaultSet {
 pub(super) const MS: u64 = 1_000;
 pub(super) const SECOND: u64 = 1_000 * MS;
 
-/// Everything about a run that is decided before it begins. Times are in microseconds of virtual time.
+/// The parameters of a run. Times are in microseconds of virtual time.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) nodes: usize,
-    /// Nodes that are no members at first.
+    /// Nodes that are not initial members.
     pub(super) spares: usize,
     pub(super) groups: usize,
     pub(super) config: Config,
@@ -129,7 +129,7 @@ pub(super) struct Plan {
     pub(super) clients: usize,
     pub(super) reads_permille: u64,
     pub(super) think_mean: u64,
-    pub(super) patience: u64,
+    pub(super) client_timeout: u64,
     pub(super) storms: u32,
     pub(super) storm_mean: u64,
     pub(super) fault_gap_mean: u64,
@@ -139,23 +139,24 @@ pub(super) struct Plan {
     pub(super) delay_mean: u64,
     pub(super) sync_mean: u64,
     pub(super) sync_failure_permille: u64,
-    /// Each node's clock, in thousandths of true speed.
+    /// The speed of each node's clock, in thousandths of true speed.
     pub(super) clock_rates: Vec<u64>,
-    /// How much later than its deadline a tick may come.
+    /// The maximum delay of a tick after its deadline.
     pub(super) tick_lateness: u64,
-    /// How long it takes to write a snapshot, and to restore a machine from one.
+    /// The mean time to write a snapshot.
     pub(super) snapshot_mean: u64,
-    /// How long it takes to store a piece of one.
+    /// The mean time to store a received chunk.
     pub(super) store_mean: u64,
     pub(super) install_mean: u64,
     pub(super) snapshot_failure_permille: u64,
     pub(super) chunk_damage_permille: u64,
-    /// How many snapshots of a group a node keeps.
+    /// The number of snapshots that a node keeps per group.
     pub(super) keep_snapshots: usize,
 }
 
 impl Plan {
-    /// What is fixed by the options is drawn too, so that fixing what the seed would draw changes nothing.
+    /// Values fixed by the options are drawn anyway, so that fixing one to the drawn value gives the same
+    /// run.
     pub(super) fn draw(random: &mut Random, options: &Options) -> Self {
         let drawn = random.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 5]);
         let nodes = options.nodes.unwrap_or(drawn).max(1);
@@ -170,7 +171,8 @@ impl Plan {
         }
         let takes_nodes = faults.has(Fault::Reconfiguration) || faults.has(Fault::LostDisk);
         if faults.has(Fault::Damage) && takes_nodes {
-            // Together each of them is rarer: what would take the last copy of something away does not happen.
+            // Combined, these faults are often skipped, because they must not destroy the last copy of an
+            // entry. So two thirds of the runs keep only one kind.
             faults = match absent % 3 {
                 0 => faults.without(Fault::Reconfiguration).without(Fault::LostDisk),
                 1 => faults.without(Fault::Damage),
@@ -208,7 +210,7 @@ impl Plan {
             clients: options.clients.unwrap_or(clients),
             reads_permille: random.pick(&[100, 300, 500]),
             think_mean: random.between(20, 150) * MS,
-            patience: random.between(300, 3_000) * MS,
+            client_timeout: random.between(300, 3_000) * MS,
             storms: options.storms.unwrap_or(storms),
             storm_mean: random.between(1, 4) * SECOND,
             fault_gap_mean: random.between(100, 1_000) * MS,
@@ -227,11 +229,22 @@ impl Plan {
             chunk_damage_permille,
             keep_snapshots: random.pick(&[1, 2]),
         };
-        // Drawn last, because it comes last: before that a run is the same with and without it.
+        // Drawn last, so that the run is identical with and without this fault until it is injected at the
+        // end.
         if random.chance(300) && options.faults.has(Fault::Alteration) {
             plan.faults = plan.faults.with(Fault::Alteration);
         }
         plan
+    }
+
+    /// Scales the byte limits, which are small so that runs reach them, to admit commands of this size.
+    pub(super) fn fit_commands(&mut self, bytes: usize) {
+        let config = &mut self.config;
+        let factor = (2 * bytes).div_ceil(config.max_command_bytes).max(1);
+        config.max_command_bytes *= factor;
+        config.max_pending_bytes *= factor;
+        config.max_window_bytes *= factor;
+        config.max_peer_inflight_bytes *= factor;
     }
 }
 
@@ -273,7 +286,7 @@ fn draw_config(random: &mut Random) -> Config {
     config
 }
 
-/// In half of the runs, with a bound that covers the drift of the clocks.
+/// Half of the runs use leases, with a drift bound that covers the simulated clocks.
 fn draw_lease(random: &mut Random, election: u64) -> Option<Lease> {
     let percent = random.pick(&[60, 80, 100, 100]);
     random

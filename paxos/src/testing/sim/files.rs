@@ -1,10 +1,12 @@
-//! Snapshots on a simulated disk: whole ones survive a crash, what is being written or received does not.
+//! A simulated snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
 
 use std::{collections::BTreeMap, vec::Vec};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{snapshot::SnapshotHeader, types::Slot};
+
+const MAX_CHUNKS: usize = 32;
 
 /// The snapshots of one group on one node.
 #[derive(Clone, Debug, Default)]
@@ -21,13 +23,13 @@ struct Partial {
     bytes: Vec<u8>,
 }
 
-/// What came of a piece.
+/// The result of storing a chunk.
 #[derive(Debug)]
 pub(super) enum Stored {
-    /// So many bytes are there without a gap.
+    /// The number of contiguous bytes received.
     Upto(u64),
     Whole(SnapshotHeader),
-    /// The whole fails its checksum.
+    /// The complete file fails its checksum.
     Damaged,
 }
 
@@ -36,7 +38,7 @@ impl Files {
         self.whole.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// The newest whole snapshot: its header and the machine's bytes.
+    /// The header and the machine's bytes of the newest snapshot.
     pub(super) fn open_newest(&self) -> Option<(SnapshotHeader, Bytes)> {
         self.whole.values().next_back().and_then(unseal)
     }
@@ -46,7 +48,7 @@ impl Files {
         self.whole.get(&upto).and_then(unseal).map(|(_, machine)| machine)
     }
 
-    /// A snapshot is durable from now on; only the `keep` newest ones stay.
+    /// Stores a snapshot durably, and deletes all but the newest `keep`.
     pub(super) fn save(&mut self, header: &SnapshotHeader, machine: &[u8], keep: usize) {
         self.add(header.upto, seal(header, machine), keep);
     }
@@ -58,17 +60,20 @@ impl Files {
         }
     }
 
-    /// How many bytes the whole has, and a piece of it; nothing of nothing if that snapshot is not there.
+    /// Returns the size of a snapshot and one chunk of it, or zero and no bytes if there is no such snapshot.
+    ///
+    /// The simulator's chunks are tiny, so that even a small state needs several. A large state gets larger
+    /// chunks; otherwise its transfer would outlast the liveness checks.
     pub(super) fn read(&self, upto: Slot, offset: u64, max_bytes: usize) -> (u64, Bytes) {
         let Some(file) = self.whole.get(&upto) else {
             return (0, Bytes::new());
         };
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
-        let to = from.saturating_add(max_bytes).min(file.len());
+        let to = from.saturating_add(max_bytes.max(file.len() / MAX_CHUNKS)).min(file.len());
         (file.len() as u64, file.slice(from..to))
     }
 
-    /// Keeps a piece of a peer's snapshot.
+    /// Stores a chunk of a peer's snapshot.
     pub(super) fn store(&mut self, upto: Slot, total: u64, offset: u64, data: &[u8], keep: usize) -> Stored {
         let other = |partial: &Partial| partial.upto != upto || partial.total != total;
         if self.partial.as_ref().is_none_or(other) {
@@ -102,13 +107,12 @@ impl Files {
         self.partial.is_some()
     }
 
-    /// All but those as of these slots are gone, or damaged, which comes to the same.
+    /// Loses the snapshots above slot `kept`.
     pub(super) fn lose_above(&mut self, kept: Slot) {
         self.whole.retain(|upto, _| *upto <= kept);
         self.partial = None;
     }
 
-    /// What was not whole is gone.
     pub(super) fn crash(&mut self) {
         self.partial = None;
     }
@@ -149,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_goes_over_in_pieces_and_a_damaged_one_does_not() {
+    fn a_snapshot_is_transferred_in_chunks_unless_one_is_damaged() {
         let (mut from, mut to) = (Files::default(), Files::default());
         from.save(&header(7), b"state", 1);
         for damage in [true, false] {

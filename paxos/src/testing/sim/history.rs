@@ -1,5 +1,4 @@
-//! The clients' side of the oracles: what was asked, what was answered, and whether one order of all commands explains
-//! every answer.
+//! The client-side oracles: they record requests and responses, and check that the log's order explains them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,35 +14,33 @@ use crate::{
     types::{Entry, EntryKind, Incarnation, NodeId, ProposalId, Slot},
 };
 
-/// What a client asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Write(Bytes),
     Read,
 }
 
-/// How far an operation has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Open,
     Answered,
-    /// It certainly did not happen.
+    /// The operation had no effect.
     Rejected,
-    /// It may have happened, or may happen yet.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
 #[derive(Debug)]
 pub(super) struct Operation {
     pub(super) node: NodeId,
-    pub(super) life: Incarnation,
+    pub(super) incarnation: Incarnation,
     pub(super) request: Request,
     pub(super) outcome: Outcome,
-    /// The highest position that had been answered to anybody when it began.
+    /// The highest log position that any client had seen when the operation started.
     floor: u64,
 }
 
-/// All proposals with one payload.
+/// All proposals with the same payload.
 #[derive(Debug, Default)]
 struct Proposals {
     tokens: Vec<Token>,
@@ -51,16 +48,16 @@ struct Proposals {
     chosen: usize,
 }
 
-/// What a decided slot means to a state machine, the same on every replica.
+/// What every state machine must do at a chosen slot.
 #[derive(Debug)]
 struct Reference {
     commands: Vec<Command>,
-    /// How many commands have been applied up to this slot, it included.
+    /// The number of commands up to and including this slot.
     position: u64,
     first_seen: Option<FirstSeen>,
 }
 
-/// What came of a slot where it was applied first.
+/// The results of a slot at the first replica that applied it.
 #[derive(Debug)]
 pub(super) struct FirstSeen {
     pub(super) node: NodeId,
@@ -69,14 +66,14 @@ pub(super) struct FirstSeen {
     pub(super) digest: Option<u64>,
 }
 
-/// Checks I3, I8, I10 and that everything happens, and ends, exactly once.
+/// Checks I3, I8 and I10, and that each request takes effect at most once and completes exactly once.
 #[derive(Debug, Default)]
 pub(super) struct History {
     operations: BTreeMap<Token, Operation>,
     open: BTreeSet<Token>,
     proposals: BTreeMap<Bytes, Proposals>,
     slots: Vec<Reference>,
-    /// Each node's latest life in the log, and its last command there.
+    /// For each node, its latest incarnation in the log and the last sequence number of that incarnation.
     origins: BTreeMap<NodeId, (Incarnation, u64)>,
     last_of_origin: BTreeMap<(NodeId, Incarnation), (u64, Token)>,
     answered: u64,
@@ -86,11 +83,12 @@ pub(super) struct History {
 type Check = Result<(), Violation>;
 
 impl History {
-    pub(super) fn begin(&mut self, token: Token, node: NodeId, life: Incarnation, request: Request) {
+    pub(super) fn begin(&mut self, token: Token, node: NodeId, incarnation: Incarnation, request: Request) {
         if let Request::Write(command) = &request {
             self.proposals.entry(command.clone()).or_default().tokens.push(token);
         }
-        let operation = Operation { node, life, request, outcome: Outcome::Open, floor: self.answered };
+        let operation =
+            Operation { node, incarnation, request, outcome: Outcome::Open, floor: self.answered };
         self.operations.insert(token, operation);
         self.open.insert(token);
     }
@@ -103,28 +101,28 @@ impl History {
         self.open.contains(&token)
     }
 
-    /// An operation that has not ended.
+    /// Any pending operation.
     pub(super) fn any_open(&self) -> Option<Token> {
         self.open.first().copied()
     }
 
-    /// The operations at a node that have not ended.
+    /// The pending operations at a node.
     pub(super) fn open_at(&self, node: NodeId) -> Vec<Token> {
         let at = |token: &&Token| self.operation(**token).is_some_and(|operation| operation.node == node);
         self.open.iter().filter(at).copied().collect()
     }
 
-    /// How many copies of commands were skipped so far.
+    /// The number of duplicate commands skipped so far.
     pub(super) const fn duplicates(&self) -> u64 {
         self.duplicates
     }
 
-    /// Up to which slot [`Self::decided`] was called.
+    /// The last slot passed to [`Self::decided`].
     pub(super) const fn upto(&self) -> Slot {
         Slot(self.slots.len() as u64)
     }
 
-    /// The highest position that was answered so far.
+    /// The highest log position that any client has seen.
     pub(super) const fn answered(&self) -> u64 {
         self.answered
     }
@@ -133,20 +131,20 @@ impl History {
         let Some(operation) = self.operations.get_mut(&token) else {
             return Err(Violation::new(
                 "exactly once",
-                std::format!("{node} ends {token:?}, which nobody began"),
+                std::format!("{node} completes {token:?}, which was never started"),
             ));
         };
         ensure!(
             operation.outcome == Outcome::Open && operation.node == node,
             "exactly once",
-            "{node} ends {token:?} as {outcome:?}; it is {operation:?}"
+            "{node} completes {token:?} as {outcome:?}, but it is {operation:?}"
         );
         operation.outcome = outcome;
         self.open.remove(&token);
         Ok(operation)
     }
 
-    /// Everything that was open on this node is unknown now: it crashed.
+    /// The outcome of every operation pending on a crashed node is unknown.
     pub(super) fn crashed(&mut self, node: NodeId) {
         let operations = &mut self.operations;
         self.open.retain(|token| match operations.get_mut(token) {
@@ -160,7 +158,11 @@ impl History {
 
     pub(super) fn unknown(&mut self, node: NodeId, token: Token) -> Check {
         let operation = self.end(token, node, Outcome::Unknown)?;
-        ensure!(operation.request != Request::Read, "exactly once", "the read {token:?} ends unknown");
+        ensure!(
+            operation.request != Request::Read,
+            "exactly once",
+            "the read {token:?} has an unknown outcome"
+        );
         Ok(())
     }
 
@@ -173,7 +175,7 @@ impl History {
         at_most_once(proposals, "rejected")
     }
 
-    /// The next slot is decided: works out what every machine must apply there.
+    /// Records the next chosen entry, and computes the commands that every machine must apply for it.
     pub(super) fn decided(&mut self, entry: &Entry) -> Check {
         let slot = self.upto().next();
         let commands = match entry.kind {
@@ -199,11 +201,11 @@ impl History {
         Ok(())
     }
 
-    /// A command takes effect if it is the next one of its origin's latest life; every other copy is skipped.
+    /// A command takes effect only if it is next in sequence in its origin's latest incarnation.
     fn is_next(&mut self, id: ProposalId) -> bool {
-        let (life, last) = self.origins.get(&id.node).copied().unwrap_or_default();
-        let expected = if id.incarnation > life { 1 } else { last + 1 };
-        let next = id.incarnation >= life && id.sequence == expected;
+        let (incarnation, last) = self.origins.get(&id.node).copied().unwrap_or_default();
+        let expected = if id.incarnation > incarnation { 1 } else { last + 1 };
+        let next = id.incarnation >= incarnation && id.sequence == expected;
         if next {
             self.origins.insert(id.node, (id.incarnation, id.sequence));
         }
@@ -215,7 +217,7 @@ impl History {
         let Some(proposals) = self.proposals.get_mut(&command.payload) else {
             return Err(Violation::new(
                 "I3",
-                std::format!("slot {slot} holds a command that nobody proposed"),
+                std::format!("slot {slot} holds a command that was never proposed"),
             ));
         };
         proposals.chosen += 1;
@@ -224,7 +226,7 @@ impl History {
         let of_origin = |token: &&Token| {
             operations
                 .get(token)
-                .is_some_and(|operation| operation.node == id.node && operation.life == id.incarnation)
+                .is_some_and(|operation| operation.node == id.node && operation.incarnation == id.incarnation)
         };
         let Some(token) = proposals.tokens.iter().find(of_origin).copied() else {
             return Err(Violation::new("I3", std::format!("slot {slot} holds {id:?}, proposed elsewhere")));
@@ -248,7 +250,7 @@ impl History {
         Ok(())
     }
 
-    /// What is to be applied at a slot that is decided.
+    /// The commands to apply at a chosen slot.
     pub(super) fn commands(&self, slot: Slot) -> &[Command] {
         self.slot(slot).map_or(&[], |reference| &reference.commands)
     }
@@ -258,13 +260,13 @@ impl History {
         self.slots.get(index)
     }
 
-    /// How many commands have been applied up to this slot, it included.
+    /// The number of commands up to and including this slot.
     pub(super) fn position(&self, slot: Slot) -> u64 {
         self.slot(slot).map_or(0, |reference| reference.position)
     }
 
-    /// A replica applied a slot; its machine gave these replies and now has this digest (I4). Gives back what the first
-    /// one that applied it gave, for comparison.
+    /// I4: checks the commands that a replica applied at a slot. Returns the results of the first replica
+    /// that applied it, for comparison.
     pub(super) fn applied(
         &mut self,
         node: NodeId,
@@ -281,7 +283,7 @@ impl History {
             ));
         };
         let same = chosen.commands.iter().map(|command| &command.command).eq(&reference.commands);
-        ensure!(same, "I4", "{node} applies something else at slot {slot} than what was chosen");
+        ensure!(same, "I4", "{node} applies commands at slot {slot} that differ from the chosen ones");
         let mut seen = chosen.clone();
         for command in &mut seen.commands {
             command.token = None;
@@ -302,7 +304,7 @@ impl History {
         Ok(first)
     }
 
-    /// All commands that were applied up to this slot, in order.
+    /// All commands applied up to this slot, in order.
     pub(super) fn log(&self, upto: Slot) -> Vec<ApplyCommand> {
         let entries = self.slots.iter().take(upto.0 as usize).filter_map(|slot| slot.first_seen.as_ref());
         let commands = entries.flat_map(|first| {
@@ -316,23 +318,23 @@ impl History {
         commands.collect()
     }
 
-    /// A replica goes on from a snapshot of a slot, which must be chosen (I4). Gives back whether its digest is that of
-    /// those who have applied the slot.
+    /// I4: a snapshot's slot must be chosen. Returns whether the digest matches the replicas that applied
+    /// that slot.
     pub(super) fn restored(&self, node: NodeId, upto: Slot, digest: Option<u64>) -> Result<bool, Violation> {
         let Some(reference) = self.slot(upto) else {
             return Err(Violation::new(
                 "I4",
-                std::format!("{node} goes on from a snapshot of slot {upto}, which is not chosen"),
+                std::format!("{node} restores a snapshot of slot {upto}, which is not chosen"),
             ));
         };
         Ok(reference.first_seen.as_ref().is_none_or(|first| first.digest == digest))
     }
 
-    /// A command's reply reaches its client. `offset` counts the commands of the slot before it.
+    /// Records the reply to a command. `offset` is the command's index within its slot.
     pub(super) fn write_answered(
         &mut self,
         node: NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         token: Token,
         slot: Slot,
         offset: usize,
@@ -347,15 +349,17 @@ impl History {
             "{token:?} gets the reply of another command"
         );
         ensure!(
-            command.id.node == node && command.id.incarnation == life && operation.life == life,
+            command.id.node == node
+                && command.id.incarnation == incarnation
+                && operation.incarnation == incarnation,
             "exactly once",
-            "{token:?} gets the reply of a command of another life"
+            "{token:?} gets the reply of a command of another incarnation"
         );
         self.answered = self.answered.max(position);
         Ok(())
     }
 
-    /// A read is answered by a node that has applied everything up to `applied`.
+    /// Records the answer to a read, from a machine that has applied the log up to `applied`.
     pub(super) fn read_answered(&mut self, node: NodeId, token: Token, applied: Slot) -> Check {
         let position = self.position(applied);
         let operation = self.end(token, node, Outcome::Answered)?;
@@ -370,7 +374,7 @@ impl History {
     }
 }
 
-/// Every proposal is chosen once at the most, and never after it was rejected.
+/// A proposal is chosen at most once, and never if it was rejected.
 fn at_most_once(proposals: &Proposals, what: &str) -> Check {
     ensure!(
         proposals.chosen + proposals.rejected <= proposals.tokens.len(),

@@ -1,4 +1,4 @@
-//! What a simulated cluster replicates: your state machine, or the default one, which is made for checking.
+//! What a simulated cluster replicates: your state machine, or the built-in one.
 
 use std::{boxed::Box, format, io, string::String, vec::Vec};
 
@@ -11,67 +11,68 @@ use crate::{
     types::Slot,
 };
 
-/// A service for the simulator to run: how to make its machine and what its clients ask.
+/// A service for the simulator to run: its state machine, and the requests of its clients.
 pub trait Workload: Sync {
-    /// The state machine; every replica has one, and a restarted replica gets a new one.
+    /// The state machine. Each replica has its own, and gets a new one when it restarts.
     type Machine: StateMachine;
 
-    /// A new, empty machine.
+    /// Creates an empty machine.
     fn machine(&self) -> Self::Machine;
 
-    /// A command of a client. Put `unique` into it if you can: the checks of order are sharper for commands that
-    /// occur only once.
+    /// Generates a command. Include `unique` in it if you can: ordering is checked more strictly for commands
+    /// that occur only once.
     fn command(&self, random: &mut Random, unique: u64) -> Bytes;
 
-    /// A query of a client.
+    /// Generates a query.
     fn query(&self, random: &mut Random) -> Bytes;
 
-    /// A client with a memory, whose commands depend on what became of earlier ones; called once for each client and
-    /// group of a run. `None`, the default: commands come from [`command`](Self::command). So do, always, those of bursts
-    /// and of the checks of progress.
+    /// A stateful client, whose commands depend on earlier replies. Called once for each client and group of
+    /// a run. By default there is none, and commands come from [`command`](Self::command). Bursts and
+    /// liveness probes always use `command`.
     fn script(&self) -> Option<Box<dyn Script>> {
         None
     }
 
-    /// Somebody who checks the service's own promises; called once for each group of a run. `None` by default.
+    /// A checker for the service's own invariants. Called once for each group of a run. By default there is
+    /// none.
     fn auditor(&self) -> Option<Box<dyn Auditor>> {
         None
     }
 
-    /// Where a node keeps its storage, empty at first; called once for each node of a run. `None`, the default, runs on
-    /// the simulator's own disks. See [`OnStorage`].
+    /// An empty location for a node's storage. Called once for each node of a run. By default the simulator
+    /// uses its own disks. See [`OnStorage`].
     fn place(&self) -> Option<Box<dyn Place>> {
         None
     }
 
-    /// How reports show what is said to the machine, and what it says. By default as text if it is some, else in
-    /// hexadecimal; [`OfTyped`](super::OfTyped) shows values in their `Debug` form.
-    fn show(&self, what: What, bytes: &Bytes) -> String {
-        let _ = what;
+    /// Formats a payload for failure reports. The default shows text as text and anything else in
+    /// hexadecimal; [`OfTyped`](super::OfTyped) uses `Debug`.
+    fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
+        let _ = kind;
         readable(bytes)
     }
 }
 
-/// What is said to a machine, and what it says.
+/// The kind of payload that [`Workload::show`] is asked to format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
-    /// What is replicated.
+pub enum PayloadKind {
+    /// A replicated command.
     Command,
-    /// What a command is answered with.
+    /// The reply to a command.
     Reply,
-    /// What is asked without a change.
+    /// A read-only query.
     Query,
-    /// What a query is answered with.
+    /// The answer to a query.
     Answer,
 }
 
-/// So many bytes are shown.
 const SHOWN_BYTES: usize = 200;
 
-/// Bytes as text if they are some, else in hexadecimal; cut if they are many.
+/// Formats bytes as text if they are printable, otherwise in hexadecimal. Long payloads are truncated.
 pub(super) fn readable(bytes: &[u8]) -> String {
     let shown = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
-    let is_text = |text: &&str| !text.chars().any(|letter| letter.is_control() && !letter.is_whitespace());
+    let is_text =
+        |text: &&str| !text.chars().any(|character| character.is_control() && !character.is_whitespace());
     let text = str::from_utf8(shown).ok().filter(is_text);
     let text = text.map_or_else(
         || shown.iter().fold(String::from("0x"), |text, byte| text + &format!("{byte:02x}")),
@@ -80,27 +81,27 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     if shown.len() == bytes.len() { text } else { format!("{text}... ({} bytes)", bytes.len()) }
 }
 
-/// What a client with a memory does. It has one command under way at a time, each at another node as a rule.
+/// A stateful client. It has one command in flight at a time, and usually sends each to a different node.
 pub trait Script {
-    /// Its next command, as [`Workload::command`].
+    /// Generates the next command, like [`Workload::command`].
     fn command(&mut self, random: &mut Random, unique: u64) -> Bytes;
 
-    /// How its command ended: with a reply; or without one, after which it may have happened, or may happen yet.
+    /// Reports the outcome of the last command. Without a reply, the command may have taken effect or may
+    /// still do so.
     fn ended(&mut self, random: &mut Random, reply: Option<&Bytes>);
 }
 
-/// Follows a group's log.
+/// Checks a service's invariants by following a group's log.
 pub trait Auditor {
-    /// The oracle that failed, in reports: a short name.
+    /// A short name, reported as the violated oracle.
     fn name(&self) -> &'static str;
 
-    /// A command was applied, with this reply. Called once for each command, in the order of the log. An error is the
-    /// run's failure.
+    /// Called once for each applied command, in log order. An error fails the run.
     fn applied(&mut self, command: &Bytes, reply: &Bytes) -> Result<(), String>;
 }
 
-/// The [default workload](Checking) on a storage of yours: what the function returns is a new, empty
-/// [place](crate::testing::storage::Place), as for the conformance suite.
+/// Runs the [default workload](Checking) on your storage. The function returns a new, empty [`Place`], as for
+/// the conformance suite.
 #[derive(Clone, Copy, Debug)]
 pub struct OnStorage<F>(pub F);
 
@@ -124,7 +125,7 @@ impl<P: Place + 'static, F: Fn() -> P + Sync> Workload for OnStorage<F> {
     }
 }
 
-/// The default workload: clients that set registers and add to counters of a [`Ledger`].
+/// The default workload: clients set registers and add to counters in a [`Ledger`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Checking;
 
@@ -153,8 +154,8 @@ impl Workload for Checking {
 
 const KEYS: usize = 8;
 
-/// Registers and counters, and a running hash over everything that was ever applied, so that two replicas with one
-/// digest have seen the same commands in the same order.
+/// Registers and counters, plus a running hash of all applied commands. Two replicas with equal digests have
+/// therefore applied the same commands in the same order.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     applied: Slot,

@@ -1,9 +1,9 @@
-//! A seeded simulator of whole clusters.
+//! A deterministic cluster simulator.
 //!
-//! It runs the protocol core under a network that loses, repeats, delays, reorders and cuts, on disks that forget what
-//! was not synced, on clocks that drift, with nodes that crash, pause and come back, and checks the invariants of the
-//! protocol from the inside: after every write, every message and every applied slot. One seed is one run, always the
-//! same. Virtual time costs nothing, so a second of a CPU is minutes of a cluster's life.
+//! It runs the protocol core on a network that drops, duplicates, delays and reorders messages, with disks that
+//! lose unsynced writes, clocks that drift, and nodes that crash or pause. It checks the protocol's invariants
+//! after every write, message and applied slot. A seed always gives the same run. Time is virtual, so one
+//! CPU second simulates minutes.
 //!
 //! ```
 //! use paxos::testing::sim::{Checking, Options, run};
@@ -12,24 +12,25 @@
 //! assert!(report.failure.is_none(), "{}", report.failure.unwrap());
 //! ```
 //!
-//! # Bring your own machine
+//! # Testing your state machine
 //!
-//! Implement [`Workload`]: how to make your [`StateMachine`](crate::StateMachine), and what its clients ask
-//! ([`TypedWorkload`] for a typed one). Then call [`run`] for as many seeds as you have patience for, or make a program of
-//! it with [`command_line`], which runs seeds on all cores, shows a run line by line, and shrinks it. Beside the protocol that checks that your machine is
-//! deterministic (equal replies and, if it has a [digest](crate::StateMachine::digest), equal states on all replicas) and
-//! that a machine restored from a snapshot goes on like the one that wrote it. The example `simulate_your_machine` does
-//! it for a small bank, in 30 lines, and finds two bugs that can be planted there.
+//! Implement [`Workload`], or [`TypedWorkload`] for a typed service, to create your machine and generate its
+//! clients' requests. Call [`run`] for many seeds, or build a program with [`command_line`], which runs seeds
+//! on all cores, traces a run and shrinks it. The simulator checks that all replicas give the same replies and
+//! have the same [digest](crate::StateMachine::digest), including replicas restored from a snapshot. The
+//! example `simulate_your_machine` does this for a small bank.
 //!
-//! # Bring your own storage
+//! Your machine must accept empty commands, which [`Fault::Oddities`] proposes. It may fail or panic on an
+//! entry that [`Fault::Alteration`] has corrupted: the node then halts, and the run continues.
 //!
-//! The simulator has disks of its own, which say exactly what a crash may lose. To put your
-//! [`Storage`](crate::Storage) on them, hand [`run`] a workload with a [place](crate::testing::storage::Place) to open it
-//! at, the same as for the conformance suite:
+//! # Testing your storage
+//!
+//! To run your [`Storage`](crate::Storage) underneath the simulated disks, give [`OnStorage`] the same
+//! [`Place`](crate::testing::storage::Place) as for the conformance suite:
 //!
 //! ```no_run
 //! # use paxos::{storage::{Owner, StorageError}, testing::sim::{OnStorage, Options, run}};
-//! # fn open(directory: &std::path::Path, owner: Owner) -> Result<Box<dyn paxos::Storage>, StorageError> { todo!() }
+//! # fn open(_: &std::path::Path, _: Owner) -> Result<Box<dyn paxos::Storage>, StorageError> { todo!() }
 //! let place = || {
 //!     let directory = tempfile::tempdir().unwrap();
 //!     move |owner| open(directory.path(), owner)
@@ -37,45 +38,44 @@
 //! let report = run(7, &Options::default(), &OnStorage(place));
 //! ```
 //!
-//! It is then given every write when the simulated disk syncs it, several groups' changes and several writes in one batch.
-//! When its node crashes it is given some of the writes that were under way, unsynced, is dropped without
-//! [`close`](crate::Storage::close) and opened again: it must come back with everything that was synced and a whole prefix
-//! of the rest, entry by entry, and the run goes on with just that. Reads are compared too. What cannot be played inside
-//! one process (the death of the process itself, a power failure, bytes that rot) is the conformance suite's part
-//! ([`crate::testing::storage`]). The storage is called inside a tokio runtime that belongs to the run, so call [`run`] from
-//! a thread that is not inside another one. The example `custom_storage` has it all.
+//! Each sync of a simulated disk becomes one batch, which may combine several writes and groups. When a node
+//! crashes, its storage receives some of the pending writes without a sync, is dropped without
+//! [`close`](crate::Storage::close), and is reopened. It must recover all synced writes and a prefix of the
+//! others. Reads are checked too. Killed processes, power failures and corruption are covered by the
+//! [conformance suite](crate::testing::storage) instead. The run has its own tokio runtime, so do not call
+//! [`run`] from inside another one. See the example `custom_storage`.
 //!
-//! # A run that fails
+//! # Failures
 //!
-//! [`Failure`] names the seed and the oracle. If machines disagree, it shows the command, what each replied, and the fewest
-//! commands that make two machines differ, without any cluster, in your own words ([`Workload::show`]). The same seed and [`Options`] fail again, with a line for everything that
-//! happens if [`Options::trace`] asks for it. [`shrink`] looks for a smaller run that fails in the same way: fewer
-//! classes of faults, nodes, groups, clients.
+//! A [`Failure`] names the seed and the violated oracle. If replicas disagree, it shows the command, both
+//! replies, and the shortest command sequence found that makes two standalone machines differ, formatted by
+//! [`Workload::show`]. The same seed and [`Options`] fail again, and [`Options::trace`] then receives every
+//! event. [`shrink`] searches for a run that fails in the same way with fewer faults, nodes, groups and
+//! clients.
 //!
-//! # What is checked
+//! # Oracles
 //!
-//! | | |
+//! | name | invariant |
 //! |---|---|
-//! | I1 | at most one value is chosen per slot, for ever |
-//! | I2 | at most one value per slot and ballot |
-//! | I3 | what is chosen was proposed by a client, or is a membership or a no-op |
-//! | I4 | what a replica holds for chosen, or applies, is durably chosen; slots are applied in order |
-//! | I5 | everything a node ever said is on its disk, at once and after every restart |
-//! | I6 | promises never go back; a ballot has one owner, one life and a quorum of promises |
-//! | I7 | trimmed <= durable snapshot <= applied <= chosen, and none goes back |
-//! | I8 | equal states and replies at equal slots, also of machines restored from a snapshot |
-//! | I9 | one effect and one answer for each command of a session (the workload [`Retrying`]) |
-//! | I11 | votes count in the membership in force at their slot only, with the disk that it admitted |
-//! | I10 | linearizable, by log positions |
-//! | I12 | no two nodes would answer a read by lease at one moment, nor does a node begin to lead then, as long as clocks drift no more than the lease allows for |
-//! | I13 | queues keep their bounds |
-//! | I14 | the same running hash on all replicas that have applied as much |
-//! | quarantine | who holds something else than its group, because its disk was altered or set back, finds itself in quarantine, nobody else, and the group goes on |
-//! | L1 | after a while without faults, every node answers writes and reads |
-//! | L2 | at the end all replicas have applied the same |
-//!
-//! and that every proposal ends exactly once, happens once at the most, never after it was rejected, and in the order
-//! of its node.
+//! | I1 | At most one value is ever chosen per slot. |
+//! | I2 | At most one value is proposed per slot and ballot. |
+//! | I3 | A chosen value is a client's proposal, a membership or a no-op. |
+//! | I4 | A replica applies, or marks as chosen, only what is durably chosen. Slots are applied in order. |
+//! | I5 | Everything that a node has acknowledged is on its disk, also after a restart. |
+//! | I6 | Promises never decrease. A ballot belongs to one incarnation, and leads only with a quorum of promises. |
+//! | I7 | Trimmed <= durable snapshot <= applied <= chosen, and none of them decreases. |
+//! | I8 | States and replies are equal at equal slots, also after a restore or a restart. |
+//! | I9 | Each command of a session has one effect and one answer (workload [`Retrying`]). |
+//! | I10 | Reads and writes are linearizable, judged by log position. |
+//! | I11 | A vote counts only in the membership in force at its slot, and only from the admitted disk. |
+//! | I12 | While a node holds a lease, no other holds one or becomes leader, given bounded clock drift. |
+//! | I13 | Queues respect their limits. |
+//! | I14 | Log hashes are equal at equal slots. |
+//! | exactly once | A proposal completes exactly once, and takes effect at most once and never after a rejection. |
+//! | order | The proposals of one node take effect in order. |
+//! | quarantine | A node with an altered or rolled-back disk, and no other, is quarantined or halts. The group continues. |
+//! | L1 | After a period without faults, every node answers writes and reads. |
+//! | L2 | At the end, all replicas have applied the same log. |
 
 mod cluster;
 mod command_line;
@@ -108,32 +108,38 @@ use std::{
 use self::cluster::{Cluster, Explain};
 pub use self::{
     command_line::{HELP, command_line, command_line_with},
-    coverage::{Coverage, Event},
+    coverage::{Coverage, Event, MachineEvent},
     disk::DiskState,
     faults::{Fault, FaultSet},
-    machine::{Auditor, Checking, Ledger, OnStorage, Script, What, Workload},
+    machine::{Auditor, Checking, Ledger, OnStorage, PayloadKind, Script, Workload},
     oracle::{Oracle, Violation},
     random::Random,
-    rig::{DiskCopy, Ending, Letter, NodeCopy, Rig},
+    rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},
     sessions::Retrying,
-    shrink::{Progress, Shrunk, shrink, shrink_telling},
+    shrink::{Progress, Shrunk, shrink, shrink_with_progress},
     typed::{OfTyped, TypedWorkload},
 };
 
-/// What may differ between two runs of one seed.
+// Former names. Re-exports, unlike type aliases, also keep `use What::*` working.
+#[doc(hidden)]
+pub use self::{
+    machine::PayloadKind as What, rig::Packet as Letter, shrink::shrink_with_progress as shrink_telling,
+};
+
+/// Overrides for the parameters that a run draws from its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How many nodes belong to the groups at first; drawn from the seed if `None`.
+    /// The number of initial members; drawn from the seed if `None`.
     pub nodes: Option<usize>,
-    /// How many groups share each node's disk; drawn from the seed if `None`.
+    /// The number of groups that share each node's disk; drawn from the seed if `None`.
     pub groups: Option<usize>,
-    /// How many clients work at a time; drawn from the seed if `None`.
+    /// The number of concurrent clients; drawn from the seed if `None`.
     pub clients: Option<usize>,
-    /// How many times faults come and go; drawn from the seed if `None`.
+    /// The number of fault periods; drawn from the seed if `None`.
     pub storms: Option<u32>,
     /// The fault classes that may be drawn.
     pub faults: FaultSet,
-    /// Gets a line for everything that happens.
+    /// Called with one line for every event.
     pub trace: Option<fn(&str)>,
 }
 
@@ -144,7 +150,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// What is fixed here, as flags of the `simulate` example, each after a space.
+    /// These options as command-line flags, each preceded by a space.
     pub fn flags(&self) -> String {
         let mut flags = String::new();
         let numbers = [
@@ -165,14 +171,14 @@ impl Options {
     }
 }
 
-/// A run that ended badly.
+/// A failed run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
-    /// What was broken; the oracle `panic` for an assertion of the code itself.
+    /// The violated invariant. A panic is reported as the oracle `panic`.
     pub violation: Violation,
-    /// When, in microseconds of virtual time; `None` after a panic.
+    /// The virtual time in microseconds; `None` after a panic outside the state machine.
     pub at: Option<u64>,
 }
 
@@ -187,36 +193,36 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What came out of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// A fingerprint of everything that happened: equal for equal seeds and options.
+    /// A fingerprint of all events. The same seed and options give the same fingerprint.
     pub hash: u64,
     /// How the run failed, if it did.
     pub failure: Option<Failure>,
-    /// How many nodes belonged to the groups at first.
+    /// The number of initial members.
     pub nodes: usize,
-    /// How many groups shared their disks.
+    /// The number of groups.
     pub groups: usize,
-    /// What the run met.
+    /// The rare events that the run reached.
     pub coverage: Coverage,
-    /// How many messages were sent.
+    /// The number of messages sent.
     pub messages: u64,
-    /// How many slots were chosen.
+    /// The number of slots chosen.
     pub chosen: u64,
-    /// How many commands and reads had been answered, counted as commands applied before the last answer.
+    /// The number of commands that had been applied when the last request was answered.
     pub answered: u64,
-    /// How long the run was, in microseconds of virtual time.
+    /// The duration of the run, in microseconds of virtual time.
     pub virtual_micros: u64,
 }
 
-/// Runs one seed. A panic in the code under test is a failure like any other.
+/// Runs one seed. A panic in the code under test is reported as a failure.
 pub fn run<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, Explain::Story)
+    run_and(seed, options, workload, Explain::Commands)
 }
 
-/// Without a search for what led to the failure.
-fn run_briefly<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
+/// Like [`run`], without the search for an explanation.
+fn run_unexplained<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
     run_and(seed, options, workload, Explain::Nothing)
 }
 

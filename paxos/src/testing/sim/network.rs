@@ -1,4 +1,4 @@
-//! A network that loses, repeats, delays, reorders and cuts.
+//! A network that drops, duplicates, delays and reorders messages, and can be partitioned.
 
 use std::{vec, vec::Vec};
 
@@ -10,13 +10,13 @@ use super::{
 /// When a message arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// Once, or as a second copy.
+    /// The original, or a prompt duplicate.
     At(u64),
-    /// Again, long after.
+    /// A duplicate that arrives much later.
     Replay(u64),
 }
 
-/// What becomes of a message.
+/// What happens to a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Delivered(Vec<Arrival>),
@@ -28,11 +28,11 @@ pub(super) enum Fate {
 /// One direction between two nodes.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// How many faults cut it now.
+    /// The number of active faults that cut this link.
     cuts: u32,
     /// Nothing arrives before this time.
     clogged_until: u64,
-    /// When the last message arrives, for links that keep the order.
+    /// The arrival time of the last message, used to preserve order.
     last: u64,
 }
 
@@ -40,7 +40,7 @@ struct Link {
 pub(super) struct Network {
     nodes: usize,
     links: Vec<Link>,
-    /// During calm the network delivers everything in order, once and soon.
+    /// In a calm period every message is delivered once, promptly and in order.
     pub(super) calm: bool,
 }
 
@@ -57,7 +57,7 @@ impl Network {
         self.link(from, to).cuts += 1;
     }
 
-    pub(super) fn mend(&mut self, from: usize, to: usize) {
+    pub(super) fn heal(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         link.cuts = link.cuts.saturating_sub(1);
     }
@@ -66,7 +66,7 @@ impl Network {
         self.link(from, to).clogged_until = until;
     }
 
-    pub(super) fn mend_all(&mut self) {
+    pub(super) fn heal_all(&mut self) {
         for link in &mut self.links {
             *link = Link::default();
         }
@@ -80,7 +80,7 @@ impl Network {
         self.link(from, to).cuts > 0
     }
 
-    /// Decides when, and how often, a message sent now arrives.
+    /// Decides when, and how many times, a message sent now arrives.
     pub(super) fn fate(
         &mut self,
         plan: &Plan,

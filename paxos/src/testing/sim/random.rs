@@ -1,12 +1,12 @@
-//! The only source of chance in a simulation.
+//! The only source of randomness in a simulation.
 
-/// A small seeded generator (SplitMix64). The same seed gives the same numbers in every build and on every machine:
-/// it uses integers only.
+/// A small seeded generator (SplitMix64). It uses only integers, so a seed gives the same numbers in every
+/// build and on every machine.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// A generator for this seed; neighbouring seeds give unrelated numbers.
+    /// Creates a generator. Consecutive seeds give unrelated sequences.
     pub const fn new(seed: u64) -> Self {
         Self(seed ^ 0x5ee5_0fac_1e5a_10ca)
     }
@@ -20,7 +20,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; zero for a bound of zero.
+    /// A number below `bound`, or zero if `bound` is zero.
     pub const fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 {
             return 0;
@@ -28,7 +28,7 @@ impl Random {
         ((self.bits() as u128 * bound as u128) >> 64) as u64
     }
 
-    /// A number from `low` up to and including `high`.
+    /// A number in `low..=high`.
     pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
@@ -38,18 +38,18 @@ impl Random {
         self.below(length as u64) as usize
     }
 
-    /// True in so many of a thousand cases.
+    /// True with a probability of `permille` / 1000.
     pub const fn chance(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }
 
-    /// One of the choices, which must not be empty.
+    /// One of `choices`, which must not be empty.
     pub const fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.index(choices.len())]
     }
 
-    /// A number with about an exponential distribution and about this mean: uniform within each halving, so that it
-    /// needs no floating point.
+    /// A roughly exponential number with roughly this mean. The distribution is piecewise uniform, which
+    /// avoids floating point.
     pub const fn exponential(&mut self, mean: u64) -> u64 {
         let bits = self.bits();
         let halvings = (bits | 1 << 40).trailing_zeros() as u64;

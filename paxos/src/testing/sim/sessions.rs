@@ -1,6 +1,6 @@
-//! A workload of clients with sessions: they lose patience, repeat at other nodes what they have no answer to, repeat
-//! some of it long after, and give up on some. The auditor holds the log to I9: one effect and one answer for each client
-//! and sequence.
+//! A workload of clients with sessions. They time out, retry unanswered commands at other nodes, sometimes
+//! much later, and abandon some. The auditor checks I9: one effect and one answer per session and sequence
+//! number.
 
 use std::{boxed::Box, collections::BTreeMap, format, string::String};
 
@@ -12,8 +12,8 @@ use super::{
 };
 use crate::sessions::{Answer, Call, Command, Limits, SessionId, Sessions};
 
-/// Clients with [sessions](crate::sessions) on the machine of the [default workload](Checking), within limits so small
-/// that sessions expire, make room and lose replies.
+/// Clients that use [sessions](crate::sessions) on the machine of the [default workload](Checking). The
+/// limits are small, so that sessions expire, are evicted and drop replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retrying;
 
@@ -32,7 +32,7 @@ impl Workload for Retrying {
         Sessions::with_limits(Ledger::default(), LIMITS)
     }
 
-    /// What is proposed outside of all sessions.
+    /// A command outside any session.
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
         Command::Bare(Checking.command(random, unique)).encode()
     }
@@ -51,7 +51,7 @@ impl Workload for Retrying {
 }
 
 #[derive(Debug)]
-enum Asked {
+enum InFlight {
     Open,
     Call(u64),
 }
@@ -60,13 +60,13 @@ enum Asked {
 struct Client {
     session: Option<SessionId>,
     last: u64,
-    /// What may have been executed and has no answer, or none that the client remembers.
+    /// The commands that may have been executed, but whose answer the client does not have.
     open: BTreeMap<u64, Bytes>,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
 }
 
 impl Client {
-    /// A sequence to send: a new one, or one again.
+    /// Picks a new sequence number, or an open one to retry.
     fn choose(&mut self, random: &mut Random, unique: u64) -> (u64, Bytes) {
         if random.chance(30) {
             self.open.pop_first();
@@ -89,12 +89,12 @@ impl Script for Client {
         let stamp_ms = 1_000_000 + unique * 20 + random.below(500);
         let session = self.session.filter(|_| !random.chance(15));
         let Some(session) = session else {
-            self.asked = Some(Asked::Open);
+            self.in_flight = Some(InFlight::Open);
             let ttl_ms = random.pick(&[2_000, 10_000, 60_000]);
             return Command::Open { ttl_ms, stamp_ms }.encode();
         };
         let (sequence, payload) = self.choose(random, unique);
-        self.asked = Some(Asked::Call(sequence));
+        self.in_flight = Some(InFlight::Call(sequence));
         let call = Call {
             session,
             sequence,
@@ -108,13 +108,13 @@ impl Script for Client {
         let Some(answer) = reply.and_then(Answer::decode) else {
             return;
         };
-        match (self.asked.take(), answer) {
-            (Some(Asked::Open), Answer::Opened(session)) => {
+        match (self.in_flight.take(), answer) {
+            (Some(InFlight::Open), Answer::Opened(session)) => {
                 *self = Self { session: Some(session), ..Self::default() };
             }
             (_, Answer::Expired) => *self = Self::default(),
-            // Some answers are lost on the way to the user, who asks again.
-            (Some(Asked::Call(sequence)), _) if !random.chance(150) => {
+            // Some answers are lost before they reach the application, which then retries.
+            (Some(InFlight::Call(sequence)), _) if !random.chance(150) => {
                 self.open.remove(&sequence);
             }
             _ => {}
@@ -128,32 +128,29 @@ struct Seen {
     answers: BTreeMap<u64, Bytes>,
 }
 
-/// Follows the log: what has been executed must be what was answered, once each.
+/// Checks that every answered command was executed exactly once.
 #[derive(Debug, Default)]
 struct OneEffectOneAnswer {
-    /// How many commands the machine inside has executed.
+    /// The number of commands that the inner machine has executed.
     effects: u64,
-    living: BTreeMap<SessionId, Seen>,
+    live: BTreeMap<SessionId, Seen>,
     highest: SessionId,
 }
 
 impl OneEffectOneAnswer {
-    /// The ledger's replies begin with how many commands it has executed.
+    /// A ledger's reply starts with the number of commands that it has executed.
     fn new_effect(&mut self, reply: &Bytes) -> Result<(), String> {
         self.effects += 1;
         let count = reply.get(..8).map_or(0, |mut count| count.get_u64_le());
         if count == self.effects {
             return Ok(());
         }
-        Err(format!(
-            "effect {count} of the machine is answered, but {} commands were to have one",
-            self.effects
-        ))
+        Err(format!("the machine reports {count} executed commands, expected {}", self.effects))
     }
 
     fn call(&mut self, call: &Call, answer: Answer) -> Result<(), String> {
         let Call { session, sequence, acked, .. } = *call;
-        let Some(seen) = self.living.get_mut(&session) else {
+        let Some(seen) = self.live.get_mut(&session) else {
             return match answer {
                 Answer::Expired => Ok(()),
                 other => Err(format!("session {session} has ended, but answers {other:?}")),
@@ -162,7 +159,7 @@ impl OneEffectOneAnswer {
         let acked = seen.acked.max(acked);
         match (answer, seen.answers.get(&sequence)) {
             (Answer::Expired, _) => {
-                self.living.remove(&session);
+                self.live.remove(&session);
                 Ok(())
             }
             (Answer::Stale, _) if sequence < acked => Ok(()),
@@ -195,14 +192,14 @@ impl Auditor for OneEffectOneAnswer {
 
     fn applied(&mut self, command: &Bytes, reply: &Bytes) -> Result<(), String> {
         let Some(answer) = Answer::decode(reply) else {
-            return Err(format!("{reply:?} is no answer"));
+            return Err(format!("{reply:?} is not a valid answer"));
         };
         match (Command::decode(command), answer) {
             (Some(Command::Call(call, _)), answer) => self.call(&call, answer),
             (Some(Command::Bare(_)), Answer::Reply(reply)) => self.new_effect(&reply),
             (Some(Command::Open { .. }), Answer::Opened(session)) if session > self.highest => {
                 self.highest = session;
-                self.living.insert(session, Seen::default());
+                self.live.insert(session, Seen::default());
                 Ok(())
             }
             (None, Answer::Malformed) => Ok(()),
@@ -216,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_auditor_notices_two_effects_two_answers_and_an_id_that_comes_back() {
+    fn the_auditor_detects_duplicate_effects_changed_answers_and_reused_ids() {
         let reply = |count: u64| Answer::Reply(Bytes::copy_from_slice(&count.to_le_bytes())).encode();
         let opened = Answer::Opened(SessionId(5)).encode();
         let open = Command::Open { ttl_ms: 1, stamp_ms: 1 }.encode();

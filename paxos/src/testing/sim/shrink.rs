@@ -1,4 +1,4 @@
-//! From a failing run to a small one that fails in the same way.
+//! Reduces a failing run to a smaller one that fails in the same way.
 
 use std::string::String;
 
@@ -7,53 +7,54 @@ use super::{
     faults::{Fault, Plan},
     machine::Workload,
     random::Random,
-    run, run_briefly,
+    run, run_unexplained,
 };
 
-/// A small run that fails.
+/// A minimized failing run.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// How it fails, and its seed: not always the one that was begun with.
+    /// The failure. Its seed may differ from the original one.
     pub failure: Failure,
-    /// What it still needs: as few fault classes, nodes, groups, clients and storms as were found to do.
+    /// The fewest fault classes, nodes, groups, clients and storms found to reproduce the failure.
     pub options: Options,
     /// How many runs the search took.
     pub runs: u64,
 }
 
-/// How far a search has come.
+/// The progress of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
-    /// How many runs it has taken so far.
+    /// The number of runs so far.
     pub runs: u64,
-    /// The smallest run that was found to fail.
+    /// The options of the smallest failing run so far.
     pub smallest: &'a Options,
-    /// How that fails.
+    /// The failure of that run.
     pub failure: &'a Failure,
 }
 
-/// Looks for the smallest set of faults, nodes, groups, clients and storms with which the oracle that `seed` breaks is
-/// still broken, by this seed or one soon after it. `None` if the seed passes.
+/// Searches for the smallest set of faults, nodes, groups, clients and storms that still violates the same
+/// oracle as `seed`, using that seed or one shortly after it. Returns `None` if the seed passes.
 ///
-/// With other faults every draw differs, so that one seed says little: `tries` of them must pass before something is
-/// taken to be needed. A few hundred are good for a bug that many seeds find; a rare one wants more.
+/// Changing the options changes every random draw, so one passing seed proves little. A fault is considered
+/// necessary only if `tries` seeds pass without it. A few hundred are enough for a bug that many seeds find;
+/// a rare bug needs more.
 pub fn shrink<W: Workload>(seed: u64, options: &Options, workload: &W, tries: u64) -> Option<Shrunk> {
-    shrink_telling(seed, options, workload, tries, |_| {})
+    shrink_with_progress(seed, options, workload, tries, |_| {})
 }
 
-/// As [`shrink`], and calls `tell` after every run: a search may take minutes.
-pub fn shrink_telling<W: Workload>(
+/// Like [`shrink`], but calls `on_progress` for every run, since a search may take minutes.
+pub fn shrink_with_progress<W: Workload>(
     seed: u64,
     options: &Options,
     workload: &W,
     tries: u64,
-    mut tell: impl FnMut(Progress<'_>),
+    mut on_progress: impl FnMut(Progress<'_>),
 ) -> Option<Shrunk> {
     let options = Options { trace: None, ..*options };
-    let failure = run_briefly(seed, &options, workload).failure?;
+    let failure = run_unexplained(seed, &options, workload).failure?;
     let mut search = Search {
         workload,
-        tell: &mut tell,
+        on_progress: &mut on_progress,
         tries,
         oracle: failure.violation.oracle,
         best: Shrunk { failure, options: drawn(seed, &options), runs: 1 },
@@ -67,17 +68,17 @@ pub fn shrink_telling<W: Workload>(
         options.storms = Some(1);
         search.attempt(options);
     }
-    // What was needed with many nodes and clients may not be with few.
+    // A fault that was necessary with many nodes and clients may be unnecessary with few.
     search.fewer_faults();
-    search.sooner();
+    search.earliest_failure();
     let mut best = search.best;
-    // Once more, with all that can be told of it.
+    // Run once more to add the explanation.
     best.runs += 1;
     best.failure = run(best.failure.seed, &best.options, workload).failure.unwrap_or(best.failure);
     Some(best)
 }
 
-/// All that the seed draws, spelled out: the same run.
+/// Options that fix everything the seed would draw, and so give the same run.
 fn drawn(seed: u64, options: &Options) -> Options {
     let plan = Plan::draw(&mut Random::new(seed), options);
     Options {
@@ -92,7 +93,7 @@ fn drawn(seed: u64, options: &Options) -> Options {
 
 struct Search<'a, W> {
     workload: &'a W,
-    tell: &'a mut dyn FnMut(Progress<'_>),
+    on_progress: &'a mut dyn FnMut(Progress<'_>),
     tries: u64,
     oracle: &'static str,
     best: Shrunk,
@@ -102,16 +103,16 @@ impl<W: Workload> Search<'_, W> {
     fn fails(&mut self, seed: u64, options: &Options) -> Option<Failure> {
         self.best.runs += 1;
         let Shrunk { failure, options: smallest, runs } = &self.best;
-        (self.tell)(Progress { runs: *runs, smallest, failure });
-        let failure = run_briefly(seed, options, self.workload).failure?;
-        // A panic is the same only if it says the same; the lines after the first tell when it happened.
-        let said = |failure: &Failure| failure.violation.detail.lines().next().map(String::from);
+        (self.on_progress)(Progress { runs: *runs, smallest, failure });
+        let failure = run_unexplained(seed, options, self.workload).failure?;
+        // Two panics match only if their messages do. The lines after the first give the context.
+        let message = |failure: &Failure| failure.violation.detail.lines().next().map(String::from);
         let same = failure.violation.oracle == self.oracle
-            && (self.oracle != "panic" || said(&failure) == said(&self.best.failure));
+            && (self.oracle != "panic" || message(&failure) == message(&self.best.failure));
         same.then_some(failure)
     }
 
-    /// Takes these options if some seed still fails with them.
+    /// Adopts these options if some seed still fails with them.
     fn attempt(&mut self, options: Options) -> bool {
         let first = self.best.failure.seed;
         let failure = (first..first.saturating_add(self.tries)).find_map(|seed| self.fails(seed, &options));
@@ -123,7 +124,7 @@ impl<W: Workload> Search<'_, W> {
         found
     }
 
-    /// Leaves out halves of the faults, then quarters, and so on down to single ones.
+    /// Tries to remove half of the fault classes, then a quarter, and so on down to single classes.
     fn fewer_faults(&mut self) {
         let mut size = Fault::ALL.len().div_ceil(2);
         loop {
@@ -143,7 +144,7 @@ impl<W: Workload> Search<'_, W> {
         }
     }
 
-    /// The smallest number that still does, from `least` on.
+    /// Finds the smallest value of a field, starting at `least`, that still fails.
     fn smaller(&mut self, field: fn(&mut Options) -> &mut Option<usize>, least: usize) {
         let now = field(&mut self.best.options).unwrap_or(least);
         for number in least..now {
@@ -155,8 +156,8 @@ impl<W: Workload> Search<'_, W> {
         }
     }
 
-    /// The seed that fails after the shortest time, which is the shortest trace to read.
-    fn sooner(&mut self) {
+    /// Picks the seed that fails earliest, and therefore has the shortest trace.
+    fn earliest_failure(&mut self) {
         let options = self.best.options;
         let first = self.best.failure.seed;
         for seed in first..first.saturating_add(self.tries) {

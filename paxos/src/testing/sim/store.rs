@@ -1,5 +1,5 @@
-//! A user's storage under the simulated disks: it is given every write, loses its process at every crash, and must
-//! come back with what the simulator knows to be on the disk.
+//! Runs a user's storage underneath a simulated disk. It receives every write, is reopened after every crash,
+//! and must recover what the simulator knows to be durable.
 
 use std::{boxed::Box, format, vec::Vec};
 
@@ -13,14 +13,14 @@ use crate::{
     types::{Accepted, ClusterId, GroupId, Incarnation, NodeId, Slot, StorageId, WriteOp},
 };
 
-/// The storage of one node, and the place where it is opened again and again.
+/// One node's storage, and the location at which it is reopened.
 pub(super) struct Store {
     owner: Owner,
     place: Box<dyn Place>,
     storage: Box<dyn Storage>,
     recovered: Recovered,
     identity: Option<StorageId>,
-    /// Storages are called inside a tokio runtime.
+    /// A storage expects to be called inside a tokio runtime.
     runtime: tokio::runtime::Runtime,
 }
 
@@ -41,8 +41,8 @@ impl Store {
         Ok(store)
     }
 
-    /// This life of the node and its disk, as the storage says.
-    pub(super) const fn life(&self) -> (StorageId, Incarnation) {
+    /// The storage id and incarnation that the storage recovered.
+    pub(super) const fn identity_and_incarnation(&self) -> (StorageId, Incarnation) {
         (self.recovered.identity.storage, self.recovered.incarnation)
     }
 
@@ -61,12 +61,12 @@ impl Store {
         ensure!(
             *self.identity.get_or_insert(identity.storage) == identity.storage,
             "storage",
-            "{node}'s storage has another storage id after a restart"
+            "{node}'s storage has a different storage id after a restart"
         );
         ensure!(
             recovered.incarnation > self.recovered.incarnation,
             "storage",
-            "{node}'s storage counts {:?} after {:?}",
+            "{node}'s storage reports {:?} after {:?}",
             recovered.incarnation,
             self.recovered.incarnation
         );
@@ -77,7 +77,7 @@ impl Store {
         Ok(())
     }
 
-    /// All writes under way become durable, as one.
+    /// Passes these writes to the storage as one batch.
     pub(super) fn write<'a>(
         &mut self,
         writes: impl Iterator<Item = &'a Write>,
@@ -89,7 +89,7 @@ impl Store {
             .map_err(|error| failed(self.owner.node, "writing", &error))
     }
 
-    /// Reads a group's slots, which the disk knows to hold `expected`.
+    /// Reads a range of slots and compares it with `expected`.
     pub(super) fn read(
         &mut self,
         group: GroupId,
@@ -106,7 +106,7 @@ impl Store {
         ensure!(
             same,
             "I5",
-            "{node}'s storage reads other entries in slots {from} to {upto} of group {group} than were written: \
+            "{node}'s storage returns wrong entries for slots {from} to {upto} of group {group}: \
              {} instead of {}",
             read.len(),
             expected.len()
@@ -114,8 +114,8 @@ impl Store {
         Ok(())
     }
 
-    /// The process dies after having handed over these writes, not all of them durably; the storage is opened anew.
-    /// Returns how many it kept.
+    /// Writes these batches without syncing, then reopens the storage without closing it. Returns how many of
+    /// them survived.
     pub(super) fn crash<'a>(
         &mut self,
         durable: &Contents,
@@ -135,7 +135,7 @@ impl Store {
         Ok(kept)
     }
 
-    /// Ends in order and comes back.
+    /// Closes and reopens the storage.
     pub(super) fn close(&mut self, durable: &Contents) -> Result<(), Violation> {
         self.runtime
             .block_on(self.storage.close())
@@ -145,7 +145,7 @@ impl Store {
     }
 
     fn reopen(&mut self) -> Result<(), Violation> {
-        // The old one first: it may hold a lock.
+        // Drop the old instance first, because it may hold a lock.
         self.storage = Box::new(Gone);
         self.storage = self
             .place
@@ -162,7 +162,7 @@ impl Store {
         })
     }
 
-    /// I5: what was recovered is what was written, entry by entry.
+    /// I5: the storage recovered exactly what was written.
     fn holds(&mut self, contents: &Contents) -> Result<(), Violation> {
         let node = self.owner.node;
         let groups: Vec<GroupId> = contents.groups().chain(self.recovered.groups.keys().copied()).collect();
@@ -172,7 +172,7 @@ impl Store {
             ensure!(
                 found == expected,
                 "I5",
-                "{node}'s storage came back with other contents of group {group} than were made durable: {}",
+                "{node}'s storage did not recover the durable contents of group {group}: {}",
                 difference(&found, &expected)
             );
             let entries = contents.group(group).read(Slot(1), Slot::MAX, usize::MAX);
@@ -182,7 +182,7 @@ impl Store {
     }
 }
 
-/// What a storage should tell of this when it recovers.
+/// What a storage must report for this state when it recovers.
 fn outline(state: &DiskState) -> RecoveredGroup {
     let index = state.entries.iter().map(|(slot, accepted)| {
         let bytes = u32::try_from(accepted.entry.payload.len()).unwrap_or(u32::MAX);
@@ -201,9 +201,9 @@ fn difference(found: &RecoveredGroup, expected: &RecoveredGroup) -> std::string:
     let (a, b) = (&found.index, &expected.index);
     let slot = a.keys().chain(b.keys()).find(|slot| a.get(slot) != b.get(slot));
     match slot {
-        Some(slot) => format!("slot {slot} is {:?}, it should be {:?}", a.get(slot), b.get(slot)),
+        Some(slot) => format!("slot {slot} is {:?}, expected {:?}", a.get(slot), b.get(slot)),
         None => format!(
-            "{:?} and {:?} trimmed, it should be {:?} and {:?}",
+            "{:?} and {:?} trimmed, expected {:?} and {:?}",
             found.hard_state, found.trimmed, expected.hard_state, expected.trimmed
         ),
     }
@@ -213,7 +213,7 @@ fn failed(node: NodeId, doing: &str, error: &StorageError) -> Violation {
     Violation::new("storage", format!("{node} failed while {doing}: {error}"))
 }
 
-/// Stands in while a storage is opened again.
+/// A placeholder while a storage is being reopened.
 struct Gone;
 
 fn gone() -> StorageError {

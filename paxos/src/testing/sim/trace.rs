@@ -1,4 +1,4 @@
-//! One readable line for everything that happens.
+//! One-line descriptions of messages, inputs and outputs.
 
 use core::fmt::Write;
 use std::{format, string::String, vec::Vec};
@@ -33,7 +33,7 @@ fn kind(entry: &Entry) -> String {
     }
 }
 
-/// A message in one line.
+/// Describes a message in one line.
 pub fn message(message: &Message) -> String {
     let name = message.name();
     match message {
@@ -116,7 +116,7 @@ pub fn message(message: &Message) -> String {
     }
 }
 
-/// An input in one line.
+/// Describes an input in one line.
 pub fn input(input: &Input) -> String {
     match input {
         Input::Tick => String::from("tick"),
@@ -172,7 +172,7 @@ fn op(op: &WriteOp) -> String {
     }
 }
 
-/// An output in one line.
+/// Describes an output in one line.
 pub fn output(output: &Output) -> String {
     match output {
         Output::Send { to, message: said } => {
@@ -233,7 +233,7 @@ fn changed(result: &Result<Membership, ChangeRejection>) -> String {
     }
 }
 
-/// Version and members: learners in brackets, disks after a slash.
+/// The version and the members. Learners are in brackets, and storage ids follow a slash.
 fn members(membership: &Membership) -> String {
     let mut text = format!("members v{}:", membership.version);
     for member in &membership.members {

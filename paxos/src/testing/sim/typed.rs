@@ -1,4 +1,4 @@
-//! Typed services in the simulator: commands are made, and shown, as what they are.
+//! Runs typed services in the simulator.
 
 use core::fmt::Debug;
 use std::{format, string::String};
@@ -6,30 +6,30 @@ use std::{format, string::String};
 use bytes::Bytes;
 
 use super::{
-    machine::{What, Workload, readable},
+    machine::{PayloadKind, Workload, readable},
     random::Random,
 };
 use crate::typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query};
 
-/// What clients ask of a [`TypedStateMachine`]; run it as [`OfTyped`].
+/// Generates the requests of a [`TypedStateMachine`]'s clients. Wrap it in [`OfTyped`] to run it.
 ///
-/// Reports show commands and replies in their `Debug` form.
+/// Failure reports format commands and replies with `Debug`.
 pub trait TypedWorkload: Sync {
-    /// The service.
+    /// The service under test.
     type Service: TypedStateMachine<Command: Debug, Reply: Debug, Query: Debug, Answer: Debug>;
 
-    /// The state that every replica begins with.
+    /// The initial state of every replica.
     fn service(&self) -> Self::Service;
 
-    /// A command of a client. Put `unique` into it if you can: the checks of order are sharper for commands that
-    /// occur only once.
+    /// Generates a command. Include `unique` in it if you can: ordering is checked more strictly for commands
+    /// that occur only once.
     fn command(&self, random: &mut Random, unique: u64) -> <Self::Service as TypedStateMachine>::Command;
 
-    /// A query of a client.
+    /// Generates a query.
     fn query(&self, random: &mut Random) -> <Self::Service as TypedStateMachine>::Query;
 }
 
-/// A typed workload as the simulator takes it: `run(seed, &options, &OfTyped(MyClients))`.
+/// Adapts a [`TypedWorkload`] to [`Workload`]: `run(seed, &options, &OfTyped(MyClients))`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OfTyped<W>(pub W);
 
@@ -41,19 +41,20 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        encode_command(&self.0.command(random, unique)).expect("a service can read its own commands")
+        encode_command(&self.0.command(random, unique))
+            .expect("the workload's commands survive serialization")
     }
 
     fn query(&self, random: &mut Random) -> Bytes {
-        encode_query(&self.0.query(random)).expect("a service can write its own queries")
+        encode_query(&self.0.query(random)).expect("the workload's queries can be serialized")
     }
 
-    fn show(&self, what: What, bytes: &Bytes) -> String {
-        match what {
-            What::Command => show::<<W::Service as TypedStateMachine>::Command>(bytes),
-            What::Query => show::<<W::Service as TypedStateMachine>::Query>(bytes),
-            What::Reply => said::<<W::Service as TypedStateMachine>::Reply>(bytes),
-            What::Answer => said::<<W::Service as TypedStateMachine>::Answer>(bytes),
+    fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
+        match kind {
+            PayloadKind::Command => show::<<W::Service as TypedStateMachine>::Command>(bytes),
+            PayloadKind::Query => show::<<W::Service as TypedStateMachine>::Query>(bytes),
+            PayloadKind::Reply => show_response::<<W::Service as TypedStateMachine>::Reply>(bytes),
+            PayloadKind::Answer => show_response::<<W::Service as TypedStateMachine>::Answer>(bytes),
         }
     }
 }
@@ -61,11 +62,11 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
 fn show<T: Debug + serde::de::DeserializeOwned>(bytes: &Bytes) -> String {
     match ciborium::from_reader::<T, _>(&bytes[..]) {
         Ok(value) => format!("{value:?}"),
-        Err(_) => format!("{} (nothing that the service understands)", readable(bytes)),
+        Err(_) => format!("{} (the service cannot decode this)", readable(bytes)),
     }
 }
 
-fn said<T: Debug + serde::de::DeserializeOwned>(bytes: &Bytes) -> String {
+fn show_response<T: Debug + serde::de::DeserializeOwned>(bytes: &Bytes) -> String {
     match decode_reply::<T>(bytes) {
         Ok(value) => format!("{value:?}"),
         Err(error) => format!("an error: {error}"),

@@ -22,7 +22,7 @@ enum Fault {
     DependsOnRun,
 }
 
-/// Counts how often each first byte of a command was seen, and all commands.
+/// Counts the commands, in total and by first byte.
 #[derive(Default)]
 struct Tally {
     fault: Fault,
@@ -98,7 +98,7 @@ impl StateMachine for Tally {
         if self.fault == Fault::QueryChanges {
             state.1 = state.1.wrapping_add(1);
         }
-        // The number of all commands is seen in replies only.
+        // The total is visible only in replies.
         Bytes::from(format!("{:?}", state.0))
     }
 
@@ -134,7 +134,7 @@ fn findings(fault: Fault) -> Result<(), String> {
 }
 
 #[test]
-fn a_good_machine_passes() {
+fn a_correct_machine_passes() {
     assert_eq!(findings(Fault::None), Ok(()));
 }
 
@@ -160,8 +160,8 @@ fn every_planted_fault_is_found() {
     }
 }
 
-/// A sum that is kept on a disk, which is a number here. Makes it durable with every third run only.
-struct Kept {
+/// A sum that is written to a fake disk on every third run.
+struct DurableSum {
     disk: std::sync::Arc<Mutex<(Slot, u64)>>,
     durable: Slot,
     applied: Slot,
@@ -170,7 +170,7 @@ struct Kept {
     forgets_slot: bool,
 }
 
-impl StateMachine for Kept {
+impl StateMachine for DurableSum {
     fn applied(&self) -> Slot {
         self.applied
     }
@@ -211,15 +211,15 @@ fn on_disk(forgets_slot: bool) -> Result<(), String> {
     let disk = std::sync::Arc::new(Mutex::new((Slot::ZERO, 0)));
     let open = || {
         let (slot, sum) = *disk.lock().unwrap();
-        Kept { disk: disk.clone(), durable: slot, applied: slot, sum, runs: 0, forgets_slot }
+        DurableSum { disk: disk.clone(), durable: slot, applied: slot, sum, runs: 0, forgets_slot }
     };
     let commands: Vec<_> = (0..40_u8).map(|index| Bytes::from(vec![index; index.into()])).collect();
     check_on_disk(open, || *disk.lock().unwrap() = (Slot::ZERO, 0), &commands, &[Bytes::new()])
 }
 
 #[test]
-fn a_machine_on_disk_goes_on_where_it_was_durable() {
+fn a_machine_on_disk_must_resume_at_its_durable_slot() {
     assert_eq!(on_disk(false), Ok(()));
     let found = on_disk(true).unwrap_err();
-    assert!(found.contains("had said that"), "{found}");
+    assert!(found.contains("had reported slot"), "{found}");
 }

@@ -1,26 +1,27 @@
-//! Damaged records: reported, never read, and gone when they are written again or trimmed.
+//! A corrupt record is reported, is never returned by a read, and is forgotten once overwritten or trimmed.
 
 use std::{fs, io, path::Path, vec, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{Bed, Model, Opened, Outcome, support::*};
+use super::{Fixture, Model, Opened, Outcome, support::*};
 use crate::{
     storage::{Finding, StorageError},
     types::{Slot, WriteOp},
 };
 
-/// So large that a store that keeps records in blocks keeps few of them in one.
+/// Large enough that a block-based store keeps few records per block.
 const PAYLOAD_BYTES: usize = 9_000;
 
-/// The slot whose record is damaged.
-const HIT: Slot = Slot(5);
+/// The slot whose record is corrupted.
+const DAMAGED_SLOT: Slot = Slot(5);
 
-/// Flips a bit of these bytes wherever they are in the files of a directory, and of those in it. Whether they were there.
+/// Flips one bit in every occurrence of `wanted` in the files below `directory`. Returns whether there was
+/// any.
 ///
 /// # Errors
 ///
-/// A file that cannot be read or written.
+/// If a file cannot be read or written.
 pub fn flip_in_files(directory: &Path, wanted: &[u8]) -> io::Result<bool> {
     let mut found = false;
     for entry in fs::read_dir(directory)? {
@@ -60,12 +61,13 @@ fn large(slot: u64, round: u64) -> WriteOp {
     accept_entry(A, slot, round, commands(payload(slot, round)))
 }
 
-/// A store that was opened after one of its records was damaged, and what it held; `None` if that cannot be arranged.
-async fn damaged(bed: &mut Bed<'_>) -> Outcome<Option<(Opened, Model)>> {
+/// Reopens a store after corrupting one record, and returns it with its intended contents. `None` if the
+/// location does not support corruption.
+async fn damaged(fixture: &mut Fixture<'_>) -> Outcome<Option<(Opened, Model)>> {
     let mut model = Model::default();
-    // Records of an earlier life are in other places than those of the last.
+    // A store may keep the records of earlier runs in other files than those of the latest run.
     for slots in [1..=10, 11..=14] {
-        let mut opened = bed.open().await?;
+        let mut opened = fixture.open().await?;
         for slot in slots {
             let ops = vec![large(slot, 1), hard_state(A, slot, slot), accept(B, slot, slot)];
             model.apply(&ops);
@@ -73,28 +75,31 @@ async fn damaged(bed: &mut Bed<'_>) -> Outcome<Option<(Opened, Model)>> {
         }
         opened.storage.close().await?;
     }
-    if !bed.place.damage(A, HIT, &payload(HIT.0, 1)) {
+    if !fixture.place.damage(A, DAMAGED_SLOT, &payload(DAMAGED_SLOT.0, 1)) {
         return Ok(None);
     }
-    Ok(Some((bed.open().await?, model)))
+    Ok(Some((fixture.open().await?, model)))
 }
 
-/// Of the group whose record was hit.
+/// The slots of group `A` that are reported as damaged.
 fn lost(opened: &Opened) -> Outcome<Vec<Slot>> {
     Ok(opened.group(A)?.damaged.clone())
 }
 
-pub(super) async fn a_damaged_slot_is_reported_and_never_read(bed: &mut Bed<'_>) -> Outcome {
-    let Some((mut opened, model)) = damaged(bed).await? else {
+pub(super) async fn a_damaged_slot_is_reported_and_never_read(fixture: &mut Fixture<'_>) -> Outcome {
+    let Some((mut opened, model)) = damaged(fixture).await? else {
         return Ok(());
     };
-    // A store that is opened again has not forgotten it.
+    // The damage must still be reported after another restart.
     for _ in 0..2 {
         let (group, slots) = (opened.group(A)?.clone(), lost(&opened)?);
-        ensure!(slots.contains(&HIT), "damaged is {slots:?}, not slot {HIT}");
+        ensure!(
+            slots.contains(&DAMAGED_SLOT),
+            "slot {DAMAGED_SLOT} is not among the damaged slots {slots:?}"
+        );
         let reported = |finding: &Finding| matches!(finding, Finding::Damaged { group, .. } if *group == A);
         let findings = &opened.recovered.findings;
-        ensure!(findings.iter().any(reported), "the findings are {findings:?}");
+        ensure!(findings.iter().any(reported), "no damage among the findings: {findings:?}");
         for (slot, accepted) in &model.groups[&A].slots {
             let read = opened.storage.read(A, *slot..slot.next(), usize::MAX).await;
             if slots.contains(slot) {
@@ -105,17 +110,17 @@ pub(super) async fn a_damaged_slot_is_reported_and_never_read(bed: &mut Bed<'_>)
                 ensure!(!group.index.contains_key(slot), "the damaged slot {slot} is in the index");
             } else {
                 let expected = vec![(*slot, accepted.clone())];
-                ensure!(read? == expected, "slot {slot} is whole and reads something else");
+                ensure!(read? == expected, "slot {slot} is intact, but a read returns a different entry");
             }
         }
         drop(opened);
-        opened = bed.open().await?;
+        opened = fixture.open().await?;
     }
     Ok(())
 }
 
-pub(super) async fn a_damaged_slot_that_is_written_again_is_whole(bed: &mut Bed<'_>) -> Outcome {
-    let Some((mut opened, mut model)) = damaged(bed).await? else {
+pub(super) async fn a_damaged_slot_that_is_written_again_is_whole(fixture: &mut Fixture<'_>) -> Outcome {
+    let Some((mut opened, mut model)) = damaged(fixture).await? else {
         return Ok(());
     };
     let ops: Vec<WriteOp> = lost(&opened)?.iter().map(|slot| large(slot.0, 2)).collect();
@@ -123,29 +128,29 @@ pub(super) async fn a_damaged_slot_that_is_written_again_is_whole(bed: &mut Bed<
     model.apply(&ops);
     opened.write(ops).await?;
     opened.reads_like(&model).await?;
-    is_whole(bed, opened, &model).await
+    is_repaired(fixture, opened, &model).await
 }
 
-pub(super) async fn a_damaged_slot_that_is_trimmed_is_forgotten(bed: &mut Bed<'_>) -> Outcome {
-    let Some((mut opened, mut model)) = damaged(bed).await? else {
+pub(super) async fn a_damaged_slot_that_is_trimmed_is_forgotten(fixture: &mut Fixture<'_>) -> Outcome {
+    let Some((mut opened, mut model)) = damaged(fixture).await? else {
         return Ok(());
     };
     let last = lost(&opened)?.last().copied().unwrap_or_default();
-    ensure!(last >= HIT, "slot {HIT} is not reported as damaged");
+    ensure!(last >= DAMAGED_SLOT, "slot {DAMAGED_SLOT} is not reported as damaged");
     let ops = vec![trim(A, last.0)];
     model.apply(&ops);
     opened.write(ops).await?;
     opened.reads_like(&model).await?;
-    is_whole(bed, opened, &model).await
+    is_repaired(fixture, opened, &model).await
 }
 
-/// After a crash, and after an orderly close.
-async fn is_whole(bed: &mut Bed<'_>, opened: Opened, model: &Model) -> Outcome {
+/// Checks the store after a crash and after a close.
+async fn is_repaired(fixture: &mut Fixture<'_>, opened: Opened, model: &Model) -> Outcome {
     drop(opened);
-    let mut opened = bed.open().await?;
+    let mut opened = fixture.open().await?;
     opened.is_like(model).await.map_err(|failure| failure.when("after a crash"))?;
     opened.storage.close().await?;
     drop(opened);
-    let mut opened = bed.open().await?;
+    let mut opened = fixture.open().await?;
     opened.is_like(model).await.map_err(|failure| failure.when("after a close"))
 }

@@ -1,14 +1,14 @@
-//! A disk that fails, at every single call in turn.
+//! Injects a disk error at each disk operation in turn.
 
 use std::{format, vec, vec::Vec};
 
-use super::{Bed, Failure, Model, OWNER, Outcome, support::*};
+use super::{Failure, Fixture, Model, OWNER, Outcome, support::*};
 use crate::{
     storage::{Storage, StorageError, WriteBatch},
     types::{Slot, WriteOp},
 };
 
-/// No workload of the checks needs more calls than this.
+/// An upper bound on the disk operations that the workload may need.
 const MAX_CALLS: u64 = 5_000;
 
 fn workload() -> Vec<Vec<WriteOp>> {
@@ -20,11 +20,11 @@ fn workload() -> Vec<Vec<WriteOp>> {
     batches
 }
 
-/// What a run with a failing disk left behind.
+/// The outcome of a run on a failing disk.
 struct Run {
-    /// Every state that is allowed now: what was acknowledged, and that with the batch that failed.
+    /// The permitted states: all acknowledged batches, with or without the batch that failed.
     allowed: Vec<Model>,
-    /// Whether anything failed at all.
+    /// False once the fault is scheduled beyond the last disk operation.
     has_failed: bool,
 }
 
@@ -38,9 +38,11 @@ async fn run(mut storage: alloc::boxed::Box<dyn Storage>, before: Model) -> Outc
         next.apply(&ops);
         match storage.write(WriteBatch { sync: true, ops }).await {
             Ok(()) => model = next,
-            Err(StorageError::Misuse(what)) => return Err(Failure(format!("a fault became misuse: {what}"))),
+            Err(StorageError::Misuse(what)) => {
+                return Err(Failure(format!("a disk error was reported as misuse: {what}")));
+            }
             Err(_) => {
-                is_dead(&mut *storage).await?;
+                is_poisoned(&mut *storage).await?;
                 return Ok(Run { allowed: vec![model, next], has_failed: true });
             }
         }
@@ -49,24 +51,27 @@ async fn run(mut storage: alloc::boxed::Box<dyn Storage>, before: Model) -> Outc
     Ok(Run { allowed: vec![model], has_failed })
 }
 
-async fn is_dead(storage: &mut dyn Storage) -> Outcome {
+async fn is_poisoned(storage: &mut dyn Storage) -> Outcome {
     for _ in 0..2 {
         let ops = vec![accept(C, 9, 9)];
         let written = storage.write(WriteBatch { sync: true, ops }).await;
         ensure!(
             matches!(written, Err(StorageError::Poisoned(_))),
-            "after a failed write, a write gave {written:?}"
+            "after a failed write, a write returned {written:?}"
         );
         let read = storage.read(A, Slot(1)..Slot(3), 0).await;
-        ensure!(matches!(read, Err(StorageError::Poisoned(_))), "after a failed write, a read gave {read:?}");
+        ensure!(
+            matches!(read, Err(StorageError::Poisoned(_))),
+            "after a failed write, a read returned {read:?}"
+        );
     }
     Ok(())
 }
 
-pub(super) async fn a_fault_at_any_call_loses_nothing_acknowledged(bed: &mut Bed<'_>) -> Outcome {
+pub(super) async fn a_fault_at_any_call_loses_nothing_acknowledged(fixture: &mut Fixture<'_>) -> Outcome {
     for call in 0..MAX_CALLS {
-        bed.place = (bed.new_place)();
-        let Some(opened) = bed.place.open_failing(OWNER, call) else {
+        fixture.place = (fixture.new_place)();
+        let Some(opened) = fixture.place.open_failing(OWNER, call) else {
             return Ok(());
         };
         let when = |failure: Failure| failure.when(format_args!("fault at call {call}"));
@@ -74,7 +79,7 @@ pub(super) async fn a_fault_at_any_call_loses_nothing_acknowledged(bed: &mut Bed
             Ok(storage) => run(storage, Model::default()).await.map_err(when)?,
             Err(_) => Run { allowed: vec![Model::default()], has_failed: true },
         };
-        let mut opened = bed.open().await.map_err(when)?;
+        let mut opened = fixture.open().await.map_err(when)?;
         let held = after.allowed.iter().find(|model| model.difference(&opened.recovered).is_none());
         let Some(held) = held else {
             let difference = after.allowed[0].difference(&opened.recovered).unwrap_or_default();
@@ -88,10 +93,10 @@ pub(super) async fn a_fault_at_any_call_loses_nothing_acknowledged(bed: &mut Bed
     Err(Failure(format!("the disk was called more than {MAX_CALLS} times")))
 }
 
-pub(super) async fn after_a_fault_every_call_is_refused(bed: &mut Bed<'_>) -> Outcome {
+pub(super) async fn after_a_fault_every_call_is_refused(fixture: &mut Fixture<'_>) -> Outcome {
     for call in 0..MAX_CALLS {
-        bed.place = (bed.new_place)();
-        let Some(Ok(mut storage)) = bed.place.open_failing(OWNER, call) else {
+        fixture.place = (fixture.new_place)();
+        let Some(Ok(mut storage)) = fixture.place.open_failing(OWNER, call) else {
             return Ok(());
         };
         if storage.recover().await.is_ok() {
@@ -100,9 +105,11 @@ pub(super) async fn after_a_fault_every_call_is_refused(bed: &mut Bed<'_>) -> Ou
         let again = storage.recover().await.map(drop);
         ensure!(
             matches!(again, Err(StorageError::Poisoned(_))),
-            "after a failed recover, another one gave {again:?}"
+            "after a failed recover, a second one returned {again:?}"
         );
-        is_dead(&mut *storage).await.map_err(|failure| failure.when(format_args!("fault at call {call}")))?;
+        is_poisoned(&mut *storage)
+            .await
+            .map_err(|failure| failure.when(format_args!("fault at call {call}")))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A storage that misbehaves on purpose, around any other.
+//! A wrapper that injects faults into any storage.
 
 use std::{boxed::Box, collections::BTreeMap, io, ops::Range, time::Duration, vec::Vec};
 
@@ -11,35 +11,35 @@ use crate::{
     types::{Accepted, GroupId, Slot},
 };
 
-/// What goes wrong at a call.
+/// A fault to inject into one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The call fails before it does anything: nothing of its batch is stored.
+    /// The call fails without storing any of its batch.
     Fail,
-    /// The batch is stored, durably even, but the call says that it failed: what a sync that fails late looks like.
+    /// The batch is stored durably, but the call returns an error, as when a sync fails late.
     FailAfterwards,
-    /// As [`Fault::Fail`], because the disk is full.
+    /// Like [`Fault::Fail`], with a disk-full error.
     Full,
-    /// Only the first half of the batch is stored, then the call fails. No sound storage does this: with it one sees
-    /// whether a test notices broken atomicity.
+    /// The first half of the batch is stored, then the call fails. This violates the contract; use it to
+    /// verify that a test detects broken atomicity.
     Tear,
-    /// The batch is not stored but acknowledged. No sound storage does this: with it one sees whether a test notices
-    /// lost writes.
+    /// The batch is acknowledged but not stored. This violates the contract; use it to verify that a test
+    /// detects lost writes.
     Lie,
-    /// One bit of the first payload that is read, if there is any, is flipped. No sound storage does this: with it one
-    /// sees whether a test notices damage.
+    /// One bit is flipped in the first non-empty payload of a read. This violates the contract; use it to
+    /// verify that a test detects corruption.
     Flip,
     /// The call takes this long, then succeeds.
     Stall(Duration),
 }
 
-/// Wraps a storage and makes calls go wrong: at given calls, or at random by a seed.
+/// Wraps a storage and injects faults, either at given calls or at random from a seed.
 ///
-/// Calls of `write` and `read` are counted together, from 0. What is not synced is held back and reaches the inner
-/// storage with the next synced write, a read, or a close; when the wrapper is dropped before that, a power failure as
-/// it were, a random prefix of it survives if [`drop_unsynced`](Self::drop_unsynced) is asked for, and nothing
-/// otherwise. After a call has failed, every later one does too.
+/// Calls of `write` and `read` share one counter, starting at 0. Unsynced writes are buffered until the next
+/// synced write, read or close. Dropping the wrapper loses them, like a power failure;
+/// [`drop_unsynced`](Self::drop_unsynced) keeps a random prefix instead. Once a call has failed, all later
+/// calls fail.
 ///
 /// ```
 /// use paxos::testing::storage::{Fault, FaultyStorage};
@@ -65,19 +65,19 @@ struct RandomFaults {
 }
 
 impl<S: Storage> FaultyStorage<S> {
-    /// A wrapper that does nothing wrong yet.
+    /// A wrapper with no faults scheduled.
     pub fn new(inner: S) -> Self {
         Self { inner, calls: 0, plan: BTreeMap::new(), random: None, held_back: Vec::new(), failed: None }
     }
 
-    /// Makes one call go wrong.
+    /// Injects a fault into one call.
     #[must_use]
     pub fn at(mut self, call: u64, fault: Fault) -> Self {
         self.plan.insert(call, fault);
         self
     }
 
-    /// Makes one in `one_in` calls go wrong in one of these ways, by a seed: the same calls every time.
+    /// Injects one of `faults` into one in `one_in` calls. The same seed selects the same calls.
     #[must_use]
     pub fn at_random(mut self, seed: u64, one_in: u64, faults: &[Fault]) -> Self {
         self.random = Some(RandomFaults {
@@ -88,13 +88,13 @@ impl<S: Storage> FaultyStorage<S> {
         self
     }
 
-    /// How many calls there were.
+    /// The number of reads and writes so far.
     pub fn calls(&self) -> u64 {
         self.calls
     }
 
-    /// A power failure: a prefix of the batches that were not synced, drawn by the seed, reaches the inner storage,
-    /// which is returned as it is then.
+    /// Simulates a power failure: writes a random prefix of the unsynced batches to the inner storage, and
+    /// returns that storage.
     pub async fn drop_unsynced(mut self, seed: u64) -> Result<S, StorageError> {
         let kept = Rng::with_seed(seed).usize(..=self.held_back.len());
         for batch in self.held_back.drain(..kept) {
@@ -141,7 +141,7 @@ impl<S: Storage> FaultyStorage<S> {
 }
 
 fn injected(kind: io::ErrorKind) -> StorageError {
-    StorageError::io("obeying a test", io::Error::new(kind, "injected fault"))
+    StorageError::io("injecting a fault", io::Error::new(kind, "injected fault"))
 }
 
 fn flip_first_bit(entries: &mut [(Slot, Accepted)]) {

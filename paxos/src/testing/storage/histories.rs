@@ -1,36 +1,36 @@
-//! Random histories against the model.
+//! Compares the store with the model over random histories.
 
 use std::{env, vec, vec::Vec};
 
 use fastrand::Rng;
 
-use super::{Bed, Failure, Model, Outcome, support::*};
+use super::{Failure, Fixture, Model, Outcome, support::*};
 use crate::types::{GroupId, Slot, WriteOp};
 
-/// How many histories, unless the environment says otherwise.
+/// The default number of histories.
 const HISTORIES: u64 = 12;
 const BATCHES: usize = 40;
 
 /// `PAXOS_STORAGE_HISTORIES` sets the number of histories, `PAXOS_STORAGE_SEED` the first seed.
-pub(super) async fn random_histories_match_the_model(bed: &mut Bed<'_>) -> Outcome {
+pub(super) async fn random_histories_match_the_model(fixture: &mut Fixture<'_>) -> Outcome {
     let number = |name: &str| env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
     let first = number("PAXOS_STORAGE_SEED").unwrap_or(0);
     let histories = number("PAXOS_STORAGE_HISTORIES").unwrap_or(HISTORIES);
     for seed in first..first.saturating_add(histories) {
-        bed.place = (bed.new_place)();
-        history(bed, seed)
+        fixture.place = (fixture.new_place)();
+        history(fixture, seed)
             .await
             .map_err(|failure| failure.when(std::format_args!("PAXOS_STORAGE_SEED={seed}")))?;
     }
     Ok(())
 }
 
-/// Random batches, reads and restarts. At every restart without a close, some prefix of the batches that were not
-/// synced may be lost; whichever it is becomes the model.
-async fn history(bed: &mut Bed<'_>, seed: u64) -> Outcome {
+/// Runs random batches, reads and restarts. A restart without a close may keep any prefix of the unsynced
+/// batches; the model continues from the prefix that was kept.
+async fn history(fixture: &mut Fixture<'_>, seed: u64) -> Outcome {
     let mut random = Rng::with_seed(seed);
-    let mut opened = bed.open().await?;
-    // What may be there after a crash; the last is what is there now.
+    let mut opened = fixture.open().await?;
+    // The states permitted after a crash. The last one is the current state.
     let mut allowed = vec![Model::default()];
     for batch in 0..BATCHES {
         let mut model = allowed.last().cloned().unwrap_or_default();
@@ -43,14 +43,14 @@ async fn history(bed: &mut Bed<'_>, seed: u64) -> Outcome {
             opened.write(ops).await?;
             allowed = vec![model];
         }
-        random_read(&mut random, bed_read(&mut opened, &allowed)).await?;
+        random_read(&mut random, with_current_model(&mut opened, &allowed)).await?;
         if random.u8(..6) == 0 {
             if random.bool() {
                 opened.storage.close().await?;
                 allowed.drain(..allowed.len() - 1);
             }
             drop(opened);
-            opened = bed.open().await?;
+            opened = fixture.open().await?;
             let held = allowed.iter().find(|model| model.difference(&opened.recovered).is_none());
             let Some(held) = held.cloned() else {
                 let newest = allowed.last().and_then(|model| model.difference(&opened.recovered));
@@ -64,8 +64,11 @@ async fn history(bed: &mut Bed<'_>, seed: u64) -> Outcome {
     Ok(())
 }
 
-fn bed_read<'a>(opened: &'a mut super::Opened, allowed: &'a [Model]) -> (&'a mut super::Opened, &'a Model) {
-    (opened, allowed.last().expect("there is always what is there now"))
+fn with_current_model<'a>(
+    opened: &'a mut super::Opened,
+    allowed: &'a [Model],
+) -> (&'a mut super::Opened, &'a Model) {
+    (opened, allowed.last().expect("`allowed` always ends with the current state"))
 }
 
 async fn random_read(random: &mut Rng, (opened, model): (&mut super::Opened, &Model)) -> Outcome {
@@ -74,7 +77,7 @@ async fn random_read(random: &mut Rng, (opened, model): (&mut super::Opened, &Mo
     let max_bytes = random.usize(..2_000);
     let read = opened.storage.read(group, range.clone(), max_bytes).await?;
     let expected = model.read(group, range.clone(), max_bytes);
-    ensure!(read == expected, "group {group}, slots {range:?} within {max_bytes} bytes read wrong");
+    ensure!(read == expected, "group {group}, slots {range:?} within {max_bytes} bytes: wrong result");
     Ok(())
 }
 
@@ -93,7 +96,8 @@ fn random_ops(random: &mut Rng, model: &Model) -> Vec<WriteOp> {
                 accept_entry(group, random.u64(1..40), random.u64(1..100), commands(payload))
             }
         };
-        // Ballots of one round may differ in their node, which may not go down either.
+        // Update the model after every operation, so that no promise in the batch is lower than an earlier
+        // one.
         model.apply(core::slice::from_ref(&op));
         ops.push(op);
     }

@@ -1,25 +1,25 @@
-//! Tells whether a [`Storage`] is right: a conformance suite, a model, and a disk that fails on purpose.
+//! The conformance suite for [`Storage`], with a reference model and a fault-injecting wrapper.
 //!
-//! A plug-in author runs the whole suite with three lines in a test file; every check becomes a test of its own:
+//! One macro call in a test file turns every check into a test:
 //!
 //! ```
 //! # #[derive(Clone, Default)] struct MyDisk;
 //! # fn my_open(_: &MyDisk, _: paxos::storage::Owner) -> Result<Box<dyn paxos::Storage>, paxos::StorageError> {
 //! #     unimplemented!() }
 //! paxos::storage_conformance!(my_storage, || {
-//!     let disk = MyDisk::default(); // an empty place to store things in, a temporary directory as a rule
-//!     move |owner| my_open(&disk, owner) // opens the store that is there; called many times
+//!     let disk = MyDisk::default(); // an empty location, usually a temporary directory
+//!     move |owner| my_open(&disk, owner) // opens the store at that location; called many times
 //! });
 //! ```
 //!
-//! What kills and power failures leave of it is looked into by one line more: see [`crashes`]. Without that a store that
-//! never syncs passes.
+//! These checks cannot detect a missing sync. [`crashes`] adds tests with killed processes and power
+//! failures.
 //!
-//! [`run_all`] does the same at run time and returns a [`Report`]. Stores whose disk can be made to fail implement
-//! [`Place`] themselves instead of passing a closure, and are then tested for an error at every single call; those whose
-//! records can be damaged, for damage.
+//! [`run_all`] runs the suite without the test harness and returns a [`Report`]. If your store's disk can be
+//! made to fail, or its records can be corrupted, implement [`Place`] instead of passing a closure. The suite
+//! then also injects an error at each disk operation in turn, and checks how corruption is reported.
 
-#![allow(clippy::wildcard_imports, reason = "the words of `support` are in every line of a check")]
+#![allow(clippy::wildcard_imports, reason = "nearly every line of a check uses `support`")]
 
 #[macro_use]
 mod support;
@@ -47,25 +47,25 @@ use crate::{
     types::{ClusterId, GroupId, NodeId, Slot, WriteOp},
 };
 
-/// Who opens the stores of the suite.
+/// The owner of every store that the suite opens.
 pub const OWNER: Owner = Owner { cluster: ClusterId(0x5EED), node: NodeId(7) };
 
-/// A place where one store is kept, empty at first. Closures that open the store are places.
+/// The location of one store, initially empty. Implemented for closures that open the store.
 pub trait Place {
-    /// Opens the store that is here, creating it the first time. An earlier one has been dropped, with or without
-    /// having been closed.
+    /// Opens the store, creating it on the first call. The previous instance has been dropped, possibly
+    /// without being closed.
     fn open(&mut self, owner: Owner) -> Result<Box<dyn Storage>, StorageError>;
 
-    /// Opens the store so that its `call`-th operation on the disk, counted from 0, fails; `None` if this cannot be
-    /// arranged, and the checks that need it pass.
+    /// Opens the store so that disk operation number `call`, counted from 0, fails. Return `None` if that is
+    /// not supported; the checks that need it then pass.
     fn open_failing(&mut self, owner: Owner, call: u64) -> Option<Result<Box<dyn Storage>, StorageError>> {
         let _ = (owner, call);
         None
     }
 
-    /// Damages the record of a slot where it is kept; the entry's payload is `payload`, and it is in no other record. The
-    /// store is not open. False if this cannot be arranged, and the checks that need it pass. Stores in files may use
-    /// [`flip_in_files`].
+    /// Corrupts the record of a slot while the store is closed. No other record contains `payload`, the
+    /// payload of the entry. Return false if that is not supported; the checks that need it then pass.
+    /// File-based stores can use [`flip_in_files`].
     fn damage(&mut self, group: GroupId, slot: Slot, payload: &[u8]) -> bool {
         let _ = (group, slot, payload);
         false
@@ -78,7 +78,7 @@ impl<S: Storage, F: FnMut(Owner) -> Result<S, StorageError>> Place for F {
     }
 }
 
-/// Why a check failed, in words.
+/// Why a check failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(String);
 
@@ -92,7 +92,7 @@ impl core::error::Error for Failure {}
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
-        Self(format!("an unexpected error: {error}"))
+        Self(format!("unexpected error: {error}"))
     }
 }
 
@@ -101,21 +101,21 @@ type Outcome<T = ()> = Result<T, Failure>;
 /// One named property of a storage.
 #[derive(Clone, Copy)]
 pub struct Check {
-    /// What holds, with underscores.
+    /// The property, as a snake-case sentence.
     pub name: &'static str,
-    property: for<'a> fn(&'a mut Bed<'_>) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>,
+    property: for<'a> fn(&'a mut Fixture<'_>) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>,
 }
 
 impl Check {
-    /// The check with this name.
+    /// Looks up a check by name.
     pub fn named(name: &str) -> Option<&'static Self> {
         CHECKS.iter().find(|check| check.name == name)
     }
 
-    /// Runs it on places of its own. Must be called inside a tokio runtime with a timer.
+    /// Runs the check on fresh locations. Must be called inside a tokio runtime with timers enabled.
     pub async fn run<P: Place + 'static>(&self, mut new_place: impl FnMut() -> P) -> Result<(), Failure> {
         let mut new_place = || -> Box<dyn Place> { Box::new(new_place()) };
-        (self.property)(&mut Bed::new(&mut new_place)).await
+        (self.property)(&mut Fixture::new(&mut new_place)).await
     }
 }
 
@@ -125,7 +125,7 @@ impl fmt::Debug for Check {
     }
 }
 
-/// What became of a run of the whole suite.
+/// The result of running the whole suite.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Report {
@@ -151,7 +151,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Runs every check on a place of its own. Must be called inside a tokio runtime with a timer.
+/// Runs every check, each on a fresh location. Must be called inside a tokio runtime with timers enabled.
 pub async fn run_all<P: Place + 'static>(mut new_place: impl FnMut() -> P) -> Report {
     let mut report = Report::default();
     for check in CHECKS {
@@ -163,8 +163,8 @@ pub async fn run_all<P: Place + 'static>(mut new_place: impl FnMut() -> P) -> Re
     report
 }
 
-/// Runs the check with this name in a runtime of its own; panics if it fails. What
-/// [`storage_conformance!`](crate::storage_conformance) calls.
+/// Runs the named check in its own runtime, and panics if it fails. Used by
+/// [`storage_conformance!`](crate::storage_conformance).
 pub fn run_check<P: Place + 'static>(name: &str, new_place: impl FnMut() -> P) {
     let check = Check::named(name).unwrap_or_else(|| panic!("there is no check named {name}"));
     let runtime =
@@ -174,13 +174,13 @@ pub fn run_check<P: Place + 'static>(name: &str, new_place: impl FnMut() -> P) {
     }
 }
 
-/// Where a check takes place.
-struct Bed<'a> {
+/// The storage location of one check.
+struct Fixture<'a> {
     new_place: &'a mut dyn FnMut() -> Box<dyn Place>,
     place: Box<dyn Place>,
 }
 
-impl<'a> Bed<'a> {
+impl<'a> Fixture<'a> {
     fn new(new_place: &'a mut dyn FnMut() -> Box<dyn Place>) -> Self {
         Self { place: new_place(), new_place }
     }
@@ -189,7 +189,8 @@ impl<'a> Bed<'a> {
         Opened::recover(self.place.open(OWNER)?).await
     }
 
-    /// Writes synced batches and compares with the model: at once, after a crash, and after an orderly close.
+    /// Writes synced batches and compares the store with the model: immediately, after a crash, and after a
+    /// close.
     async fn holds(&mut self, batches: impl IntoIterator<Item = Vec<WriteOp>>) -> Outcome<Model> {
         let mut model = Model::default();
         let mut opened = self.open().await?;
@@ -227,13 +228,13 @@ impl Opened {
         Ok(Self { storage, recovered })
     }
 
-    /// What was recovered of a group that has been written.
+    /// The recovered state of a group that must exist.
     fn group(&self, id: GroupId) -> Outcome<&RecoveredGroup> {
         let group = self.recovered.groups.get(&id);
         group.ok_or_else(|| Failure(format!("group {id} was not recovered")))
     }
 
-    /// Durably.
+    /// Writes and syncs.
     async fn write(&mut self, ops: Vec<WriteOp>) -> Result<(), StorageError> {
         self.storage.write(WriteBatch { sync: true, ops }).await
     }
@@ -242,12 +243,16 @@ impl Opened {
         self.storage.write(WriteBatch { sync: false, ops }).await
     }
 
-    /// What was recovered, and what is read, is what the model holds.
+    /// Checks both the recovered state and all reads against the model.
     async fn is_like(&mut self, model: &Model) -> Outcome {
         if let Some(difference) = model.difference(&self.recovered) {
             return Err(Failure(difference));
         }
-        ensure!(self.recovered.findings.is_empty(), "a sound store reports {:?}", self.recovered.findings);
+        ensure!(
+            self.recovered.findings.is_empty(),
+            "an undamaged store reports {:?}",
+            self.recovered.findings
+        );
         self.reads_like(model).await
     }
 
@@ -259,7 +264,7 @@ impl Opened {
                 let at = expected.iter().zip(&found).find(|(expected, found)| expected != found);
                 let what = at.map_or_else(
                     || format!("{} entries instead of {}", found.len(), expected.len()),
-                    |((slot, _), (found, _))| format!("wrong from slot {slot} on (found slot {found})"),
+                    |((slot, _), (found, _))| format!("a wrong entry at slot {slot} (found slot {found})"),
                 );
                 return Err(Failure(format!("group {group} reads {what}")));
             }
@@ -268,20 +273,20 @@ impl Opened {
     }
 }
 
-/// Declares the suite: the list [`CHECKS`] and the macro that makes a test of each.
+/// Defines [`CHECKS`], and the macro that generates one test per check.
 macro_rules! suite {
     (($d:tt) $($module:ident { $($name:ident,)* })*) => {
         /// All checks of the suite.
         pub static CHECKS: &[Check] = &[
             $($(Check {
                 name: stringify!($name),
-                property: |bed| Box::pin($module::$name(bed)),
+                property: |fixture| Box::pin($module::$name(fixture)),
             },)*)*
         ];
 
-        /// Tests a storage: `storage_conformance!(name, new_place)` expands to a module with one `#[test]` for every
-        /// check of [`paxos::testing::storage`](crate::testing::storage). `new_place` is a function without arguments
-        /// that returns a [`Place`](crate::testing::storage::Place).
+        /// Tests a storage: `storage_conformance!(name, new_place)` expands to a module with one `#[test]`
+        /// for every check of [`paxos::testing::storage`](crate::testing::storage). `new_place` takes no
+        /// arguments and returns a [`Place`](crate::testing::storage::Place).
         #[macro_export]
         macro_rules! storage_conformance {
             ($d module:ident, $d new_place:expr) => {
@@ -396,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_checks_have_one_name() {
+    fn check_names_are_unique() {
         let names: alloc::collections::BTreeSet<_> = CHECKS.iter().map(|check| check.name).collect();
         assert_eq!(names.len(), CHECKS.len());
     }

@@ -1,4 +1,4 @@
-//! What a store must hold, as simply as it can be said.
+//! The reference model of a store.
 
 use std::{collections::BTreeMap, format, string::String, vec::Vec};
 
@@ -14,19 +14,19 @@ pub struct Model {
     pub groups: BTreeMap<GroupId, ModelGroup>,
 }
 
-/// What a group holds.
+/// The stored state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModelGroup {
-    /// The last one written.
+    /// The last hard state written.
     pub hard_state: HardState,
     /// All slots up to this one are trimmed.
     pub trimmed: Slot,
-    /// The entries above it.
+    /// The entries above `trimmed`.
     pub slots: BTreeMap<Slot, Accepted>,
 }
 
 impl Model {
-    /// The effect of a batch.
+    /// Applies a batch.
     pub fn apply(&mut self, ops: &[WriteOp]) {
         for op in ops {
             match op {
@@ -60,7 +60,7 @@ impl Model {
         self.groups.get(&group).map_or(Ballot::ZERO, |group| group.hard_state.promised)
     }
 
-    /// What `recover` must return of the groups.
+    /// The groups that `recover` must return.
     pub fn recovered(&self) -> BTreeMap<GroupId, RecoveredGroup> {
         let group = |group: &ModelGroup| RecoveredGroup {
             hard_state: group.hard_state,
@@ -71,7 +71,7 @@ impl Model {
         self.groups.iter().map(|(id, held)| (*id, group(held))).collect()
     }
 
-    /// What `read` must return.
+    /// The entries that `read` must return.
     pub fn read(
         &self,
         group: GroupId,
@@ -91,7 +91,7 @@ impl Model {
         read
     }
 
-    /// The first difference to what a store recovered, in words.
+    /// Describes the first difference between the model and a recovered store, if any.
     pub fn difference(&self, recovered: &Recovered) -> Option<String> {
         let expected = self.recovered();
         let found = &recovered.groups;

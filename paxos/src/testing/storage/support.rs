@@ -1,4 +1,4 @@
-//! Words for the checks.
+//! Shorthand for building write operations.
 
 use std::vec::Vec;
 
@@ -31,7 +31,7 @@ pub(super) fn accept_entry(group: GroupId, slot: u64, round: u64, entry: Entry) 
     WriteOp::Accept { group, slot: Slot(slot), ballot: ballot(round), entry }
 }
 
-/// An entry whose payload shows where it belongs.
+/// An entry whose payload names its group, slot and round.
 pub(super) fn accept(group: GroupId, slot: u64, round: u64) -> WriteOp {
     accept_entry(group, slot, round, commands(std::format!("{group}/{slot}@{round}")))
 }

@@ -1,6 +1,6 @@
-//! The conformance suite of the [`Transport`] trait.
+//! The conformance suite for [`Transport`].
 //!
-//! A transport is right when [`conformance`] returns `Ok`. In the tests of another crate:
+//! Call [`conformance`] from a test:
 //!
 //! ```ignore
 //! #[tokio::test(flavor = "multi_thread")]
@@ -9,11 +9,12 @@
 //! }
 //! ```
 //!
-//! The function that is passed makes the transport of a node, not started yet, and tells the address at which its peers
-//! reach it. It is called anew for every life of a node; `before` is the address of the earlier life if the new one has
-//! to be found at the same place. Transports should be made with queues of at most [`MAX_QUEUE_BYTES`].
+//! The closure creates a node's transport, without starting it, and returns it with the address at which
+//! peers can reach it. It is called again each time the node restarts. `before` is the node's previous
+//! address, if the new transport must use the same one. Configure queues of at most [`MAX_QUEUE_BYTES`].
 //!
-//! The suite uses real time but asserts none: it waits for what has to happen, at most [`PATIENCE`] each.
+//! The suite runs in real time but makes no assertions about timing. It waits up to [`TIMEOUT`] for each
+//! expected event.
 
 mod recorder;
 mod scenarios;
@@ -41,14 +42,18 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// How long the suite waits for something that has to happen before it calls the transport wrong.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// How long the suite waits for an expected event before it fails.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A transport that takes more bytes than this for a peer that reads nothing is considered unbounded. Includes what the
-/// operating system buffers.
+/// The former name of [`TIMEOUT`].
+#[deprecated(since = "0.2.1", note = "renamed to `TIMEOUT`")]
+pub const PATIENCE: Duration = TIMEOUT;
+
+/// A transport that accepts more bytes than this for a peer that is not reading is considered unbounded. The
+/// limit includes the operating system's buffers.
 pub const MAX_QUEUE_BYTES: usize = 64 << 20;
 
-/// What a transport did wrong.
+/// A failed scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("scenario '{scenario}': {detail}")]
 pub struct Violation {
@@ -58,17 +63,18 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// Runs all scenarios against the transports that `make` makes; see the [module](self). Stops at the first violation.
+/// Runs all scenarios against the transports that `make` creates; see the [module documentation](self). Stops
+/// at the first violation.
 pub async fn conformance<T, F>(make: F) -> Result<(), Violation>
 where
     T: Transport,
     F: Fn(NodeId, Option<&str>) -> (T, String) + Send + Sync,
 {
-    conformance_within(PATIENCE, make).await
+    conformance_within(TIMEOUT, make).await
 }
 
-/// As [`conformance`], with another patience than [`PATIENCE`].
-pub async fn conformance_within<T, F>(patience: Duration, make: F) -> Result<(), Violation>
+/// Like [`conformance`], with a custom timeout.
+pub async fn conformance_within<T, F>(timeout: Duration, make: F) -> Result<(), Violation>
 where
     T: Transport,
     F: Fn(NodeId, Option<&str>) -> (T, String) + Send + Sync,
@@ -77,11 +83,11 @@ where
         let (transport, address) = make(node, before);
         (Arc::new(transport) as Arc<dyn Transport>, address)
     };
-    let lab = Lab { make: &make, patience };
+    let harness = Harness { make: &make, timeout };
     for (scenario, run) in scenarios::ALL {
-        // A transport may block its caller; the limit ends such a scenario at the next point where it can.
-        let ended = tokio::time::timeout(4 * patience, run(&lab)).await;
-        let ended = ended.unwrap_or_else(|_| Err("it did not end".to_string()));
+        // A transport may block its caller, in which case the timeout fires at the scenario's next await.
+        let ended = tokio::time::timeout(4 * timeout, run(&harness)).await;
+        let ended = ended.unwrap_or_else(|_| Err("timed out".to_string()));
         ended.map_err(|detail| Violation { scenario, detail })?;
     }
     Ok(())
@@ -90,19 +96,19 @@ where
 type Make<'a> = &'a (dyn Fn(NodeId, Option<&str>) -> (Arc<dyn Transport>, String) + Send + Sync);
 type Outcome = Result<(), String>;
 type Running<'a> = Pin<Box<dyn Future<Output = Outcome> + Send + 'a>>;
-type Scenario = for<'a> fn(&'a Lab<'a>) -> Running<'a>;
+type Scenario = for<'a> fn(&'a Harness<'a>) -> Running<'a>;
 
-/// Where scenarios get their nodes from.
-struct Lab<'a> {
+/// Creates the nodes of a scenario.
+struct Harness<'a> {
     make: Make<'a>,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Lab<'_> {
-    /// A node that has been started, with its recording inbox, and that knows no peers yet.
+impl Harness<'_> {
+    /// A started node with a recording inbox and no peers.
     async fn node(&self, id: u64, before: Option<&str>) -> Result<TestNode, String> {
         let (transport, address) = (self.make)(NodeId(id), before);
-        let recorder = Recorder::new(self.patience);
+        let recorder = Recorder::new(self.timeout);
         let node = TestNode { peer: Peer { node: NodeId(id), address }, transport, recorder };
         node.start().await.map_err(|error| format!("start failed: {error}"))?;
         Ok(node)
@@ -124,7 +130,7 @@ impl Lab<'_> {
     }
 }
 
-/// Tells each of these nodes of all of them.
+/// Gives each node the addresses of all of them.
 fn introduce(nodes: &[&TestNode]) {
     let peers: Vec<Peer> = nodes.iter().map(|node| node.peer.clone()).collect();
     for node in nodes {
@@ -132,7 +138,7 @@ fn introduce(nodes: &[&TestNode]) {
     }
 }
 
-/// One life of a node.
+/// One incarnation of a node.
 struct TestNode {
     peer: Peer,
     transport: Arc<dyn Transport>,
@@ -149,7 +155,7 @@ impl TestNode {
         self.transport.start(Inbox::new(identity, self.recorder.clone())).await
     }
 
-    /// A frame of this node; see [`frame`].
+    /// A frame sent by this node; see [`frame`].
     fn frame(&self, lane: Lane, number: u64, bytes: usize) -> Outgoing {
         frame(self.id(), lane, number, bytes)
     }
@@ -158,9 +164,9 @@ impl TestNode {
 /// The cluster of all nodes in the suite.
 pub const CLUSTER: ClusterId = ClusterId(0x7472_616e_7370_6f72);
 
-/// A frame of node `from` with a number that the recorder finds again, and about `bytes` bytes.
+/// A frame of about `bytes` bytes from node `from`, carrying a number that the recorder extracts.
 fn frame(from: NodeId, lane: Lane, number: u64, bytes: usize) -> Outgoing {
-    // Contents that differ from place to place, so that mixed up pieces are noticed.
+    // The contents vary by offset, so that reordered fragments are detected.
     let mut payload = std::vec![number as u8; bytes];
     for (at, word) in payload.chunks_exact_mut(8).enumerate() {
         word.copy_from_slice(&(at as u64 ^ number).to_le_bytes());

@@ -1,4 +1,4 @@
-//! An inbox that remembers what it was given and can be held shut.
+//! An inbox that records deliveries and can be blocked.
 
 use std::{
     boxed::Box,
@@ -19,7 +19,7 @@ use crate::{
     wire::Frame,
 };
 
-/// A frame that arrived.
+/// A delivered frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Arrived {
     pub(super) from: NodeId,
@@ -31,7 +31,7 @@ pub(super) struct Arrived {
 #[derive(Debug, Default)]
 struct Log {
     frames: Vec<Arrived>,
-    /// Connections made (true) and broken (false), in order.
+    /// Connects (true) and disconnects (false), in order.
     events: Vec<(NodeId, bool)>,
 }
 
@@ -41,20 +41,20 @@ pub(super) struct Recorder {
     log: Mutex<Log>,
     changed: watch::Sender<()>,
     shut: watch::Sender<bool>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Recorder {
-    pub(super) fn new(patience: Duration) -> Arc<Self> {
+    pub(super) fn new(timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             log: Mutex::default(),
             changed: watch::Sender::new(()),
             shut: watch::Sender::new(false),
-            patience,
+            timeout,
         })
     }
 
-    /// From now on `deliver` waits until [`Self::open`].
+    /// Makes `deliver` wait until [`Self::open`] is called.
     pub(super) fn shut(&self) {
         self.shut.send_replace(true);
     }
@@ -67,14 +67,14 @@ impl Recorder {
         self.log().frames.clone()
     }
 
-    /// The numbers of the frames that arrived from a node on a lane, in order.
+    /// The numbers of the frames received from a node on a lane, in order.
     pub(super) fn numbers(&self, from: NodeId, lane: Lane) -> Vec<u64> {
         let log = self.log();
         let frames = log.frames.iter().filter(|frame| frame.from == from && frame.lane == lane);
         frames.map(|frame| frame.number).collect()
     }
 
-    /// How often a connection to this node was made and how often one broke.
+    /// The number of connects and of disconnects for this node.
     pub(super) fn connections(&self, to: NodeId) -> (usize, usize) {
         let log = self.log();
         let of = |made| log.events.iter().filter(|event| **event == (to, made)).count();
@@ -97,7 +97,7 @@ impl Recorder {
         .await
     }
 
-    /// Waits until as many frames have arrived on a lane, and checks that their numbers are 1, 2, 3 ...
+    /// Waits for `count` frames on a lane, and checks that they are numbered 1, 2, 3 and so on.
     pub(super) async fn all_in_order(&self, from: NodeId, lane: Lane, count: u64) -> Result<(), String> {
         let expected: Vec<u64> = (1..=count).collect();
         let waited = self
@@ -116,7 +116,7 @@ impl Recorder {
         waited
     }
 
-    /// Waits until something holds.
+    /// Waits until the condition holds. `what` describes it in the timeout error.
     pub(super) async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), String> {
         let mut changed = self.changed.subscribe();
         let wait = async {
@@ -126,8 +126,8 @@ impl Recorder {
                 }
             }
         };
-        let waited = tokio::time::timeout(self.patience, wait).await;
-        waited.map_err(|_| format!("waited {} s in vain for {what}", self.patience.as_secs()))
+        let waited = tokio::time::timeout(self.timeout, wait).await;
+        waited.map_err(|_| format!("timed out after {} s waiting for {what}", self.timeout.as_secs()))
     }
 
     fn last_event(&self, node: NodeId) -> Option<bool> {
@@ -143,7 +143,7 @@ impl Recorder {
 #[async_trait]
 impl Deliver for Recorder {
     async fn deliver(&self, incoming: Incoming) -> Result<(), InboxClosed> {
-        // Never fails: the sender lives as long as the recorder.
+        // Cannot fail: the recorder owns the sender.
         let _ = self.shut.subscribe().wait_for(|shut| !shut).await;
         {
             let mut log = self.log();

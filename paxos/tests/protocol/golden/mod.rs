@@ -139,7 +139,8 @@ mod writing {
 
     #[test]
     fn an_entry_goes_to_a_quorum_first() {
-        let mut rig = Rig::copying(3, Config { pin_storages: false, readmit: false, ..Config::default() });
+        let mut rig =
+            Rig::with_delayed_copies(3, Config { pin_storages: false, readmit: false, ..Config::default() });
         rig.elect(1);
         rig.pass(300);
         let mut scene = Scene { rig, begins_at: 0 };
@@ -337,7 +338,7 @@ mod changing_members {
 
     #[test]
     fn a_lost_disk_is_admitted_anew() {
-        let mut scene = Scene::of(Rig::tending(3, Config::default()));
+        let mut scene = Scene::of(Rig::with_storage_pinning(3, Config::default()));
         scene.rig.propose(1, b"a");
         scene.rig.pass(700);
         scene.begin();

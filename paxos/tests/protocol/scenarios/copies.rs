@@ -27,7 +27,7 @@ fn led_by_with(leader: u64, nodes: u64, change: impl FnOnce(&mut Config)) -> Rig
         ..Config::default()
     };
     change(&mut config);
-    let mut rig = Rig::copying(nodes, config);
+    let mut rig = Rig::with_delayed_copies(nodes, config);
     rig.elect(leader);
     // Everybody has answered a heartbeat, so it is known who is quick.
     rig.pass(150);

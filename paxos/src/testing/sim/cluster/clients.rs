@@ -1,4 +1,4 @@
-//! Clients: they propose and read at any node, lose patience, and try again elsewhere.
+//! Simulated clients. They propose and read at random nodes, time out, and retry elsewhere.
 
 use bytes::Bytes;
 
@@ -14,19 +14,19 @@ use crate::{
     types::{Incarnation, NodeId},
 };
 
-/// A client with one operation at a time.
+/// A client with at most one operation in flight.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     waits_for: Option<Token>,
-    /// Where to go next, if somebody gave a hint.
+    /// The leader named in the last rejection.
     hint: Option<usize>,
-    /// The group whose script waits for the operation.
+    /// The group whose script is waiting for the operation.
     scripted: Option<usize>,
 }
 
 impl<W: Workload> Cluster<'_, W> {
     pub(super) fn clients_begin(&mut self) {
-        self.calls.are_made = true;
+        self.calls.are_enabled = true;
         for client in 0..self.clients.len() {
             self.clients[client] = Client::default();
             let delay = self.random.exponential(self.plan.think_mean);
@@ -35,7 +35,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     pub(super) fn client_acts(&mut self, client: usize) {
-        if !self.calls.are_made || self.clients[client].waits_for.is_some() {
+        if !self.calls.are_enabled || self.clients[client].waits_for.is_some() {
             return;
         }
         if self.is_lulled(client) {
@@ -43,7 +43,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
         let hint = self.clients[client].hint.take();
         let node = hint.unwrap_or_else(|| self.random.index(self.nodes.len()));
-        if self.nodes[node].life.is_none() {
+        if self.nodes[node].process.is_none() {
             let delay = self.random.exponential(self.plan.think_mean);
             self.after(delay, Event::Client(client));
             return;
@@ -69,7 +69,7 @@ impl<W: Workload> Cluster<'_, W> {
         if let Some(token) = self.request(node, group, request) {
             self.clients[client].waits_for = Some(token);
             self.clients[client].scripted = scripted;
-            self.after(self.plan.patience, Event::Impatient(token));
+            self.after(self.plan.client_timeout, Event::ClientTimeout(token));
         }
     }
 
@@ -82,8 +82,8 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// Tells the script that waits for this operation, if one does and was not told yet.
-    pub(super) fn script_hears(&mut self, token: Token, reply: Option<&Bytes>) {
+    /// Reports an outcome to the script that is waiting for it, at most once.
+    pub(super) fn notify_script(&mut self, token: Token, reply: Option<&Bytes>) {
         let mut clients = self.clients.iter_mut().enumerate();
         let waiting = clients.find(|(_, client)| client.waits_for == Some(token));
         let Some((number, client)) = waiting else { return };
@@ -93,7 +93,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// Now and then all clients fall silent for a while, but for a request here and there.
+    /// Occasionally makes all clients nearly idle for a while.
     fn is_lulled(&mut self, client: usize) -> bool {
         if !self.plan.faults.has(Fault::Lull) {
             return false;
@@ -123,9 +123,9 @@ impl<W: Workload> Cluster<'_, W> {
         self.workload.command(&mut self.random, unique)
     }
 
-    /// A new operation at a node, if that lives.
+    /// Starts an operation at a node. Returns `None` if the node is down.
     pub(super) fn request(&mut self, node: usize, group: usize, request: Request) -> Option<Token> {
-        let life = self.nodes[node].life.as_ref()?.number;
+        let incarnation = self.nodes[node].process.as_ref()?.incarnation;
         self.calls.last_token += 1;
         let token = Token(self.calls.last_token);
         let input = match &request {
@@ -136,7 +136,7 @@ impl<W: Workload> Cluster<'_, W> {
             Request::Read => Input::Read { token },
         };
         let id = self.nodes[node].id;
-        self.groups[group].history.begin(token, id, Incarnation(life), request);
+        self.groups[group].history.begin(token, id, Incarnation(incarnation), request);
         self.input(node, group, input);
         if self.plan.faults.has(Fault::Oddities) && self.random.chance(30) {
             let delay = self.random.exponential(20 * MS);
@@ -146,9 +146,9 @@ impl<W: Workload> Cluster<'_, W> {
         Some(token)
     }
 
-    /// An operation has ended; whoever waits for it goes on.
-    pub(super) fn client_hears(&mut self, token: Token, hint: Option<NodeId>) {
-        self.script_hears(token, None);
+    /// Lets the client that was waiting for an operation continue.
+    pub(super) fn notify_client(&mut self, token: Token, hint: Option<NodeId>) {
+        self.notify_script(token, None);
         let waiting = |client: &Client| client.waits_for == Some(token);
         let Some(client) = self.clients.iter().position(waiting) else {
             return;
@@ -159,8 +159,8 @@ impl<W: Workload> Cluster<'_, W> {
         self.after(delay, Event::Client(client));
     }
 
-    /// A client waits no longer for this operation, and says so to the node.
-    pub(super) fn client_gives_up(&mut self, token: Token) {
+    /// A client times out, and usually cancels its operation.
+    pub(super) fn client_times_out(&mut self, token: Token) {
         if self.is_open(token) && !self.random.chance(100) {
             let node = self.operation(token).map(|operation| operation.node);
             let node = node.and_then(|node| usize::try_from(node.0 - 1).ok());
@@ -168,6 +168,6 @@ impl<W: Workload> Cluster<'_, W> {
                 self.input(node, group, Input::Cancel { token });
             }
         }
-        self.client_hears(token, None);
+        self.notify_client(token, None);
     }
 }

@@ -1,4 +1,4 @@
-//! Damage of simulated disks.
+//! Detectable corruption of log records, and lost snapshots.
 
 use std::{format, vec::Vec};
 
@@ -20,13 +20,13 @@ use crate::{
 type Check = Result<(), Violation>;
 
 impl<W: Workload> Cluster<'_, W> {
-    /// Records of a node's logs go bad: of a node that is down any, of one that lives only such as it knows to be chosen,
-    /// which it may have to read again. Nothing is lost for good.
+    /// Corrupts some of a node's log records, without destroying the last copy of any entry. On a running
+    /// node only chosen entries are affected, since it reads no others from disk.
     pub(super) fn damage(&mut self, victim: usize) -> Check {
         if self.nodes.len() < 3 || self.nodes[victim].store.is_some() {
             return Ok(());
         }
-        let goes_down = self.nodes[victim].life.is_some() && self.random.chance(500);
+        let goes_down = self.nodes[victim].process.is_some() && self.random.chance(500);
         if goes_down {
             self.crash_for_a_while(victim)?;
         }
@@ -35,16 +35,16 @@ impl<W: Workload> Cluster<'_, W> {
         }
         for group in 0..self.groups.len() {
             for slot in self.slots_to_damage(victim, group) {
-                self.say(|| format!("-- the disk of n{} is damaged at slot {slot}", victim + 1));
+                self.trace(|| format!("-- the disk of n{} is damaged at slot {slot}", victim + 1));
                 self.nodes[victim].disk.damage(group_id(group), slot);
             }
         }
         Ok(())
     }
 
-    /// A node that is down loses all of its snapshots, unless something would be lost for good.
+    /// Deletes all snapshots of a stopped node, if its peers can replace them.
     fn lose_snapshots(&mut self, victim: usize) {
-        if self.nodes[victim].life.is_some() {
+        if self.nodes[victim].process.is_some() {
             return;
         }
         for group in 0..self.groups.len() {
@@ -53,8 +53,8 @@ impl<W: Workload> Cluster<'_, W> {
             if trimmed == Slot::ZERO || !slots.all(|slot| self.can_spare(victim, group, slot)) {
                 continue;
             }
-            self.say(|| format!("-- n{} loses its snapshots of group {}", victim + 1, group + 1));
-            self.coverage.meet(Sometimes::SnapshotsLost);
+            self.trace(|| format!("-- n{} loses its snapshots of group {}", victim + 1, group + 1));
+            self.coverage.record(Sometimes::SnapshotsLost);
             self.nodes[victim].files[group].lose_above(Slot::ZERO);
             let acceptor = self.nodes[victim].acceptor();
             self.groups[group].oracle.lost_snapshots(acceptor, Slot::ZERO);
@@ -64,7 +64,7 @@ impl<W: Workload> Cluster<'_, W> {
     fn slots_to_damage(&mut self, victim: usize, group: usize) -> Vec<Slot> {
         let id = group_id(group);
         let node = &self.nodes[victim];
-        let known = node.seat(group).map_or(Slot::MAX, |seat| seat.status.chosen);
+        let known = node.instance(group).map_or(Slot::MAX, |instance| instance.status.chosen);
         let state = node.disk.durable.group(id);
         let held: Vec<Slot> = state.entries.range(..=known).map(|(slot, _)| *slot).collect();
         let membership = state.hard.membership;
@@ -72,8 +72,9 @@ impl<W: Workload> Cluster<'_, W> {
             return Vec::new();
         }
         let newest = self.random.chance(500);
-        // What a node that is behind will ask for.
-        let behind = self.nodes.iter().filter_map(|node| node.seat(group)).map(|seat| seat.status.chosen);
+        // The entries that a lagging node will request.
+        let behind =
+            self.nodes.iter().filter_map(|node| node.instance(group)).map(|instance| instance.status.chosen);
         let behind = behind.min().filter(|_| known < Slot::MAX).unwrap_or_default();
         let needed = held.iter().position(|slot| *slot > behind);
         let first = if let Some(needed) = needed.filter(|_| behind > Slot::ZERO && newest) {
@@ -92,13 +93,13 @@ impl<W: Workload> Cluster<'_, W> {
         slots
     }
 
-    /// Whether nothing is lost for good if this node does not have its record of a slot any more: the voters whose record
-    /// is whole are a quorum, so that they find whatever was chosen there; and where that was chosen by earlier voters, a
-    /// quorum of the present ones holds it. Those of a membership that may be the next one must be as good.
+    /// Whether the group can recover if this node loses its record of a slot. The voters with undamaged
+    /// records must form a quorum, so that they find whatever was chosen there. If earlier voters chose the
+    /// slot, a quorum of the current ones must hold it. The same must be true of every proposed membership.
     fn can_spare(&self, victim: usize, group: usize, slot: Slot) -> bool {
         let oracle = &self.groups[group].oracle;
         let is_later = oracle.memberships().all(|(at, _)| at < slot);
-        let is_whole = |voter: &Member| {
+        let is_intact = |voter: &Member| {
             let node = self.nodes.iter().find(|node| node.id == voter.node);
             node.filter(|node| node.id != self.nodes[victim].id && voter.admits(node.storage)).is_some_and(
                 |node| {
@@ -110,17 +111,17 @@ impl<W: Workload> Cluster<'_, W> {
             )
         };
         let next = oracle.proposed_memberships();
-        oracle.membership().is_quorum(is_whole) && next.into_iter().all(|next| next.is_quorum(is_whole))
+        oracle.membership().is_quorum(is_intact) && next.into_iter().all(|next| next.is_quorum(is_intact))
     }
 
-    /// Whether a disk holds a damaged record of the group.
+    /// Whether any disk holds a damaged record of the group.
     pub(super) fn has_damage(&self, group: usize) -> bool {
         let damaged = |node: &Node<W::Machine>| !node.disk.durable.group(group_id(group)).damaged.is_empty();
         self.nodes.iter().any(damaged)
     }
 
-    /// Whether the others make up for everything of a group that is damaged anywhere, if this node loses its disk.
-    pub(super) fn makes_up_for_damage(&self, victim: usize, group: usize) -> bool {
+    /// Whether every damaged record of the group can still be repaired if this node loses its disk.
+    pub(super) fn damage_stays_repairable(&self, victim: usize, group: usize) -> bool {
         let damaged = self.nodes.iter().flat_map(|node| &node.disk.durable.group(group_id(group)).damaged);
         damaged.into_iter().all(|slot| self.can_spare(victim, group, *slot))
     }
@@ -131,32 +132,33 @@ impl<W: Workload> Cluster<'_, W> {
         let below = state.damaged.first().is_some_and(|slot| *slot <= chosen);
         let above = state.damaged.last().is_some_and(|slot| *slot > chosen);
         let membership = state.damaged.contains(&state.hard.membership);
-        self.coverage.meet_if(below, Sometimes::DamageAtStart);
-        self.coverage.meet_if(above, Sometimes::DamagedVoteAtStart);
-        self.coverage.meet_if(membership, Sometimes::DamagedMembership);
+        self.coverage.record_if(below, Sometimes::DamageAtStart);
+        self.coverage.record_if(above, Sometimes::DamagedVoteAtStart);
+        self.coverage.record_if(membership, Sometimes::DamagedMembership);
     }
 
-    /// All living nodes read all of their logs.
+    /// Every running node scans its log for damage.
     pub(super) fn scrub(&mut self) {
         for node in 0..self.nodes.len() {
             for group in 0..self.groups.len() {
                 let damaged = &self.nodes[node].disk.view.group(group_id(group)).damaged;
                 let slots: Vec<Slot> = damaged.iter().copied().collect();
-                if !slots.is_empty() && self.nodes[node].life.is_some() {
-                    self.coverage.meet(Sometimes::DamageAtRead);
+                if !slots.is_empty() && self.nodes[node].process.is_some() {
+                    self.coverage.record(Sometimes::DamageAtRead);
                     self.input(node, group, Input::Damaged { slots });
                 }
             }
         }
     }
 
-    /// At the end no member's disk has a damaged record of a chosen entry, or a log without the snapshot before it.
+    /// At the end of a run, no member may have a damaged chosen entry or lack the snapshot that its log
+    /// starts from.
     pub(super) fn all_repaired(&self) -> Check {
         for (index, node) in self.nodes.iter().enumerate() {
             for group in (0..self.groups.len()).filter(|group| self.is_member(index, *group)) {
-                let lacking = node.seat(group).is_some_and(|seat| seat.status.lacks_snapshot);
-                ensure!(!lacking, "repair", "{} has got no snapshot of group {}", node.id, group + 1);
-                let chosen = node.seat(group).map_or(Slot::ZERO, |seat| seat.status.chosen);
+                let lacking = node.instance(group).is_some_and(|instance| instance.status.lacks_snapshot);
+                ensure!(!lacking, "repair", "{} still lacks a snapshot of group {}", node.id, group + 1);
+                let chosen = node.instance(group).map_or(Slot::ZERO, |instance| instance.status.chosen);
                 let state = node.disk.view.group(group_id(group));
                 let damaged = state.damaged.first().filter(|slot| **slot <= chosen);
                 ensure!(

@@ -1,4 +1,4 @@
-//! How a simulated node carries out what its replica wants: the part that the tokio driver plays in production.
+//! Executes a replica's outputs, as the tokio driver does in production.
 
 use std::{collections::BTreeMap, format, vec::Vec};
 
@@ -25,9 +25,9 @@ type Check = Result<(), Violation>;
 type HardStates = BTreeMap<GroupId, HardState>;
 
 impl<W: Workload> Cluster<'_, W> {
-    pub(super) fn carry_out(&mut self, node: usize, group: usize, output: Output) -> Check {
+    pub(super) fn execute(&mut self, node: usize, group: usize, output: Output) -> Check {
         if self.is_traced() {
-            self.say(|| format!("n{}{}   {}", node + 1, self.tag(group), trace::output(&output)));
+            self.trace(|| format!("n{}{}   {}", node + 1, self.tag(group), trace::output(&output)));
         }
         let Some(output) = self.snapshot_output(node, group, output)? else {
             return Ok(());
@@ -37,10 +37,10 @@ impl<W: Workload> Cluster<'_, W> {
             Output::Persist { id, ops, sync } => self.persist(node, group, id, ops, sync),
             Output::Apply(chosen) => self.apply(node, group, &chosen),
             Output::Load { from, upto, max_bytes } => {
-                self.coverage.meet(Sometimes::Loaded);
+                self.coverage.record(Sometimes::Loaded);
                 let delay = 10 + self.random.below(2 * MS);
-                let life = self.life_of(node).0;
-                let loaded = Event::Loaded { node, life, group, from, upto, max_bytes };
+                let incarnation = self.incarnation_of(node).0;
+                let loaded = Event::Loaded { node, incarnation, group, from, upto, max_bytes };
                 self.after(delay, loaded);
                 Ok(())
             }
@@ -48,25 +48,26 @@ impl<W: Workload> Cluster<'_, W> {
             Output::Rejected { token, reason } => self.reject(node, group, token, reason),
             Output::Unknown { token } => {
                 if self.groups[group].changes.remove(&token).is_some() {
-                    self.coverage.meet(Sometimes::ChangeUnknown);
+                    self.coverage.record(Sometimes::ChangeUnknown);
                     return Ok(());
                 }
-                self.coverage.meet(Sometimes::ProposalUnknown);
+                self.coverage.record(Sometimes::ProposalUnknown);
                 let removed = self.nodes[node]
-                    .seat(group)
-                    .is_some_and(|seat| seat.status.standing == Standing::Removed);
-                self.coverage.meet_if(removed, Sometimes::UnknownAtRemoved);
-                let seat = self.nodes[node].seat(group);
-                let installed = seat.is_some_and(|seat| seat.installs.installed_in == self.queue.happened());
-                self.coverage.meet_if(installed, Sometimes::UnknownByInstall);
+                    .instance(group)
+                    .is_some_and(|instance| instance.status.standing == Standing::Removed);
+                self.coverage.record_if(removed, Sometimes::UnknownAtRemoved);
+                let instance = self.nodes[node].instance(group);
+                let installed =
+                    instance.is_some_and(|instance| instance.installs.installed_in == self.queue.happened());
+                self.coverage.record_if(installed, Sometimes::UnknownByInstall);
                 let id = self.nodes[node].id;
                 ensure!(
-                    !seat.is_some_and(|seat| seat.is_drained),
+                    !instance.is_some_and(|instance| instance.is_drained),
                     "drain",
-                    "{id} leaves the user of {token:?} in doubt, although it was drained"
+                    "{id} reports an unknown outcome for {token:?}, although it was drained"
                 );
                 self.groups[group].history.unknown(id, token)?;
-                self.client_hears(token, None);
+                self.notify_client(token, None);
                 Ok(())
             }
             Output::Membership { membership, .. } => {
@@ -95,12 +96,12 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    pub(super) fn life_of(&self, node: usize) -> Incarnation {
+    pub(super) fn incarnation_of(&self, node: usize) -> Incarnation {
         Incarnation(self.nodes[node].disk.incarnation)
     }
 
     fn send(&mut self, node: usize, group: usize, to: &[NodeId], message: &Message) -> Check {
-        let (id, life) = (self.nodes[node].id, self.life_of(node));
+        let (id, incarnation) = (self.nodes[node].id, self.incarnation_of(node));
         ensure!(
             !to.is_empty() && !to.contains(&id),
             "contract",
@@ -109,8 +110,8 @@ impl<W: Workload> Cluster<'_, W> {
         );
         let disk = self.nodes[node].disk.durable.group(group_id(group));
         let acceptor = self.nodes[node].acceptor();
-        let sent = self.groups[group].oracle.sent(acceptor, life, message, disk);
-        self.demand_of(node, sent)?;
+        let sent = self.groups[group].oracle.sent(acceptor, incarnation, message, disk);
+        self.require_unless_altered(node, sent)?;
         self.observe_send(node, group, message)?;
         for receiver in to {
             let index = usize::try_from(receiver.0)
@@ -120,7 +121,7 @@ impl<W: Workload> Cluster<'_, W> {
             let Some(index) = index else {
                 return Err(Violation::new(
                     "contract",
-                    format!("{id} sends to {receiver}, which is no member"),
+                    format!("{id} sends to {receiver}, which does not exist"),
                 ));
             };
             self.transmit(node, index, group, message);
@@ -130,25 +131,25 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn transmit(&mut self, from: usize, to: usize, group: usize, message: &Message) {
         self.record.messages += 1;
-        let down = self.nodes[to].life.is_none();
+        let down = self.nodes[to].process.is_none();
         let refuses = down && self.plan.faults.has(Fault::Refusal) && self.random.chance(500);
         let unknown = !self.knows(from, to);
-        self.coverage.meet_if(unknown, Sometimes::UnknownPeer);
+        self.coverage.record_if(unknown, Sometimes::UnknownPeer);
         let fate = if refuses || unknown {
             Fate::Refused
         } else {
             self.network.fate(&self.plan, &mut self.random, self.now, from, to)
         };
         match fate {
-            Fate::Lost => self.coverage.meet(Sometimes::Lost),
-            Fate::Cut => self.coverage.meet(Sometimes::Cut),
+            Fate::Lost => self.coverage.record(Sometimes::Lost),
+            Fate::Cut => self.coverage.record(Sometimes::Cut),
             Fate::Refused => {
-                self.coverage.meet(Sometimes::Refused);
+                self.coverage.record(Sometimes::Refused);
                 let refused = Input::SendRefused(self.nodes[to].id);
                 self.after(1, Event::Hint { node: from, group, input: refused });
             }
             Fate::Delivered(arrivals) => {
-                self.coverage.meet_if(arrivals.len() > 1, Sometimes::Duplicated);
+                self.coverage.record_if(arrivals.len() > 1, Sometimes::Duplicated);
                 for arrival in arrivals {
                     let (at, sent_under) = match arrival {
                         Arrival::At(at) => (at, None),
@@ -166,39 +167,39 @@ impl<W: Workload> Cluster<'_, W> {
         match message {
             Message::Prepare { .. } => {
                 let leads = self.nodes[index].leads(group);
-                self.coverage.meet_if(leads, Sometimes::BarrierAsked);
+                self.coverage.record_if(leads, Sometimes::BarrierAsked);
             }
             Message::Accept { ballot, first, entries, chosen, .. } => {
-                self.coverage.meet_if(chosen > first, Sometimes::CopiesSent);
+                self.coverage.record_if(chosen > first, Sometimes::CopiesSent);
                 let mut entries = (first.0..).map(Slot).zip(entries);
                 let oracle = &self.groups[group].oracle;
                 let adopted = entries.any(|(slot, entry)| {
                     entry.kind == EntryKind::Membership && oracle.proposed_before(slot, *ballot, entry)
                 });
-                self.coverage.meet_if(adopted, Sometimes::MembershipAdopted);
+                self.coverage.record_if(adopted, Sometimes::MembershipAdopted);
             }
             Message::Drained { .. } => {
                 let now = self.nodes[index].clock(self.now);
-                let seat = self.nodes[index].seat(group);
-                let pending = seat.map_or(0, |seat| seat.replica.status(now).pending_commands);
+                let instance = self.nodes[index].instance(group);
+                let pending = instance.map_or(0, |instance| instance.replica.status(now).pending_commands);
                 ensure!(
                     pending == 0,
                     "drain",
-                    "{node} says that it is drained, but {pending} commands are open there"
+                    "{node} reports that it is drained, but has {pending} pending commands"
                 );
-                if let Some(seat) = self.nodes[index].seat_mut(group) {
-                    seat.is_drained = true;
+                if let Some(instance) = self.nodes[index].instance_mut(group) {
+                    instance.is_drained = true;
                 }
             }
-            Message::CanvassReply { granted: false, .. } => self.coverage.meet(Sometimes::CanvassDenied),
+            Message::CanvassReply { granted: false, .. } => self.coverage.record(Sometimes::CanvassDenied),
             Message::Promise { reported, .. } => {
-                self.coverage.meet_if(!reported.damaged.is_empty(), Sometimes::DamagePromised);
-                self.coverage.meet_if(reported.last != Slot::MAX, Sometimes::PromiseInChunks);
+                self.coverage.record_if(!reported.damaged.is_empty(), Sometimes::DamagePromised);
+                self.coverage.record_if(reported.last != Slot::MAX, Sometimes::PromiseInChunks);
             }
             Message::Forward { incarnation, first, .. } => {
                 let new = self.groups[group].forwarded.insert((node, *incarnation, *first));
                 let event = if new { Sometimes::Forwarded } else { Sometimes::ForwardedAgain };
-                self.coverage.meet(event);
+                self.coverage.record(event);
             }
             _ => {}
         }
@@ -211,13 +212,13 @@ impl<W: Workload> Cluster<'_, W> {
         let mut overwritten = false;
         let newest = self.nodes[node].files[group].newest();
         let now = self.nodes[node].clock(self.now);
-        let seat = self.nodes[node].seat(group);
-        let chosen = seat.map_or(Slot::ZERO, |seat| seat.replica.status(now).chosen);
+        let instance = self.nodes[node].instance(group);
+        let chosen = instance.map_or(Slot::ZERO, |instance| instance.replica.status(now).chosen);
         let view = self.nodes[node].disk.view.group(group_id(group));
         let mut after = view.hard;
         for op in &ops {
             let submitted = self.groups[group].oracle.submitted(acceptor, view, op);
-            self.demand_of(node, submitted)?;
+            self.require_unless_altered(node, submitted)?;
             match op {
                 WriteOp::HardState { state, .. } => {
                     ensure!(
@@ -234,29 +235,29 @@ impl<W: Workload> Cluster<'_, W> {
                         } else {
                             Sometimes::RepairedByAccept
                         };
-                        self.coverage.meet(repaired);
+                        self.coverage.record(repaired);
                     }
                     overwritten |= view.entries.get(slot).is_some_and(|held| held.entry != *entry);
                 }
                 WriteOp::Trim { upto, .. } => {
                     let repaired = view.damaged.first().is_some_and(|first| first <= upto);
-                    self.coverage.meet_if(repaired, Sometimes::RepairedBySnapshot);
+                    self.coverage.record_if(repaired, Sometimes::RepairedBySnapshot);
                     ensure!(
                         *upto <= newest && *upto <= after.chosen,
                         "I7",
-                        "{node_id} trims up to {upto}; its newest snapshot is of {newest}, its watermark {}",
+                        "{node_id} trims up to {upto}; its newest snapshot is of {newest}, its commit index {}",
                         after.chosen
                     );
                 }
                 WriteOp::RemoveGroup { .. } => {}
             }
         }
-        self.coverage.meet_if(overwritten, Sometimes::AcceptedOverwritten);
+        self.coverage.record_if(overwritten, Sometimes::AcceptedOverwritten);
         let round = self.queue.happened();
         self.nodes[node].disk.submit(group_id(group), id, ops, sync, round);
-        if let Some(seat) = self.nodes[node].seat_mut(group) {
-            while let Some((to, message)) = seat.replica.message_after(id) {
-                seat.messages.push_back((id, to, message));
+        if let Some(instance) = self.nodes[node].instance_mut(group) {
+            while let Some((to, message)) = instance.replica.message_after(id) {
+                instance.messages.push_back((id, to, message));
             }
         }
         Ok(())
@@ -266,31 +267,31 @@ impl<W: Workload> Cluster<'_, W> {
         if !self.nodes[node].disk.begin_sync() {
             return;
         }
-        self.coverage.meet_if(self.nodes[node].disk.unsynced().len() > 1, Sometimes::GroupCommit);
-        let under_way = self.nodes[node].disk.under_way();
-        let shared = under_way.filter(|write| write.ids.len() > 1).count() > 0;
-        self.coverage.meet_if(shared, Sometimes::SharedWrite);
+        self.coverage.record_if(self.nodes[node].disk.unsynced().len() > 1, Sometimes::GroupCommit);
+        let syncing_writes = self.nodes[node].disk.syncing_writes();
+        let shared = syncing_writes.filter(|write| write.ids.len() > 1).count() > 0;
+        self.coverage.record_if(shared, Sometimes::SharedWrite);
         let usual = if self.network.calm { MS.min(self.plan.sync_mean) } else { self.plan.sync_mean };
         let mean = usual * if self.nodes[node].slow_disk { 20 } else { 1 };
         let delay = (50 + self.random.exponential(mean)).min(500 * MS);
-        let life = self.life_of(node).0;
-        self.after(delay, Event::Synced { node, life });
+        let incarnation = self.incarnation_of(node).0;
+        self.after(delay, Event::Synced { node, incarnation });
     }
 
-    /// A sync ends, well or not. After a failed one the node stops: what reached the disk, nobody knows.
+    /// Completes a sync. If it fails the node stops, because the state of the disk is then unknown.
     pub(super) fn synced(&mut self, node: usize) -> Check {
         let fails = !self.network.calm && self.random.chance(self.plan.sync_failure_permille);
         let full = self.nodes[node].full_disk;
         if fails || full {
             let event = if full { Sometimes::FullAtSync } else { Sometimes::SyncFailed };
-            self.coverage.meet(event);
+            self.coverage.record(event);
             let id = self.nodes[node].id;
-            self.say(|| format!("n{id} sync fails"));
+            self.trace(|| format!("n{id} sync fails"));
             return self.crash_for_a_while(node);
         }
         let Node { disk, store, .. } = &mut self.nodes[node];
         if let Some(store) = store {
-            store.write(disk.under_way(), true)?;
+            store.write(disk.syncing_writes(), true)?;
         }
         let before = disk.durable.hard_states();
         let writes = disk.finish_sync();
@@ -306,25 +307,25 @@ impl<W: Workload> Cluster<'_, W> {
         Ok(())
     }
 
-    /// A write of a group and all before it are durable: lets the messages leave that waited for them, and tells the
-    /// replica if that is in a hurry; else with whatever comes next.
+    /// A group's writes up to `id` are durable. Releases the messages that waited for them. Notifies the
+    /// replica now if it is waiting for the write, and otherwise with its next input.
     fn persisted(&mut self, node: usize, group: usize, id: PersistId) -> Check {
-        while let Some(seat) = self.nodes[node].seat_mut(group)
-            && let Some((_, to, message)) = seat.messages.pop_front_if(|(write, ..)| *write <= id)
+        while let Some(instance) = self.nodes[node].instance_mut(group)
+            && let Some((_, to, message)) = instance.messages.pop_front_if(|(write, ..)| *write <= id)
         {
             self.send(node, group, &[to], &message)?;
         }
-        let Some(seat) = self.nodes[node].seat_mut(group) else {
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
-        seat.durable = Some(id);
-        if seat.replica.awaits().is_some_and(|awaited| awaited <= id) {
+        instance.durable = Some(id);
+        if instance.replica.awaits().is_some_and(|awaited| awaited <= id) {
             self.input(node, group, Input::Persisted(id));
         }
         Ok(())
     }
 
-    /// The disk answers a read.
+    /// Completes a read from the log.
     pub(super) fn loaded(
         &mut self,
         node: usize,
@@ -342,14 +343,14 @@ impl<W: Workload> Cluster<'_, W> {
         let entries = view.read(from, upto, max_bytes);
         let slots = view.damaged_run(from, upto);
         if !slots.is_empty() {
-            self.coverage.meet(Sometimes::DamageAtRead);
+            self.coverage.record(Sometimes::DamageAtRead);
             self.input(node, group, Input::Damaged { slots });
         }
         self.input(node, group, Input::Loaded { from, entries });
         Ok(())
     }
 
-    /// Tells the oracles of writes that have just become durable, on a disk whose hard states were `before`.
+    /// Passes newly durable writes to the oracles. `before` holds the hard states before those writes.
     pub(super) fn now_durable(&mut self, node: usize, writes: &[Write], before: &HardStates) -> Check {
         let acceptor = self.nodes[node].acceptor();
         for group in 0..self.groups.len() {
@@ -358,14 +359,14 @@ impl<W: Workload> Cluster<'_, W> {
             for op in ops.filter(|op| op.group() == group_id(group)) {
                 let disk = self.nodes[node].disk.durable.group(group_id(group));
                 let durable = self.groups[group].oracle.durable(acceptor, op, disk, hard);
-                self.demand_of(node, durable)?;
+                self.require_unless_altered(node, durable)?;
                 if let WriteOp::HardState { state, .. } = op {
                     hard = *state;
                 }
                 if let WriteOp::Accept { slot, .. } = op {
                     let (ballots, values) = self.groups[group].oracle.contention(*slot);
-                    self.coverage.meet_if(ballots > 1, Sometimes::TwoBallots);
-                    self.coverage.meet_if(values > 1, Sometimes::TwoValues);
+                    self.coverage.record_if(ballots > 1, Sometimes::TwoBallots);
+                    self.coverage.record_if(values > 1, Sometimes::TwoValues);
                 }
             }
             self.now_decided(group)?;
@@ -382,14 +383,14 @@ impl<W: Workload> Cluster<'_, W> {
             let slot = history.upto();
             let commands = history.commands(slot).len();
             lines.push((slot, commands));
-            self.coverage.meet_if(history.duplicates() > duplicates, Sometimes::CopySkipped);
-            self.coverage.meet_if(entry.kind == EntryKind::Noop, Sometimes::NoopFilled);
-            self.coverage.meet_if(commands > 1, Sometimes::BatchOfMany);
+            self.coverage.record_if(history.duplicates() > duplicates, Sometimes::CopySkipped);
+            self.coverage.record_if(entry.kind == EntryKind::Noop, Sometimes::NoopFilled);
+            self.coverage.record_if(commands > 1, Sometimes::BatchOfMany);
         }
         self.observe_memberships(group);
         for (slot, commands) in lines {
             let tag = self.tag(group);
-            self.say(|| format!("--{tag} slot {slot} is chosen ({commands} new commands)"));
+            self.trace(|| format!("--{tag} slot {slot} is chosen ({commands} new commands)"));
         }
         Ok(())
     }
@@ -399,27 +400,27 @@ impl<W: Workload> Cluster<'_, W> {
         self.groups[group].history.rejected(id, token)?;
         let hint = match reason {
             Rejection::NotLeader { leader } => {
-                self.coverage.meet(Sometimes::NotLeader);
+                self.coverage.record(Sometimes::NotLeader);
                 leader
             }
             Rejection::Overloaded => {
-                self.coverage.meet(Sometimes::Overloaded);
+                self.coverage.record(Sometimes::Overloaded);
                 None
             }
             Rejection::TooLarge => {
-                self.coverage.meet(Sometimes::TooLarge);
+                self.coverage.record(Sometimes::TooLarge);
                 None
             }
             Rejection::Expired => {
-                self.coverage.meet(Sometimes::ProposalExpired);
+                self.coverage.record(Sometimes::ProposalExpired);
                 None
             }
             Rejection::Leaving => {
-                self.coverage.meet(Sometimes::ProposalAtLeaving);
+                self.coverage.record(Sometimes::ProposalAtLeaving);
                 None
             }
         };
-        self.client_hears(token, hint);
+        self.notify_client(token, hint);
         Ok(())
     }
 }

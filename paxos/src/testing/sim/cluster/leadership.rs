@@ -1,4 +1,4 @@
-//! Leadership on request: transfers, as users ask for them in storms and in calm; and leases.
+//! Leadership transfers and leases.
 
 use std::{format, vec::Vec};
 
@@ -16,19 +16,19 @@ use crate::{
 };
 
 type Check = Result<(), Violation>;
-type Ended = Result<NodeId, TransferRejection>;
+type TransferResult = Result<NodeId, TransferRejection>;
 
-/// A request for a transfer.
+/// A leadership transfer request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct TransferRequest {
     node: usize,
-    life: u64,
-    /// How it ended.
-    result: Option<Ended>,
+    incarnation: u64,
+    /// `None` while the request is pending.
+    result: Option<TransferResult>,
 }
 
 impl<W: Workload> Cluster<'_, W> {
-    /// A user of a node asks for a transfer to somebody, whoever that is, or that the node leads no longer.
+    /// Requests a transfer to a random node, or to any node other than the leader.
     pub(super) fn ask_for_transfer(&mut self, victim: usize) {
         let group = self.random.index(self.groups.len());
         let leader = (0..self.nodes.len()).find(|node| self.nodes[*node].leads(group));
@@ -42,88 +42,95 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// `None` if that node is down.
+    /// Returns `None` if the node is down.
     fn transfer(&mut self, node: usize, group: usize, to: Option<NodeId>) -> Option<Token> {
-        let life = self.nodes[node].life.as_ref()?.number;
+        let incarnation = self.nodes[node].process.as_ref()?.incarnation;
         self.calls.last_token += 1;
         let token = Token(self.calls.last_token);
-        let asked = Asked { node, life, result: None };
-        self.leaderships.transfers.insert(token, asked);
+        let request = TransferRequest { node, incarnation, result: None };
+        self.leaderships.transfers.insert(token, request);
         self.input(node, group, Input::TransferLeadership { token, to });
         Some(token)
     }
 
-    pub(super) fn transferred(&mut self, node: usize, group: usize, token: Token, result: Ended) -> Check {
+    pub(super) fn transferred(
+        &mut self,
+        node: usize,
+        group: usize,
+        token: Token,
+        result: TransferResult,
+    ) -> Check {
         let id = self.nodes[node].id;
-        let asked = self.leaderships.transfers.get_mut(&token);
-        let open = asked.filter(|asked| asked.node == node && asked.result.is_none());
-        let Some(asked) = open else {
-            let detail = format!("{id} ends the transfer {token:?}, which is not open there");
+        let request = self.leaderships.transfers.get_mut(&token);
+        let open = request.filter(|request| request.node == node && request.result.is_none());
+        let Some(request) = open else {
+            let detail = format!("{id} completes the transfer {token:?}, which is not pending there");
             return Err(Violation::new("exactly once", detail));
         };
-        asked.result = Some(result);
+        request.result = Some(result);
         match result {
             Ok(leader) => {
-                self.coverage.meet(Sometimes::Transferred);
+                self.coverage.record(Sometimes::Transferred);
                 ensure!(
                     self.groups[group].oracle.was_elected(leader),
                     "transfer",
-                    "{id} says that {leader} leads, which never did"
+                    "{id} reports {leader} as leader, but it was never elected"
                 );
             }
-            Err(TransferRejection::TimedOut) => self.coverage.meet(Sometimes::TransferTimedOut),
-            Err(_) => self.coverage.meet(Sometimes::TransferRefused),
+            Err(TransferRejection::TimedOut) => self.coverage.record(Sometimes::TransferTimedOut),
+            Err(_) => self.coverage.record(Sometimes::TransferRefused),
         }
         Ok(())
     }
 
-    /// A node died, with the requests that were open there.
+    /// Drops the pending requests of a node that crashed.
     pub(super) fn forget_transfers(&mut self, node: usize) {
-        self.leaderships.transfers.retain(|_, asked| asked.node != node || asked.result.is_some());
+        self.leaderships.transfers.retain(|_, request| request.node != node || request.result.is_some());
     }
 
-    /// In a calm everybody can be made leader.
+    /// Without faults, a transfer to any voter must succeed.
     pub(super) fn probe_transfer(&mut self, oracle: &'static str) -> Check {
         let group = self.random.index(self.groups.len());
         let voters: Vec<NodeId> = self.groups[group].oracle.membership().voters().collect();
-        let living = (0..self.nodes.len())
-            .filter(|node| self.nodes[*node].life.is_some() && voters.contains(&self.nodes[*node].id));
-        let living: Vec<usize> = living.collect();
-        let (node, to) = (self.random.pick(&living), self.random.pick(&living));
-        self.say(|| format!("-- n{} asks n{} to lead", node + 1, to + 1));
+        let running = (0..self.nodes.len())
+            .filter(|node| self.nodes[*node].process.is_some() && voters.contains(&self.nodes[*node].id));
+        let running: Vec<usize> = running.collect();
+        let (node, to) = (self.random.pick(&running), self.random.pick(&running));
+        self.trace(|| format!("-- n{} asks n{} to lead", node + 1, to + 1));
         let to = self.nodes[to].id;
-        let patience = self.plan.config.election_timeout.as_micros() as u64 * 4;
+        let timeout = self.plan.config.election_timeout.as_micros() as u64 * 4;
         let mut result = None;
         for _ in 0..3 {
             let Some(token) = self.transfer(node, group, Some(to)) else {
                 return Ok(());
             };
-            self.run_for(patience)?;
-            result = self.leaderships.transfers.get(&token).and_then(|asked| asked.result);
+            self.run_for(timeout)?;
+            result = self.leaderships.transfers.get(&token).and_then(|request| request.result);
             match result {
                 Some(Ok(leader)) if leader == to => return Ok(()),
-                // The leader has just begun to hand over to the node that it prefers.
+                // The leader has just started a transfer of its own, to its preferred node.
                 Some(Err(TransferRejection::UnderWay { .. } | TransferRejection::OtherLeader { .. })) => {}
                 _ => break,
             }
         }
-        let detail = format!("no fault for a while, but the transfer to {to} ends {result:?}");
+        let detail = format!("without faults, the transfer to {to} returns {result:?}");
         Err(Violation { oracle, detail })
     }
 
-    /// At the end every request of a living node has ended.
+    /// At the end of a run, no request may be pending on a running node.
     pub(super) fn all_transfers_ended(&self) -> Check {
-        let mut open = self.leaderships.transfers.iter().filter(|(_, asked)| {
-            let life = self.nodes[asked.node].life.as_ref();
-            asked.result.is_none() && life.is_some_and(|life| life.number == asked.life)
+        let mut open = self.leaderships.transfers.iter().filter(|(_, request)| {
+            let process = self.nodes[request.node].process.as_ref();
+            request.result.is_none()
+                && process.is_some_and(|process| process.incarnation == request.incarnation)
         });
         let first = open.next();
-        ensure!(first.is_none(), "exactly once", "the transfer {first:?} has not ended");
+        ensure!(first.is_none(), "exactly once", "the transfer {first:?} is still pending");
         Ok(())
     }
 
-    /// A query has run under a lease. Sometimes the node stands still just then, for longer than the lease at times;
-    /// sometimes other things happen first.
+    /// A query has run under a lease. Its answer is sometimes delayed, possibly by a pause of the node that
+    /// outlasts the lease.
     pub(super) fn queried_by_lease(
         &mut self,
         node: usize,
@@ -139,16 +146,16 @@ impl<W: Workload> Cluster<'_, W> {
         }
         self.nodes[node].paused |= self.plan.faults.has(Fault::Pause) && self.random.chance(500);
         let delay = self.random.exponential(lease.duration.as_micros() as u64);
-        let Some(life) = &self.nodes[node].life else {
+        let Some(process) = &self.nodes[node].process else {
             return Ok(());
         };
-        let life = life.number;
-        let answer = Event::Answer { node, life, group, token, queried };
+        let incarnation = process.incarnation;
+        let answer = Event::Answer { node, incarnation, group, token, queried };
         self.after(delay, answer);
         Ok(())
     }
 
-    /// Looks at the clock once more, and answers, or asks a quorum after all.
+    /// Checks the lease again, then either answers or falls back to a quorum read.
     pub(super) fn answer_by_lease(
         &mut self,
         node: usize,
@@ -161,34 +168,34 @@ impl<W: Workload> Cluster<'_, W> {
         }
         let holds = self.held_lease(node, group).is_some_and(|held| held == ballot);
         if holds {
-            self.coverage.meet(Sometimes::ReadByLease);
+            self.coverage.record(Sometimes::ReadByLease);
             let id = self.nodes[node].id;
             self.groups[group].history.read_answered(id, token, applied)?;
-            self.client_hears(token, None);
+            self.notify_client(token, None);
         } else {
-            self.coverage.meet(Sometimes::LeaseOver);
+            self.coverage.record(Sometimes::LeaseOver);
             self.input(node, group, Input::Read { token });
         }
         Ok(())
     }
 
-    /// The ballot under whose lease a node would answer reads at this very moment.
+    /// The ballot of the lease under which the node would serve reads now.
     fn held_lease(&self, node: usize, group: usize) -> Option<Ballot> {
-        let (ballot, until) = self.nodes[node].seat(group)?.replica.lease()?;
+        let (ballot, until) = self.nodes[node].instance(group)?.replica.lease()?;
         (self.nodes[node].clock(self.now) < until).then_some(ballot)
     }
 
-    /// I12: who begins to lead, or gets a lease, is alone in that.
+    /// I12: when a node becomes leader or holds a lease, no rival holds one.
     pub(super) fn one_lease_at_a_time(&mut self, node: usize, group: usize, before: &Status) -> Check {
         let Some(lease) = self.plan.config.lease else {
             return Ok(());
         };
-        let Some(seat) = self.nodes[node].seat(group) else {
+        let Some(instance) = self.nodes[node].instance(group) else {
             return Ok(());
         };
-        let elected = seat.status.phase == Phase::Leader
-            && (before.phase != Phase::Leader || before.leader != seat.status.leader);
-        let own = seat.status.leader;
+        let elected = instance.status.phase == Phase::Leader
+            && (before.phase != Phase::Leader || before.leader != instance.status.leader);
+        let own = instance.status.leader;
         let held = self.held_lease(node, group);
         if !elected && held.is_none() {
             return Ok(());
@@ -199,12 +206,13 @@ impl<W: Workload> Cluster<'_, W> {
             ensure!(
                 rival.is_none() || held.is_none(),
                 "I12",
-                "{id} and {} hold leases at one moment: {held:?} and {rival:?}",
+                "{id} and {} hold leases at the same time: {held:?} and {rival:?}",
                 self.nodes[other].id
             );
-            // Who was elected by an earlier membership's voters has nothing to say before it knows the latest one.
-            let version =
-                |node: usize| self.nodes[node].seat(group).map(|seat| seat.status.membership.version);
+            // A leader elected under an older membership cannot act until it learns the latest one.
+            let version = |node: usize| {
+                self.nodes[node].instance(group).map(|instance| instance.status.membership.version)
+            };
             let elected = elected && version(node) == version(other);
             ensure!(
                 !elected || rival.is_none_or(|rival| Some(rival) > own),
@@ -217,7 +225,7 @@ impl<W: Workload> Cluster<'_, W> {
             let duration = lease.duration.as_micros() as u64;
             let last = self.leaderships.last_lease.insert(group, (node, self.now));
             let soon = last.is_some_and(|(last, at)| last != node && self.now < at + duration);
-            self.coverage.meet_if(soon, Sometimes::LeaseSucceeded);
+            self.coverage.record_if(soon, Sometimes::LeaseSucceeded);
         }
         Ok(())
     }

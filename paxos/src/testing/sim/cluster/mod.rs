@@ -1,4 +1,4 @@
-//! A whole cluster in one thread: nodes, clients, a network, and virtual time.
+//! A cluster in one thread: nodes, clients, a network and virtual time.
 
 mod alteration;
 mod apply;
@@ -6,13 +6,13 @@ mod calm;
 mod clients;
 mod damage;
 mod drive;
+mod explain;
 mod leadership;
 mod nemesis;
 mod node;
 mod observe;
 mod reconfigure;
 mod snapshots;
-mod story;
 
 use std::{
     boxed::Box,
@@ -23,7 +23,7 @@ use std::{
     vec::Vec,
 };
 
-use self::{clients::Client, leadership::Asked, node::Node, observe::waker};
+use self::{clients::Client, leadership::TransferRequest, node::Node, observe::waker};
 use super::{
     Failure, Options, Report,
     coverage::{Coverage, Event as Sometimes},
@@ -40,60 +40,59 @@ use crate::{
     types::{ClusterId, Incarnation, Member, Membership, NodeId, Slot, StorageId, Time},
 };
 
-/// One group, seen from above all its replicas.
+/// The simulator's global view of one group.
 struct Group {
     oracle: Oracle,
     history: History,
-    /// What the promises to the latest candidate have reported: for each slot the first ballot.
+    /// The latest candidate's ballot, and for each slot the first ballot reported in a promise to it.
     reported: (crate::Ballot, BTreeMap<Slot, crate::Ballot>),
-    /// Commands that have been forwarded: node, life, sequence number.
+    /// The forwarded commands, by node, incarnation and sequence number.
     forwarded: BTreeSet<(NodeId, Incarnation, u64)>,
     auditor: Option<Box<dyn Auditor>>,
     /// The last slot that the auditor has seen.
     audited: Slot,
-    /// Requests for other memberships that have not ended, each with the node that was asked.
+    /// The pending membership changes, each with the node that received the request.
     changes: BTreeMap<Token, NodeId>,
     memberships_seen: usize,
 }
 
-/// What clients ask for.
+/// The state shared by all clients.
 struct Calls {
-    are_made: bool,
-    /// Clients ask for little until then.
+    are_enabled: bool,
+    /// Clients are mostly idle until this time.
     lull_until: u64,
-    /// Of each client one for each group, if the workload has them.
+    /// One script per client and group, if the workload has scripts.
     scripts: Vec<Box<dyn Script>>,
     last_token: u64,
 }
 
-/// Who leads, or shall.
 #[derive(Default)]
 struct Leaderships {
-    transfers: BTreeMap<Token, Asked>,
-    /// Who was last seen to hold a lease in each group, and when.
+    transfers: BTreeMap<Token, TransferRequest>,
+    /// For each group, the node last seen holding a lease, and when.
     last_lease: BTreeMap<usize, (usize, u64)>,
 }
 
-/// The faults of a while.
+/// The current period of faults.
 #[derive(Default)]
 struct Storm {
     epoch: u64,
-    /// Whether this storm changes memberships; else it may take disks away. Both at once could leave no quorum.
+    /// A storm either changes memberships or destroys disks. Doing both could leave a group without a quorum.
     reconfigures: bool,
 }
 
-/// What a report says of a failure beside what is wrong.
+/// Whether a failure report includes an explanation.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Explain {
     Nothing,
-    /// The fewest commands that led to it, if a machine is to blame; to find them takes a while.
-    Story,
+    /// If the state machine is at fault, search for a minimal sequence of commands. This takes a while.
+    Commands,
 }
 
-/// What is told of the run.
+/// Data for the report and the trace.
 struct Record {
     messages: u64,
-    /// The group with a machine that said something wrong, and up to which slot it had applied the log.
+    /// The group whose state machine gave a wrong result, and the slot at which it did.
     disputed: Option<(usize, Slot)>,
     hash: u64,
     trace: Option<fn(&str)>,
@@ -120,16 +119,22 @@ pub(super) struct Cluster<'a, W: Workload> {
 const CLUSTER: ClusterId = ClusterId(0x7e57);
 /// More events than any healthy run has.
 const MAX_EVENTS: u64 = 3_000_000;
-/// How many inputs a paused node's inbox holds before the network drops what comes in.
+/// The inbox size at which messages to a paused node are dropped.
 const MAX_INBOX: usize = 20_000;
 
+/// Estimates how large the workload's commands get. Uses its own generator, so the run is not affected.
+fn largest_sampled_command<W: Workload>(workload: &W) -> usize {
+    let mut random = Random::new(0);
+    (1..=32).map(|unique| workload.command(&mut random, unique).len()).max().unwrap_or(0)
+}
+
 impl<'a, W: Workload> Cluster<'a, W> {
-    /// The whole life of a cluster.
+    /// Runs one seed from start to end.
     pub(super) fn run(seed: u64, options: &Options, workload: &'a W, explain: Explain) -> Report {
         let mut cluster = Self::new(seed, options, workload);
-        let failure = cluster.live().err().map(|violation| {
+        let failure = cluster.run_phases().err().map(|violation| {
             let violation = match explain {
-                Explain::Story => cluster.explain(violation),
+                Explain::Commands => cluster.explain(violation),
                 Explain::Nothing => violation,
             };
             Failure { seed, violation, at: Some(cluster.now) }
@@ -149,7 +154,8 @@ impl<'a, W: Workload> Cluster<'a, W> {
 
     fn new(seed: u64, options: &Options, workload: &'a W) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(&mut random, options);
+        let mut plan = Plan::draw(&mut random, options);
+        plan.fit_commands(largest_sampled_command(workload));
         let members = (1..=plan.nodes as u64).map(|id| Member::voter(NodeId(id), format!("{}", NodeId(id))));
         let membership = Membership::new(members);
         let nodes = plan
@@ -173,7 +179,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             memberships_seen: 1,
         });
         let calls = Calls {
-            are_made: false,
+            are_enabled: false,
             lull_until: 0,
             scripts: (0..plan.clients * plan.groups).map_while(|_| workload.script()).collect(),
             last_token: 0,
@@ -197,7 +203,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
         }
     }
 
-    /// Mixes something that happened into the fingerprint of the run.
+    /// Mixes a value into the fingerprint of the run.
     fn note(&mut self, what: u64) {
         self.record.hash = (self.record.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
@@ -206,7 +212,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
         self.record.trace.is_some()
     }
 
-    fn say(&self, line: impl FnOnce() -> String) {
+    fn trace(&self, line: impl FnOnce() -> String) {
         if let Some(print) = self.record.trace {
             print(&format!("{:>4}.{:06} {}", self.now / SECOND, self.now % SECOND, line()));
         }
@@ -220,7 +226,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
         self.queue.push(at, event);
     }
 
-    /// Lives through a stretch of time.
+    /// Processes the events of the next `duration` microseconds.
     fn run_for(&mut self, duration: u64) -> Result<(), Violation> {
         let end = self.now + duration;
         while let Some((at, event)) = self.queue.pop_until(end) {
@@ -228,7 +234,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             ensure!(
                 self.queue.happened() < MAX_EVENTS,
                 "events",
-                "more than {MAX_EVENTS} events: something spins"
+                "more than {MAX_EVENTS} events: probably a busy loop"
             );
             self.happen(event)?;
         }
@@ -241,25 +247,36 @@ impl<'a, W: Workload> Cluster<'a, W> {
             Event::Deliver { to, from, group, message, storage, sent_under } => {
                 self.deliver((from, to), group, (message, storage), sent_under);
             }
-            Event::Round { node, life } if self.lives(node, life) => return self.round(node),
-            Event::Tick { node, life, group, at } if self.lives(node, life) => self.tick(node, group, at),
-            Event::Synced { node, life } if self.lives(node, life) => return self.synced(node),
-            Event::Loaded { node, life, group, from, upto, max_bytes } if self.lives(node, life) => {
+            Event::Round { node, incarnation } if self.is_current(node, incarnation) => {
+                return self.round(node).or_else(|violation| self.halt_if_provoked(node, violation));
+            }
+            Event::Tick { node, incarnation, group, at } if self.is_current(node, incarnation) => {
+                self.tick(node, group, at);
+            }
+            Event::Synced { node, incarnation } if self.is_current(node, incarnation) => {
+                return self.synced(node);
+            }
+            Event::Loaded { node, incarnation, group, from, upto, max_bytes }
+                if self.is_current(node, incarnation) =>
+            {
                 return self.loaded(node, group, (from, upto), max_bytes);
             }
-            Event::Snapshot { node, life, group, work } if self.lives(node, life) => {
-                return self.snapshot_work(node, group, work);
+            Event::Snapshot { node, incarnation, group, work } if self.is_current(node, incarnation) => {
+                let outcome = self.snapshot_work(node, group, work);
+                return outcome.or_else(|violation| self.halt_if_provoked(node, violation));
             }
             Event::Hint { node, group, input } => self.input(node, group, input),
-            Event::Watch { node, life } if self.lives(node, life) => self.watch(node),
+            Event::Watch { node, incarnation } if self.is_current(node, incarnation) => self.watch(node),
             Event::Heard { to, from, beat } => self.heard(to, from, beat),
             Event::Client(client) => self.client_acts(client),
-            Event::Impatient(token) => self.client_gives_up(token),
+            Event::ClientTimeout(token) => self.client_times_out(token),
             Event::Fault => return self.next_fault(),
             Event::Reconfigure { node, group } => self.ask_for_change(group, node),
             Event::StrikeNode { node, fault } => return self.strike(fault, node),
             Event::Strike { group } => return self.strike_leader(group),
-            Event::Answer { node, life, group, token, queried } if self.lives(node, life) => {
+            Event::Answer { node, incarnation, group, token, queried }
+                if self.is_current(node, incarnation) =>
+            {
                 self.resume(node);
                 return self.answer_by_lease(node, group, token, queried);
             }
@@ -267,14 +284,14 @@ impl<'a, W: Workload> Cluster<'a, W> {
                 self.succeed(group, past);
             }
             Event::Undo { epoch, undo } if epoch == self.storm.epoch => return self.undo(undo),
-            // Events of an earlier life or epoch.
+            // The event belongs to an earlier incarnation or storm.
             _ => {}
         }
         Ok(())
     }
 
-    fn lives(&self, node: usize, life: u64) -> bool {
-        self.nodes[node].life.as_ref().is_some_and(|now| now.number == life)
+    fn is_current(&self, node: usize, incarnation: u64) -> bool {
+        self.nodes[node].process.as_ref().is_some_and(|now| now.incarnation == incarnation)
     }
 
     fn deliver(
@@ -285,86 +302,87 @@ impl<'a, W: Workload> Cluster<'a, W> {
         sent_under: Option<crate::Ballot>,
     ) {
         if self.network.is_cut(from, to) {
-            self.coverage.meet(Sometimes::Cut);
+            self.coverage.record(Sometimes::Cut);
             return;
         }
         let highest = self.groups[group].oracle.highest_ballot();
         let late = sent_under.is_some_and(|ballot| highest > ballot);
-        self.coverage.meet_if(late, Sometimes::ReplayAcrossElection);
+        self.coverage.record_if(late, Sometimes::ReplayAcrossElection);
         let input = Input::Message { from: self.nodes[from].id, storage, message };
         self.input(to, group, input);
     }
 
-    /// Puts an input into a node's inbox, if it is alive.
+    /// Puts an input into a node's inbox, if the node is running.
     fn input(&mut self, node: usize, group: usize, input: Input) {
         let paused = self.nodes[node].paused;
-        let Some(life) = &mut self.nodes[node].life else {
+        let Some(process) = &mut self.nodes[node].process else {
             return;
         };
         let droppable = matches!(input, Input::Message { .. });
-        if droppable && life.inbox.len() >= MAX_INBOX {
+        if droppable && process.inbox.len() >= MAX_INBOX {
             return;
         }
-        life.inbox.push_back((group, input));
-        if !paused && !life.round_due {
-            life.round_due = true;
-            let life = life.number;
+        process.inbox.push_back((group, input));
+        if !paused && !process.round_due {
+            process.round_due = true;
+            let incarnation = process.incarnation;
             let delay = self.random.below(100);
-            self.after(delay, Event::Round { node, life });
+            self.after(delay, Event::Round { node, incarnation });
         }
     }
 
     fn tick(&mut self, node: usize, group: usize, at: u64) {
-        if let Some(seat) = self.nodes[node].seat_mut(group)
-            && seat.tick_at == Some(at)
+        if let Some(instance) = self.nodes[node].instance_mut(group)
+            && instance.tick_at == Some(at)
         {
-            seat.tick_at = None;
+            instance.tick_at = None;
             self.input(node, group, Input::Tick);
         }
     }
 
-    /// One round of a node: steps all that waits, then does all that comes out. What its groups write is one write.
+    /// One event-loop iteration of a node: steps all queued inputs, then executes all outputs. The writes of
+    /// all its groups are merged into one.
     fn round(&mut self, node: usize) -> Result<(), Violation> {
         if self.nodes[node].paused {
             return Ok(());
         }
         let now = self.nodes[node].clock(self.now);
-        let Some(life) = &mut self.nodes[node].life else {
+        let Some(process) = &mut self.nodes[node].process else {
             return Ok(());
         };
-        life.round_due = false;
-        let inputs = core::mem::take(&mut life.inbox);
+        process.round_due = false;
+        let inputs = core::mem::take(&mut process.inbox);
         let mut stepped = vec![None; self.groups.len()];
         for (group, input) in inputs {
             let ticked = matches!(input, Input::Tick);
             stepped[group] = Some(ticked || stepped[group] == Some(true));
             if let Input::Cancel { token } = &input {
-                self.give_up_parked(node, group, *token)?;
+                self.cancel_waiting_read(node, group, *token)?;
             }
             self.observe_input(node, group, &input);
-            let Some(seat) = self.nodes[node].seat_mut(group) else {
+            let Some(instance) = self.nodes[node].instance_mut(group) else {
                 continue;
             };
-            if let Some(durable) = seat.durable.take() {
-                seat.replica.step(now, Input::Persisted(durable));
+            if let Some(durable) = instance.durable.take() {
+                instance.replica.step(now, Input::Persisted(durable));
             }
-            let waker = seat.replica.is_resting().then(|| waker(&input)).flatten();
-            seat.replica.step(now, input);
+            let waker = instance.replica.is_resting().then(|| waker(&input)).flatten();
+            instance.replica.step(now, input);
             if let Some(waker) = waker
-                && !seat.replica.is_resting()
+                && !instance.replica.is_resting()
             {
-                self.coverage.meet(waker);
+                self.coverage.record(waker);
             }
         }
         for (group, ticked) in stepped.into_iter().enumerate() {
-            let (Some(ticked), Some(seat)) = (ticked, self.nodes[node].seat_mut(group)) else {
+            let (Some(ticked), Some(instance)) = (ticked, self.nodes[node].instance_mut(group)) else {
                 continue;
             };
-            let outputs: Vec<_> = core::iter::from_fn(|| seat.replica.poll()).collect();
-            let undone = seat.replica.left_undone();
-            ensure!(undone.is_none(), "contract", "n{} has left undone {undone:?}", node + 1);
+            let outputs: Vec<_> = core::iter::from_fn(|| instance.replica.poll()).collect();
+            let undone = instance.replica.left_undone();
+            ensure!(undone.is_none(), "contract", "n{} left work undone: {undone:?}", node + 1);
             for output in outputs {
-                self.carry_out(node, group, output)?;
+                self.execute(node, group, output)?;
             }
             self.end_round(node, group, now, ticked)?;
         }
@@ -372,46 +390,46 @@ impl<'a, W: Workload> Cluster<'a, W> {
         Ok(())
     }
 
-    /// Checks what the replica says of itself, and arranges its next tick.
+    /// Checks the replica's status, and schedules its next tick.
     fn end_round(&mut self, node: usize, group: usize, now: Time, ticked: bool) -> Result<(), Violation> {
         let (id, lateness) = (self.nodes[node].id, self.plan.tick_lateness);
         let newest = self.nodes[node].files[group].newest();
         let (acceptor, altered) = (self.nodes[node].acceptor(), self.nodes[node].altered);
-        let Some(life) = self.nodes[node].seat_mut(group) else {
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
-        let status = life.replica.status(now);
+        let status = instance.replica.status(now);
         if !altered {
             let oracle = &mut self.groups[group].oracle;
-            oracle.status(id, &status, Some(&life.status))?;
+            oracle.status(id, &status, Some(&instance.status))?;
             oracle.snapshots(acceptor, &status, newest)?;
             oracle.hashed(id, status.checkpoint)?;
         }
-        within_bounds(id, &status, &life.status, &self.plan.config)?;
-        let before = core::mem::replace(&mut life.status, status);
-        let (deadline, tick_at) = (life.replica.deadline(), life.tick_at);
+        within_bounds(id, &status, &instance.status, &self.plan.config)?;
+        let before = core::mem::replace(&mut instance.status, status);
+        let (deadline, tick_at) = (instance.replica.deadline(), instance.tick_at);
         self.observe_status(node, group, &before);
         self.one_lease_at_a_time(node, group, &before)?;
         let Some(deadline) = deadline else { return Ok(()) };
         ensure!(
             !ticked || deadline > now,
             "deadline",
-            "{id} wants another tick at {deadline}, although it is {now} and was just ticked"
+            "{id} was ticked at {now}, but still has the deadline {deadline}"
         );
         let at = self.nodes[node].when(deadline).max(self.now + 1) + self.random.below(lateness);
         if tick_at.is_none_or(|before| before > at) {
-            let Some(life) = &mut self.nodes[node].life else {
+            let Some(process) = &mut self.nodes[node].process else {
                 return Ok(());
             };
-            life.seats[group].tick_at = Some(at);
-            let life = life.number;
-            let tick = Event::Tick { node, life, group, at };
+            process.instances[group].tick_at = Some(at);
+            let incarnation = process.incarnation;
+            let tick = Event::Tick { node, incarnation, group, at };
             self.at(at, tick);
         }
         Ok(())
     }
 
-    /// Which group a line of the trace is about, if there are several.
+    /// The group's label in the trace; empty if there is only one group.
     fn tag(&self, group: usize) -> String {
         if self.groups.len() > 1 { format!(" g{}", group + 1) } else { String::new() }
     }
@@ -429,7 +447,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
         self.groups.iter().find_map(|group| group.history.operation(token))
     }
 
-    /// How an operation has ended, if it has.
+    /// The outcome of an operation, unless it is pending.
     fn outcome(&self, token: Token) -> Option<Outcome> {
         let operation = self.operation(token)?;
         (operation.outcome != Outcome::Open).then_some(operation.outcome)

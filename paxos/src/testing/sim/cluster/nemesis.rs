@@ -1,4 +1,4 @@
-//! What goes wrong, and when it is right again.
+//! Injects faults and ends them.
 
 use std::{format, string::String, vec, vec::Vec};
 
@@ -14,7 +14,7 @@ use crate::testing::sim::{
 
 pub(super) type Check = Result<(), Violation>;
 
-/// The faults that strike now and then (the others are there all the time), each as often as it stands here.
+/// The faults that are injected as discrete events, weighted by repetition. The others act continuously.
 const STRIKES: &[Fault] = &[
     Fault::Clog,
     Fault::Partition,
@@ -55,10 +55,10 @@ const STRIKES: &[Fault] = &[
 ];
 
 impl<W: Workload> Cluster<'_, W> {
-    /// The whole run.
-    pub(super) fn live(&mut self) -> Check {
+    /// The phases of a run.
+    pub(super) fn run_phases(&mut self) -> Check {
         let plan = self.plan.clone();
-        self.say(|| format!("{plan:?}"));
+        self.trace(|| format!("{plan:?}"));
         for node in 0..self.nodes.len() {
             self.start(node)?;
         }
@@ -71,7 +71,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     fn storm(&mut self) -> Check {
-        self.say(|| String::from("-- storm"));
+        self.trace(|| String::from("-- storm"));
         self.storm.epoch += 1;
         self.network.calm = false;
         let loses_disks = self.plan.faults.has(Fault::LostDisk) && self.random.chance(400);
@@ -99,14 +99,14 @@ impl<W: Workload> Cluster<'_, W> {
         let fault = self.random.pick(STRIKES);
         let leader = (0..self.nodes.len()).find(|node| self.nodes[*node].leads_any());
         let victim = match (fault, leader) {
-            // Whom everybody else replaces at once, while it believes for a while that it leads on.
+            // These faults target a leader, which is replaced while it still believes that it leads.
             (Fault::Isolation | Fault::LateAnswers | Fault::Gap, Some(leader)) => leader,
             _ => self.victim(),
         };
         self.strike(fault, victim)
     }
 
-    /// Takes the leader of a group away, out of turn.
+    /// Crashes or isolates a group's leader.
     pub(super) fn strike_leader(&mut self, group: usize) -> Check {
         let fault = self.random.pick(&[Fault::Crash, Fault::Crash, Fault::Isolation]);
         let leader = (0..self.nodes.len()).find(|node| self.nodes[*node].leads(group));
@@ -118,8 +118,8 @@ impl<W: Workload> Cluster<'_, W> {
         if self.network.calm || leads || !self.plan.faults.has(fault) {
             return Ok(());
         }
-        self.say(|| format!("-- {}", fault.name()));
-        // Most isolated leaders come back while they still believe that they lead.
+        self.trace(|| format!("-- {}", fault.name()));
+        // Most isolated leaders reconnect before they have stepped down.
         let mean = if fault == Fault::Isolation && self.random.chance(700) { SECOND / 4 } else { SECOND };
         let least = if fault == Fault::Absence { SECOND / 2 } else { 20 * MS };
         let duration = least + self.random.exponential(mean);
@@ -127,7 +127,7 @@ impl<W: Workload> Cluster<'_, W> {
             Fault::Crash => return self.crash_minority(victim),
             Fault::CrashAll => return self.crash_all(),
             Fault::Pause => {
-                self.coverage.meet_if(self.nodes[victim].leads_any(), Sometimes::LeaderPaused);
+                self.coverage.record_if(self.nodes[victim].leads_any(), Sometimes::LeaderPaused);
                 self.nodes[victim].paused = true;
                 self.undo_after(duration, Undo::Resume(victim));
             }
@@ -157,58 +157,58 @@ impl<W: Workload> Cluster<'_, W> {
             }
             _ => {
                 let links = self.links_to_cut(fault, victim);
-                self.say(|| format!("-- cut {links:?} (counted from 0)"));
+                self.trace(|| format!("-- cut {links:?} (counted from 0)"));
                 for (from, to) in &links {
                     self.network.cut(*from, *to);
                     self.notice(*to, *from);
                 }
-                self.undo_after(duration, Undo::Mend(links));
+                self.undo_after(duration, Undo::Heal(links));
             }
         }
         Ok(())
     }
 
-    /// What others say to a leader waits, then what it says is cut off. The answers arrive about when the others look
-    /// for a new leader: they tell of the past.
+    /// Delays the messages to a leader, then cuts off its own messages. The stale replies arrive at about the
+    /// time when its peers start an election.
     fn answer_late(&mut self, leader: usize) {
         let heartbeat = self.plan.config.heartbeat_interval.as_micros() as u64;
         let election = self.plan.config.election_timeout.as_micros() as u64;
         let cut_after = self.random.between(heartbeat, heartbeat * 2);
         let late = cut_after + election * self.random.between(700, 950) / 1_000;
-        let words = self.words_of(leader);
-        for (_, other) in &words {
+        let links = self.links_from(leader);
+        for (_, other) in &links {
             self.network.clog(*other, leader, self.now + late);
         }
-        self.undo_after(cut_after, Undo::Cut(words, 2 * election));
+        self.undo_after(cut_after, Undo::Cut(links, 2 * election));
     }
 
-    /// What the leader proposes now reaches nobody.
+    /// Makes the leader propose entries that reach no peer.
     fn leave_gap(&mut self, leader: usize) {
-        let words = self.words_of(leader);
-        for (from, to) in &words {
+        let links = self.links_from(leader);
+        for (from, to) in &links {
             self.network.cut(*from, *to);
         }
         self.propose_at(leader);
         self.undo_after(2 * MS, Undo::BridgeGap(leader));
     }
 
-    /// What it proposes next does, for about as long as a message takes: some of the others hold that when it crashes, and
-    /// nobody what came before.
+    /// Lets the leader's next proposals through for about one message delay, then crashes it. Some peers then
+    /// hold those entries, but none holds the ones before them.
     fn bridge_gap(&mut self, leader: usize) {
-        for (from, to) in self.words_of(leader) {
-            self.network.mend(from, to);
+        for (from, to) in self.links_from(leader) {
+            self.network.heal(from, to);
         }
         self.propose_at(leader);
         let soon = MS + self.random.exponential(self.plan.delay_mean);
         self.undo_after(soon, Undo::Crash(leader));
     }
 
-    fn words_of(&self, node: usize) -> Vec<(usize, usize)> {
+    fn links_from(&self, node: usize) -> Vec<(usize, usize)> {
         let others = (0..self.nodes.len()).filter(|other| *other != node);
         others.map(|other| (node, other)).collect()
     }
 
-    /// A few commands, in the groups that this node leads.
+    /// Proposes a few commands in each group that this node leads.
     fn propose_at(&mut self, leader: usize) {
         for group in 0..self.groups.len() {
             if self.nodes[leader].leads(group) {
@@ -220,11 +220,11 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// Often the leader, else anybody.
+    /// Picks a node, with a bias toward leaders.
     fn victim(&mut self) -> usize {
         let leader = self.some_leader();
-        let anybody = self.random.index(self.nodes.len());
-        if self.random.chance(400) { leader.unwrap_or(anybody) } else { anybody }
+        let any_node = self.random.index(self.nodes.len());
+        if self.random.chance(400) { leader.unwrap_or(any_node) } else { any_node }
     }
 
     fn links_to_cut(&mut self, fault: Fault, victim: usize) -> Vec<(usize, usize)> {
@@ -246,39 +246,40 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// A new leader of a group is left with one other node, is given something to propose, and is cut off from that one
-    /// too; then the next leader. At the end all but those leaders meet: they hold values of different ballots for the
-    /// same slots. `past` are the leaders so far, each with its one node.
+    /// Leaves a new leader connected to one other node, makes it propose, and cuts it off from that node too;
+    /// then does the same to the next leader. When the remaining nodes reconnect, they hold values of
+    /// different ballots for the same slots. `past` lists the earlier leaders, each with its one peer.
     pub(super) fn succeed(&mut self, group: usize, mut past: Vec<(usize, usize)>) {
         let count = self.nodes.len();
         let leaders = (0..count).filter(|node| self.nodes[*node].leads(group));
-        let ballot = |node: &usize| self.nodes[*node].seat(group).and_then(|seat| seat.status.leader);
+        let ballot =
+            |node: &usize| self.nodes[*node].instance(group).and_then(|instance| instance.status.leader);
         let leader = leaders.max_by_key(ballot);
         let fresh = leader.filter(|leader| past.iter().all(|(before, _)| before != leader));
         let election = self.plan.config.election_timeout.as_micros() as u64;
         let mut delay = 20 * MS;
         if past.len() == 2 {
-            return self.meet_after_succession(&past, election);
+            return self.reconnect_after_succession(&past, election);
         } else if let Some(leader) = fresh {
             let spent =
                 |node: &usize| *node == leader || past.iter().any(|pair| pair.0 == *node || pair.1 == *node);
-            let friends: Vec<usize> = (0..count).filter(|node| !spent(node)).collect();
-            if friends.is_empty() {
+            let peers: Vec<usize> = (0..count).filter(|node| !spent(node)).collect();
+            if peers.is_empty() {
                 return;
             }
-            let friend = self.random.pick(&friends);
-            self.say(|| format!("-- n{} reaches n{} only, and not for long", leader + 1, friend + 1));
-            for (from, to) in pair_links(count, (leader, friend)) {
+            let peer = self.random.pick(&peers);
+            self.trace(|| format!("-- n{} reaches n{} only, and not for long", leader + 1, peer + 1));
+            for (from, to) in pair_links(count, (leader, peer)) {
                 self.network.cut(from, to);
             }
-            let between = vec![(leader, friend), (friend, leader)];
+            let between = vec![(leader, peer), (peer, leader)];
             let soon = 2 * MS + self.random.exponential(20 * MS);
             self.undo_after(soon, Undo::Cut(between, 8 * election));
             for _ in 0..self.random.between(1, 5) {
                 let command = self.command();
                 self.request(leader, group, Request::Write(command));
             }
-            past.push((leader, friend));
+            past.push((leader, peer));
             if past.len() == 2 {
                 delay = 50 * MS + self.random.exponential(50 * MS);
             }
@@ -287,18 +288,18 @@ impl<W: Workload> Cluster<'_, W> {
         self.after(delay, Event::Succeed { epoch, group, past });
     }
 
-    /// All meet but the past leaders, which stay away for a while.
-    fn meet_after_succession(&mut self, past: &[(usize, usize)], election: u64) {
+    /// Reconnects all nodes except the earlier leaders, which stay isolated for a while.
+    fn reconnect_after_succession(&mut self, past: &[(usize, usize)], election: u64) {
         let count = self.nodes.len();
         for pair in past {
             for (from, to) in pair_links(count, *pair) {
-                self.network.mend(from, to);
+                self.network.heal(from, to);
             }
             let away = self.links_to_cut(Fault::Isolation, pair.0);
             for (from, to) in &away {
                 self.network.cut(*from, *to);
             }
-            self.undo_after(3 * election, Undo::Mend(away));
+            self.undo_after(3 * election, Undo::Heal(away));
         }
     }
 
@@ -308,11 +309,11 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     pub(super) fn undo(&mut self, undo: Undo) -> Check {
-        self.say(|| format!("-- {undo:?}"));
+        self.trace(|| format!("-- {undo:?}"));
         match undo {
-            Undo::Mend(links) => {
+            Undo::Heal(links) => {
                 for (from, to) in links {
-                    self.network.mend(from, to);
+                    self.network.heal(from, to);
                 }
             }
             Undo::Cut(links, duration) => {
@@ -320,7 +321,7 @@ impl<W: Workload> Cluster<'_, W> {
                     self.network.cut(*from, *to);
                     self.notice(*to, *from);
                 }
-                self.undo_after(duration, Undo::Mend(links));
+                self.undo_after(duration, Undo::Heal(links));
             }
             Undo::Resume(node) => self.resume(node),
             Undo::Restart(node) => {
@@ -339,21 +340,21 @@ impl<W: Workload> Cluster<'_, W> {
 
     pub(super) fn resume(&mut self, node: usize) {
         if core::mem::take(&mut self.nodes[node].paused)
-            && let Some(life) = &mut self.nodes[node].life
+            && let Some(process) = &mut self.nodes[node].process
         {
-            life.round_due = true;
-            let life = life.number;
-            self.after(1, Event::Round { node, life });
+            process.round_due = true;
+            let incarnation = process.incarnation;
+            self.after(1, Event::Round { node, incarnation });
         }
     }
 
-    /// How many nodes may be down without the others losing their quorum; at least one.
+    /// The number of nodes that may be down without losing the quorum, but at least one.
     pub(super) fn minority(&self) -> usize {
         ((self.nodes.len() - 1) / 2).max(1)
     }
 
     fn crash_minority(&mut self, victim: usize) -> Check {
-        let down = self.nodes.iter().filter(|node| node.life.is_none()).count();
+        let down = self.nodes.iter().filter(|node| node.process.is_none()).count();
         if down < self.minority() { self.crash_for_a_while(victim) } else { Ok(()) }
     }
 
@@ -366,7 +367,7 @@ impl<W: Workload> Cluster<'_, W> {
         if self.random.chance(500) {
             return Ok(());
         }
-        self.coverage.meet(Sometimes::AllCrashed);
+        self.coverage.record(Sometimes::AllCrashed);
         for node in 0..self.nodes.len() {
             self.crash_for_a_while(node)?;
         }
@@ -374,7 +375,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 }
 
-/// All links between these two and everybody else.
+/// All links between these two nodes and the others.
 fn pair_links(count: usize, (one, other): (usize, usize)) -> Vec<(usize, usize)> {
     let others = (0..count).filter(|node| *node != one && *node != other);
     others.flat_map(|node| [(one, node), (node, one), (other, node), (node, other)]).collect()

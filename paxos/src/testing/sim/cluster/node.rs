@@ -1,4 +1,4 @@
-//! The nodes of a simulated cluster: how they come to life, and how they die.
+//! Simulated nodes: starting, crashing and failure detection.
 
 use core::time::Duration;
 use std::{
@@ -35,84 +35,82 @@ use crate::{
     types::{Ballot, GroupId, Identity, Incarnation, Membership, NodeId, Slot, StorageId, Time},
 };
 
-/// Snapshots of peers on their way into a machine.
+/// The installation of snapshots received from peers.
 #[derive(Default)]
 pub(super) struct Installs {
-    /// The snapshot that the machine is being restored from, and what must wait for that.
+    /// The snapshot being restored. Until that completes, outputs for the machine wait in `backlog`.
     pub(super) restoring: Option<(Slot, Bytes)>,
     pub(super) backlog: VecDeque<Output>,
-    /// What is to be installed after that: it is kept, however many newer ones come.
+    /// The contents of the snapshots in `backlog`, held here because the store may delete them meanwhile.
     pub(super) next: VecDeque<Bytes>,
-    /// In which round of the node a snapshot was last installed.
+    /// The event in which the last installation started.
     pub(super) installed_in: u64,
 }
 
-/// Which snapshot last came from where, to notice when it goes on after a crash.
+/// The origin of the current snapshot transfer, used to detect that it resumed after a crash.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) peer: NodeId,
     pub(super) upto: Slot,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) leader: Option<Ballot>,
 }
 
-/// A group's replica on a node, as long as that lives.
-pub(super) struct Seat<M> {
+/// One group on a running node: its replica, its state machine and the driver's state.
+pub(super) struct Instance<M> {
     pub(super) replica: Replica,
-    /// What leaves when its writes are durable.
+    /// Messages that are sent once their write is durable.
     pub(super) messages: VecDeque<(PersistId, NodeId, Message)>,
-    /// The last write that is durable, unless the replica knows it.
+    /// The last durable write, if the replica has not been notified of it.
     pub(super) durable: Option<PersistId>,
     pub(super) machine: M,
     pub(super) tick_at: Option<u64>,
     pub(super) applied: Slot,
-    /// The snapshot that the machine was last restored from.
+    /// The slot of the snapshot that the machine was last restored from.
     pub(super) snapshot: Slot,
     pub(super) reads: Vec<(Slot, Token, Option<Ballot>)>,
     pub(super) status: Status,
-    /// The frozen machine that is being written.
+    /// The snapshot being written.
     pub(super) saving: Option<(SnapshotHeader, Box<dyn SnapshotSource>)>,
     pub(super) installs: Installs,
-    /// It has told the leader that it is drained, and has taken no command since.
+    /// The replica has reported that it is drained, and has accepted no command since.
     pub(super) is_drained: bool,
     pub(super) source: Option<Source>,
 }
 
-/// A node's time between a start and a crash.
-pub(super) struct Life<M> {
-    pub(super) number: u64,
+/// A running node: everything that a crash destroys.
+pub(super) struct Process<M> {
+    pub(super) incarnation: u64,
     /// One for each group.
-    pub(super) seats: Vec<Seat<M>>,
-    /// What waits, each for the group with this index.
+    pub(super) instances: Vec<Instance<M>>,
+    /// Queued inputs, each with the index of its group.
     pub(super) inbox: VecDeque<(usize, Input)>,
     pub(super) round_due: bool,
-    /// What it knows of the other nodes.
+    /// The failure detector.
     pub(super) peers: Peers,
-    /// Whom it can reach.
     pub(super) book: AddressBook,
-    /// To which lives of which other nodes its transport has a connection.
+    /// The connected nodes, each with its incarnation.
     connected: BTreeMap<usize, u64>,
 }
 
 pub(super) struct Node<M> {
     pub(super) id: NodeId,
     pub(super) storage: StorageId,
-    /// Where it can be reached.
     pub(super) address: String,
     pub(super) disk: Disk,
-    /// For each group its snapshots.
+    /// One snapshot store per group.
     pub(super) files: Vec<Files>,
     /// The user's storage, if the workload has one.
     pub(super) store: Option<Store>,
     clock_base: u64,
     clock_rate: u64,
-    pub(super) life: Option<Life<M>>,
+    pub(super) process: Option<Process<M>>,
     pub(super) paused: bool,
     pub(super) slow_disk: bool,
     pub(super) full_disk: bool,
-    /// Its disk holds something else than was written: the oracles do not look at it.
+    /// The disk was altered or rolled back, so the oracles ignore this node.
     pub(super) altered: bool,
-    /// It belongs to no group at first, and knows no member.
+    /// The node starts without an initial membership.
     pub(super) joins: bool,
 }
 
@@ -127,7 +125,7 @@ impl<M> Node<M> {
             store: None,
             clock_base,
             clock_rate,
-            life: None,
+            process: None,
             paused: false,
             slow_disk: false,
             full_disk: false,
@@ -144,32 +142,31 @@ impl<M> Node<M> {
         Time::at(Duration::from_micros(self.clock_base + now * self.clock_rate / 1_000))
     }
 
-    /// The first moment at which this node's clock shows at least `time`.
+    /// The earliest virtual time at which this node's clock shows at least `time`.
     pub(super) fn when(&self, time: Time) -> u64 {
         let nanos = time.since_origin().as_nanos() as u64;
         let micros = nanos.div_ceil(1_000).saturating_sub(self.clock_base);
         (micros * 1_000).div_ceil(self.clock_rate)
     }
 
-    pub(super) fn seat(&self, group: usize) -> Option<&Seat<M>> {
-        self.life.as_ref().map(|life| &life.seats[group])
+    pub(super) fn instance(&self, group: usize) -> Option<&Instance<M>> {
+        self.process.as_ref().map(|process| &process.instances[group])
     }
 
-    pub(super) fn seat_mut(&mut self, group: usize) -> Option<&mut Seat<M>> {
-        self.life.as_mut().map(|life| &mut life.seats[group])
+    pub(super) fn instance_mut(&mut self, group: usize) -> Option<&mut Instance<M>> {
+        self.process.as_mut().map(|process| &mut process.instances[group])
     }
 
     pub(super) fn leads(&self, group: usize) -> bool {
-        self.seat(group).is_some_and(|seat| seat.status.phase == Phase::Leader)
+        self.instance(group).is_some_and(|instance| instance.status.phase == Phase::Leader)
     }
 
     pub(super) fn leads_any(&self) -> bool {
-        let seats = self.life.iter().flat_map(|life| &life.seats);
-        seats.into_iter().any(|seat| seat.status.phase == Phase::Leader)
+        let instances = self.process.iter().flat_map(|process| &process.instances);
+        instances.into_iter().any(|instance| instance.status.phase == Phase::Leader)
     }
 }
 
-/// The group with this index.
 pub(super) const fn group_id(index: usize) -> GroupId {
     GroupId(index as u32 + 1)
 }
@@ -177,26 +174,26 @@ pub(super) const fn group_id(index: usize) -> GroupId {
 type Check = Result<(), Violation>;
 
 impl<W: Workload> Cluster<'_, W> {
-    /// A node comes to life with what its disk holds, unless that cannot be.
+    /// Starts a node from its disk, unless it is already running or the disk is full.
     pub(super) fn start(&mut self, node: usize) -> Check {
-        let Node { id, life, full_disk, .. } = &self.nodes[node];
+        let Node { id, process, full_disk, .. } = &self.nodes[node];
         let id = *id;
-        if life.is_some() {
+        if process.is_some() {
             return Ok(());
         }
         if *full_disk {
-            self.coverage.meet(Sometimes::FullAtStart);
-            self.say(|| format!("n{id} cannot start: its disk is full"));
+            self.coverage.record(Sometimes::FullAtStart);
+            self.trace(|| format!("n{id} cannot start: its disk is full"));
             return Ok(());
         }
         self.open(node)?;
         let incarnation = Incarnation(self.nodes[node].disk.incarnation);
-        let seats = (0..self.groups.len()).map(|group| self.seat(node, group, incarnation));
-        let seats = seats.collect::<Result<Vec<_>, Violation>>()?;
-        let inbox = (0..seats.len()).map(|group| (group, Input::Tick)).collect();
-        self.nodes[node].life = Some(Life {
-            number: incarnation.0,
-            seats,
+        let instances = (0..self.groups.len()).map(|group| self.instance(node, group, incarnation));
+        let instances = instances.collect::<Result<Vec<_>, Violation>>()?;
+        let inbox = (0..instances.len()).map(|group| (group, Input::Tick)).collect();
+        self.nodes[node].process = Some(Process {
+            incarnation: incarnation.0,
+            instances,
             inbox,
             round_due: true,
             peers: self.peers(node, incarnation),
@@ -204,20 +201,21 @@ impl<W: Workload> Cluster<'_, W> {
             connected: BTreeMap::new(),
         });
         for group in 0..self.groups.len() {
-            let in_force = self.nodes[node].seat(group).map(|seat| seat.status.membership.clone());
+            let in_force =
+                self.nodes[node].instance(group).map(|instance| instance.status.membership.clone());
             if let Some(in_force) = in_force {
                 self.update_book(node, |book| book.put_in_force(group_id(group), in_force));
             }
         }
-        self.say(|| format!("n{id} starts, life {}", incarnation.0));
+        self.trace(|| format!("n{id} starts, incarnation {}", incarnation.0));
         let delay = self.random.below(1_000);
-        let life = incarnation.0;
-        self.after(delay, Event::Round { node, life });
-        self.after(delay, Event::Watch { node, life });
+        let incarnation = incarnation.0;
+        self.after(delay, Event::Round { node, incarnation });
+        self.after(delay, Event::Watch { node, incarnation });
         Ok(())
     }
 
-    /// Opens the disk, and the user's storage if there is one: that says which life this is.
+    /// Opens the disk and the user's storage, if any, and determines the new incarnation.
     fn open(&mut self, node: usize) -> Check {
         let place = self.workload.place();
         let Node { id, storage, disk, store, .. } = &mut self.nodes[node];
@@ -226,17 +224,17 @@ impl<W: Workload> Cluster<'_, W> {
         }
         disk.incarnation += 1;
         if let Some(store) = store {
-            (*storage, Incarnation(disk.incarnation)) = store.life();
+            (*storage, Incarnation(disk.incarnation)) = store.identity_and_incarnation();
         }
         Ok(())
     }
 
-    fn seat(
+    fn instance(
         &mut self,
         node: usize,
         group: usize,
         incarnation: Incarnation,
-    ) -> Result<Seat<W::Machine>, Violation> {
+    ) -> Result<Instance<W::Machine>, Violation> {
         self.observe_damage_at_start(node, group);
         let seed = self.random.bits();
         let (machine, snapshot) = self.restored_machine(node, group)?;
@@ -245,14 +243,14 @@ impl<W: Workload> Cluster<'_, W> {
         let now = self.nodes[node].clock(self.now);
         let oracle = &self.groups[group].oracle;
         let state = disk.durable.group(group_id(group));
-        self.demand_of(node, oracle.restarted((*id, *storage), state, upto))?;
+        self.require_unless_altered(node, oracle.restarted((*id, *storage), state, upto))?;
         let tail = state.tail();
-        let nobody = Membership::default();
-        let first = if self.nodes[node].joins { &nobody } else { &self.membership };
-        self.coverage.meet_if(!tail.is_empty(), Sometimes::RestartedWithTail);
+        let empty = Membership::default();
+        let first = if self.nodes[node].joins { &empty } else { &self.membership };
+        self.coverage.record_if(!tail.is_empty(), Sometimes::RestartedWithTail);
         let replays = upto > Slot::ZERO && upto < state.hard.chosen;
-        self.coverage.meet_if(replays, Sometimes::RestartedFromSnapshot);
-        self.coverage.meet_if(upto > state.hard.chosen, Sometimes::RestartedHalfInstalled);
+        self.coverage.record_if(replays, Sometimes::RestartedFromSnapshot);
+        self.coverage.record_if(upto > state.hard.chosen, Sometimes::RestartedHalfInstalled);
         let start = Start {
             group: group_id(group),
             identity: Identity { cluster: CLUSTER, node: *id, storage: *storage },
@@ -267,13 +265,13 @@ impl<W: Workload> Cluster<'_, W> {
         };
         let replica = Replica::new(self.plan.config.clone(), start, now);
         let status = replica.status(now);
-        self.demand_of(node, oracle.status(*id, &status, None))?;
+        self.require_unless_altered(node, oracle.status(*id, &status, None))?;
         ensure!(
             status.promised >= state.hard.promised,
             "I6",
-            "{id} came back with a lower promise than its disk holds"
+            "{id} restarted with a lower promise than its disk holds"
         );
-        Ok(Seat {
+        Ok(Instance {
             replica,
             messages: VecDeque::new(),
             durable: None,
@@ -290,33 +288,33 @@ impl<W: Workload> Cluster<'_, W> {
         })
     }
 
-    /// A node dies; its disk keeps some prefix of the writes that were not synced.
+    /// Kills a node. Its disk keeps a random prefix of the unsynced writes.
     pub(super) fn crash(&mut self, node: usize) -> Check {
-        if self.nodes[node].life.take().is_none() {
+        if self.nodes[node].process.take().is_none() {
             return Ok(());
         }
         let Node { id, disk, files, store, .. } = &mut self.nodes[node];
         let id = *id;
         let unsynced = disk.unsynced().len();
-        let under_way = disk.under_way().count();
+        let syncing_writes = disk.syncing_writes().count();
         let mut keep = self.random.index(unsynced + 1);
         if let Some(store) = store {
             keep = store.crash(&disk.durable, disk.unsynced().iter().take(keep))?;
         }
         let lost = disk.unsynced().iter().skip(keep);
         let shared = lost.filter(|write| write.ids.len() > 1).count() > 0;
-        self.coverage.meet_if(shared, Sometimes::SharedWriteLost);
-        self.coverage.meet_if(keep < under_way, Sometimes::WriteTorn);
-        self.coverage.meet_if(keep < unsynced, Sometimes::WritesLost);
-        self.coverage.meet_if(keep > 0, Sometimes::WritesKept);
-        self.coverage.meet_if(keep > 0 && keep < unsynced, Sometimes::WritesCut);
+        self.coverage.record_if(shared, Sometimes::SharedWriteLost);
+        self.coverage.record_if(keep < syncing_writes, Sometimes::WriteTorn);
+        self.coverage.record_if(keep < unsynced, Sometimes::WritesLost);
+        self.coverage.record_if(keep > 0, Sometimes::WritesKept);
+        self.coverage.record_if(keep > 0 && keep < unsynced, Sometimes::WritesCut);
         let before = disk.durable.hard_states();
         let writes = disk.crash(keep);
         for files in files {
-            self.coverage.meet_if(files.is_receiving(), Sometimes::ReceiverCrashed);
+            self.coverage.record_if(files.is_receiving(), Sometimes::ReceiverCrashed);
             files.crash();
         }
-        self.say(|| format!("n{id} crashes, keeps {keep} of {unsynced} unsynced writes"));
+        self.trace(|| format!("n{id} crashes, keeps {keep} of {unsynced} unsynced writes"));
         self.now_durable(node, &writes, &before)?;
         self.nodes[node].paused = false;
         self.forget_transfers(node);
@@ -329,20 +327,19 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     pub(super) fn crash_for_a_while(&mut self, node: usize) -> Check {
-        self.coverage.meet_if(self.nodes[node].leads_any(), Sometimes::LeaderCrashed);
+        self.coverage.record_if(self.nodes[node].leads_any(), Sometimes::LeaderCrashed);
         self.crash(node)?;
         self.restart_later(node);
         Ok(())
     }
 
-    /// The peers of a node that is gone may notice.
     fn hang_up(&mut self, gone: usize) {
         for node in 0..self.nodes.len() {
             self.notice(node, gone);
         }
     }
 
-    /// A node may notice that its connection to a peer broke.
+    /// With some probability, notifies a node that its connection to a peer broke.
     pub(super) fn notice(&mut self, node: usize, gone: usize) {
         if node != gone && self.plan.faults.has(Fault::Hangup) && self.random.chance(700) {
             let delay = self.random.below(5_000);
@@ -359,39 +356,39 @@ impl<W: Workload> Cluster<'_, W> {
         Peers::new(incarnation, heartbeat_interval, election_timeout, now)
     }
 
-    /// A node hears who its peers are: it reaches and watches those.
+    /// Updates a node's address book, and the set of peers that its failure detector monitors.
     pub(super) fn update_book(&mut self, node: usize, update: impl FnOnce(&mut AddressBook) -> bool) {
         let (id, now) = (self.nodes[node].id, self.nodes[node].clock(self.now));
-        if let Some(life) = &mut self.nodes[node].life
-            && update(&mut life.book)
+        if let Some(process) = &mut self.nodes[node].process
+            && update(&mut process.book)
         {
-            let others = life.book.members().keys().copied();
-            life.peers.watch(others.filter(|other| *other != id), now);
+            let others = process.book.members().keys().copied();
+            process.peers.watch(others.filter(|other| *other != id), now);
         }
     }
 
-    /// Whether a node knows where another one is.
+    /// Whether a node knows another node's current address.
     pub(super) fn knows(&self, node: usize, other: usize) -> bool {
         let Node { id, address, .. } = &self.nodes[other];
-        let life = self.nodes[node].life.as_ref();
-        life.is_some_and(|life| life.book.reached().get(id) == Some(address))
+        let process = self.nodes[node].process.as_ref();
+        process.is_some_and(|process| process.book.reached().get(id) == Some(address))
     }
 
-    /// A node's transport makes connections to the nodes that it knows, and finds out whom it can reach.
+    /// Updates a node's connections, and notifies its replicas of new ones.
     fn connect(&mut self, node: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             let cut = self.network.is_cut(node, other) || self.network.is_cut(other, node);
             let reached = !cut && self.knows(node, other) && !self.nodes[other].paused;
-            let other_life = self.nodes[other].life.as_ref().map(|life| life.number);
-            let other_life = other_life.filter(|_| reached);
-            let Some(life) = &mut self.nodes[node].life else {
+            let other_incarnation = self.nodes[other].process.as_ref().map(|process| process.incarnation);
+            let other_incarnation = other_incarnation.filter(|_| reached);
+            let Some(process) = &mut self.nodes[node].process else {
                 return;
             };
-            let before = match other_life {
-                Some(now) => life.connected.insert(other, now),
-                None => life.connected.remove(&other),
+            let before = match other_incarnation {
+                Some(now) => process.connected.insert(other, now),
+                None => process.connected.remove(&other),
             };
-            if other_life.is_some() && other_life != before {
+            if other_incarnation.is_some() && other_incarnation != before {
                 let peer = self.nodes[other].id;
                 for group in 0..self.groups.len() {
                     self.input(node, group, Input::Connected(peer));
@@ -400,28 +397,28 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// A node tells the others that it lives, and looks who has fallen silent.
+    /// Runs a node's failure detector: sends heartbeats and detects silent peers.
     pub(super) fn watch(&mut self, node: usize) {
         let now = self.nodes[node].clock(self.now);
         let paused = self.nodes[node].paused;
-        let Some(life) = &mut self.nodes[node].life else {
+        let Some(process) = &mut self.nodes[node].process else {
             return;
         };
-        let number = life.number;
+        let number = process.incarnation;
         if !paused {
-            let (beats, changes) = life.peers.tick(now);
+            let (beats, changes) = process.peers.tick(now);
             self.connect(node);
             for (to, beat) in beats {
                 self.beat(node, to.0 as usize - 1, beat);
             }
-            self.tell(node, changes);
+            self.notify_replicas(node, changes);
         }
-        let Some(life) = &self.nodes[node].life else {
+        let Some(process) = &self.nodes[node].process else {
             return;
         };
-        let next = self.nodes[node].when(life.peers.deadline());
+        let next = self.nodes[node].when(process.peers.deadline());
         let late = self.random.below(self.plan.tick_lateness);
-        let watch = Event::Watch { node, life: number };
+        let watch = Event::Watch { node, incarnation: number };
         self.at(next.max(self.now + MS) + late, watch);
     }
 
@@ -438,7 +435,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// A beat has arrived; at a node that stands still it waits.
+    /// Delivers a node-level heartbeat, or postpones it while the receiver is paused.
     pub(super) fn heard(&mut self, to: usize, from: usize, beat: Beat) {
         let (now, id) = (self.nodes[to].clock(self.now), self.nodes[from].id);
         if self.network.is_cut(from, to) {
@@ -447,14 +444,14 @@ impl<W: Workload> Cluster<'_, W> {
         if self.nodes[to].paused {
             return self.after(10 * MS, Event::Heard { to, from, beat });
         }
-        if let Some(life) = &mut self.nodes[to].life {
-            let changes = life.peers.heard(id, beat, now);
-            self.tell(to, changes);
+        if let Some(process) = &mut self.nodes[to].process {
+            let changes = process.peers.heard(id, beat, now);
+            self.notify_replicas(to, changes);
         }
     }
 
-    /// Tells all replicas of a node what it has found out about its peers.
-    fn tell(&mut self, node: usize, changes: Vec<Change>) {
+    /// Forwards the failure detector's findings to all replicas on a node.
+    fn notify_replicas(&mut self, node: usize, changes: Vec<Change>) {
         for change in changes {
             for group in 0..self.groups.len() {
                 self.input(node, group, change.into());
@@ -462,13 +459,13 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// The leader of some group.
+    /// The leader of a random group.
     pub(super) fn some_leader(&mut self) -> Option<usize> {
         let group = self.random.index(self.groups.len());
         (0..self.nodes.len()).find(|node| self.nodes[*node].leads(group))
     }
 
-    /// The first moment of a node's clock, anywhere in the first minutes.
+    /// A random initial reading for a node's clock.
     pub(super) fn clock_base(random: &mut Random) -> u64 {
         random.below(100 * SECOND)
     }

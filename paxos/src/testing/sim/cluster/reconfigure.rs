@@ -1,4 +1,4 @@
-//! Membership changes and lost disks: what operators do to a cluster, and what is done to them.
+//! Membership changes and lost disks.
 
 use std::{string::String, vec, vec::Vec};
 
@@ -22,7 +22,7 @@ use crate::{
 type Check = Result<(), Violation>;
 
 impl<W: Workload> Cluster<'_, W> {
-    /// A user of some node wants the members of some group changed.
+    /// Requests a random membership change in a random group.
     pub(super) fn change_membership(&mut self) {
         let group = self.random.index(self.groups.len());
         let node = self.random.index(self.nodes.len());
@@ -39,14 +39,14 @@ impl<W: Workload> Cluster<'_, W> {
         let wrong = u64::from(self.random.chance(50));
         self.calls.last_token += 1;
         let token = Token(self.calls.last_token);
-        if self.nodes[node].life.is_none() || changes.is_empty() {
+        if self.nodes[node].process.is_none() || changes.is_empty() {
             return;
         }
         self.groups[group].changes.insert(token, self.nodes[node].id);
         let input = Input::ChangeMembership { token, expected: present.version + wrong, changes, force };
         self.input(node, group, input);
         let input = Input::Cancel { token };
-        self.after(self.plan.patience, Event::Hint { node, group, input });
+        self.after(self.plan.client_timeout, Event::Hint { node, group, input });
     }
 
     fn draw_changes(&mut self, present: &Membership) -> (Vec<Change>, bool) {
@@ -71,8 +71,9 @@ impl<W: Workload> Cluster<'_, W> {
             },
             4 => Change::Remove { node },
             5 => Change::Replace { node, by: other, address },
-            // Groups that disagree about where a node is would be a mistake of the operator. Of two voters that lose each
-            // other, only those find each other again who can ask elsewhere.
+            // Nodes move only if there is one group, since groups that disagree on an address would be an
+            // operator error. They also need a third voter, from which the other two can learn each other's
+            // addresses.
             6 if self.groups.len() == 1 && present.voters().count() > 2 => {
                 Change::SetAddress { node, address: std::format!("{node}, place {}", self.calls.last_token) }
             }
@@ -83,12 +84,12 @@ impl<W: Workload> Cluster<'_, W> {
         (vec![change], force)
     }
 
-    /// Where a node is.
     fn address_of(&self, node: NodeId) -> String {
         self.node(node).map(|node| node.address.clone()).unwrap_or_default()
     }
 
-    /// Makes a random set of nodes the voters, which may have nothing in common with those before; removes the others.
+    /// Makes a random set of nodes the voters, possibly disjoint from the current ones, and removes all
+    /// others.
     fn draw_other_voters(&mut self, present: &Membership, all: &[NodeId]) -> Vec<Change> {
         let disjoint = self.random.chance(600);
         let mut wanted: Vec<NodeId> = all.to_vec();
@@ -117,7 +118,7 @@ impl<W: Workload> Cluster<'_, W> {
         changes
     }
 
-    /// A request for another membership has ended.
+    /// Checks the result of a membership change.
     pub(super) fn membership_changed(
         &mut self,
         node: usize,
@@ -129,13 +130,13 @@ impl<W: Workload> Cluster<'_, W> {
         ensure!(
             self.groups[group].changes.remove(&token) == Some(id),
             "exactly once",
-            "{id} ends change {token:?}, which is not open there"
+            "{id} completes change {token:?}, which is not pending there"
         );
         let reason = match result {
             Ok(membership) => {
                 let oracle = &self.groups[group].oracle;
                 ensure!(
-                    oracle.memberships().any(|(_, truly)| truly == membership),
+                    oracle.memberships().any(|(_, chosen)| chosen == membership),
                     "membership",
                     "{id} answers with a membership that was never chosen: {membership:?}"
                 );
@@ -150,11 +151,11 @@ impl<W: Workload> Cluster<'_, W> {
             }
             Err(_) => Sometimes::ChangeInvalid,
         };
-        self.coverage.meet(reason);
+        self.coverage.record(reason);
         Ok(())
     }
 
-    /// New memberships have been truly chosen.
+    /// Processes newly chosen memberships.
     pub(super) fn observe_memberships(&mut self, group: usize) {
         let seen = self.groups[group].memberships_seen;
         let known: Vec<Membership> = {
@@ -167,66 +168,66 @@ impl<W: Workload> Cluster<'_, W> {
             self.groups[group].memberships_seen += 1;
             let [before, after] = pair else { continue };
             let coverage = &mut self.coverage;
-            coverage.meet(Sometimes::MembershipChosen);
-            coverage.meet_if(damaged, Sometimes::MembershipBesideDamage);
-            coverage.meet_if(self.network.has_cuts(), Sometimes::ChangeAcrossCut);
+            coverage.record(Sometimes::MembershipChosen);
+            coverage.record_if(damaged, Sometimes::MembershipBesideDamage);
+            coverage.record_if(self.network.has_cuts(), Sometimes::ChangeAcrossCut);
             let disk =
                 |membership: &Membership, node| membership.member(node).and_then(|member| member.storage);
             for member in &after.members {
                 let node = self.nodes.iter_mut().find(|node| node.id == member.node);
                 if let Some(node) = node.filter(|node| node.address != member.address) {
-                    // It moves when that has been decided.
+                    // The node moves once its new address is chosen.
                     node.address.clone_from(&member.address);
-                    coverage.meet(Sometimes::Moved);
+                    coverage.record(Sometimes::Moved);
                 }
                 let (old, new) = (disk(before, member.node), member.storage);
                 let was_member = before.member(member.node).is_some();
-                coverage.meet_if(was_member && old.is_none() && new.is_some(), Sometimes::DiskPinned);
-                coverage.meet_if(old.is_some() && new.is_some() && old != new, Sometimes::DiskReadmitted);
+                coverage.record_if(was_member && old.is_none() && new.is_some(), Sometimes::DiskPinned);
+                coverage.record_if(old.is_some() && new.is_some() && old != new, Sometimes::DiskReadmitted);
             }
             let stays = before.voters().any(|voter| after.voters().any(|other| other == voter));
-            coverage.meet_if(!stays, Sometimes::DisjointChange);
+            coverage.record_if(!stays, Sometimes::DisjointChange);
         }
     }
 
     pub(super) fn observe_standing(&mut self, before: &Status, now: &Status) {
         let coverage = &mut self.coverage;
-        let told = now.standing == Standing::Removed && before.standing != Standing::Removed;
-        coverage.meet_if(told, Sometimes::RemovedTold);
+        let newly_removed = now.standing == Standing::Removed && before.standing != Standing::Removed;
+        coverage.record_if(newly_removed, Sometimes::RemovedTold);
         let drained = before.draining && before.pending_commands == 0;
-        coverage.meet_if(told && drained, Sometimes::DrainedBeforeRemoval);
+        coverage.record_if(newly_removed && drained, Sometimes::DrainedBeforeRemoval);
         let stays = now.standing != Standing::Removed && !now.draining;
-        coverage.meet_if(before.draining && stays, Sometimes::DrainGivenUp);
+        coverage.record_if(before.draining && stays, Sometimes::DrainGivenUp);
         let left = before.phase == Phase::Leader && now.phase != Phase::Leader;
-        coverage.meet_if(left && now.standing != Standing::Voter, Sometimes::LeaderRemovedItself);
+        coverage.record_if(left && now.standing != Standing::Voter, Sometimes::LeaderRemovedItself);
     }
 
-    /// A node loses its disk, if that is survivable: the others have recorded the disk, know that, and are a quorum
-    /// without it.
+    /// Destroys a node's disk if the cluster can survive that: the other nodes know the disk's storage id,
+    /// and form a quorum without it.
     pub(super) fn lose_disk(&mut self, victim: usize) -> Check {
         if self.plan.faults.has(Fault::Damage) && self.nodes.len() > 3 && self.random.chance(700) {
             let other = self.random.index(self.nodes.len());
             self.damage(other)?;
         }
         let survivable = (0..self.groups.len())
-            .all(|group| self.can_lose(victim, group) && self.makes_up_for_damage(victim, group));
+            .all(|group| self.can_lose(victim, group) && self.damage_stays_repairable(victim, group));
         if !survivable || self.nodes[victim].store.is_some() {
             return Ok(());
         }
-        self.coverage.meet(Sometimes::DiskLost);
+        self.coverage.record(Sometimes::DiskLost);
         let damaged = (0..self.groups.len()).any(|group| self.has_damage(group));
-        self.coverage.meet_if(damaged, Sometimes::DiskLostBesideDamage);
+        self.coverage.record_if(damaged, Sometimes::DiskLostBesideDamage);
         let id = self.nodes[victim].id;
-        self.say(|| std::format!("-- n{id} loses its disk"));
+        self.trace(|| std::format!("-- n{id} loses its disk"));
         self.replace_disk(victim)?;
         let joins = self.random.chance(400);
         self.nodes[victim].joins = joins;
-        self.coverage.meet_if(joins, Sometimes::DiskLostAndJoined);
+        self.coverage.record_if(joins, Sometimes::DiskLostAndJoined);
         self.restart_later(victim);
         Ok(())
     }
 
-    /// A node dies, and its disk with it; an empty one takes its place.
+    /// Kills a node and gives it an empty disk.
     pub(super) fn replace_disk(&mut self, victim: usize) -> Check {
         self.crash(victim)?;
         let Node { disk, files, storage, .. } = &mut self.nodes[victim];
@@ -247,7 +248,8 @@ impl<W: Workload> Cluster<'_, W> {
         let Some((since, _)) = since.copied() else {
             return false;
         };
-        // Whoever may still take the memberships before that for the present one would count the new disk.
+        // A node that still uses a membership from before the disk was pinned would count the new disk's
+        // votes.
         let is_unaware = |node: NodeId| {
             let disk = self.node(node).map(|node| node.disk.durable.group(group_id(group)));
             node == id || disk.is_none_or(|disk| disk.hard.membership < since)
@@ -259,20 +261,24 @@ impl<W: Workload> Cluster<'_, W> {
             let unaware = membership.voters().filter(|node| is_unaware(*node)).count();
             *at < since && counts && unaware >= membership.quorum()
         };
-        let lives = |membership: &Membership| {
+        let has_quorum = |membership: &Membership| {
             membership.is_quorum(|voter| {
                 let has = self.node(voter.node).map(|node| node.storage);
                 voter.node != id && voter.storage.is_none_or(|storage| has == Some(storage))
             })
         };
-        // What nobody who is left knows to be chosen must be chosen again by the voters before it.
+        // If no surviving node knows that the latest membership is chosen, the previous voters must choose it
+        // again.
         let latest = known.last().map_or(Slot::ZERO, |(at, _)| *at);
         let aware = oracle.membership().is_quorum(|voter| {
             let disk = self.node(voter.node).map(|node| node.disk.durable.group(group_id(group)));
             voter.node != id && disk.is_some_and(|disk| disk.hard.membership >= latest)
         });
         let mut proposed = oracle.proposed_memberships();
-        aware && !known.iter().any(forgets) && lives(oracle.membership()) && proposed.all(|next| lives(&next))
+        aware
+            && !known.iter().any(forgets)
+            && has_quorum(oracle.membership())
+            && proposed.all(|next| has_quorum(&next))
     }
 
     fn node(&self, id: NodeId) -> Option<&Node<W::Machine>> {
@@ -284,7 +290,7 @@ impl<W: Workload> Cluster<'_, W> {
         membership.member(self.nodes[node].id).is_some()
     }
 
-    /// Users of nodes that belong to a group no more, or not yet, wait no longer.
+    /// Cancels the pending requests at nodes that are not members of the group.
     pub(super) fn cancel_outside(&mut self) {
         for group in 0..self.groups.len() {
             for node in 0..self.nodes.len() {
@@ -297,7 +303,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// Whether every member has the disk that it was admitted with.
+    /// Checks that every member has been admitted with its current disk.
     pub(super) fn all_admitted(&self, group: usize) -> Check {
         for member in &self.groups[group].oracle.membership().members {
             let has = self.node(member.node).map(|node| node.storage);

@@ -1,12 +1,12 @@
 //! How a simulated node saves, sends, receives and installs snapshots.
 
-use std::{format, vec::Vec};
+use std::format;
 
 use bytes::Bytes;
 
 use super::{
     Cluster,
-    apply::failed,
+    apply::{call_machine, write_source},
     node::{Node, Source},
 };
 use crate::{
@@ -27,15 +27,16 @@ use crate::{
 type Check = Result<(), Violation>;
 
 impl<W: Workload> Cluster<'_, W> {
-    /// Carries out what has to do with snapshots, and what must wait until one is installed; gives back the rest.
+    /// Executes snapshot outputs, and queues the outputs that must wait for an installation. Returns any
+    /// other output.
     pub(super) fn snapshot_output(
         &mut self,
         node: usize,
         group: usize,
         output: Output,
     ) -> Result<Option<Output>, Violation> {
-        let Node { life, files, .. } = &mut self.nodes[node];
-        let Some(life) = life.as_mut().map(|life| &mut life.seats[group]) else {
+        let Node { process, files, .. } = &mut self.nodes[node];
+        let Some(instance) = process.as_mut().map(|process| &mut process.instances[group]) else {
             return Ok(None);
         };
         let install = match &output {
@@ -43,14 +44,14 @@ impl<W: Workload> Cluster<'_, W> {
             _ => None,
         };
         let ordered = install.is_some() || matches!(output, Output::Apply(_) | Output::TakeSnapshot(_));
-        if ordered && life.installs.restoring.is_some() {
-            self.coverage.meet(if install.is_some() {
+        if ordered && instance.installs.restoring.is_some() {
+            self.coverage.record(if install.is_some() {
                 Sometimes::InstallOvertaken
             } else {
                 Sometimes::AppliesWaited
             });
-            life.installs.next.extend(install);
-            life.installs.backlog.push_back(output);
+            instance.installs.next.extend(install);
+            instance.installs.backlog.push_back(output);
             return Ok(None);
         }
         match output {
@@ -72,8 +73,8 @@ impl<W: Workload> Cluster<'_, W> {
     fn do_later(&mut self, node: usize, group: usize, mean: u64, work: Work) {
         let mean = if self.network.calm { mean.min(20 * MS) } else { mean };
         let delay = (50 + self.random.exponential(mean)).min(5 * SECOND / 2);
-        let life = self.nodes[node].disk.incarnation;
-        self.after(delay, Event::Snapshot { node, life, group, work });
+        let incarnation = self.nodes[node].disk.incarnation;
+        self.after(delay, Event::Snapshot { node, incarnation, group, work });
     }
 
     pub(super) fn snapshot_work(&mut self, node: usize, group: usize, work: Work) -> Check {
@@ -81,7 +82,7 @@ impl<W: Workload> Cluster<'_, W> {
             Work::Save => self.save(node, group),
             Work::Load { to, upto, offset, max_bytes } => {
                 let (total, mut data) = self.nodes[node].files[group].read(upto, offset, max_bytes);
-                self.coverage.meet_if(total == 0, Sometimes::SnapshotGone);
+                self.coverage.record_if(total == 0, Sometimes::SnapshotGone);
                 if !data.is_empty() && self.goes_wrong(self.plan.chunk_damage_permille) {
                     let mut bytes = data.to_vec();
                     let place = self.random.index(bytes.len());
@@ -98,7 +99,7 @@ impl<W: Workload> Cluster<'_, W> {
                     Stored::Upto(next_offset) => Input::ChunkStored { upto, next_offset },
                     Stored::Whole(header) => Input::SnapshotReceived(header),
                     Stored::Damaged => {
-                        self.coverage.meet(Sometimes::SnapshotDamaged);
+                        self.coverage.record(Sometimes::SnapshotDamaged);
                         Input::SnapshotFailed { upto }
                     }
                 };
@@ -115,38 +116,36 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn freeze(&mut self, node: usize, group: usize, header: SnapshotHeader) -> Check {
         let id = self.nodes[node].id;
-        let Some(life) = self.nodes[node].seat_mut(group) else {
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
         ensure!(
-            life.applied == header.upto && life.saving.is_none(),
+            instance.applied == header.upto && instance.saving.is_none(),
             "contract",
             "{id} takes a snapshot of {} when {} is applied",
             header.upto,
-            life.applied
+            instance.applied
         );
-        let source = life.machine.snapshot().map_err(|error| failed(id, &error))?;
-        life.saving = Some((header, source));
+        let source = call_machine(id, || instance.machine.snapshot())?;
+        instance.saving = Some((header, source));
         self.do_later(node, group, self.plan.snapshot_mean, Work::Save);
         Ok(())
     }
 
     fn save(&mut self, node: usize, group: usize) -> Check {
         let id = self.nodes[node].id;
-        let saving = self.nodes[node].seat_mut(group).and_then(|life| life.saving.take());
+        let saving = self.nodes[node].instance_mut(group).and_then(|instance| instance.saving.take());
         let Some((header, source)) = saving else {
             return Ok(());
         };
         let upto = header.upto;
         if self.goes_wrong(self.plan.snapshot_failure_permille) {
-            self.coverage.meet(Sometimes::SnapshotFailed);
+            self.coverage.record(Sometimes::SnapshotFailed);
             self.input(node, group, Input::SnapshotFailed { upto });
             return Ok(());
         }
-        let mut bytes = Vec::new();
-        let written = source.write_to(&mut bytes);
-        ensure!(written.is_ok(), "machine", "{id} cannot write its snapshot: {written:?}");
-        self.coverage.meet(Sometimes::SnapshotTaken);
+        let bytes = write_source(id, source)?;
+        self.coverage.record(Sometimes::SnapshotTaken);
         self.nodes[node].files[group].save(&header, &bytes, self.plan.keep_snapshots);
         self.input(node, group, Input::SnapshotTaken { upto });
         Ok(())
@@ -155,26 +154,26 @@ impl<W: Workload> Cluster<'_, W> {
     fn begin_restore(&mut self, node: usize, group: usize, upto: Slot, file: Option<Bytes>) -> Check {
         let id = self.nodes[node].id;
         let round = self.queue.happened();
-        let Some(life) = self.nodes[node].seat_mut(group) else {
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
-        let file = life.installs.next.pop_front().or(file);
+        let file = instance.installs.next.pop_front().or(file);
         ensure!(
-            file.is_some() && upto > life.applied,
+            file.is_some() && upto > instance.applied,
             "I7",
             "{id} installs a snapshot of {upto}; applied is {}, the snapshot is {}",
-            life.applied,
+            instance.applied,
             if file.is_some() { "there" } else { "not there" }
         );
-        life.installs.restoring = file.map(|file| (upto, file));
-        life.installs.installed_in = round;
-        let leader = life.status.leader;
-        let moved = life.source.take().is_some_and(|source| source.leader != leader);
-        self.coverage.meet(Sometimes::SnapshotInstalled);
-        self.coverage.meet_if(moved, Sometimes::InstalledAcrossElection);
+        instance.installs.restoring = file.map(|file| (upto, file));
+        instance.installs.installed_in = round;
+        let leader = instance.status.leader;
+        let moved = instance.source.take().is_some_and(|source| source.leader != leader);
+        self.coverage.record(Sometimes::SnapshotInstalled);
+        self.coverage.record_if(moved, Sometimes::InstalledAcrossElection);
         let mut mean = self.plan.install_mean;
         if mean >= SECOND && self.random.chance(600) {
-            // It falls behind again while it installs, and the others' next snapshot may come before that is done.
+            // Make the node fall behind again, so that another snapshot may arrive during this installation.
             mean *= 10;
             let fault = Fault::Absence;
             self.after(1, Event::StrikeNode { node, fault });
@@ -185,60 +184,61 @@ impl<W: Workload> Cluster<'_, W> {
 
     fn restore(&mut self, node: usize, group: usize) -> Check {
         let id = self.nodes[node].id;
-        let Some(life) = self.nodes[node].seat_mut(group) else {
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
-        let Some((upto, file)) = life.installs.restoring.take() else {
+        let Some((upto, file)) = instance.installs.restoring.take() else {
             return Ok(());
         };
-        life.machine.restore(upto, &mut &file[..]).map_err(|error| failed(id, &error))?;
-        life.applied = upto;
-        life.snapshot = upto;
-        let digest = life.machine.digest();
+        call_machine(id, || instance.machine.restore(upto, &mut &file[..]))?;
+        instance.applied = upto;
+        instance.snapshot = upto;
+        let digest = instance.machine.digest();
         self.same_as_applied(id, group, upto, digest)?;
-        while let Some(life) = self.nodes[node].seat_mut(group)
-            && life.installs.restoring.is_none()
-            && let Some(output) = life.installs.backlog.pop_front()
+        while let Some(instance) = self.nodes[node].instance_mut(group)
+            && instance.installs.restoring.is_none()
+            && let Some(output) = instance.installs.backlog.pop_front()
         {
-            self.carry_out(node, group, output)?;
+            self.execute(node, group, output)?;
         }
         self.answer_reads(node, group)
     }
 
-    /// I8: a machine that goes on from a snapshot has the state of those who applied everything up to it.
+    /// I8: a restored machine has the same state as the machines that applied the log up to that slot.
     fn same_as_applied(&mut self, id: NodeId, group: usize, upto: Slot, digest: Option<u64>) -> Check {
         if self.groups[group].history.restored(id, upto, digest)? {
             return Ok(());
         }
-        let detail =
-            format!("{id} has another state from its snapshot of slot {upto} than those who applied it");
+        let detail = format!(
+            "{id} restored a snapshot of slot {upto}, but differs from the replicas that applied that slot"
+        );
         Err(self.dispute(group, upto, detail))
     }
 
-    /// A message about snapshots reaches a replica.
+    /// Records coverage for a snapshot message, and may disturb the transfer.
     pub(super) fn observe_snapshot(&mut self, node: usize, group: usize, from: NodeId, message: &Message) {
         match message {
-            Message::Trimmed { .. } => self.coverage.meet(Sometimes::Trimmed),
+            Message::Trimmed { .. } => self.coverage.record(Sometimes::Trimmed),
             Message::SnapshotChunk { upto, offset, total, .. } if *total > 0 => {
                 let sender = self.nodes.iter().find(|sender| sender.id == from);
-                let life = sender.map_or(0, |sender| sender.disk.incarnation);
-                let Some(seat) = self.nodes[node].seat_mut(group) else {
+                let incarnation = sender.map_or(0, |sender| sender.disk.incarnation);
+                let Some(instance) = self.nodes[node].instance_mut(group) else {
                     return;
                 };
-                let leader = seat.status.leader;
-                let before = seat.source.as_ref().filter(|_| *offset > 0);
+                let leader = instance.status.leader;
+                let before = instance.source.as_ref().filter(|_| *offset > 0);
                 let same = before.filter(|source| source.peer == from && source.upto == *upto);
-                let resumed = same.is_some_and(|source| source.life != life);
+                let resumed = same.is_some_and(|source| source.incarnation != incarnation);
                 let leader = same.map_or(leader, |source| source.leader);
-                seat.source = Some(Source { peer: from, upto: *upto, life, leader });
-                self.coverage.meet_if(resumed, Sometimes::FetchResumed);
+                instance.source = Some(Source { peer: from, upto: *upto, incarnation, leader });
+                self.coverage.record_if(resumed, Sometimes::FetchResumed);
                 self.disturb_transfer(group, [from, self.nodes[node].id]);
             }
             _ => {}
         }
     }
 
-    /// Now and then one end of a transfer crashes in the middle of it, or the leader goes.
+    /// Occasionally crashes one end of a transfer, or removes the leader.
     fn disturb_transfer(&mut self, group: usize, ends: [NodeId; 2]) {
         if self.network.calm || !self.random.chance(100) {
             return;
@@ -251,7 +251,8 @@ impl<W: Workload> Cluster<'_, W> {
         self.after(delay, event);
     }
 
-    /// The machine of a replica that starts, and the header of the snapshot that it was restored from.
+    /// Creates the machine of a starting replica. Also returns the header of the snapshot that it was
+    /// restored from.
     pub(super) fn restored_machine(
         &mut self,
         node: usize,
@@ -262,7 +263,7 @@ impl<W: Workload> Cluster<'_, W> {
         let Some((header, file)) = self.nodes[node].files[group].open_newest() else {
             return Ok((machine, None));
         };
-        machine.restore(header.upto, &mut &file[..]).map_err(|error| failed(id, &error))?;
+        call_machine(id, || machine.restore(header.upto, &mut &file[..]))?;
         ensure!(
             machine.applied() == header.upto,
             "machine",
@@ -272,7 +273,7 @@ impl<W: Workload> Cluster<'_, W> {
         );
         self.same_as_applied(id, group, header.upto, machine.digest())?;
         let trace = format!("{id} begins from its snapshot of {}", header.upto);
-        self.say(|| trace);
+        self.trace(|| trace);
         Ok((machine, Some(header)))
     }
 }

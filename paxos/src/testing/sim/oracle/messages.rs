@@ -1,4 +1,4 @@
-//! What the oracle demands of every message.
+//! The oracle's checks of outgoing messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,27 +12,27 @@ use crate::{
 };
 
 impl Oracle {
-    /// I6: a ballot belongs to one node and one life of it, and is on its owner's disk before it is used.
-    fn owned(&mut self, node: NodeId, life: Incarnation, ballot: Ballot, disk: &DiskState) -> Check {
+    /// I6: a ballot belongs to one incarnation of one node, and is durable there before it is used.
+    fn owned(&mut self, node: NodeId, incarnation: Incarnation, ballot: Ballot, disk: &DiskState) -> Check {
         ensure!(ballot.node == node, "I6", "{node} uses ballot {ballot} of another node");
-        let facts = self.ballots.entry(ballot).or_default();
-        let first = *facts.incarnation.get_or_insert(life);
+        let info = self.ballots.entry(ballot).or_default();
+        let first = *info.incarnation.get_or_insert(incarnation);
         ensure!(
-            first == life,
+            first == incarnation,
             "I6",
-            "{node} uses ballot {ballot} in life {} again, which it used in life {}",
-            life.0,
+            "{node} uses ballot {ballot} in incarnation {}, but already used it in incarnation {}",
+            incarnation.0,
             first.0
         );
         ensure!(disk.hard.promised >= ballot, "I5", "{node} uses ballot {ballot} before it is durable");
         Ok(())
     }
 
-    /// A leader speaks: it must have a quorum of durable promises, and one start per ballot.
+    /// A leader must have a quorum of durable promises, and one start slot per ballot.
     fn leads(&mut self, ballot: Ballot, start: Slot) -> Check {
-        let facts = self.ballots.entry(ballot).or_default();
-        let promised_by = facts.promised_by.clone();
-        ensure!(*facts.start.get_or_insert(start) == start, "I6", "ballot {ballot} starts at two slots");
+        let info = self.ballots.entry(ballot).or_default();
+        let promised_by = info.promised_by.clone();
+        ensure!(*info.start.get_or_insert(start) == start, "I6", "ballot {ballot} starts at two slots");
         ensure!(
             self.is_quorum(start, &promised_by) && ballot >= self.in_force(start).floor,
             "I6",
@@ -41,18 +41,18 @@ impl Oracle {
         Ok(())
     }
 
-    /// A replica lets a message out. `disk` is what is durable on its disk now.
+    /// Checks a message as it is sent. `disk` is the sender's durable state.
     pub(in super::super) fn sent(
         &mut self,
         acceptor: Acceptor,
-        life: Incarnation,
+        incarnation: Incarnation,
         message: &Message,
         disk: &DiskState,
     ) -> Check {
         let node = acceptor.0;
         match message {
             Message::Prepare { ballot, .. } | Message::Drain { ballot, .. } => {
-                self.owned(node, life, *ballot, disk)
+                self.owned(node, incarnation, *ballot, disk)
             }
             Message::Promise { ballot, chosen, reported } => {
                 self.promised(acceptor, *ballot, disk)?;
@@ -63,7 +63,7 @@ impl Oracle {
                 self.complete(acceptor, *ballot, *chosen, reported)
             }
             Message::Accept { ballot, start, first, entries, chosen } => {
-                self.owned(node, life, *ballot, disk)?;
+                self.owned(node, incarnation, *ballot, disk)?;
                 self.leads(*ballot, *start)?;
                 self.learned(node, *chosen)?;
                 for (slot, entry) in (first.0..).map(Slot).zip(entries) {
@@ -77,7 +77,7 @@ impl Oracle {
             | Message::TakeOver { ballot, start, chosen, .. }
             | Message::Rest { ballot, start, chosen, .. }
             | Message::Chosen { ballot, start, chosen } => {
-                self.owned(node, life, *ballot, disk)?;
+                self.owned(node, incarnation, *ballot, disk)?;
                 self.leads(*ballot, *start)?;
                 self.learned(node, *chosen)
             }
@@ -93,7 +93,7 @@ impl Oracle {
                     ensure!(
                         self.decided(slot) == Some(&accepted.entry),
                         "I4",
-                        "{node} teaches a value for slot {slot} that is not chosen"
+                        "{node} sends a value for slot {slot} as chosen, but it is not"
                     );
                 }
                 Ok(())
@@ -109,19 +109,19 @@ impl Oracle {
             "{} promises {ballot} before that is durable",
             acceptor.0
         );
-        let said = self.said.entry(acceptor).or_default();
-        said.promised = said.promised.max(ballot);
+        let claims = self.claims.entry(acceptor).or_default();
+        claims.promised = claims.promised.max(ballot);
         Ok(())
     }
 
-    /// A promise leaves nothing out of what its sender held, in the slots that it tells about, when it was made.
+    /// Within its slot range, a promise reports every entry that the sender held when it promised.
     fn complete(&self, acceptor: Acceptor, ballot: Ballot, chosen: Slot, reported: &Reported) -> Check {
-        let told: BTreeSet<Slot> = reported.slots().collect();
+        let reported_slots: BTreeSet<Slot> = reported.slots().collect();
         let asked = reported.first.max(chosen.next())..=reported.last;
-        let held = self.said.get(&acceptor).and_then(|said| said.held.get(&ballot));
+        let held = self.claims.get(&acceptor).and_then(|claims| claims.held.get(&ballot));
         for slot in held.into_iter().flat_map(BTreeMap::keys) {
             ensure!(
-                !asked.contains(slot) || told.contains(slot),
+                !asked.contains(slot) || reported_slots.contains(slot),
                 "promise",
                 "{} promises {ballot} without slot {slot}, which it has accepted",
                 acceptor.0
@@ -130,39 +130,39 @@ impl Oracle {
         Ok(())
     }
 
-    /// A leader proposes nothing above a membership until that is chosen.
+    /// A leader proposes nothing after a membership entry until that entry is chosen.
     fn after_memberships(&mut self, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
         let chosen = self.chosen();
-        let facts = self.ballots.entry(ballot).or_default();
+        let info = self.ballots.entry(ballot).or_default();
         ensure!(
-            slot <= facts.membership || facts.membership <= chosen,
+            slot <= info.membership || info.membership <= chosen,
             "membership",
             "the leader of {ballot} proposes for slot {slot}, but the membership at {} is not chosen yet",
-            facts.membership
+            info.membership
         );
-        let next = Membership::from_entry(entry).filter(|_| slot > facts.membership);
+        let next = Membership::from_entry(entry).filter(|_| slot > info.membership);
         if next.is_some_and(|next| next.version == self.in_force(slot).membership.version + 1) {
             self.ballots.entry(ballot).or_default().membership = slot;
         }
         Ok(())
     }
 
-    /// What a leader proposes is what the promises to it bind it to: for some quorum of them, the value of the highest
-    /// ballot that they report for the slot, or anything if they report none.
+    /// A leader proposes only what its promises allow: for some quorum of them, the value with the highest
+    /// reported ballot, or any value if none is reported.
     fn adopted(&self, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
         if self.decided(slot) == Some(entry) || ballot < self.in_force(slot).floor {
             return Ok(());
         }
-        let promised_by = self.ballots.get(&ballot).map(|facts| &facts.promised_by);
+        let promised_by = self.ballots.get(&ballot).map(|info| &info.promised_by);
         let reports: Vec<(Acceptor, Option<Ballot>)> = promised_by
             .into_iter()
             .flatten()
             .filter_map(|node| {
-                let held = self.said.get(node).and_then(|said| said.held.get(&ballot));
+                let held = self.claims.get(node).and_then(|claims| claims.held.get(&ballot));
                 match held.and_then(|held| held.get(&slot)) {
                     None => Some((*node, None)),
                     Some(Some(held)) => Some((*node, Some(*held))),
-                    // Who cannot tell what it has accepted binds nobody, and frees nobody.
+                    // An acceptor with a damaged record does not count toward the quorum for this slot.
                     Some(None) => None,
                 }
             })
@@ -176,7 +176,7 @@ impl Oracle {
         ensure!(
             bound(None) || reports.iter().any(|(_, held)| held.is_some() && bound(*held)),
             "I1",
-            "the leader of {ballot} proposes another value for slot {slot} than the promises to it allow"
+            "the leader of {ballot} proposes a value for slot {slot} that its promises do not allow"
         );
         Ok(())
     }
@@ -191,10 +191,10 @@ impl Oracle {
     ) -> Check {
         let node = acceptor.0;
         self.learned(node, chosen)?;
-        let start = self.ballots.get(&ballot).and_then(|facts| facts.start);
+        let start = self.ballots.get(&ballot).and_then(|info| info.start);
         let first = start.unwrap_or(Slot(1)).max(chosen.next());
-        let said = self.said.entry(acceptor).or_default();
-        said.accepted = said.accepted.split_off(&chosen.next());
+        let claims = self.claims.entry(acceptor).or_default();
+        claims.accepted = claims.accepted.split_off(&chosen.next());
         ensure!(
             first > upto || disk.hard.promised >= ballot,
             "I5",
@@ -210,7 +210,7 @@ impl Oracle {
                 "I5",
                 "{node} says that it accepted slot {slot} at {ballot}, which its disk does not hold"
             );
-            let highest = said.accepted.entry(slot).or_default();
+            let highest = claims.accepted.entry(slot).or_default();
             *highest = (*highest).max(ballot);
         }
         Ok(())

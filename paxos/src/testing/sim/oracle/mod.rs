@@ -1,4 +1,5 @@
-//! The safety oracle: looks into every disk and every message, and knows what is chosen before any replica does.
+//! The safety oracle. It sees every disk and every message, so it knows what is chosen before any replica
+//! does.
 
 mod messages;
 mod replica;
@@ -18,9 +19,10 @@ use crate::types::{
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which: `I1` to `I14` for safety, `L1` and `L2` for progress, or a word for other promises of the contract.
+    /// The invariant: `I1` to `I14` for safety, `L1` and `L2` for liveness, or a word for any other
+    /// guarantee.
     pub oracle: &'static str,
-    /// What was seen.
+    /// What was observed.
     pub detail: String,
 }
 
@@ -41,7 +43,7 @@ macro_rules! ensure {
 pub(super) use self::replica::{alarm, within_bounds};
 pub(super) use ensure;
 
-/// Everything that was ever durably accepted at one slot and ballot.
+/// The durable votes for one slot and ballot.
 #[derive(Debug)]
 struct Votes {
     ballot: Ballot,
@@ -49,40 +51,39 @@ struct Votes {
     acceptors: BTreeSet<Acceptor>,
 }
 
-/// A node with one disk: with another disk it is another acceptor.
+/// A node together with its disk. A node with a new disk is a different acceptor.
 pub(super) type Acceptor = (NodeId, StorageId);
 
-/// A membership that is truly in force from the slot after `at` on.
+/// A membership that is in force from the slot after `at`.
 #[derive(Debug)]
 struct InForce {
     at: Slot,
-    /// The lowest ballot at which it was chosen. Proposals for later slots at lower ballots were made for another
-    /// membership, whatever acceptors they have found.
+    /// The lowest ballot at which it was chosen. A proposal for a later slot at a lower ballot was made under
+    /// an older membership, so it does not count, however many acceptors it reached.
     floor: Ballot,
     membership: Membership,
 }
 
-/// What is known of a ballot.
 #[derive(Debug, Default)]
-struct BallotFacts {
+struct BallotInfo {
     incarnation: Option<Incarnation>,
     start: Option<Slot>,
     promised_by: BTreeSet<Acceptor>,
-    /// The last membership proposed at this ballot.
+    /// The slot of the last membership proposed at this ballot.
     membership: Slot,
 }
 
-/// What a node has ever asserted.
+/// Everything that an acceptor has claimed in its messages and its status.
 #[derive(Debug, Default)]
-struct Said {
+struct Claims {
     promised: Ballot,
     accepted: BTreeMap<Slot, Ballot>,
-    /// For each promise, what it must report: the slots held when it was made, each with its ballot; `None` if the
-    /// record is damaged.
+    /// For each promise, the slots that it must report, each with its ballot, or `None` if the record is
+    /// damaged.
     held: BTreeMap<Ballot, BTreeMap<Slot, Option<Ballot>>>,
-    /// The newest snapshot that it said to have.
+    /// The newest snapshot that it has reported.
     snapshot: Slot,
-    /// It has lost its newest snapshots, and said of none since that reaches its log.
+    /// It lost its newest snapshots, and has not yet reported one that covers its trimmed log.
     lost_snapshots: bool,
 }
 
@@ -93,16 +94,16 @@ pub struct Oracle {
     votes: BTreeMap<Slot, Vec<Votes>>,
     values: BTreeMap<(Slot, Ballot), Entry>,
     decided: Vec<Entry>,
-    ballots: BTreeMap<Ballot, BallotFacts>,
-    said: BTreeMap<Acceptor, Said>,
-    /// The running hash at each slot where a replica has told it.
+    ballots: BTreeMap<Ballot, BallotInfo>,
+    claims: BTreeMap<Acceptor, Claims>,
+    /// The log hash at each slot for which a replica has reported one.
     hashes: BTreeMap<Slot, u64>,
 }
 
 type Check = Result<(), Violation>;
 
 impl Oracle {
-    /// For a group with this first membership.
+    /// Creates the oracle of a group with this initial membership.
     pub fn new(membership: Membership) -> Self {
         let first = InForce { at: Slot::ZERO, floor: Ballot::ZERO, membership };
         Self {
@@ -111,17 +112,17 @@ impl Oracle {
             values: BTreeMap::new(),
             decided: Vec::new(),
             ballots: BTreeMap::new(),
-            said: BTreeMap::new(),
+            claims: BTreeMap::new(),
             hashes: BTreeMap::new(),
         }
     }
 
-    /// The last slot that is truly chosen: durably accepted by a quorum at one ballot, like all slots below it.
+    /// The last slot up to which every slot has been durably accepted by a quorum at a single ballot.
     pub const fn chosen(&self) -> Slot {
         Slot(self.decided.len() as u64)
     }
 
-    /// The entry that is truly chosen at `slot`.
+    /// The entry chosen at `slot`.
     pub fn decided(&self, slot: Slot) -> Option<&Entry> {
         let index = usize::try_from(slot.0.checked_sub(1)?).ok()?;
         self.decided.get(index)
@@ -132,23 +133,23 @@ impl Oracle {
         self.ballots.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Whether this node has ever been promised a ballot by a quorum.
+    /// Whether a quorum has ever promised a ballot of this node.
     pub(super) fn was_elected(&self, node: NodeId) -> bool {
         let mut own = self.ballots.iter().rev().filter(|(ballot, _)| ballot.node == node);
-        own.any(|(_, facts)| {
+        own.any(|(_, info)| {
             let mut memberships = self.memberships.iter();
-            memberships.any(|in_force| self.is_quorum(in_force.at.next(), &facts.promised_by))
+            memberships.any(|in_force| self.is_quorum(in_force.at.next(), &info.promised_by))
         })
     }
 
-    /// At how many ballots `slot` has been durably accepted somewhere, and how many different values.
+    /// The number of different ballots, and of different values, durably accepted at `slot`.
     pub(super) fn contention(&self, slot: Slot) -> (usize, usize) {
         let votes = self.votes.get(&slot).map_or(&[][..], Vec::as_slice);
         let values: BTreeSet<&[u8]> = votes.iter().map(|votes| &votes.entry.payload[..]).collect();
         (votes.len(), values.len())
     }
 
-    /// A replica hands a change to its disk, which shows `view` before it.
+    /// Checks a write as a replica submits it. `view` is the disk before the write.
     pub(super) fn submitted(&mut self, acceptor: Acceptor, view: &DiskState, op: &WriteOp) -> Check {
         let node = acceptor.0;
         match op {
@@ -163,7 +164,7 @@ impl Oracle {
                 ensure!(
                     state.chosen >= view.hard.chosen,
                     "I4",
-                    "{node} lowers its watermark from {} to {}",
+                    "{node} lowers its commit index from {} to {}",
                     view.hard.chosen,
                     state.chosen
                 );
@@ -172,7 +173,7 @@ impl Oracle {
                     let held = held.map(|(slot, accepted)| (*slot, Some(accepted.ballot)));
                     let damaged = view.damaged.range(view.hard.chosen.next()..);
                     let held = held.chain(damaged.map(|slot| (*slot, None))).collect();
-                    self.said.entry(acceptor).or_default().held.insert(state.promised, held);
+                    self.claims.entry(acceptor).or_default().held.insert(state.promised, held);
                 }
             }
             WriteOp::Accept { slot, ballot, entry, .. } => {
@@ -195,7 +196,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A change has become durable; `disk` shows the disk after it.
+    /// Checks a write that has become durable. `disk` includes it.
     pub(super) fn durable(
         &mut self,
         acceptor: Acceptor,
@@ -221,7 +222,7 @@ impl Oracle {
         }
     }
 
-    /// I2: at most one value per slot and ballot, wherever it is seen.
+    /// I2: at most one value per slot and ballot, on any disk and in any message.
     fn one_value(&mut self, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
         let known = self.values.entry((slot, ballot)).or_insert_with(|| entry.clone());
         ensure!(known == entry, "I2", "two values for slot {slot} at ballot {ballot}");
@@ -253,7 +254,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A slot that was decided already may turn out to have been chosen at a lower ballot too.
+    /// A slot that is already chosen may later reach a quorum at a lower ballot too.
     fn lower_floor(&mut self, slot: Slot) {
         let chosen = self.quorum_at(slot).map(|(ballot, _)| ballot);
         let mut memberships = self.memberships.iter_mut();
@@ -268,12 +269,12 @@ impl Oracle {
         found.unwrap_or(&self.memberships[0])
     }
 
-    /// The membership in force after everything that is truly chosen.
+    /// The latest chosen membership.
     pub fn membership(&self) -> &Membership {
         &self.in_force(Slot::MAX).membership
     }
 
-    /// Memberships that have been proposed and may still become the next one.
+    /// The proposed memberships that may still become the next one.
     pub(super) fn proposed_memberships(&self) -> impl Iterator<Item = Membership> {
         let next = self.membership().version + 1;
         let open = self.values.range((self.chosen().next(), Ballot::ZERO)..);
@@ -287,12 +288,13 @@ impl Oracle {
         earlier.any(|(_, proposed)| proposed == entry)
     }
 
-    /// All memberships so far, each with the slot of its entry.
+    /// All chosen memberships, each with the slot of its entry.
     pub(super) fn memberships(&self) -> impl Iterator<Item = (Slot, &Membership)> {
         self.memberships.iter().map(|in_force| (in_force.at, &in_force.membership))
     }
 
-    /// I11: only voters of the slot's membership count, each with the disk that it was admitted with.
+    /// I11: only the voters of the slot's membership count, and only with the disks that they were admitted
+    /// with.
     fn is_quorum(&self, slot: Slot, acceptors: &BTreeSet<Acceptor>) -> bool {
         let membership = &self.in_force(slot).membership;
         let voted = |member: &&Member| {
@@ -304,7 +306,7 @@ impl Oracle {
         2 * membership.voting().filter(voted).count() > membership.voting().count()
     }
 
-    /// The lowest ballot at which `slot` is chosen, if it is and all below are, and its entry.
+    /// The lowest ballot at which a quorum accepted `slot`, and its entry. All earlier slots must be chosen.
     fn quorum_at(&self, slot: Slot) -> Option<(Ballot, &Entry)> {
         let votes = self.votes.get(&slot)?.iter();
         let floor = self.in_force(slot).floor;
@@ -312,7 +314,7 @@ impl Oracle {
         chosen.min_by_key(|votes| votes.ballot).map(|votes| (votes.ballot, &votes.entry))
     }
 
-    /// I1: no quorum ever accepts another value at a slot that is decided.
+    /// I1: no quorum ever accepts a different value at a chosen slot.
     fn still_one(&self, slot: Slot) -> Check {
         let decided = self.decided(slot);
         let floor = self.in_force(slot).floor;
@@ -329,19 +331,19 @@ impl Oracle {
         Ok(())
     }
 
-    /// I4: a disk that says "chosen up to here" holds just what was chosen.
+    /// I4: up to its commit index, a disk holds exactly the chosen values.
     fn holds_chosen(&self, node: NodeId, disk: &DiskState, from: Slot, upto: Slot) -> Check {
         for slot in (from.0 + 1..=upto.0).map(Slot) {
             ensure!(
                 slot <= self.chosen(),
                 "I4",
-                "{node} holds slot {slot} for chosen, which no quorum has accepted"
+                "{node} marks slot {slot} as chosen, but no quorum has accepted it"
             );
             let held = disk.entries.get(&slot).map(|accepted| &accepted.entry);
             ensure!(
                 slot <= disk.trimmed || disk.damaged.contains(&slot) || held == self.decided(slot),
                 "I4",
-                "{node} holds slot {slot} for chosen, but not its chosen value"
+                "{node} marks slot {slot} as chosen, but holds a different value"
             );
         }
         Ok(())
@@ -351,7 +353,7 @@ impl Oracle {
         ensure!(
             chosen <= self.chosen(),
             "I4",
-            "{node} says that {chosen} is chosen; truly chosen is {}",
+            "{node} reports slot {chosen} as chosen, but the last chosen slot is {}",
             self.chosen()
         );
         Ok(())

@@ -1,4 +1,4 @@
-//! What the oracle demands of what a replica says of itself, and of what it comes back with.
+//! The oracle's checks of a replica's status, and of its disk after a restart.
 
 use std::format;
 
@@ -9,33 +9,34 @@ use crate::{
 };
 
 impl Oracle {
-    /// A node comes back. I5: its disk holds at least all that it ever said. I7: what it trimmed is in its newest snapshot, which is at least as new as any that it said to have.
+    /// Checks a restarted node. I5: its disk holds everything that it has claimed. I7: its newest snapshot
+    /// covers the trimmed log, and is at least as new as any that it has reported.
     pub(in super::super) fn restarted(&self, acceptor: Acceptor, disk: &DiskState, snapshot: Slot) -> Check {
         let node = acceptor.0;
-        let said = self.said.get(&acceptor);
+        let claims = self.claims.get(&acceptor);
         ensure!(
-            disk.trimmed <= snapshot || said.is_some_and(|said| said.lost_snapshots),
+            disk.trimmed <= snapshot || claims.is_some_and(|claims| claims.lost_snapshots),
             "I7",
-            "{node} came back with a log trimmed up to {} and a snapshot of {snapshot}",
+            "{node} restarted with a log trimmed up to {} and a snapshot of {snapshot}",
             disk.trimmed
         );
-        let Some(said) = said else {
+        let Some(claims) = claims else {
             return Ok(());
         };
         ensure!(
-            snapshot >= said.snapshot,
+            snapshot >= claims.snapshot,
             "I7",
-            "{node} came back with a snapshot of {snapshot}, it had one of {}",
-            said.snapshot
+            "{node} restarted with a snapshot of {snapshot}, it had one of {}",
+            claims.snapshot
         );
         ensure!(
-            disk.hard.promised >= said.promised,
+            disk.hard.promised >= claims.promised,
             "I5",
-            "{node} came back with promise {}, it had promised {}",
+            "{node} restarted with promise {}, it had promised {}",
             disk.hard.promised,
-            said.promised
+            claims.promised
         );
-        for (slot, ballot) in &said.accepted {
+        for (slot, ballot) in &claims.accepted {
             let held = disk.entries.get(slot);
             let kept = held.is_some_and(|accepted| {
                 accepted.ballot >= *ballot || self.decided(*slot) == Some(&accepted.entry)
@@ -43,13 +44,13 @@ impl Oracle {
             ensure!(
                 kept || *slot <= disk.trimmed || disk.damaged.contains(slot),
                 "I5",
-                "{node} came back without slot {slot}, which it had accepted at {ballot}"
+                "{node} restarted without slot {slot}, which it had accepted at {ballot}"
             );
         }
         Ok(())
     }
 
-    /// I14: replicas that have applied as much have the same running hash, and know it.
+    /// I14: every replica knows its log hash, and hashes at equal slots are equal.
     pub(in super::super) fn hashed(&mut self, node: NodeId, checkpoint: Checkpoint) -> Check {
         let Checkpoint { slot, hash } = checkpoint;
         ensure!(hash != 0, "I14", "{node} does not know its hash at slot {slot}");
@@ -62,21 +63,21 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node that is down has lost its newer snapshots.
+    /// Records that a stopped node lost its snapshots above `newest`.
     pub(in super::super) fn lost_snapshots(&mut self, acceptor: Acceptor, newest: Slot) {
-        let said = self.said.entry(acceptor).or_default();
-        said.snapshot = said.snapshot.min(newest);
-        said.lost_snapshots = true;
+        let claims = self.claims.entry(acceptor).or_default();
+        claims.snapshot = claims.snapshot.min(newest);
+        claims.lost_snapshots = true;
     }
 
-    /// What a replica says of itself after a round, against what it said after the round before.
+    /// Checks a replica's status, and that nothing has moved backwards since `before`.
     pub(in super::super) fn status(&self, node: NodeId, now: &Status, before: Option<&Status>) -> Check {
         self.learned(node, now.chosen)?;
         let in_force = &self.in_force(now.chosen.next()).membership;
         ensure!(
             now.membership == *in_force || now.membership.version == 0,
             "membership",
-            "{node} takes {:?} for the members after slot {}, truly they are {in_force:?}",
+            "{node} reports the membership {:?} after slot {}, but it is {in_force:?}",
             now.membership,
             now.chosen
         );
@@ -98,34 +99,35 @@ impl Oracle {
         Ok(())
     }
 
-    /// I7: trimmed <= durable snapshot <= applied <= chosen, as a replica says with this newest snapshot on its disk.
+    /// I7: trimmed <= durable snapshot <= applied <= chosen. `newest` is the newest snapshot on the replica's
+    /// disk.
     pub(in super::super) fn snapshots(&mut self, acceptor: Acceptor, now: &Status, newest: Slot) -> Check {
         let node = acceptor.0;
-        let said = self.said.entry(acceptor).or_default();
+        let claims = self.claims.entry(acceptor).or_default();
         let reaches = now.trimmed <= now.snapshot;
-        said.lost_snapshots &= !reaches;
+        claims.lost_snapshots &= !reaches;
         ensure!(
-            (reaches || said.lost_snapshots) && now.snapshot <= newest && now.snapshot <= now.applied,
+            (reaches || claims.lost_snapshots) && now.snapshot <= newest && now.snapshot <= now.applied,
             "I7",
-            "{node} says: trimmed {}, snapshot {}, applied {}; its newest snapshot is of {newest}",
+            "{node} reports trimmed {}, snapshot {}, applied {}; its newest snapshot is of {newest}",
             now.trimmed,
             now.snapshot,
             now.applied
         );
-        said.snapshot = said.snapshot.max(now.snapshot);
+        claims.snapshot = claims.snapshot.max(now.snapshot);
         Ok(())
     }
 }
 
-/// Checks that a replica keeps its own bounds (I13). What a new leader inherits may exceed its window; it must not add
-/// to that.
+/// I13: a replica respects its configured limits. A new leader may inherit more entries than its window
+/// allows, but must not add to them.
 pub(in super::super) fn within_bounds(node: NodeId, now: &Status, before: &Status, config: &Config) -> Check {
     let inherited = before.phase != Phase::Leader
         || before.undecided.is_some()
         || now.window_entries <= before.window_entries;
     let within = now.pending_commands <= config.max_pending_commands
         && now.pending_bytes <= config.max_pending_bytes
-        // A membership is proposed whatever the window holds.
+        // A membership change is proposed even when the window is full.
         && (now.window_entries <= config.max_window_entries + 1 || inherited);
     ensure!(
         within,

@@ -1,4 +1,4 @@
-//! What happens to the disks of a [`Rig`].
+//! Disk faults and disk control for a [`Rig`].
 
 use std::{format, vec::Vec};
 
@@ -16,7 +16,7 @@ use crate::{
     types::{Slot, WriteOp},
 };
 
-/// What a node's disk held once.
+/// A saved copy of a node's disk.
 #[derive(Clone, Debug)]
 pub struct DiskCopy {
     contents: Contents,
@@ -24,7 +24,7 @@ pub struct DiskCopy {
     incarnation: u64,
 }
 
-/// What a living node's memory and disk held once.
+/// A saved copy of a running node's memory and disk.
 #[derive(Clone, Debug)]
 pub struct NodeCopy {
     disk: DiskCopy,
@@ -37,129 +37,130 @@ impl Rig {
     /// Kills a node and gives it an empty disk.
     pub fn lose_disk(&mut self, node: u64) {
         self.crash(node);
-        let seat = self.seat(node);
-        seat.disks_lost += 1;
-        seat.altered = false;
-        seat.disk.replace();
-        seat.snapshots.files = Files::default();
+        let host = self.host(node);
+        host.disks_lost += 1;
+        host.altered = false;
+        host.disk.replace();
+        host.snapshots.files = Files::default();
     }
 
-    /// A node that is down: the last byte of what its disk holds in this slot changes, with a checksum to match. From now
-    /// on the oracles do not look at it, and alarms are [noted](Self::alarms).
+    /// Changes the last byte of the entry in `slot` on a stopped node, without breaking its checksum. From
+    /// then on the oracles ignore the node, and alarms are [recorded](Self::alarms) instead of causing a
+    /// panic.
     pub fn alter(&mut self, node: u64, slot: Slot) {
-        let seat = self.seat(node);
-        assert!(seat.replica.is_none(), "a living node does not read it again");
-        seat.altered = true;
-        let altered = seat.disk.alter(GROUP, slot);
-        assert!(altered, "the slot holds bytes");
+        let host = self.host(node);
+        assert!(host.replica.is_none(), "the node must be stopped first");
+        host.altered = true;
+        let altered = host.disk.alter(GROUP, slot);
+        assert!(altered, "the slot must hold a non-empty entry");
     }
 
-    /// What is durable on a node's disk.
+    /// Copies the durable contents of a node's disk.
     pub fn copy_disk(&mut self, node: u64) -> DiskCopy {
-        let seat = self.seat(node);
+        let host = self.host(node);
         DiskCopy {
-            contents: seat.disk.durable.clone(),
-            files: seat.snapshots.files.clone(),
-            incarnation: seat.disk.incarnation,
+            contents: host.disk.durable.clone(),
+            files: host.snapshots.files.clone(),
+            incarnation: host.disk.incarnation,
         }
     }
 
-    /// What a living node holds in memory and on its disk.
+    /// Copies a running node's memory and disk.
     pub fn copy_node(&mut self, node: u64) -> NodeCopy {
         let disk = self.copy_disk(node);
-        let seat = self.seat(node);
+        let host = self.host(node);
         NodeCopy {
             disk,
-            replica: seat.replica.clone().expect("only a living node is copied"),
-            applied_upto: seat.applied_upto,
-            applied: seat.applied.clone(),
+            replica: host.replica.clone().expect("the node is running"),
+            applied_upto: host.applied_upto,
+            applied: host.applied.clone(),
         }
     }
 
-    /// A node that is down: its disk goes back to what it held once, but for the number of its lives, which follows the
-    /// clock. From now on as after [`Self::alter`].
-    pub fn set_disk_back(&mut self, node: u64, to: &DiskCopy) {
-        let seat = self.seat(node);
-        assert!(seat.replica.is_none(), "a living node does not read it again");
-        seat.altered = true;
-        seat.disk.set_back(&to.contents);
-        seat.snapshots.files = to.files.clone();
+    /// Rolls a stopped node's disk back to a copy. The incarnation is kept, since it is derived from the
+    /// clock. The node then counts as [altered](Self::alter).
+    pub fn roll_back_disk(&mut self, node: u64, to: &DiskCopy) {
+        let host = self.host(node);
+        assert!(host.replica.is_none(), "the node must be stopped first");
+        host.altered = true;
+        host.disk.roll_back(&to.contents);
+        host.snapshots.files = to.files.clone();
     }
 
-    /// As [`Self::set_disk_back`] with a clock that stands behind the number of its lives, so that this goes back, too.
-    pub fn set_disk_and_clock_back(&mut self, node: u64, to: &DiskCopy) {
-        self.set_disk_back(node, to);
-        self.seat(node).disk.incarnation = to.incarnation;
+    /// Like [`Self::roll_back_disk`], but the clock is also behind, so that incarnation numbers are reused.
+    pub fn roll_back_disk_and_clock(&mut self, node: u64, to: &DiskCopy) {
+        self.roll_back_disk(node, to);
+        self.host(node).disk.incarnation = to.incarnation;
     }
 
-    /// A node goes back to what its memory and its disk held once, and lives on from there: a virtual machine that is
-    /// set back. From now on as after [`Self::alter`].
-    pub fn set_node_back(&mut self, node: u64, to: &NodeCopy) {
+    /// Rolls back a node's memory and disk and lets it continue, as when a virtual machine is restored from a
+    /// snapshot. The node then counts as [altered](Self::alter).
+    pub fn roll_back_node(&mut self, node: u64, to: &NodeCopy) {
         self.crash(node);
-        self.set_disk_and_clock_back(node, &to.disk);
-        let seat = self.seat(node);
-        seat.replica = Some(to.replica.clone());
-        seat.applied_upto = to.applied_upto;
-        seat.applied.clone_from(&to.applied);
+        self.roll_back_disk_and_clock(node, &to.disk);
+        let host = self.host(node);
+        host.replica = Some(to.replica.clone());
+        host.applied_upto = to.applied_upto;
+        host.applied.clone_from(&to.applied);
     }
 
-    /// A node that is down has its group removed: its disk forgets it, and it begins anew as one that joins. From now on
-    /// as after [`Self::alter`].
+    /// Removes the group from a stopped node, which will restart as a joining node. The node then counts as
+    /// [altered](Self::alter).
     pub fn remove_group(&mut self, node: u64) {
-        let seat = self.seat(node);
-        assert!(seat.replica.is_none(), "a living node does not read it again");
-        seat.altered = true;
-        seat.joins = true;
-        seat.disk.replace();
-        seat.snapshots.files = Files::default();
+        let host = self.host(node);
+        assert!(host.replica.is_none(), "the node must be stopped first");
+        host.altered = true;
+        host.joins = true;
+        host.disk.replace();
+        host.snapshots.files = Files::default();
     }
 
-    /// The record of a slot on a node's disk goes bad.
+    /// Corrupts the record of a slot on a node's disk.
     pub fn damage(&mut self, node: u64, slot: u64) {
-        self.say(&format!("the disk of n{node} is damaged at slot {slot}"));
-        let seat = self.seat(node);
-        assert!(seat.durable().entries.contains_key(&Slot(slot)), "there is a record");
-        seat.disk.damage(GROUP, Slot(slot));
+        self.trace(&format!("the disk of n{node} is damaged at slot {slot}"));
+        let host = self.host(node);
+        assert!(host.durable().entries.contains_key(&Slot(slot)), "the slot must hold an entry");
+        host.disk.damage(GROUP, Slot(slot));
     }
 
-    /// The record of a slot that went bad on a node's disk can be read again, as it was once.
+    /// Makes a corrupted record readable again, with its contents in `from`.
     pub fn recover(&mut self, node: u64, slot: u64, from: &DiskCopy) {
-        self.say(&format!("the disk of n{node} gives slot {slot} back"));
-        self.seat(node).disk.recover(GROUP, Slot(slot), &from.contents);
+        self.trace(&format!("the disk of n{node} gives slot {slot} back"));
+        self.host(node).disk.recover(GROUP, Slot(slot), &from.contents);
     }
 
-    /// From now on nothing that this node writes becomes durable, until [`Self::release_disk`].
+    /// Prevents the node's writes from becoming durable until [`Self::release_disk`].
     pub fn hold_disk(&mut self, node: u64) {
-        self.seat(node).disk_held = true;
+        self.host(node).disk_held = true;
     }
 
-    /// What this node has written so far becomes durable, whether anything waits for it or not.
+    /// Syncs all of the node's writes, including those that did not request a sync.
     pub fn flush(&mut self, node: u64) {
-        self.seat(node).disk.want_sync();
+        self.host(node).disk.want_sync();
         self.sync(node);
     }
 
-    /// Everything that this node has written becomes durable, at once and from now on.
+    /// Completes the node's pending sync, and stops holding later ones.
     pub fn release_disk(&mut self, node: u64) {
-        self.seat(node).disk_held = false;
+        self.host(node).disk_held = false;
         self.sync(node);
     }
 
-    /// What is durable on a node's disk.
+    /// The durable contents of a node's disk.
     pub fn disk(&mut self, node: u64) -> &DiskState {
-        self.seat(node).durable()
+        self.host(node).durable()
     }
 
     pub(super) fn sync(&mut self, node: u64) {
-        if self.seat(node).disk_held || !self.seat(node).disk.begin_sync() {
+        if self.host(node).disk_held || !self.host(node).disk.begin_sync() {
             return;
         }
-        let mut before = self.seat(node).durable().hard;
-        let writes = self.seat(node).disk.finish_sync();
-        let disk = self.seat(node).durable().clone();
+        let mut before = self.host(node).durable().hard;
+        let writes = self.host(node).disk.finish_sync();
+        let disk = self.host(node).durable().clone();
         for op in writes.iter().flat_map(|write| &write.ops) {
             let check = self.oracle.durable(self.acceptor(node), op, &disk, before);
-            self.demand_of(node, check);
+            self.require_unless_altered(node, check);
             if let WriteOp::HardState { state, .. } = op {
                 before = *state;
             }

@@ -1,8 +1,9 @@
-//! A cluster driven by hand, for scenarios that a person writes and reads.
+//! A manually driven cluster, for scripted scenarios.
 
+mod deprecated;
 mod disks;
+mod host;
 mod network;
-mod seat;
 mod snapshots;
 
 use core::{fmt::Write, time::Duration};
@@ -29,86 +30,87 @@ use crate::{
 
 pub use self::disks::{DiskCopy, NodeCopy};
 use self::{
-    seat::{GROUP, Seat},
+    host::{GROUP, Host},
     snapshots::thaw,
 };
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Letter {
+pub struct Packet {
     /// The sender.
     pub from: u64,
     /// The receiver.
     pub to: u64,
-    /// What it says.
+    /// The message itself.
     pub message: Message,
 }
 
-/// How a proposal or read ended.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// The command was applied in this slot.
     Applied(Slot),
     /// The read was answered after this slot had been applied.
     Read(Slot),
-    /// The transfer of leadership ended so.
+    /// The result of a leadership transfer.
     Transferred(Result<NodeId, TransferRejection>),
-    /// The membership was changed; it has this version now.
+    /// The membership was changed and now has this version.
     Changed(u64),
-    /// The membership was certainly not changed.
+    /// The membership change was rejected.
     Refused(ChangeRejection),
-    /// It certainly did not happen.
+    /// The request was rejected and had no effect.
     Rejected(Rejection),
-    /// It may have happened.
+    /// The request may or may not have taken effect.
     Unknown,
 }
 
-/// Replicas 1 to n, with a network that delivers when it is told to, disks that sync at once unless held, and a clock
-/// that stands still unless moved. The safety oracles watch every write and every message: a violation panics.
+/// Replicas 1 to n under manual control. The network delivers only on request, disks sync immediately unless
+/// held, and the clock advances only on request. The safety oracles check every write and message, and panic
+/// on a violation.
 #[derive(Debug)]
 pub struct Rig {
     config: Config,
     membership: Membership,
     now: Time,
-    seats: BTreeMap<u64, Seat>,
-    letters: Vec<Letter>,
+    hosts: BTreeMap<u64, Host>,
+    packets: Vec<Packet>,
     cuts: BTreeSet<(u64, u64)>,
     endings: BTreeMap<Token, Ending>,
     by_lease: BTreeSet<Token>,
     tokens: u64,
     undecidable: Option<Slot>,
     oracle: Oracle,
-    /// What was raised, by whom, since a disk was altered.
+    /// The alarms raised since a disk was altered, each with its node.
     alarms: Vec<(u64, Alarm)>,
     transcript: String,
 }
 
 impl Rig {
-    /// So many replicas with the default configuration, started, without a leader yet.
+    /// Starts `nodes` replicas with the default configuration. There is no leader yet.
     pub fn new(nodes: u64) -> Self {
         Self::with(nodes, Config::default())
     }
 
-    /// So many replicas with this configuration, started, without a leader yet. Leaders make no membership changes by
-    /// themselves, and send everybody everything at once.
+    /// Starts `nodes` replicas with this configuration, except that leaders never change the membership on
+    /// their own and send every entry to all peers immediately.
     pub fn with(nodes: u64, config: Config) -> Self {
         let config = Config { pin_storages: false, readmit: false, ..config };
-        Self::tending(nodes, config)
+        Self::with_storage_pinning(nodes, config)
     }
 
-    /// As [`Self::with`], but leaders record disks and admit new ones, as configured.
-    pub fn tending(nodes: u64, config: Config) -> Self {
+    /// Like [`Self::with`], but honours `pin_storages` and `readmit`.
+    pub fn with_storage_pinning(nodes: u64, config: Config) -> Self {
         let config = Config { max_copy_delay: Duration::ZERO, ..config };
-        Self::copying(nodes, config)
+        Self::with_delayed_copies(nodes, config)
     }
 
-    /// As [`Self::tending`], but leaders send entries to a quorum first, as configured.
-    pub fn copying(nodes: u64, config: Config) -> Self {
+    /// Like [`Self::with_storage_pinning`], but also honours `max_copy_delay`.
+    pub fn with_delayed_copies(nodes: u64, config: Config) -> Self {
         let members = (1..=nodes).map(|id| Member::voter(NodeId(id), ""));
         Self::of(Membership::new(members), config)
     }
 
-    /// The replicas of this membership, whose nodes are 1 to n, with this configuration, started, without a leader yet.
+    /// Starts the replicas of this membership, whose nodes must be 1 to n, with the configuration unchanged.
     pub fn of(membership: Membership, config: Config) -> Self {
         #[cfg(paxos_planted)]
         crate::planted::plant_by_environment();
@@ -118,8 +120,8 @@ impl Rig {
             oracle: Oracle::new(membership.clone()),
             membership,
             now: Time::default(),
-            seats: (1..=nodes).map(|id| (id, Seat::default())).collect(),
-            letters: Vec::new(),
+            hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
+            packets: Vec::new(),
             cuts: BTreeSet::new(),
             endings: BTreeMap::new(),
             by_lease: BTreeSet::new(),
@@ -134,98 +136,98 @@ impl Rig {
         rig
     }
 
-    fn seat(&mut self, node: u64) -> &mut Seat {
-        self.seats.get_mut(&node).expect("scenarios name nodes of the rig")
+    fn host(&mut self, node: u64) -> &mut Host {
+        self.hosts.get_mut(&node).expect("the scenario names a node that exists")
     }
 
-    fn say(&mut self, line: &str) {
+    fn trace(&mut self, line: &str) {
         let millis = self.now.since_origin().as_millis();
         let _ = writeln!(self.transcript, "{millis:>6} {line}");
     }
 
-    fn demand(&self, check: Result<(), Violation>) {
+    fn require(&self, check: Result<(), Violation>) {
         if let Err(Violation { oracle, detail }) = check {
             panic!("{oracle}: {detail}\n{}", self.transcript);
         }
     }
 
-    /// What an oracle finds at a node counts unless its disk was altered.
-    fn demand_of(&self, node: u64, check: Result<(), Violation>) {
+    /// Ignores violations at a node whose disk was altered.
+    fn require_unless_altered(&self, node: u64, check: Result<(), Violation>) {
         if !self.is_altered(node) {
-            self.demand(check);
+            self.require(check);
         }
     }
 
-    /// All that has happened so far, a line each.
+    /// Everything that has happened so far, one line per event.
     pub fn transcript(&self) -> &str {
         &self.transcript
     }
 
-    /// Starts a node with what its disk holds.
+    /// Starts a node from the contents of its disk.
     pub fn restart(&mut self, node: u64) {
-        let disk = self.seat(node).durable().clone();
+        let disk = self.host(node).durable().clone();
         let acceptor = self.acceptor(node);
-        let snapshot = self.seat(node).snapshots.files.open_newest();
+        let snapshot = self.host(node).snapshots.files.open_newest();
         let (snapshot, state) = snapshot.unzip();
         let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
         let check = self.oracle.restarted(acceptor, &disk, upto);
-        self.demand_of(node, check);
+        self.require_unless_altered(node, check);
         let (now, config, mut membership) = (self.now, self.config.clone(), self.membership.clone());
-        if self.seat(node).joins {
+        if self.host(node).joins {
             membership = Membership::default();
         }
-        let seat = self.seat(node);
-        seat.disk.incarnation += 1;
+        let host = self.host(node);
+        host.disk.incarnation += 1;
         let start = Start {
             group: GROUP,
             identity: Identity { cluster: ClusterId(1), node: NodeId(node), storage: acceptor.1 },
-            incarnation: Incarnation(seat.disk.incarnation),
-            seed: node << 8 | seat.disk.incarnation,
-            membership: seat.durable().membership(&membership),
-            hard_state: seat.durable().hard,
-            trimmed: seat.durable().trimmed,
-            tail: seat.durable().tail(),
-            damaged: seat.durable().damaged.iter().copied().collect(),
+            incarnation: Incarnation(host.disk.incarnation),
+            seed: node << 8 | host.disk.incarnation,
+            membership: host.durable().membership(&membership),
+            hard_state: host.durable().hard,
+            trimmed: host.durable().trimmed,
+            tail: host.durable().tail(),
+            damaged: host.durable().damaged.iter().copied().collect(),
             snapshot,
         };
         let replica = Replica::new(config, start, now);
-        seat.book = AddressBook::default();
-        seat.book.put_in_force(GROUP, replica.status(now).membership);
-        seat.replica = Some(replica);
-        seat.applied_upto = upto;
-        seat.applied = thaw(state.unwrap_or_default());
-        seat.reads.clear();
-        self.say(&format!("n{node} starts"));
+        host.book = AddressBook::default();
+        host.book.put_in_force(GROUP, replica.status(now).membership);
+        host.replica = Some(replica);
+        host.applied_upto = upto;
+        host.applied = thaw(state.unwrap_or_default());
+        host.reads.clear();
+        self.trace(&format!("n{node} starts"));
         self.step(node, Input::Tick);
     }
 
-    /// The node and its disk.
+    /// The node's id and the id of its current disk.
     fn acceptor(&self, node: u64) -> (NodeId, StorageId) {
-        let lost = self.seats.get(&node).map_or(0, |seat| seat.disks_lost);
+        let lost = self.hosts.get(&node).map_or(0, |host| host.disks_lost);
         (NodeId(node), StorageId(node + 1_000 * lost))
     }
 
-    /// Starts a node that knows no member yet, if it has no disk.
+    /// Starts a node without an initial membership, as one that joins an existing group.
     pub fn join(&mut self, node: u64) {
-        self.seats.entry(node).or_default().joins = true;
+        self.hosts.entry(node).or_default().joins = true;
         self.restart(node);
     }
 
-    /// From now on a node can be reached at this address only.
+    /// Makes a node reachable only at this address.
     pub fn relocate(&mut self, node: u64, address: &str) {
-        self.seat(node).address = Some(address.into());
+        self.host(node).address = Some(address.into());
     }
 
     fn is_altered(&self, node: u64) -> bool {
-        self.seats[&node].altered
+        self.hosts[&node].altered
     }
 
-    /// What was raised since a disk was altered: by which node, and what.
+    /// The alarms raised since a disk was altered, each with its node.
     pub fn alarms(&self) -> &[(u64, Alarm)] {
         &self.alarms
     }
 
-    /// A user of this node wants the truly chosen membership changed.
+    /// Requests a change to the currently chosen membership at this node.
     pub fn change(&mut self, node: u64, changes: &[Change], force: bool) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -239,47 +241,47 @@ impl Rig {
         token
     }
 
-    /// The membership in force after everything that is truly chosen.
+    /// The latest chosen membership, according to the oracle.
     pub fn membership(&self) -> &Membership {
         self.oracle.membership()
     }
 
-    /// Kills a node; writes that were not synced are lost, letters that it sent are still on their way.
+    /// Kills a node. Its unsynced writes are lost; the messages that it sent remain in flight.
     pub fn crash(&mut self, node: u64) {
-        self.say(&format!("n{node} crashes"));
-        let seat = self.seat(node);
-        seat.replica = None;
-        seat.disk.crash(0);
-        seat.snapshots.files.crash();
-        seat.snapshots.saving = None;
-        seat.snapshots.received = None;
-        seat.answers.clear();
+        self.trace(&format!("n{node} crashes"));
+        let host = self.host(node);
+        host.replica = None;
+        host.disk.crash(0);
+        host.snapshots.files.crash();
+        host.snapshots.saving = None;
+        host.snapshots.received = None;
+        host.answers.clear();
     }
 
-    /// The slot of the last alarm that nobody can tell what was chosen there.
+    /// The slot of the latest [`Alarm::Undecidable`].
     pub const fn undecidable(&self) -> Option<Slot> {
         self.undecidable
     }
 
-    /// Gives a living replica an input and carries out what comes of it.
+    /// Feeds an input to a running replica and executes the outputs.
     pub fn step(&mut self, node: u64, input: Input) {
         let now = self.now;
         let line = trace::input(&input);
-        let Some(replica) = &mut self.seat(node).replica else {
+        let Some(replica) = &mut self.host(node).replica else {
             return;
         };
         replica.step(now, input);
         let outputs: Vec<Output> = core::iter::from_fn(|| replica.poll()).collect();
         let idle = line != "tick" || replica.deadline().is_none_or(|deadline| deadline > now);
         let undone = replica.left_undone();
-        assert!(idle, "n{node} wants another tick at once\n{}", self.transcript);
-        assert!(undone.is_none(), "n{node} has left undone {undone:?}\n{}", self.transcript);
+        assert!(idle, "n{node} needs another tick immediately\n{}", self.transcript);
+        assert!(undone.is_none(), "n{node} left work undone: {undone:?}\n{}", self.transcript);
         if line != "tick" || !outputs.is_empty() {
-            self.say(&format!("n{node} {line}"));
+            self.trace(&format!("n{node} {line}"));
         }
         for output in outputs {
-            self.say(&format!("n{node}   {}", trace::output(&output)));
-            self.carry_out(node, output);
+            self.trace(&format!("n{node}   {}", trace::output(&output)));
+            self.execute(node, output);
         }
         self.check_status(node);
         self.sync(node);
@@ -289,62 +291,62 @@ impl Rig {
     fn check_status(&mut self, node: u64) {
         let status = self.status(node);
         let check = self.oracle.status(NodeId(node), &status, None);
-        self.demand_of(node, check);
-        let newest = self.seat(node).snapshots.files.newest();
+        self.require_unless_altered(node, check);
+        let newest = self.host(node).snapshots.files.newest();
         let acceptor = self.acceptor(node);
         let check = self.oracle.snapshots(acceptor, &status, newest);
-        self.demand_of(node, check);
+        self.require_unless_altered(node, check);
         if !self.is_altered(node) {
             let check = self.oracle.hashed(NodeId(node), status.checkpoint);
-            self.demand(check);
+            self.require(check);
         }
     }
 
     fn take_answers(&mut self, node: u64) {
-        while let Some(answer) = self.seat(node).answers.pop_front() {
+        while let Some(answer) = self.host(node).answers.pop_front() {
             self.step(node, answer);
         }
     }
 
-    fn carry_out(&mut self, node: u64, output: Output) {
+    fn execute(&mut self, node: u64, output: Output) {
         let acceptor = self.acceptor(node);
         match output {
             Output::Send { to, message } => {
-                let life = Incarnation(self.seat(node).disk.incarnation);
-                let disk = self.seat(node).durable().clone();
-                let check = self.oracle.sent(acceptor, life, &message, &disk);
-                self.demand_of(node, check);
+                let incarnation = Incarnation(self.host(node).disk.incarnation);
+                let disk = self.host(node).durable().clone();
+                let check = self.oracle.sent(acceptor, incarnation, &message, &disk);
+                self.require_unless_altered(node, check);
                 for to in to.iter() {
                     self.post(node, to.0, message.clone());
                 }
             }
             Output::Persist { id, ops, sync } => {
                 for op in &ops {
-                    let view = self.seat(node).disk.view.group(GROUP).clone();
+                    let view = self.host(node).disk.view.group(GROUP).clone();
                     let check = self.oracle.submitted(acceptor, &view, op);
-                    self.demand_of(node, check);
+                    self.require_unless_altered(node, check);
                 }
-                let seat = self.seat(node);
-                seat.writes += 1;
-                seat.disk.submit(GROUP, id, ops, sync, seat.writes);
+                let host = self.host(node);
+                host.writes += 1;
+                host.disk.submit(GROUP, id, ops, sync, host.writes);
             }
             Output::Load { from, upto, max_bytes } => {
-                let seat = self.seat(node);
-                let view = seat.disk.view.group(GROUP);
+                let host = self.host(node);
+                let view = host.disk.view.group(GROUP);
                 let slots = view.damaged_run(from, upto);
                 let entries = view.read(from, upto, max_bytes);
                 if !slots.is_empty() {
-                    seat.answers.push_back(Input::Damaged { slots });
+                    host.answers.push_back(Input::Damaged { slots });
                 }
-                seat.answers.push_back(Input::Loaded { from, entries });
+                host.answers.push_back(Input::Loaded { from, entries });
             }
             Output::Apply(chosen) => {
                 assert!(chosen.slot <= self.oracle.chosen(), "applied before it was chosen");
-                let seat = self.seat(node);
-                assert_eq!(chosen.slot, seat.applied_upto.next(), "slots are applied in order");
-                seat.applied_upto = chosen.slot;
+                let host = self.host(node);
+                assert_eq!(chosen.slot, host.applied_upto.next(), "slots are applied in order");
+                host.applied_upto = chosen.slot;
                 for command in chosen.commands {
-                    self.seat(node).applied.push(command.command.payload);
+                    self.host(node).applied.push(command.command.payload);
                     self.end(command.token, Ending::Applied(chosen.slot));
                 }
                 self.answer_reads(node);
@@ -353,7 +355,7 @@ impl Rig {
                 if lease.is_some() {
                     self.by_lease.insert(token);
                 }
-                self.seat(node).reads.push((slot, token));
+                self.host(node).reads.push((slot, token));
                 self.answer_reads(node);
             }
             Output::Rejected { token, reason } => self.end(Some(token), Ending::Rejected(reason)),
@@ -361,7 +363,7 @@ impl Rig {
             Output::TakeSnapshot(_)
             | Output::InstallSnapshot { .. }
             | Output::LoadChunk { .. }
-            | Output::StoreChunk { .. } => self.carry_out_snapshot(node, output),
+            | Output::StoreChunk { .. } => self.execute_snapshot(node, output),
             Output::Transferred { token, result } => self.end(Some(token), Ending::Transferred(result)),
             Output::MembershipChanged { token, result } => {
                 let ending = match result {
@@ -371,18 +373,18 @@ impl Rig {
                 self.end(Some(token), ending);
             }
             Output::Membership { membership, .. } => {
-                self.seat(node).book.put_in_force(GROUP, membership);
+                self.host(node).book.put_in_force(GROUP, membership);
             }
             Output::Peers(membership) => {
-                self.seat(node).book.hear_of(GROUP, membership);
+                self.host(node).book.hear_of(GROUP, membership);
             }
             Output::Departed { node: departed, address } => {
-                self.seat(node).book.note_departed(departed, address);
+                self.host(node).book.note_departed(departed, address);
             }
             Output::Leader(_) => {}
             Output::Alarm(Alarm::Undecidable { slot }) => self.undecidable = Some(slot),
             Output::Alarm(alarm) => {
-                let expected = self.seats.values().any(|seat| seat.altered);
+                let expected = self.hosts.values().any(|host| host.altered);
                 assert!(expected, "n{node} raises {alarm:?}\n{}", self.transcript);
                 self.alarms.push((node, alarm));
             }
@@ -390,10 +392,10 @@ impl Rig {
     }
 
     fn answer_reads(&mut self, node: u64) {
-        let seat = self.seat(node);
-        let upto = seat.applied_upto;
+        let host = self.host(node);
+        let upto = host.applied_upto;
         let ready: Vec<Token> =
-            seat.reads.extract_if(.., |(slot, _)| *slot <= upto).map(|(_, token)| token).collect();
+            host.reads.extract_if(.., |(slot, _)| *slot <= upto).map(|(_, token)| token).collect();
         for token in ready {
             self.end(Some(token), Ending::Read(upto));
         }
@@ -402,10 +404,10 @@ impl Rig {
     fn end(&mut self, token: Option<Token>, ending: Ending) {
         let Some(token) = token else { return };
         let before = self.endings.insert(token, ending);
-        assert!(before.is_none(), "{token:?} ended twice\n{}", self.transcript);
+        assert!(before.is_none(), "{token:?} completed twice\n{}", self.transcript);
     }
 
-    /// A user of this node proposes a command.
+    /// Proposes a command at this node.
     pub fn propose(&mut self, node: u64, command: &[u8]) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -414,7 +416,7 @@ impl Rig {
         token
     }
 
-    /// A user of this node wants to read linearizably.
+    /// Starts a linearizable read at this node.
     pub fn read(&mut self, node: u64) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -422,7 +424,7 @@ impl Rig {
         token
     }
 
-    /// A user of this node wants to read by lease.
+    /// Starts a lease read at this node.
     pub fn read_by_lease(&mut self, node: u64) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -430,19 +432,19 @@ impl Rig {
         token
     }
 
-    /// Whether a read was answered by a lease.
+    /// Whether a read was served under a lease.
     pub fn was_by_lease(&self, token: Token) -> bool {
         self.by_lease.contains(&token)
     }
 
-    /// Whether a living node holds a lease now.
+    /// Whether the node is running and currently holds a lease.
     pub fn holds_lease(&self, node: u64) -> bool {
-        let replica = self.seats.get(&node).and_then(|seat| seat.replica.as_ref());
+        let replica = self.hosts.get(&node).and_then(|host| host.replica.as_ref());
         let lease = replica.and_then(Replica::lease);
         lease.is_some_and(|(_, until)| self.now < until)
     }
 
-    /// A user of this node wants that node to lead; `None`: anybody but this one.
+    /// Requests a leadership transfer at this node, to `to`, or to any other node if that is `None`.
     pub fn transfer(&mut self, node: u64, to: Option<u64>) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -451,32 +453,32 @@ impl Rig {
         token
     }
 
-    /// How a proposal or read ended, if it has.
+    /// The outcome of a request, if it has completed.
     pub fn ending(&self, token: Token) -> Option<Ending> {
         self.endings.get(&token).cloned()
     }
 
-    /// The commands that this life of a node has applied, in order, as text.
+    /// The commands in a node's state machine, in order, as text.
     pub fn applied(&self, node: u64) -> Vec<&str> {
         let text = |command| core::str::from_utf8(command).unwrap_or("?");
-        self.seats[&node].applied.iter().map(|command| text(command)).collect()
+        self.hosts[&node].applied.iter().map(|command| text(command)).collect()
     }
 
-    /// What is truly chosen: the last slot that a quorum has durably accepted, like all below it.
+    /// The last slot up to which a quorum has durably accepted every entry, according to the oracle.
     pub fn chosen(&self) -> Slot {
         self.oracle.chosen()
     }
 
-    /// What a living replica says of itself.
+    /// The status of a running replica.
     pub fn status(&self, node: u64) -> Status {
-        let replica = self.seats.get(&node).and_then(|seat| seat.replica.as_ref());
-        replica.expect("scenarios ask only living nodes").status(self.now)
+        let replica = self.hosts.get(&node).and_then(|host| host.replica.as_ref());
+        replica.expect("the node is running").status(self.now)
     }
 
-    /// The node that leads at the highest ballot.
+    /// The leader with the highest ballot.
     pub fn leader(&self) -> Option<u64> {
-        let living = self.seats.iter().filter(|(_, seat)| seat.replica.is_some());
-        living
+        let running = self.hosts.iter().filter(|(_, host)| host.replica.is_some());
+        running
             .map(|(node, _)| (self.status(*node), *node))
             .filter(|(status, _)| status.phase == Phase::Leader)
             .max_by_key(|(status, _)| status.leader)

@@ -1,44 +1,44 @@
-//! The network and the clock of a [`Rig`], which a scenario moves.
+//! The network and the clock of a [`Rig`].
 
 use core::time::Duration;
 use std::{format, string::String, vec::Vec};
 
-use super::{Letter, Rig};
+use super::{Packet, Rig};
 use crate::{
     core::{Input, Message, Phase, Replica},
     types::NodeId,
 };
 
 impl Rig {
-    /// Sends a letter, unless the sender does not know where the receiver is.
+    /// Queues a message, unless the sender does not know the receiver's address.
     pub(super) fn post(&mut self, from: u64, to: u64, message: Message) {
-        let known = self.seats[&from].book.reached();
+        let known = self.hosts[&from].book.reached();
         let known = known.get(&NodeId(to));
         let is_there = |address: &String| {
-            let place = self.seats.get(&to).and_then(|seat| seat.address.as_ref());
+            let place = self.hosts.get(&to).and_then(|host| host.address.as_ref());
             place.is_none_or(|place| place == address)
         };
         if known.is_some_and(is_there) {
-            self.letters.push(Letter { from, to, message });
+            self.packets.push(Packet { from, to, message });
         } else {
-            self.say(&format!("n{from}   does not know where n{to} is"));
+            self.trace(&format!("n{from}   does not know where n{to} is"));
         }
     }
 
-    /// Two nodes cannot reach each other any more.
+    /// Cuts the link between two nodes in both directions.
     pub fn cut(&mut self, a: u64, b: u64) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// What one node sends does not reach the other any more.
+    /// Cuts the link between two nodes in one direction.
     pub fn cut_one_way(&mut self, from: u64, to: u64) {
         self.cuts.insert((from, to));
     }
 
     /// Cuts a node off from all others.
     pub fn isolate(&mut self, node: u64) {
-        let others: Vec<u64> = self.seats.keys().copied().filter(|other| *other != node).collect();
+        let others: Vec<u64> = self.hosts.keys().copied().filter(|other| *other != node).collect();
         for other in others {
             self.cut(node, other);
         }
@@ -49,55 +49,55 @@ impl Rig {
         self.cuts.clear();
     }
 
-    /// Takes letters off the network, in the order of sending.
-    pub fn take(&mut self, which: impl Fn(&Letter) -> bool) -> Vec<Letter> {
-        self.letters.extract_if(.., |letter| which(letter)).collect()
+    /// Removes the matching packets from the network, and returns them in the order in which they were sent.
+    pub fn take(&mut self, which: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+        self.packets.extract_if(.., |packet| which(packet)).collect()
     }
 
-    /// Delivers one letter now, whether it was ever sent or not.
-    pub fn deliver(&mut self, letter: Letter) {
-        let Letter { from, to, message } = letter;
+    /// Delivers a packet now, unless its link is cut. The packet need not have been sent.
+    pub fn deliver(&mut self, packet: Packet) {
+        let Packet { from, to, message } = packet;
         if !self.cuts.contains(&(from, to)) {
             let input = Input::Message { from: NodeId(from), storage: self.acceptor(from).1, message };
             self.step(to, input);
         }
     }
 
-    /// Delivers everything, and everything that comes of it, until the network is silent.
+    /// Delivers packets until none is in flight.
     pub fn settle(&mut self) {
         self.settle_where(|_| true);
     }
 
-    /// Delivers these letters and those of the kind that come of them; others stay on the network.
-    pub fn settle_where(&mut self, which: impl Fn(&Letter) -> bool) {
+    /// Delivers matching packets until none is in flight. Other packets stay in the network.
+    pub fn settle_where(&mut self, which: impl Fn(&Packet) -> bool) {
         for _ in 0..100_000 {
-            let Some(place) = self.letters.iter().position(&which) else {
+            let Some(place) = self.packets.iter().position(&which) else {
                 return;
             };
-            let letter = self.letters.remove(place);
-            self.deliver(letter);
+            let packet = self.packets.remove(place);
+            self.deliver(packet);
         }
-        panic!("the network does not fall silent\n{}", self.transcript);
+        panic!("the network never becomes idle\n{}", self.transcript);
     }
 
-    /// Lets time pass for all nodes, with everything delivered.
+    /// Advances the clock for all nodes, delivering all packets.
     pub fn pass(&mut self, millis: u64) {
-        let nodes: Vec<u64> = self.seats.keys().copied().collect();
+        let nodes: Vec<u64> = self.hosts.keys().copied().collect();
         self.pass_for(&nodes, millis);
     }
 
-    /// Lets time pass, with everything delivered; only these nodes are ticked when they are due.
+    /// Advances the clock, delivering all packets. Only the given nodes receive ticks.
     pub fn pass_for(&mut self, nodes: &[u64], millis: u64) {
         self.pass_for_where(nodes, millis, |_| true);
     }
 
-    /// As [`Self::pass_for`], but only these letters are delivered; others stay on the network.
-    pub fn pass_for_where(&mut self, nodes: &[u64], millis: u64, which: impl Fn(&Letter) -> bool) {
+    /// Like [`Self::pass_for`], but delivers only the matching packets.
+    pub fn pass_for_where(&mut self, nodes: &[u64], millis: u64, which: impl Fn(&Packet) -> bool) {
         self.settle_where(&which);
         for _ in 0..millis {
             self.now = self.now.plus(Duration::from_millis(1));
             for node in nodes {
-                let deadline = self.seats[node].replica.as_ref().and_then(Replica::deadline);
+                let deadline = self.hosts[node].replica.as_ref().and_then(Replica::deadline);
                 if deadline.is_some_and(|deadline| deadline <= self.now) {
                     self.step(*node, Input::Tick);
                 }
@@ -106,7 +106,7 @@ impl Rig {
         }
     }
 
-    /// Lets time pass until this node leads; nobody else stands for election meanwhile.
+    /// Advances the clock until this node leads, dropping the election messages of all other nodes.
     pub fn elect(&mut self, node: u64) {
         for _ in 0..10_000 {
             if self.status(node).phase == Phase::Leader {
@@ -114,10 +114,10 @@ impl Rig {
             }
             self.now = self.now.plus(Duration::from_millis(1));
             self.step(node, Input::Tick);
-            let stands =
+            let campaigns =
                 |message: &Message| matches!(message, Message::Canvass { .. } | Message::Prepare { .. });
-            let rival = |letter: &Letter| letter.from != node && stands(&letter.message);
-            self.settle_where(|letter| !rival(letter));
+            let rival = |packet: &Packet| packet.from != node && campaigns(&packet.message);
+            self.settle_where(|packet| !rival(packet));
             self.take(rival);
         }
         panic!("n{node} cannot be elected\n{}", self.transcript);

@@ -1,4 +1,4 @@
-//! The snapshots of a [`Rig`], and its state machine, which is all commands that it has applied.
+//! Snapshots in a [`Rig`]. The state of its machine is the list of applied commands.
 
 use std::{format, vec::Vec};
 
@@ -10,10 +10,8 @@ use crate::{
     types::Slot,
 };
 
-/// How many snapshots a node keeps.
 const KEPT_SNAPSHOTS: usize = 2;
 
-/// The state of the machine, which is all commands that it has applied.
 fn freeze(applied: &[Bytes]) -> Vec<u8> {
     let sized = |command: &Bytes| [&(command.len() as u32).to_le_bytes()[..], command].concat();
     applied.iter().flat_map(sized).collect()
@@ -29,97 +27,96 @@ pub(super) fn thaw(mut state: Bytes) -> Vec<Bytes> {
 }
 
 impl Rig {
-    pub(super) fn carry_out_snapshot(&mut self, node: u64, output: Output) {
-        let seat = self.seat(node);
+    pub(super) fn execute_snapshot(&mut self, node: u64, output: Output) {
+        let host = self.host(node);
         match output {
             Output::TakeSnapshot(header) => {
-                assert_eq!(header.upto, seat.applied_upto, "it is the state of now");
-                seat.snapshots.saving = Some((header, freeze(&seat.applied)));
+                assert_eq!(header.upto, host.applied_upto, "a snapshot is taken at the applied slot");
+                host.snapshots.saving = Some((header, freeze(&host.applied)));
                 self.save(node);
             }
             Output::InstallSnapshot { upto } => {
-                assert!(upto > seat.applied_upto, "never backwards");
-                let state = seat
+                assert!(upto > host.applied_upto, "a snapshot never moves the machine backwards");
+                let state = host
                     .snapshots
                     .files
                     .open(upto)
                     .expect("a snapshot is kept from its receipt until it is installed");
-                seat.applied = thaw(state);
-                seat.applied_upto = upto;
+                host.applied = thaw(state);
+                host.applied_upto = upto;
                 self.answer_reads(node);
             }
             Output::LoadChunk { to, upto, offset, max_bytes } => {
-                let (total, data) = if seat.snapshots.are_unreadable {
+                let (total, data) = if host.snapshots.are_unreadable {
                     (0, Bytes::new())
                 } else {
-                    seat.snapshots.files.read(upto, offset, max_bytes)
+                    host.snapshots.files.read(upto, offset, max_bytes)
                 };
                 let input = Input::ChunkLoaded { to, upto, total, offset, data };
-                seat.answers.push_back(input);
+                host.answers.push_back(input);
             }
             Output::StoreChunk { upto, total, offset, data } => {
-                let input = match seat.snapshots.files.store(upto, total, offset, &data, KEPT_SNAPSHOTS) {
-                    Stored::Whole(header) if seat.snapshots.are_held => {
-                        seat.snapshots.received = Some(header);
+                let input = match host.snapshots.files.store(upto, total, offset, &data, KEPT_SNAPSHOTS) {
+                    Stored::Whole(header) if host.snapshots.are_held => {
+                        host.snapshots.received = Some(header);
                         return;
                     }
                     Stored::Upto(next_offset) => Input::ChunkStored { upto, next_offset },
                     Stored::Whole(header) => Input::SnapshotReceived(header),
                     Stored::Damaged => Input::SnapshotFailed { upto },
                 };
-                seat.answers.push_back(input);
+                host.answers.push_back(input);
             }
-            other => unreachable!("{other:?} is no output of snapshots"),
+            other => unreachable!("{other:?} is not a snapshot output"),
         }
     }
 
-    /// Writes the frozen state, unless snapshots are held.
+    /// Writes the pending snapshot, unless snapshots are held.
     fn save(&mut self, node: u64) {
-        let seat = self.seat(node);
-        if !seat.snapshots.are_held
-            && let Some((header, state)) = seat.snapshots.saving.take()
+        let host = self.host(node);
+        if !host.snapshots.are_held
+            && let Some((header, state)) = host.snapshots.saving.take()
         {
-            seat.snapshots.files.save(&header, &state, KEPT_SNAPSHOTS);
+            host.snapshots.files.save(&header, &state, KEPT_SNAPSHOTS);
             let upto = header.upto;
-            seat.answers.push_back(Input::SnapshotTaken { upto });
+            host.answers.push_back(Input::SnapshotTaken { upto });
         }
     }
 
-    /// From now on no snapshot that this node takes becomes durable, and none that it receives is reported whole, until
-    /// [`Self::release_snapshots`].
+    /// Until [`Self::release_snapshots`], no snapshot that this node takes becomes durable, and no snapshot
+    /// that it receives is reported as complete.
     pub fn hold_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots.are_held = true;
+        self.host(node).snapshots.are_held = true;
     }
 
-    /// The snapshot that this node has taken becomes durable, the one that it has received is whole, and all later ones
-    /// are at once.
+    /// Completes the held snapshots, and stops holding later ones.
     pub fn release_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots.are_held = false;
+        self.host(node).snapshots.are_held = false;
         self.save(node);
-        let seat = self.seat(node);
-        let received = seat.snapshots.received.take().map(Input::SnapshotReceived);
-        seat.answers.extend(received);
+        let host = self.host(node);
+        let received = host.snapshots.received.take().map(Input::SnapshotReceived);
+        host.answers.extend(received);
         self.take_answers(node);
     }
 
-    /// From now on this node cannot read its snapshots when a peer asks for them.
-    pub fn spoil_snapshots(&mut self, node: u64) {
-        self.seat(node).snapshots.are_unreadable = true;
+    /// Makes the node fail to read its snapshots when a peer asks for them.
+    pub fn make_snapshots_unreadable(&mut self, node: u64) {
+        self.host(node).snapshots.are_unreadable = true;
     }
 
-    /// A node that is down loses its snapshots but for those as of `kept` and before.
+    /// Deletes a stopped node's snapshots above slot `kept`.
     pub fn lose_snapshots(&mut self, node: u64, kept: Slot) {
-        self.say(&format!("n{node} loses its snapshots above {kept}"));
+        self.trace(&format!("n{node} loses its snapshots above {kept}"));
         let acceptor = self.acceptor(node);
-        let seat = self.seat(node);
-        assert!(seat.replica.is_none(), "a living node has read it");
-        seat.snapshots.files.lose_above(kept);
-        let newest = seat.snapshots.files.newest();
+        let host = self.host(node);
+        assert!(host.replica.is_none(), "the node must be stopped first");
+        host.snapshots.files.lose_above(kept);
+        let newest = host.snapshots.files.newest();
         self.oracle.lost_snapshots(acceptor, newest);
     }
 
-    /// As of which slot the newest snapshot on this node's disk is.
+    /// The slot of the newest snapshot on the node's disk.
     pub fn snapshot(&self, node: u64) -> Slot {
-        self.seats[&node].snapshots.files.newest()
+        self.hosts[&node].snapshots.files.newest()
     }
 }

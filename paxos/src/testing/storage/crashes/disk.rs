@@ -1,4 +1,4 @@
-//! Files as a filesystem may leave them when the power fails: it keeps what was synced, and of the rest what it likes.
+//! A model of a filesystem under power failure: synced data survives, and unsynced data may or may not.
 
 use std::{
     boxed::Box,
@@ -12,20 +12,20 @@ use std::{
 use super::trace::{Event, Handle};
 use crate::testing::sim::Random;
 
-/// What the filesystem keeps.
+/// Which data survives a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kept {
-    /// Nothing but what was synced.
+    /// Only synced data.
     Synced,
-    /// Some of the rest too, in any order, and the last write perhaps torn.
+    /// Also a random subset of the unsynced changes, of which the last may be torn.
     Some,
 }
 
 impl fmt::Display for Kept {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Synced => "and took all that was not synced",
-            Self::Some => "and took some of what was not synced",
+            Self::Synced => "losing all unsynced data",
+            Self::Some => "losing some unsynced data",
         })
     }
 }
@@ -51,7 +51,7 @@ impl Change {
         }
     }
 
-    /// A disk writes sectors, each wholly or not at all.
+    /// A partial write. A disk writes each sector atomically.
     fn torn(&self, random: &mut Random) -> Self {
         const SECTOR: usize = 512;
         match self {
@@ -67,7 +67,7 @@ impl Change {
 #[derive(Debug, Default)]
 struct File {
     synced: Vec<u8>,
-    /// What came after the last sync.
+    /// The changes since the last sync.
     since: Vec<Change>,
     length: u64,
 }
@@ -110,7 +110,7 @@ impl File {
     }
 }
 
-/// A name stands for a directory, or for one of the files.
+/// What a path refers to. `File` holds an index into `Disk::files`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Entry {
     Directory,
@@ -119,7 +119,7 @@ enum Entry {
 
 type Names = BTreeMap<PathBuf, Entry>;
 
-/// An open file or directory. Duplicates of a handle share it.
+/// An open file description, shared by duplicated file descriptors.
 #[derive(Clone, Debug)]
 struct Opened {
     path: PathBuf,
@@ -129,20 +129,20 @@ struct Opened {
     sync: bool,
 }
 
-/// The directory of a store, now and as it would be after a power failure.
+/// A store's directory, both as the process sees it and as it is on disk.
 #[derive(Debug)]
 pub(super) struct Disk {
     root: PathBuf,
     files: Vec<File>,
     names: Names,
-    /// The names as of the last sync of their directories.
+    /// The directory entries as of the last sync of each directory.
     synced_names: Names,
     opened: Vec<Opened>,
     handles: BTreeMap<Handle, usize>,
 }
 
 impl Disk {
-    /// An empty directory.
+    /// Starts with an empty directory.
     pub(super) fn new(root: &Path) -> Self {
         let names = Names::from([(root.to_path_buf(), Entry::Directory)]);
         Self {
@@ -272,7 +272,7 @@ impl Disk {
         }
     }
 
-    /// The names in a directory last now, not what they stand for.
+    /// Makes a directory's entries durable, but not the contents of its files.
     fn sync_directory(&mut self, directory: &Path) {
         let is_here = |path: &Path| path.parent() == Some(directory) && path != self.root;
         self.synced_names.retain(|path, _| !is_here(path));
@@ -280,7 +280,7 @@ impl Disk {
         self.synced_names.extend(here.map(|(path, entry)| (path.clone(), *entry)));
     }
 
-    /// Makes a directory of what a power failure leaves now.
+    /// Writes the directory to `at`, as a power failure at this moment would leave it.
     pub(super) fn leave(&self, kept: Kept, random: &mut Random, at: &Path) -> io::Result<()> {
         let all_names = kept == Kept::Some && random.chance(500);
         let names = if all_names { &self.names } else { &self.synced_names };
@@ -289,7 +289,7 @@ impl Disk {
             let path = at.join(below);
             match entry {
                 Entry::Directory => fs::create_dir_all(&path)?,
-                // The directory itself may be lost, and everything in it.
+                // A file is lost if its directory is.
                 Entry::File(_) if path.parent().is_none_or(|parent| !parent.is_dir()) => {}
                 Entry::File(file) => {
                     let file = self.files.get(*file);
@@ -300,7 +300,7 @@ impl Disk {
         Ok(())
     }
 
-    /// What is not synced now, in words; empty if there is nothing.
+    /// Lists the unsynced data, for an error message. Empty if there is none.
     pub(super) fn at_risk(&self) -> String {
         let name = |path: &Path| {
             let below = path.strip_prefix(&self.root).unwrap_or(path);
@@ -340,7 +340,7 @@ mod tests {
         Event::Write { handle, at: None, data: data.to_vec() }
     }
 
-    /// What a power failure after these events leaves of `name`.
+    /// The contents of `name` after these events and a power failure.
     fn left(events: &[Event], name: &str) -> Option<Vec<u8>> {
         let mut disk = Disk::new(Path::new(ROOT));
         for event in events {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_synced_is_left() {
+    fn only_synced_data_survives() {
         let written = [open(3, "a"), open(4, ""), write(3, b"one "), Event::Sync(3), write(3, b"two")];
         assert_eq!(left(&written, "a"), None, "the name is not synced");
         let mut synced = written.to_vec();
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_lasts_once_its_directory_is_synced() {
+    fn a_rename_is_durable_once_its_directory_is_synced() {
         let rename = Event::Rename { from: Path::new(ROOT).join("new"), to: Path::new(ROOT).join("a") };
         let mut events =
             std::vec![open(4, ""), open(3, "a"), write(3, b"old"), Event::Sync(3), Event::Sync(4)];

@@ -1,6 +1,7 @@
-//! Stores whose process is killed, and whose machine loses power: nothing acknowledged is lost, no batch is there in part.
+//! Crash tests for a store: after a killed process or a power failure, no acknowledged batch is lost and no
+//! batch is partially present.
 //!
-//! One line in a test file, with the function that opens the store in a directory:
+//! Add one line to a test file, naming the function that opens the store in a directory:
 //!
 //! ```
 //! # struct MyStorage;
@@ -12,21 +13,21 @@
 //! paxos::storage_crash_conformance!(my_storage_crashes, MyStorage::open);
 //! ```
 //!
-//! The store is written by a process of its own: the test program, started again. Programs that are no tests call
+//! The test binary starts a second copy of itself to write the store. Outside the test harness, call
 //! [`kills_lose_nothing`] and [`power_failures_lose_nothing`].
 //!
-//! # What proves what
+//! # What each test detects
 //!
-//! | | needs | finds | does not find |
+//! | test | needs | detects | misses |
 //! |---|---|---|---|
-//! | the process is killed while it writes | nothing | what was acknowledged before it was handed to the system; batches that are there in part | a missing sync: the system still has what the process wrote, and writes it later |
-//! | power failures, played back from what the process asked of the system | Linux, `strace` | a file or a directory that is not synced, or too late, or the wrong one; a rename that overtakes the data | what is written through a memory map or `io_uring`, which `strace` does not see; a filesystem or a disk that lies |
-//! | a real filesystem that is cut off (`backends/tests/power.rs` does it for the built-in backends) | root, a filesystem in a file | the same, whatever way the store writes | a disk that lies |
+//! | kill the writer | nothing | batches acknowledged before they reached the kernel; partial batches | a missing sync, because the kernel still writes the data later |
+//! | replay the writer's system calls with power failures | Linux, `strace` | a missing, late or misdirected sync of a file or directory; a rename that reaches the disk before the data | writes through a memory map or `io_uring`, which `strace` cannot see; a filesystem or disk that ignores syncs |
+//! | cut off a real filesystem (the tests of `paxos-backends` do this) | root, a loop device | the same, however the store writes | a disk that ignores syncs |
 //!
-//! For the second, `strace` notes every call with which the process changes its directory, and when it acknowledged which
-//! batch. From that the directory is made again as a power failure would leave it, at many moments and in two ways: with
-//! nothing but what was synced, and with some of the rest too, in any order, the last write perhaps torn. The store must
-//! open each of them.
+//! For the second test, `strace` records every system call that changes the directory, and the moment at
+//! which each batch is acknowledged. The test then reconstructs the directory as a power failure would have
+//! left it, at many points in the trace and in two ways: with only the synced data, and with a random subset
+//! of the unsynced writes, of which the last may be torn. The store must open each reconstruction.
 
 mod disk;
 mod trace;
@@ -53,28 +54,27 @@ use crate::{
     testing::sim::Random,
 };
 
-/// How often the process is killed; `PAXOS_KILL_CYCLES` sets another number.
+/// How many times the writer is killed, unless `PAXOS_KILL_CYCLES` is set.
 const KILLS: u64 = 4;
-/// How many batches are written before the power fails.
+/// The number of batches in the traced run.
 const BATCHES: u64 = 40;
-/// At how many moments the power fails.
+/// The number of points in the trace at which a power failure is simulated.
 const POWER_FAILURES: usize = 24;
 
-/// Whether a property could be looked into at all.
+/// The result of a test that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict {
-    /// It holds.
+    /// The property holds.
     Holds,
-    /// Something is missing here for finding out.
+    /// The test cannot run on this machine, for the given reason.
     Skipped(String),
 }
 
-/// Kills a process again and again while it writes a store, and looks whether everything that it had acknowledged is
-/// there, whole.
+/// Repeatedly kills a process that is writing a store, and checks that every acknowledged batch is intact.
 ///
-/// `arguments` are those with which this program comes to this very call when it is started again, none for most
-/// programs: it is the process that writes then, and never returns from here.
+/// The writer is this program, started again with `arguments`, which must lead it back to this call. Most
+/// programs need none. In the writer, this function does not return.
 pub fn kills_lose_nothing<S: Storage>(
     arguments: &[&str],
     open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
@@ -85,22 +85,23 @@ pub fn kills_lose_nothing<S: Storage>(
     let mut before = 0;
     for cycle in 0..kills.unwrap_or(KILLS) {
         let mut command = writer(Command::new(this_program()?), arguments, directory.path(), None);
-        let mut child = command.spawn().map_err(|error| Failure(format!("no writer: {error}")))?;
+        let mut child =
+            command.spawn().map_err(|error| Failure(format!("cannot start the writer: {error}")))?;
         let wanted = before + 5 + Random::new(cycle).below(150);
-        let said = kill_after(&mut child, wanted);
-        child.wait().map_err(|error| Failure(format!("the writer does not end: {error}")))?;
-        let said = said?.max(before);
+        let last_acknowledged = kill_after(&mut child, wanted);
+        child.wait().map_err(|error| Failure(format!("cannot wait for the writer: {error}")))?;
+        let last_acknowledged = last_acknowledged?.max(before);
         let found = whole_batches(directory.path(), &open)?;
         ensure!(
-            found == said || found == said + 1,
-            "a process was killed after it had acknowledged batch {said}; {found} batches are left"
+            found == last_acknowledged || found == last_acknowledged + 1,
+            "a process was killed after it had acknowledged batch {last_acknowledged}; {found} batches are left"
         );
         before = found;
     }
     Ok(())
 }
 
-/// Kills the writer as soon as it has acknowledged batch `wanted`; gives the last one that it acknowledged at all.
+/// Kills the writer once it has acknowledged batch `wanted`. Returns the last batch that it acknowledged.
 fn kill_after(child: &mut Child, wanted: u64) -> Outcome<u64> {
     let mut last = 0;
     let mut is_killed = false;
@@ -114,14 +115,14 @@ fn kill_after(child: &mut Child, wanted: u64) -> Outcome<u64> {
         }
         error = line;
     }
-    ensure!(is_killed, "the writer ended by itself after batch {last}; its last words were: {error}");
+    ensure!(is_killed, "the writer exited after batch {last}; its last output was: {error}");
     Ok(last)
 }
 
-/// Lets a process write a store, and opens what a power failure would have left of it at many moments: everything that
-/// was acknowledged by then must be there, whole.
+/// Traces a process that writes a store, then opens the store as a power failure would have left it at many
+/// points. Every batch acknowledged before the failure must be intact.
 ///
-/// `arguments` as for [`kills_lose_nothing`]. Needs Linux and `strace`, but no privileges.
+/// `arguments` is as for [`kills_lose_nothing`]. Needs Linux and `strace`, but no privileges.
 pub fn power_failures_lose_nothing<S: Storage>(
     arguments: &[&str],
     open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
@@ -129,34 +130,34 @@ pub fn power_failures_lose_nothing<S: Storage>(
     act_as_writer(&open);
     let traces = Command::new("strace").args(["-o", "/dev/null", "true"]).stderr(Stdio::null()).status();
     if !traces.is_ok_and(|status| status.success()) {
-        return Ok(Verdict::Skipped("strace is missing, or may not trace here".into()));
+        return Ok(Verdict::Skipped("strace is not installed, or is not permitted to trace".into()));
     }
     let directory = new_directory()?;
-    let root = directory.path().canonicalize().map_err(unusable)?;
+    let root = directory.path().canonicalize().map_err(setup_failed)?;
     let store = root.join("store");
     let log = root.join("trace");
-    fs::create_dir(&store).map_err(unusable)?;
+    fs::create_dir(&store).map_err(setup_failed)?;
     let mut strace = Command::new("strace");
     strace.args(trace::OPTIONS).arg("-o").arg(&log).arg(this_program()?);
-    let written = writer(strace, arguments, &store, Some(BATCHES)).output().map_err(unusable)?;
+    let written = writer(strace, arguments, &store, Some(BATCHES)).output().map_err(setup_failed)?;
     ensure!(
         written.status.success(),
-        "the process that writes failed: {}{}",
+        "the writer failed: {}{}",
         String::from_utf8_lossy(&written.stdout),
         String::from_utf8_lossy(&written.stderr)
     );
-    let events = trace::read(&log, &store).map_err(unusable)?;
+    let events = trace::read(&log, &store).map_err(setup_failed)?;
     let acknowledgements = events.iter().filter(|event| matches!(event, Event::Acknowledged(_)));
     ensure!(
         acknowledgements.count() as u64 == BATCHES,
-        "the trace of the process that writes is not whole: is this strace a recent one?"
+        "the writer's trace is incomplete; try a newer version of strace"
     );
-    fail_everywhere(&store, &events, &root.join("left"), &open)?;
+    replay_with_power_failures(&store, &events, &root.join("left"), &open)?;
     Ok(Verdict::Holds)
 }
 
-/// Plays the events, and lets the power fail at some of the moments between them.
-fn fail_everywhere<S: Storage>(
+/// Replays the events, and simulates a power failure after some of them.
+fn replay_with_power_failures<S: Storage>(
     store: &Path,
     events: &[Event],
     left: &Path,
@@ -164,7 +165,8 @@ fn fail_everywhere<S: Storage>(
 ) -> Outcome {
     let mut random = Random::new(events.len() as u64);
     let mut moments: Vec<usize> = (0..POWER_FAILURES).map(|_| random.index(events.len())).collect();
-    // Half of them right after a batch was acknowledged: that is when most can be lost.
+    // Move half of the failures to just after an acknowledgement, where a missing sync is most likely to
+    // show.
     let is_acknowledgement = |at: &usize| matches!(events.get(*at), Some(Event::Acknowledged(_)));
     for moment in moments.iter_mut().step_by(2) {
         *moment = (*moment..events.len()).find(is_acknowledgement).unwrap_or(*moment);
@@ -180,38 +182,38 @@ fn fail_everywhere<S: Storage>(
             continue;
         }
         for kept in [Kept::Synced, Kept::Some] {
-            disk.leave(kept, &mut random, left).map_err(unusable)?;
+            disk.leave(kept, &mut random, left).map_err(setup_failed)?;
             let found = whole_batches(left, open);
-            let told = |what: String| {
+            let failure_with = |what: String| {
                 Failure(format!(
                     "the power failed after batch {last} was acknowledged, {kept}: {what}{}",
                     disk.at_risk()
                 ))
             };
-            let found = found.map_err(|failure| told(failure.to_string()))?;
+            let found = found.map_err(|failure| failure_with(failure.to_string()))?;
             if found != last && found != last + 1 {
-                return Err(told(format!("{found} batches are left")));
+                return Err(failure_with(format!("{found} batches are left")));
             }
-            fs::remove_dir_all(left).map_err(unusable)?;
+            fs::remove_dir_all(left).map_err(setup_failed)?;
         }
     }
     Ok(())
 }
 
 fn new_directory() -> Outcome<tempfile::TempDir> {
-    tempfile::tempdir().map_err(unusable)
+    tempfile::tempdir().map_err(setup_failed)
 }
 
 fn this_program() -> Outcome<PathBuf> {
-    std::env::current_exe().map_err(unusable)
+    std::env::current_exe().map_err(setup_failed)
 }
 
-fn unusable(error: std::io::Error) -> Failure {
-    Failure(format!("the test itself cannot work here: {error}"))
+fn setup_failed(error: std::io::Error) -> Failure {
+    Failure(format!("cannot set up the test: {error}"))
 }
 
-/// What [`storage_crash_conformance!`](crate::storage_crash_conformance) calls: `test` is the path of the test, its crate
-/// included, by which the test program finds it when it is started again.
+/// Used by [`storage_crash_conformance!`](crate::storage_crash_conformance). `test` is the full path of the
+/// test, including its crate, which the second copy of the test binary is asked to run.
 #[doc(hidden)]
 pub fn run_check<S: Storage>(
     property: &str,
@@ -231,9 +233,9 @@ pub fn run_check<S: Storage>(
     }
 }
 
-/// Tests what kills and power failures leave of a storage: `storage_crash_conformance!(name, open)` expands to a module
-/// with a test for each. `open` takes a directory and an [`Owner`](crate::storage::Owner). See
-/// [`crashes`](crate::testing::storage::crashes) for what they prove, and what they need.
+/// Tests a storage under kills and power failures: `storage_crash_conformance!(name, open)` expands to a
+/// module with one test for each. `open` takes a directory and an [`Owner`](crate::storage::Owner). See
+/// [`crashes`](crate::testing::storage::crashes) for what the tests need and detect.
 #[macro_export]
 macro_rules! storage_crash_conformance {
     ($module:ident, $open:expr) => {

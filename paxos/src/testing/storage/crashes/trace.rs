@@ -1,4 +1,4 @@
-//! What a process did to a directory, read from `strace`'s notes.
+//! Parses `strace` output into the changes that a process made to a directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use std::{
 
 use super::writer::acknowledged;
 
-/// Every call by which a process can change files, with the files' names and all that is written.
+/// Traces every system call that can change a file, with file names and the full data written.
 pub(super) const OPTIONS: [&str; 6] = [
     "-f",
     "-y",
@@ -24,10 +24,10 @@ pub(super) const OPTIONS: [&str; 6] = [
      rmdir,mkdir,mkdirat,link,linkat",
 ];
 
-/// The number of an open file.
+/// A file descriptor.
 pub(super) type Handle = u32;
 
-/// One change, or what tells when it lasts.
+/// A change to the directory, a sync, or an acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Open {
@@ -35,7 +35,7 @@ pub(super) enum Event {
         path: PathBuf,
         truncate: bool,
         append: bool,
-        /// Every write is synced.
+        /// Whether the file was opened with `O_SYNC` or `O_DSYNC`.
         sync: bool,
     },
     Duplicate {
@@ -49,11 +49,11 @@ pub(super) enum Event {
     },
     Write {
         handle: Handle,
-        /// Where the file stands, if `None`.
+        /// The offset; `None` for the current file position.
         at: Option<u64>,
         data: Vec<u8>,
     },
-    /// From one file into another, both where they stand.
+    /// Copies between the current positions of two files.
     Copy {
         from: Handle,
         to: Handle,
@@ -63,7 +63,7 @@ pub(super) enum Event {
         handle: Handle,
         length: u64,
     },
-    /// The file is at least so long from now on.
+    /// Grows the file to at least `length`.
     Extend {
         handle: Handle,
         length: u64,
@@ -80,15 +80,15 @@ pub(super) enum Event {
     },
     Remove(PathBuf),
     MakeDirectory(PathBuf),
-    /// The writer says that this batch is durable.
+    /// The writer reported this batch as durable.
     Acknowledged(u64),
 }
 
-/// The events of a trace that concern what is below `root`, in order.
+/// Reads the events that affect paths below `root`, in order.
 pub(super) fn read(trace: &Path, root: &Path) -> io::Result<Vec<Event>> {
     let mut lines = BufReader::new(File::open(trace)?);
     let mut events = Vec::new();
-    // Calls that began and have not returned, by thread.
+    // Unfinished calls, by thread.
     let mut begun: BTreeMap<String, String> = BTreeMap::new();
     let mut line = Vec::new();
     while lines.read_until(b'\n', &mut line)? > 0 {
@@ -96,7 +96,7 @@ pub(super) fn read(trace: &Path, root: &Path) -> io::Result<Vec<Event>> {
         if let Some((thread, call)) = text.trim_end().split_once(' ') {
             let call = call.trim_start();
             if let Some(start) = call.strip_suffix("<unfinished ...>") {
-                // What was written before a sync began is covered by it, what comes later may not be.
+                // A sync is only guaranteed to cover the writes that completed before it started.
                 if is_sync(start) {
                     events.extend(event(start, "0"));
                 } else {
@@ -120,7 +120,7 @@ fn is_sync(call: &str) -> bool {
     ["fsync(", "fdatasync(", "syncfs(", "sync("].iter().any(|name| call.starts_with(name))
 }
 
-/// Leaves out files elsewhere, and what is done to them.
+/// Drops the events of files outside `root`.
 fn only_below(root: &Path, mut events: Vec<Event>) -> Vec<Event> {
     let mut open = BTreeSet::new();
     let is_wanted = |event: &Event| match event {
@@ -159,7 +159,7 @@ fn only_below(root: &Path, mut events: Vec<Event>) -> Vec<Event> {
     events
 }
 
-/// What a call that has returned did, if it did anything.
+/// The event of a completed call, unless the call failed.
 fn returned(line: &str) -> Option<Event> {
     let (call, result) = line.rsplit_once(" = ")?;
     if result.starts_with('-') || result.starts_with('?') { None } else { event(call, result) }
@@ -210,7 +210,7 @@ fn event(call: &str, result: &str) -> Option<Event> {
         }
         "sendfile" => Event::Copy { from: arguments.handle_at(1)?, to: handle()?, bytes: result_number? },
         "ftruncate" => Event::Truncate { handle: handle()?, length: arguments.number_from_end(1)? },
-        // Other modes leave the length alone, or belong to engines that nobody has seen yet.
+        // Other modes either keep the length or are not used by any known storage engine.
         "fallocate" if arguments.plain().contains(", 0, ") => Event::Extend {
             handle: handle()?,
             length: arguments.number_from_end(2)? + arguments.number_from_end(1)?,
@@ -232,24 +232,24 @@ fn event(call: &str, result: &str) -> Option<Event> {
     Some(event)
 }
 
-/// The digits that a text begins with.
+/// Parses the leading digits.
 fn number(text: &str) -> Option<u64> {
     let end = text.find(|char: char| !char.is_ascii_digit()).unwrap_or(text.len());
     text.get(..end)?.parse().ok()
 }
 
-/// The file's name that `-y` puts behind its number: `3</tmp/file>`.
+/// The path that `-y` prints after a file descriptor: `3</tmp/file>`.
 fn annotation(text: &str) -> Option<&str> {
     let (_, rest) = text.split_once('<')?;
     rest.rsplit_once('>').map(|(name, _)| name.strip_suffix(" (deleted)").unwrap_or(name))
 }
 
-/// The arguments of a call, as they were written down.
+/// The arguments of a call, as `strace` prints them.
 #[derive(Clone, Copy)]
 struct Arguments<'a>(&'a str);
 
 impl Arguments<'_> {
-    /// The parts between quotes, and the others.
+    /// Splits the arguments into the quoted strings and the remaining text.
     fn parts(&self) -> (Vec<Vec<u8>>, String) {
         let (mut strings, mut plain) = (Vec::new(), String::new());
         let mut rest = self.0;
@@ -271,7 +271,7 @@ impl Arguments<'_> {
         self.parts().1
     }
 
-    /// The number at this place, counted from the end, the last being 1.
+    /// The numeric argument at this position from the end, where 1 is the last.
     fn number_from_end(&self, place: usize) -> Option<u64> {
         number(self.plain().rsplit(", ").nth(place - 1)?)
     }
@@ -280,7 +280,7 @@ impl Arguments<'_> {
         number(self.plain().split(", ").nth(place)?).and_then(|number| Handle::try_from(number).ok())
     }
 
-    /// The paths among the strings, absolute. A directory's handle may stand before each.
+    /// The string arguments as absolute paths. Each may be preceded by a directory descriptor.
     fn paths(&self) -> Vec<PathBuf> {
         let strings = self.strings().into_iter().map(|path| String::from_utf8_lossy(&path).into_owned());
         let mut before = self.0.split('"').step_by(2);
@@ -293,7 +293,7 @@ impl Arguments<'_> {
     }
 }
 
-/// Reads a string up to its closing quote, which is at the length that is returned.
+/// Unescapes a string up to its closing quote. Also returns the offset of that quote.
 fn unescape(text: &[u8]) -> (Vec<u8>, usize) {
     let mut bytes = Vec::with_capacity(text.len() / 2);
     let mut at = 0;
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_call_is_understood() {
+    fn every_kind_of_call_is_parsed() {
         let path = |path: &str| PathBuf::from(path);
         for (line, expected) in [
             (

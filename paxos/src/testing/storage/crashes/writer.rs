@@ -1,4 +1,4 @@
-//! The process that writes, and what is expected of the store that it leaves.
+//! The writer process, and the check of the store that it leaves behind.
 
 use std::{
     env, format,
@@ -24,8 +24,9 @@ const GROUPS: u32 = 4;
 const DIRECTORY: &str = "PAXOS_CRASH_DIRECTORY";
 const BATCHES: &str = "PAXOS_CRASH_BATCHES";
 
-/// Adds to a command, which starts this program again, that it shall write the store in a directory: so many batches, or
-/// until it is killed. `arguments` must bring the program to [`act_as_writer`].
+/// Configures `command`, which must start this program again, to write the store in `directory`. The writer
+/// stops after `batches` batches, or runs until killed if that is `None`. `arguments` must lead the program
+/// to [`act_as_writer`].
 pub fn writer(mut command: Command, arguments: &[&str], directory: &Path, batches: Option<u64>) -> Command {
     command
         .args(arguments)
@@ -36,32 +37,32 @@ pub fn writer(mut command: Command, arguments: &[&str], directory: &Path, batche
     command
 }
 
-/// Returns if this process was not started by [`writer`]. Else it goes on writing the store where the last one stopped,
-/// and ends. It says `batch N` on its standard output as soon as batch N is acknowledged, and `error` with the reason when
-/// the store fails.
+/// Returns immediately unless this process was started by [`writer`]. Otherwise continues writing the store
+/// where the previous writer stopped, then exits. Prints `batch N` to standard output when batch N is
+/// acknowledged, and `error` with the reason if the store fails.
 pub fn act_as_writer<S: Storage>(open: impl Fn(&Path, Owner) -> Result<S, StorageError>) {
     let (Some(directory), Ok(batches)) = (env::var_os(DIRECTORY), env::var(BATCHES)) else {
         return;
     };
     let written = block_on(write(directory.as_ref(), batches.parse().unwrap_or(u64::MAX), open));
     if let Err(failure) = written {
-        say(&format!("error {failure}"));
+        print_line(&format!("error {failure}"));
         process::exit(1);
     }
     process::exit(0);
 }
 
-fn say(line: &str) {
-    // In one piece, so that the trace has it in one call.
+fn print_line(line: &str) {
+    // Use a single write, so that the line appears in one system call of the trace.
     let mut out = std::io::stdout().lock();
-    let said = out.write_all(format!("\n{line}\n").as_bytes()).and_then(|()| out.flush());
-    if said.is_err() {
-        // Nobody listens any more.
+    let printed = out.write_all(format!("\n{line}\n").as_bytes()).and_then(|()| out.flush());
+    if printed.is_err() {
+        // The parent process is gone.
         process::exit(1);
     }
 }
 
-/// The batch that a line of the writer acknowledges.
+/// Parses the batch number from a line of the writer's output.
 pub(super) fn acknowledged(line: &str) -> Option<u64> {
     line.trim().strip_prefix("batch ")?.parse().ok()
 }
@@ -83,13 +84,13 @@ async fn write<S: Storage>(
     for number in first..first.saturating_add(batches) {
         let written = storage.write(WriteBatch { sync: true, ops: batch(number) }).await;
         if let Err(error) = written {
-            say(&format!("error {error}"));
+            print_line(&format!("error {error}"));
             let again = storage.write(WriteBatch { sync: true, ops: batch(number + 1) }).await;
             let is_refused = matches!(again, Err(StorageError::Poisoned(_)));
-            ensure!(is_refused, "a write after an error ({error}) gave {again:?}, not a refusal");
+            ensure!(is_refused, "a write after an error ({error}) returned {again:?}, not `Poisoned`");
             return Ok(());
         }
-        say(&format!("batch {number}"));
+        print_line(&format!("batch {number}"));
     }
     storage.close().await?;
     Ok(())
@@ -100,7 +101,7 @@ fn payload(group: u32, number: u64) -> Bytes {
     Bytes::from(format!("{group}/{number}/").repeat(1 + length as usize / 8))
 }
 
-/// Batch number `number` touches every group, so that one which is there in part shows.
+/// Every batch touches every group, so that a partial batch is detectable.
 fn batch(number: u64) -> Vec<WriteOp> {
     let accept = |group| WriteOp::Accept {
         group: GroupId(group),
@@ -113,7 +114,7 @@ fn batch(number: u64) -> Vec<WriteOp> {
     ops
 }
 
-/// How many batches of the [`writer`] a store holds. A failure if one of them is there in part, or altered.
+/// Counts the batches of the [`writer`] in a store. Fails if any batch is partial or altered.
 pub fn whole_batches<S: Storage>(
     directory: &Path,
     open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
@@ -131,7 +132,7 @@ async fn count<S: Storage>(
     let is_torn = |finding: &Finding| matches!(finding, Finding::TornTail { .. });
     ensure!(
         recovered.findings.iter().all(is_torn),
-        "a crash damages nothing, but the store reports {:?}",
+        "a crash must not damage anything, but the store reports {:?}",
         recovered.findings
     );
     let last = |group| {
@@ -142,7 +143,7 @@ async fn count<S: Storage>(
     for group in 0..GROUPS {
         ensure!(
             last(group) == count,
-            "a batch is there in part: group 0 has {count} entries, group {group} has {}",
+            "partial batch: group 0 has {count} entries, group {group} has {}",
             last(group)
         );
         let id = GroupId(group);
@@ -156,7 +157,7 @@ async fn count<S: Storage>(
         let promised = recovered.groups.get(&id).map_or(0, |held| held.hard_state.promised.round);
         ensure!(
             promised == newest.unwrap_or(0),
-            "group {group} has promised ballot {} and comes back with {promised}",
+            "group {group} promised ballot {} but recovered {promised}",
             newest.unwrap_or(0)
         );
     }
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_lines_acknowledge() {
+    fn only_complete_lines_are_acknowledgements() {
         let lines = ["batch 12", "\nbatch 7\n", "batch", "batch x", "error batch 3"];
         assert_eq!(lines.map(acknowledged), [Some(12), Some(7), None, None, None]);
     }

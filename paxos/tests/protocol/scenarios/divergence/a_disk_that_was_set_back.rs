@@ -7,7 +7,7 @@ fn forgets_a_command() -> Rig {
     rig.propose(1, b"d");
     rig.pass(300);
     rig.crash(3);
-    rig.set_disk_back(3, &copy);
+    rig.roll_back_disk(3, &copy);
     rig
 }
 
@@ -59,7 +59,7 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     rig.propose(1, b"a");
     rig.pass(300);
     rig.crash(3);
-    rig.set_disk_back(3, &copy);
+    rig.roll_back_disk(3, &copy);
     rig.restart(3);
     let withheld = |letter: &Letter| match letter.message {
         Message::RolledBack { .. } => true,
@@ -83,7 +83,7 @@ fn is_noticed_by_a_promise_alone() {
     rig.elect(1);
     rig.pass(300);
     rig.crash(3);
-    rig.set_disk_back(3, &copy);
+    rig.roll_back_disk(3, &copy);
     rig.restart(3);
     rig.pass(500);
     assert_eq!(quarantined(&rig, 3), [3]);
@@ -102,7 +102,7 @@ fn is_noticed_although_its_lives_are_numbered_from_there() {
         rig.propose(1, b"d");
         rig.pass(300);
         rig.crash(3);
-        rig.set_disk_and_clock_back(3, &copy);
+        rig.roll_back_disk_and_clock(3, &copy);
         rig.restart(3);
         rig.pass(500);
         assert_eq!(quarantined(&rig, 3), [3], "after {restarts} more lives");
@@ -115,7 +115,7 @@ fn is_noticed_although_the_memory_was_set_back_with_it() {
     let copy = rig.copy_node(3);
     rig.propose(1, b"d");
     rig.pass(300);
-    rig.set_node_back(3, &copy);
+    rig.roll_back_node(3, &copy);
     rig.pass(500);
     assert_eq!(quarantined(&rig, 3), [3]);
 }

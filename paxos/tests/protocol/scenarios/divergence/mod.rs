@@ -12,7 +12,7 @@ use paxos::{
 };
 
 fn led_by_1(nodes: u64) -> Rig {
-    let mut rig = Rig::tending(nodes, Config { readmit: true, ..Config::default() });
+    let mut rig = Rig::with_storage_pinning(nodes, Config { readmit: true, ..Config::default() });
     rig.elect(1);
     for command in ["a", "b", "c"] {
         rig.propose(1, command.as_bytes());

@@ -21,7 +21,7 @@ use crate::scenarios::{changed, happened, is_accept, is_accepted, led_by, remove
 
 /// Leaders record disks, and admit new ones.
 fn tended(leader: u64, nodes: u64) -> Rig {
-    let mut rig = Rig::tending(nodes, Config::default());
+    let mut rig = Rig::with_storage_pinning(nodes, Config::default());
     rig.elect(leader);
     rig.pass(1_000);
     rig

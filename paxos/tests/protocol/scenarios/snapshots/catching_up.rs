@@ -48,7 +48,7 @@ fn chunks_may_be_lost_and_repeated() {
 #[test]
 fn a_peer_that_cannot_read_its_snapshot_holds_nobody_up() {
     let mut rig = behind_the_trim_point(by_hand());
-    rig.spoil_snapshots(2);
+    rig.make_snapshots_unreadable(2);
     rig.pass(5_000);
     assert!(in_step(&rig, 3, 1), "n1 has a snapshot too");
 }
@@ -56,8 +56,8 @@ fn a_peer_that_cannot_read_its_snapshot_holds_nobody_up() {
 #[test]
 fn a_peer_whose_only_snapshot_cannot_be_read_is_asked_less_and_less() {
     let mut rig = behind_the_trim_point(by_hand());
-    rig.spoil_snapshots(1);
-    rig.spoil_snapshots(2);
+    rig.make_snapshots_unreadable(1);
+    rig.make_snapshots_unreadable(2);
     let mut fetches = [0, 0];
     for count in &mut fetches {
         for _ in 0..10_000 {

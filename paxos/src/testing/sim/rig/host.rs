@@ -1,4 +1,4 @@
-//! One node of a [`Rig`](super::Rig): its disks, its replica and what that has done.
+//! One node of a [`Rig`](super::Rig): its disk, its replica and its applied commands.
 
 use std::{collections::VecDeque, string::String, vec::Vec};
 
@@ -17,42 +17,40 @@ use crate::{
 pub(super) const GROUP: GroupId = GroupId(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Seat {
+pub(super) struct Host {
     pub(super) disk: Disk,
-    /// How many disks it had before.
     pub(super) disks_lost: u64,
-    /// Whether it begins without knowing any member.
+    /// Whether the node starts without an initial membership.
     pub(super) joins: bool,
     pub(super) disk_held: bool,
     pub(super) writes: u64,
     pub(super) replica: Option<Replica>,
-    /// Where it can be reached, if that matters.
+    /// The node's address; `None` if any address reaches it.
     pub(super) address: Option<String>,
-    /// Whom it can reach.
     pub(super) book: AddressBook,
     pub(super) applied_upto: Slot,
     pub(super) applied: Vec<Bytes>,
     pub(super) reads: Vec<(Slot, Token)>,
-    pub(super) snapshots: Kept,
-    /// What the disk has to say when the outputs of this round are carried out.
+    pub(super) snapshots: SnapshotState,
+    /// Disk completions, delivered after the current outputs have been executed.
     pub(super) answers: VecDeque<Input>,
-    /// Its disk was altered behind its back: the oracles do not look at it.
+    /// The disk was altered or rolled back, so the oracles ignore this node.
     pub(super) altered: bool,
 }
 
-/// A node's place for snapshots.
+/// A node's snapshot store.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct SnapshotState {
     pub(super) files: Files,
-    /// The frozen state that is not written yet, while snapshots are held.
+    /// A snapshot that is waiting to be written while snapshots are held.
     pub(super) saving: Option<(SnapshotHeader, Vec<u8>)>,
     pub(super) are_held: bool,
-    /// A peer's snapshot that is whole, but not verified yet, while snapshots are held.
+    /// A fully received snapshot that is waiting to be reported while snapshots are held.
     pub(super) received: Option<SnapshotHeader>,
     pub(super) are_unreadable: bool,
 }
 
-impl Seat {
+impl Host {
     pub(super) fn durable(&self) -> &DiskState {
         self.disk.durable.group(GROUP)
     }

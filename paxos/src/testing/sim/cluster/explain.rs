@@ -1,4 +1,4 @@
-//! Why two machines disagree, or one breaks a promise: what was said, and the fewest commands that show it.
+//! Detects replicas that disagree, and explains the failure with a minimal sequence of commands.
 
 use core::mem::discriminant;
 use std::{
@@ -15,28 +15,28 @@ use crate::{
     core::ChosenEntry,
     state_machine::{ApplyCommand, Chosen, StateMachine},
     testing::sim::{
-        machine::{What, Workload},
+        machine::{PayloadKind, Workload},
         oracle::Violation,
         random::Random,
     },
     types::Slot,
 };
 
-/// How many commands may be applied in search of a short story.
+/// The search budget, in applied commands.
 const MAX_APPLIED: usize = 1_000_000;
-/// How many commands a machine applies, roughly, while another one is restored.
+/// The approximate cost of a restore, in applied commands.
 const RESTORE: usize = 50;
-/// A machine that is not deterministic may give the same by chance: so often it is tried.
+/// The number of attempts per comparison, since a non-deterministic machine may agree by chance.
 const TRIES: usize = 12;
-/// How many queries two machines are compared by.
+/// The number of queries used to compare two machines.
 const QUERIES: u64 = 8;
-/// So many commands of a story are shown, the last ones.
+/// An explanation shows at most this many commands, the last ones.
 const MAX_SHOWN: usize = 12;
 
 type Check = Result<(), Violation>;
 
 impl<W: Workload> Cluster<'_, W> {
-    /// A replica has applied a slot: its replies and its state are those of whoever applied it first (I8).
+    /// I8: a replica's replies and digest at a slot equal those of the first replica that applied it.
     pub(super) fn agrees(
         &mut self,
         node: usize,
@@ -45,14 +45,14 @@ impl<W: Workload> Cluster<'_, W> {
         replies: &[Bytes],
     ) -> Check {
         let (id, workload, slot) = (self.nodes[node].id, self.workload, chosen.slot);
-        let Some(seat) = self.nodes[node].seat(group) else {
+        let Some(instance) = self.nodes[node].instance(group) else {
             return Ok(());
         };
-        let (digest, snapshot) = (seat.machine.digest(), seat.snapshot);
+        let (digest, snapshot) = (instance.machine.digest(), instance.snapshot);
         let first = self.groups[group].history.applied(id, chosen, replies, digest)?;
         let who = match snapshot {
             Slot::ZERO => format!("{id}"),
-            _ => format!("{id} (from a snapshot of slot {snapshot} on)"),
+            _ => format!("{id} (restored at slot {snapshot})"),
         };
         let mut pairs = first.replies.iter().zip(replies).zip(&chosen.commands);
         let differing = pairs.find(|((one, other), _)| one != other);
@@ -60,51 +60,55 @@ impl<W: Workload> Cluster<'_, W> {
             format!(
                 "two replicas reply differently to one command, at slot {slot}\n    \
                  the command:  {}\n    {} replies:   {}\n    {who} replies:   {}",
-                workload.show(What::Command, &command.command.payload),
+                workload.show(PayloadKind::Command, &command.command.payload),
                 first.node,
-                workload.show(What::Reply, one),
-                workload.show(What::Reply, other),
+                workload.show(PayloadKind::Reply, one),
+                workload.show(PayloadKind::Reply, other),
             )
         } else if first.digest == digest {
             return Ok(());
         } else {
-            format!("{who} has another state after slot {slot} than {}, after the same replies", first.node)
+            format!(
+                "{who} and {} give the same replies, but have different states at slot {slot}",
+                first.node
+            )
         };
         Err(self.dispute(group, slot, detail))
     }
 
-    /// Two machines that should be equal are not, after they have applied everything up to this slot.
+    /// Reports that two machines differ after applying the log up to this slot.
     pub(super) fn dispute(&mut self, group: usize, slot: Slot, detail: impl Into<String>) -> Violation {
         self.record.disputed = Some((group, slot));
         Violation::new("I8", detail)
     }
 
-    /// Adds to a failure what led to it, if a machine is to blame: the log is enough to find that out.
+    /// If the state machine is at fault, adds an explanation derived from the log alone.
     pub(super) fn explain(&self, mut violation: Violation) -> Violation {
         if let Some((group, slot)) = self.record.disputed {
             let log = self.groups[group].history.log(slot);
-            let search = || Search { workload: self.workload, way: Way::Beside, applied: 0 }.tell(log);
-            if let Ok(story) = catch_unwind(AssertUnwindSafe(search)) {
+            let search =
+                || Search { workload: self.workload, mode: Mode::Independent, applied: 0 }.explain(log);
+            if let Ok(explanation) = catch_unwind(AssertUnwindSafe(search)) {
                 violation.detail.push('\n');
-                violation.detail.push_str(&story);
+                violation.detail.push_str(&explanation);
             }
         }
         violation
     }
 }
 
-/// How the second of two machines comes to its state.
+/// How the second of two machines reaches its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// It applies the same as the first.
-    Beside,
-    /// It does, but is restored from its own snapshot between any two commands.
+enum Mode {
+    /// It applies the same commands as the first.
+    Independent,
+    /// It applies the same commands, and is restored from its own snapshot after each one.
     Restored,
 }
 
-/// What two machines said, and what is wrong with it.
+/// The replies of two machines, and what is wrong with them.
 struct Difference {
-    /// To each command, up to the one after which it shows.
+    /// Both replies to each command, up to the one that exposes the fault.
     replies: Vec<[Bytes; 2]>,
     fault: Fault,
 }
@@ -112,37 +116,37 @@ struct Difference {
 enum Fault {
     /// The last replies differ.
     Replies,
-    /// The states do; in words.
+    /// The states differ, as described.
     States(String),
-    /// The service's auditor complains.
-    Promise(String),
+    /// The service's auditor reports a violation.
+    Invariant(String),
 }
 
 struct Search<'a, W> {
     workload: &'a W,
-    way: Way,
+    mode: Mode,
     applied: usize,
 }
 
 impl<W: Workload> Search<'_, W> {
-    fn tell(mut self, log: Vec<ApplyCommand>) -> String {
+    fn explain(mut self, log: Vec<ApplyCommand>) -> String {
         let length = log.len();
-        for way in [Way::Beside, Way::Restored] {
-            self.way = way;
+        for mode in [Mode::Independent, Mode::Restored] {
+            self.mode = mode;
             if let Some(found) = self.difference(&log) {
                 let (log, found) = self.shorten(log, found);
-                return self.words(&log, &found);
+                return self.describe(&log, &found);
             }
         }
         format!(
-            "  two machines that are given the {length} commands up to there, alone, say the same, and nothing wrong: it comes \
-             from outside the log, such as a clock, the environment or a file"
+            "  replaying the {length} commands on two standalone machines shows no fault, so the cause is outside \
+                 the log, such as a clock, the environment or a file"
         )
     }
 
     /// Applies the commands to two machines.
     fn difference(&mut self, log: &[ApplyCommand]) -> Option<Difference> {
-        let (tries, cost) = if self.way == Way::Beside { (TRIES, 1) } else { (1, RESTORE) };
+        let (tries, cost) = if self.mode == Mode::Independent { (TRIES, 1) } else { (1, RESTORE) };
         (0..tries).find_map(|_| {
             self.applied += log.len() * cost;
             if self.applied > MAX_APPLIED { None } else { self.compare(log) }
@@ -154,26 +158,26 @@ impl<W: Workload> Search<'_, W> {
         let mut auditor = self.workload.auditor();
         let mut replies: Vec<[Bytes; 2]> = Vec::new();
         for (command, slot) in log.iter().zip((1..).map(Slot)) {
-            if self.way == Way::Restored && !replies.is_empty() {
+            if self.mode == Mode::Restored && !replies.is_empty() {
                 machines[1] = self.restored(&machines[1])?;
             }
             let [one, other] = &mut machines;
-            let said = [apply(one, command, slot)?, apply(other, command, slot)?];
+            let pair = [apply(one, command, slot)?, apply(other, command, slot)?];
             let audited =
-                auditor.as_mut().and_then(|auditor| auditor.applied(&command.payload, &said[1]).err());
-            let fault = if said[0] != said[1] {
+                auditor.as_mut().and_then(|auditor| auditor.applied(&command.payload, &pair[1]).err());
+            let fault = if pair[0] != pair[1] {
                 Some(Fault::Replies)
             } else if one.digest() != other.digest() {
                 Some(Fault::States("their digests differ".into()))
             } else {
-                audited.map(Fault::Promise)
+                audited.map(Fault::Invariant)
             };
-            replies.push(said);
+            replies.push(pair);
             if let Some(fault) = fault {
                 return Some(Difference { replies, fault });
             }
         }
-        if self.way == Way::Restored && !replies.is_empty() {
+        if self.mode == Mode::Restored && !replies.is_empty() {
             machines[1] = self.restored(&machines[1])?;
         }
         let fault = Fault::States(differing_answer(self.workload, &machines[0], &machines[1])?);
@@ -188,7 +192,7 @@ impl<W: Workload> Search<'_, W> {
         Some(copy)
     }
 
-    /// Leaves out commands as long as something is still wrong: halves first, single ones at last.
+    /// Removes commands while the fault persists: first halves, finally single commands.
     fn shorten(
         &mut self,
         mut log: Vec<ApplyCommand>,
@@ -201,7 +205,7 @@ impl<W: Workload> Search<'_, W> {
             while start < log.len() {
                 let rest = log.iter().skip(start + size);
                 let mut fewer: Vec<ApplyCommand> = log.iter().take(start).chain(rest).cloned().collect();
-                // Something else that is wrong is another story.
+                // A different kind of fault would explain a different failure.
                 let same = |still: &Difference| discriminant(&still.fault) == discriminant(&found.fault);
                 match self.difference(&fewer).filter(same) {
                     Some(still) => {
@@ -216,38 +220,39 @@ impl<W: Workload> Search<'_, W> {
         (log, found)
     }
 
-    fn words(&self, log: &[ApplyCommand], found: &Difference) -> String {
-        let other = match self.way {
-            Way::Beside => "the other",
-            Way::Restored => "restored",
+    fn describe(&self, log: &[ApplyCommand], found: &Difference) -> String {
+        let other = match self.mode {
+            Mode::Independent => "the other",
+            Mode::Restored => "restored",
         };
-        let mut lines =
-            Vec::from([String::from("  the shortest story that shows it, on two machines alone:")]);
+        let mut lines = Vec::from([String::from(
+            "  the shortest sequence that reproduces it, on two standalone machines:",
+        )]);
         let left_out = log.len().saturating_sub(MAX_SHOWN);
         if left_out > 0 {
             lines.push(format!("    ({left_out} commands before these)"));
         }
         for (command, [one, second]) in log.iter().zip(&found.replies).skip(left_out) {
-            lines.push(format!("    {}", self.workload.show(What::Command, &command.payload)));
+            lines.push(format!("    {}", self.workload.show(PayloadKind::Command, &command.payload)));
             if one == second {
-                lines.push(format!("        both: {}", self.workload.show(What::Reply, one)));
+                lines.push(format!("        both: {}", self.workload.show(PayloadKind::Reply, one)));
             } else {
-                lines.push(format!("        one: {}", self.workload.show(What::Reply, one)));
-                lines.push(format!("        {other}: {}", self.workload.show(What::Reply, second)));
+                lines.push(format!("        one: {}", self.workload.show(PayloadKind::Reply, one)));
+                lines.push(format!("        {other}: {}", self.workload.show(PayloadKind::Reply, second)));
             }
         }
-        if let Fault::States(what) | Fault::Promise(what) = &found.fault {
+        if let Fault::States(what) | Fault::Invariant(what) = &found.fault {
             lines.push(format!("    then {what}"));
         }
-        lines.push(match self.way {
-            Way::Beside if matches!(found.fault, Fault::Promise(_)) => {
-                "  any machine that is given these commands breaks this promise".into()
+        lines.push(match self.mode {
+            Mode::Independent if matches!(found.fault, Fault::Invariant(_)) => {
+                "  these commands violate the invariant on any machine".into()
             }
-            Way::Beside => "  they were given the same: the machine depends on something that is not in the log, such as \
+            Mode::Independent => "  both applied the same commands, so the machine depends on something that is not in the log, such as \
                             the order of a hash map, a clock, randomness or an address"
                 .into(),
-            Way::Restored => "  one went on, the other was restored from its own snapshot after each command: the snapshot \
-                              does not hold all of the state"
+            Mode::Restored => "  only the second machine was restored from its own snapshot after each command, so the \
+                 snapshot does not hold all of the state"
                 .into(),
         });
         lines.join("\n")
@@ -261,19 +266,19 @@ fn apply<M: StateMachine>(machine: &mut M, command: &ApplyCommand, slot: Slot) -
     replies.pop()
 }
 
-/// A query that two machines answer differently, in words.
+/// Describes a query that two machines answer differently, if one is found.
 pub(super) fn differing_answer<W: Workload>(
     workload: &W,
     one: &W::Machine,
     other: &W::Machine,
 ) -> Option<String> {
-    // Not the run's own randomness: looking changes nothing.
+    // A separate generator, so that the comparison does not affect the run.
     let mut random = Random::new(one.applied().0);
     (0..QUERIES).find_map(|_| {
         let query = workload.query(&mut random);
         let answers = [one, other].map(|machine| machine.query(query.clone()));
-        let [first, second] = answers.each_ref().map(|answer| workload.show(What::Answer, answer));
-        let query = workload.show(What::Query, &query);
+        let [first, second] = answers.each_ref().map(|answer| workload.show(PayloadKind::Answer, answer));
+        let query = workload.show(PayloadKind::Query, &query);
         (answers[0] != answers[1]).then(|| format!("the query {query} is answered {first} and {second}"))
     })
 }

@@ -1,4 +1,4 @@
-//! Where the checks take place, and what they save there.
+//! The fixture and test data of the snapshot store checks.
 
 use std::{boxed::Box, format, io, vec, vec::Vec};
 
@@ -11,28 +11,28 @@ use crate::{
     types::{ChosenMembership, GroupId, Member, Membership, NodeId, Slot},
 };
 
-/// Where a check takes place.
-pub(super) struct Bed<'a> {
+/// The store under test.
+pub(super) struct Fixture<'a> {
     pub(super) new_place: &'a mut dyn FnMut() -> Box<Open>,
     pub(super) open: Box<Open>,
     pub(super) store: Option<Box<dyn SnapshotStore>>,
-    /// Those of other nodes: they last as long as what opens them.
+    /// The locations of peers' stores. A location is deleted when its closure is dropped.
     pub(super) places: Vec<Box<Open>>,
 }
 
-impl Bed<'_> {
+impl Fixture<'_> {
     pub(super) fn store(&self) -> &dyn SnapshotStore {
-        self.store.as_deref().expect("only `reopen` takes it away, for a moment")
+        self.store.as_deref().expect("only `reopen` removes the store, temporarily")
     }
 
-    /// As a restart of the node.
+    /// Simulates a restart of the node.
     pub(super) fn reopen(&mut self) -> Outcome {
         self.store = None;
         self.store = Some((self.open)()?);
         Ok(())
     }
 
-    /// Another node's store.
+    /// Creates a peer's store.
     pub(super) fn another(&mut self) -> Outcome<Box<dyn SnapshotStore>> {
         let mut open = (self.new_place)();
         let store = open()?;
@@ -40,7 +40,7 @@ impl Bed<'_> {
         Ok(store)
     }
 
-    /// What a store at a peer gives out of this snapshot.
+    /// The bytes that a peer would send for this snapshot.
     pub(super) fn transferred(&mut self, group: GroupId, upto: u64, bytes: usize) -> Outcome<Bytes> {
         let peer = self.another()?;
         save(&*peer, group, upto, bytes)?;
@@ -51,7 +51,7 @@ impl Bed<'_> {
 pub(super) const A: GroupId = GroupId(1);
 pub(super) const B: GroupId = GroupId(2);
 
-/// Writes in pieces of an odd length.
+/// Writes in pieces of an odd length, to cross the store's block boundaries.
 pub(super) struct State(pub(super) Vec<u8>);
 
 impl SnapshotSource for State {
@@ -65,7 +65,7 @@ pub(super) struct Failing;
 impl SnapshotSource for Failing {
     fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
         to.write_all(&vec![7; 100_000])?;
-        Err(io::Error::other("told to fail"))
+        Err(io::Error::other("injected failure"))
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn header(group: GroupId, upto: u64) -> SnapshotHeader {
     }
 }
 
-/// Differs between groups, slots and places.
+/// Test data that varies with group, slot and offset.
 pub(super) fn state(group: GroupId, upto: u64, bytes: usize) -> Vec<u8> {
     let seed = upto ^ u64::from(group.0) << 32;
     let word = |index: u64| (seed ^ index).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
@@ -91,10 +91,10 @@ pub(super) fn save(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes: 
     Ok(store.save(&header(group, upto), source)?)
 }
 
-/// The store's newest snapshot is this one, and its state is what was saved.
+/// Checks that this is the newest snapshot, and that its contents are unchanged.
 pub(super) fn holds(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes: usize) -> Outcome {
     let found = store.newest(group)?;
-    ensure!(found.damaged.is_empty(), "a sound store reports {:?}", found.damaged);
+    ensure!(found.damaged.is_empty(), "an undamaged store reports {:?}", found.damaged);
     let newest = found.newest.map(|header| header.upto);
     ensure!(newest == Some(Slot(upto)), "the newest is {newest:?} instead of {upto}");
     gives(store, group, upto, bytes)
@@ -117,7 +117,7 @@ pub(super) fn holds_nothing(store: &dyn SnapshotStore, group: GroupId) -> Outcom
     Ok(())
 }
 
-/// All bytes, as a peer would fetch them.
+/// The whole snapshot file, as a peer would fetch it.
 pub(super) fn whole(store: &dyn SnapshotStore, group: GroupId, upto: u64) -> Outcome<Bytes> {
     let Chunk { total, data } = store.read_chunk(group, Slot(upto), 0, usize::MAX)?;
     ensure!(data.len() as u64 == total, "{} bytes of {total}", data.len());
@@ -134,7 +134,7 @@ pub(super) fn store_piece(
     store.store_chunk(A, Slot(upto), piece.start as u64, chunk)
 }
 
-/// Stores the bytes in pieces of this length, from where the store says.
+/// Stores the bytes in chunks of length `piece`, continuing at the offset that the store returns.
 pub(super) fn store_all(
     store: &dyn SnapshotStore,
     upto: u64,
