@@ -1,7 +1,7 @@
 //! Typed commands, replies and queries over the engine's bytes, in CBOR.
 //!
-//! The state of a service is a plain serializable value, so its snapshot writes itself. Services with large states or
-//! a wire format of their own implement [`StateMachine`] directly.
+//! The state of a service is a plain serializable value, so its snapshot writes itself. A service whose state lives
+//! elsewhere, such as in a database, implements [`Service`] and [`StateMachine`] and uses a [`Dispatcher`].
 //!
 //! ```
 //! use paxos::typed::{Typed, TypedStateMachine};
@@ -67,10 +67,11 @@
 
 mod codec;
 mod group;
+mod service;
 
 use std::{
     boxed::Box,
-    collections::BTreeSet,
+    convert::Infallible,
     format,
     io::{self, BufReader, BufWriter, Write},
     mem::discriminant,
@@ -84,10 +85,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::codec::{Fault, MAX_LEVELS, SHALLOW};
-pub use self::group::{TypedError, TypedGroup, decode_reply, encode_command, encode_query};
+pub use self::{
+    group::{TypedError, TypedGroup, decode_reply, encode_command, encode_query},
+    service::{Dispatcher, Service},
+};
 use crate::{
     snapshot::{ReadBack, joined, on_deep_stack},
-    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -148,7 +152,7 @@ pub fn digest(value: &impl Serialize) -> Option<u64> {
 pub struct Typed<M> {
     state: M,
     applied: Slot,
-    passed_over: BTreeSet<Slot>,
+    dispatcher: Dispatcher<M>,
     /// Of the state as it is, once somebody has asked for it.
     digest: OnceLock<Option<u64>>,
 }
@@ -156,7 +160,7 @@ pub struct Typed<M> {
 impl<M: TypedStateMachine> Typed<M> {
     /// A machine in memory that begins with this state, the same on every node.
     pub const fn new(state: M) -> Self {
-        Self { state, applied: Slot::ZERO, passed_over: BTreeSet::new(), digest: OnceLock::new() }
+        Self { state, applied: Slot::ZERO, dispatcher: Dispatcher::new(), digest: OnceLock::new() }
     }
 
     /// Passes over commands in these slots that no version of the service can read; their proposers hear so, and nothing
@@ -164,27 +168,13 @@ impl<M: TypedStateMachine> Typed<M> {
     /// what comes behind those slots.
     #[must_use]
     pub fn pass_over(mut self, slots: impl IntoIterator<Item = Slot>) -> Self {
-        self.passed_over.extend(slots);
+        self.dispatcher.skip(slots);
         self
     }
 
     /// The state as it is.
     pub const fn state(&self) -> &M {
         &self.state
-    }
-
-    fn run(&mut self, command: &ApplyCommand) -> Result<Said<M::Reply>, MachineError> {
-        match read_command(&command.payload) {
-            Ok(known) => Ok(Said::Ok(self.state.apply(known))),
-            // Garbage to every version: it changes nothing, on every replica the same.
-            Err(why) if !codec::is_value(&command.payload) => Ok(Said::Err(why.to_string())),
-            Err(why) if self.passed_over.contains(&command.slot) => Ok(Said::Err(why.to_string())),
-            Err(why) => Err(MachineError(format!(
-                "slot {slot} holds a command that this version of the service cannot read ({why}): start a version that \
-                 can; if there is none, let all nodes pass it over, with `Typed::pass_over([Slot({slot})])`",
-                slot = command.slot
-            ))),
-        }
     }
 }
 
@@ -231,18 +221,15 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
             self.digest = OnceLock::new();
         }
         for command in chosen.commands {
-            replies.push(self.run(command)?.encode());
+            replies.push(self.dispatcher.apply(command, |command| Ok(self.state.apply(command)))?);
         }
         self.applied = chosen.upto;
         Ok(())
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        let answer = match codec::decode(&query) {
-            Ok(query) => Said::Ok(self.state.query(query)),
-            Err(why) => Said::Err(why.to_string()),
-        };
-        answer.encode()
+        let Ok(answer) = Dispatcher::<M>::query(&query, |query| Ok::<_, Infallible>(self.state.query(query)));
+        answer
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
