@@ -7,6 +7,8 @@
 //! | `LevelDb` | `leveldb` | `kill -9`, power failure | an LSM tree in a known format |
 //! | `Sqlite` | `sqlite` | `kill -9`, power failure | data that any SQLite tool can look into |
 //!
+//! These store the log. To replicate a service whose own state is a SQLite database, see the module `sql` (feature `sql`).
+//!
 //! Which of those that are built in is used is decided at run time, by [`open`]. All keep many groups in one store,
 //! share one durable sync between everything in a write, check every record's checksum, and report what is damaged,
 //! missing or out of date. Directories belong to one node of one cluster, to one process at a time, and to one user: nobody
@@ -36,6 +38,8 @@ mod files;
 mod leveldb;
 #[cfg(feature = "memory")]
 mod memory;
+#[cfg(feature = "sql")]
+pub mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "wal")]

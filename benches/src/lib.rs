@@ -7,6 +7,7 @@
 //! | `sessions` | What does exactly-once cost a command? |
 //! | `storage` | How many writes does each backend make durable in a second? How long does it take to recover a log, and to trim one? |
 //! | `cluster` | How many writes does a cluster of three nodes answer, over each backend and transport? |
+//! | `database --features sql` | What does replicating a SQLite database cost, and does the cost grow with its size? |
 //! | `engine --features engines` | What does replication cost here, and what in OmniPaxos and openraft? |
 //! | `types --features kv` | What does a write to a value with a million members cost, for each type of Redis? |
 //! | `kv --features kv` | How many commands do three `kvstore` processes answer to clients of the Redis protocol? |

@@ -7,4 +7,5 @@ mod disk_full;
 mod faulty;
 mod opening;
 mod power;
+mod services;
 mod support;
