@@ -5,14 +5,17 @@ use std::{boxed::Box, string::String, vec::Vec};
 use tokio::time::Instant;
 
 use super::{
-    load::Loaded, machine::Applied, query::Executed, request::Responder, snapshots::ChunkRequest,
+    load::Loaded,
+    machine::{AnyMachine, Applied},
+    query::Executed,
+    request::Responder,
+    snapshots::ChunkRequest,
     status::GroupStatus,
 };
 use crate::{
     core::{Message, Token, peers::Change},
     error::{ChangeError, TransferError},
     snapshot::{Chunk, Received, SnapshotError},
-    state_machine::StateMachine,
     types::{self, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Report, Round},
 };
@@ -52,7 +55,7 @@ pub(super) enum Event {
     /// The state machine is back from a run of commands.
     Applied(Box<Applied>),
     /// The state machine is back, unchanged, from a thread that only read it.
-    MachineReturned(Box<dyn StateMachine>),
+    MachineReturned(Box<dyn AnyMachine>),
     /// A batch of serial reads has ended; it had no time for the `postponed` ones.
     Queried {
         executed: Vec<Executed>,
@@ -105,7 +108,7 @@ pub(super) enum Event {
     /// The machine is back from being restored, or why not.
     Restored {
         upto: Slot,
-        machine: Result<Box<dyn StateMachine>, String>,
+        machine: Result<Box<dyn AnyMachine>, String>,
     },
     /// The group is to end, for this reason.
     Stop(&'static str),

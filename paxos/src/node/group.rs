@@ -11,6 +11,7 @@ use tokio::{
 use super::{
     audit::DigestComparison,
     event::Event,
+    query::Inspection,
     request::{Answers, Burst, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
     status::{GroupStatus, InSync},
@@ -20,6 +21,7 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     metrics::GroupMetrics,
     snapshot::SnapshotError,
+    state_machine::StateMachine,
     types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot, Time},
 };
 
@@ -180,6 +182,49 @@ impl Group {
     pub fn read_barrier(&self) -> impl Future<Output = Result<Slot, ReadError>> + Send + use<> {
         let (reply, applied) = oneshot::channel();
         self.ask(Read::Linearizable, Queries::Barrier(reply), applied)
+    }
+
+    /// Runs a closure on this node's state machine and returns its result: a read that needs no encoding.
+    ///
+    /// `M` is the exact type that the group was started with, including wrappers such as
+    /// [`Sessions`](crate::sessions::Sessions). With [`Read::Linearizable`] the closure sees every write that was
+    /// acknowledged before the call. With [`Read::Stale`] it sees the local state and needs no quorum.
+    /// [`Read::Lease`] is treated as linearizable, because the closure cannot be retried if the lease expires.
+    ///
+    /// The closure runs at most once, between two calls of [`apply`](StateMachine::apply), and delays the next
+    /// one. Like a query, it must not block unless the machine [may block](StateMachine::may_block).
+    ///
+    /// ```
+    /// # use paxos::{Group, Read, ReadError, StateMachine, sessions::Sessions};
+    /// # async fn example<Bank: StateMachine>(group: Group) -> Result<(), ReadError> {
+    /// let open = group.inspect(Read::Linearizable, |bank: &Sessions<Bank>| bank.sessions()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query). [`Failed`](ReadError::Failed) if the machine is not an `M` or the closure
+    /// panics.
+    pub fn inspect<M, T, F>(
+        &self,
+        read: Read,
+        inspect: F,
+    ) -> impl Future<Output = Result<T, ReadError>> + Send + use<M, T, F>
+    where
+        M: StateMachine,
+        T: Send + 'static,
+        F: FnOnce(&M) -> T + Send + 'static,
+    {
+        let (deliver, result) = oneshot::channel();
+        let inspection = Inspection::new(move |machine| drop(deliver.send(inspect(machine))));
+        let read = if read == Read::Lease { Read::Linearizable } else { read };
+        let (reply, done) = oneshot::channel();
+        let done = self.ask(read, Queries::Inspect(inspection, reply), done);
+        async move {
+            done.await?;
+            result.await.map_err(|_| ReadError::Failed("the closure did not run".into()))
+        }
     }
 
     fn ask<T: Send>(

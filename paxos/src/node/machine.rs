@@ -1,7 +1,7 @@
 //! A group's state machine, and what is to be done with it, in order: it is handed chosen entries in runs, frozen for
 //! snapshots, and restored from them. Whoever works with it holds it to its contract.
 
-use std::{boxed::Box, collections::VecDeque, format, mem, string::String, sync::Arc, vec::Vec};
+use std::{any::Any, boxed::Box, collections::VecDeque, format, mem, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -23,9 +23,14 @@ use crate::{
 /// is looked after between two runs.
 const RUN_COMMANDS: usize = 256;
 
+/// A state machine whose concrete type can be recovered, for [`Group::inspect`](super::Group::inspect).
+pub(super) trait AnyMachine: StateMachine + Any {}
+
+impl<M: StateMachine> AnyMachine for M {}
+
 pub(super) struct Machine {
     /// `None` while it is away: being restored, applying a run or answering queries; and for good after an error.
-    inner: Option<Box<dyn StateMachine>>,
+    inner: Option<Box<dyn AnyMachine>>,
     applied: Slot,
     /// The slot of the last entry that was pushed.
     last_pushed: Slot,
@@ -82,14 +87,14 @@ pub(super) struct Run {
 
 /// A run that was applied, and the machine, which comes back with it unless it has failed.
 pub(super) struct Applied {
-    pub(super) machine: Result<Box<dyn StateMachine>, MachineError>,
+    pub(super) machine: Result<Box<dyn AnyMachine>, MachineError>,
     pub(super) run: Run,
     pub(super) began: Instant,
 }
 
 impl Run {
     /// Applies it. A machine that fails is dropped: nothing must be asked of it any more.
-    pub(super) fn apply(mut self, mut machine: Box<dyn StateMachine>, began: Instant) -> Applied {
+    pub(super) fn apply(mut self, mut machine: Box<dyn AnyMachine>, began: Instant) -> Applied {
         let machine = match self.apply_checked(&mut *machine) {
             Ok(()) => Ok(machine),
             Err(error) => {
@@ -121,7 +126,7 @@ impl Run {
 }
 
 impl Machine {
-    pub(super) fn new(machine: Box<dyn StateMachine>) -> Self {
+    pub(super) fn new(machine: Box<dyn AnyMachine>) -> Self {
         let mut this = Self {
             applied: machine.applied(),
             may_block: machine.may_block(),
@@ -216,12 +221,12 @@ impl Machine {
     }
 
     /// Gives the machine away; what is pushed meanwhile waits.
-    pub(super) fn send_away(&mut self) -> Option<Box<dyn StateMachine>> {
+    pub(super) fn send_away(&mut self) -> Option<Box<dyn AnyMachine>> {
         self.inner.take()
     }
 
     /// Takes the machine back, at the slot where it is now.
-    pub(super) fn come_back(&mut self, machine: Box<dyn StateMachine>, applied: Slot) {
+    pub(super) fn come_back(&mut self, machine: Box<dyn AnyMachine>, applied: Slot) {
         self.applied = applied;
         self.inner = Some(machine);
         self.open_reader();
@@ -286,7 +291,10 @@ impl Machine {
         answers: &mut Vec<Bytes>,
     ) -> Option<Result<(), Failure>> {
         let machine = self.inner.as_deref().filter(|_| !self.may_block)?;
-        Some(query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers))
+        Some(match queries.inspection() {
+            Some(inspection) => inspection.run(machine),
+            None => query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers),
+        })
     }
 
     /// The machine's digest; `None` if it has none, is away, or has more to apply.

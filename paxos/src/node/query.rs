@@ -1,10 +1,17 @@
 //! Executes queries against a state machine or its parallel reader, on whichever thread the caller is.
 
-use std::{string::String, vec::Vec};
+use std::{
+    any::{Any, type_name},
+    boxed::Box,
+    format,
+    string::String,
+    sync::{Arc, Mutex},
+    vec::Vec,
+};
 
 use bytes::Bytes;
 
-use super::caught;
+use super::{caught, lock, machine::AnyMachine};
 use crate::{
     core::Token,
     state_machine::{ParallelReader, QueryError, StateMachine},
@@ -17,11 +24,40 @@ pub(super) enum Failure {
     Panic(String),
 }
 
+type Inspect = dyn FnOnce(&dyn Any) -> Result<(), QueryError> + Send;
+
+/// The closure of a [`Group::inspect`](super::Group::inspect). It is shared, so that the read still has it when a
+/// [`Job`] is postponed.
+#[derive(Clone)]
+pub(super) struct Inspection(Arc<Mutex<Option<Box<Inspect>>>>);
+
+impl Inspection {
+    pub(super) fn new<M: StateMachine>(inspect: impl FnOnce(&M) + Send + 'static) -> Self {
+        let inspect = |machine: &dyn Any| {
+            machine.downcast_ref().map(inspect).ok_or_else(|| {
+                QueryError(format!(
+                    "the group's state machine is not a `{}`; name the exact type that the group was started \
+                     with, including wrappers such as `Sessions`",
+                    type_name::<M>()
+                ))
+            })
+        };
+        Self(Arc::new(Mutex::new(Some(Box::new(inspect)))))
+    }
+
+    pub(super) fn run(&self, machine: &dyn AnyMachine) -> Result<(), Failure> {
+        let inspect = lock(&self.0).take();
+        guarded(|| inspect.map_or(Ok(()), |inspect| inspect(machine)))
+    }
+}
+
 /// The queries of one read, copied for execution on another thread.
 pub(super) struct Job {
     pub(super) token: Token,
     pub(super) queries: Vec<Bytes>,
     pub(super) max_answer_bytes: usize,
+    /// Runs instead of the queries.
+    pub(super) inspection: Option<Inspection>,
 }
 
 /// The result of a [`Job`].
@@ -31,9 +67,12 @@ pub(super) struct Executed {
 }
 
 impl Job {
-    pub(super) fn on_machine(self, machine: &dyn StateMachine) -> Executed {
+    pub(super) fn on_machine(self, machine: &dyn AnyMachine) -> Executed {
         let mut answers = Vec::new();
-        let result = on_machine(machine, &self.queries, self.max_answer_bytes, &mut answers);
+        let result = match self.inspection {
+            Some(inspection) => inspection.run(machine),
+            None => on_machine(machine, &self.queries, self.max_answer_bytes, &mut answers),
+        };
         Executed { token: self.token, answers: result.map(|()| answers) }
     }
 

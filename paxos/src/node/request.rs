@@ -13,7 +13,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{admission::Weight, caught, lock, trace::Trace};
+use super::{admission::Weight, caught, lock, query::Inspection, trace::Trace};
 use crate::{
     error::{ProposeError, ReadError},
     types::{Slot, Time},
@@ -166,9 +166,11 @@ pub(super) enum Queries {
     },
     /// No query: the caller only waits for the read's slot to be applied.
     Barrier(oneshot::Sender<Result<Slot, ReadError>>),
+    /// A closure instead of a query. It delivers its own result; the sender reports whether it ran.
+    Inspect(Inspection, oneshot::Sender<Result<Slot, ReadError>>),
 }
 
-/// A barrier counts as one empty query against the admission limits.
+/// A barrier or an inspection counts as one empty query against the admission limits.
 static BARRIER: Bytes = Bytes::new();
 
 impl Queries {
@@ -176,14 +178,21 @@ impl Queries {
         match self {
             Self::One(query, _) => std::slice::from_ref(query),
             Self::Many { queries, .. } => queries,
-            Self::Barrier(_) => std::slice::from_ref(&BARRIER),
+            Self::Barrier(_) | Self::Inspect(..) => std::slice::from_ref(&BARRIER),
         }
     }
 
     pub(super) const fn max_answer_bytes(&self) -> usize {
         match self {
             Self::Many { max_answer_bytes, .. } => *max_answer_bytes,
-            Self::One(..) | Self::Barrier(_) => usize::MAX,
+            Self::One(..) | Self::Barrier(_) | Self::Inspect(..) => usize::MAX,
+        }
+    }
+
+    pub(super) const fn inspection(&self) -> Option<&Inspection> {
+        match self {
+            Self::Inspect(inspection, _) => Some(inspection),
+            _ => None,
         }
     }
 
@@ -192,7 +201,7 @@ impl Queries {
         match self {
             Self::One(_, reply) => reply.is_closed(),
             Self::Many { reply, .. } => reply.is_closed(),
-            Self::Barrier(reply) => reply.is_closed(),
+            Self::Barrier(reply) | Self::Inspect(_, reply) => reply.is_closed(),
         }
     }
 
@@ -204,7 +213,7 @@ impl Queries {
                 let unanswered = queries.split_off(answers.len());
                 drop(reply.send(Ok(Answers { answers: mem::take(answers), unanswered })));
             }
-            Self::Barrier(reply) => drop(reply.send(Ok(applied))),
+            Self::Barrier(reply) | Self::Inspect(_, reply) => drop(reply.send(Ok(applied))),
         }
     }
 
@@ -216,7 +225,7 @@ impl Queries {
         match self {
             Self::One(_, reply) => drop(reply.send(Err(error))),
             Self::Many { reply, .. } => drop(reply.send(Err(error))),
-            Self::Barrier(reply) => drop(reply.send(Err(error))),
+            Self::Barrier(reply) | Self::Inspect(_, reply) => drop(reply.send(Err(error))),
         }
     }
 }

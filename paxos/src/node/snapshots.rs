@@ -14,10 +14,10 @@ use tokio::{
     time::sleep_until,
 };
 
-use super::{Clock, Config, caught};
+use super::{Clock, Config, caught, machine::AnyMachine};
 use crate::{
     snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotStore},
-    state_machine::{SnapshotSource, StateMachine},
+    state_machine::SnapshotSource,
     types::{GroupId, NodeId, Slot, Time},
 };
 
@@ -162,9 +162,9 @@ pub(super) fn restore(
     store: &dyn SnapshotStore,
     group: GroupId,
     upto: Slot,
-    mut machine: Box<dyn StateMachine>,
+    mut machine: Box<dyn AnyMachine>,
     cancel: &Cancel,
-) -> Result<Box<dyn StateMachine>, String> {
+) -> Result<Box<dyn AnyMachine>, String> {
     caught("restore panicked", || {
         let inner = store.open(group, upto).map_err(|error| error.to_string())?;
         let mut from = Cancellable { inner, cancel: cancel.clone() };

@@ -28,7 +28,7 @@ use super::{
     liveness::{self, Liveness},
     load::{Loaded, Range},
     lock,
-    machine::Machine,
+    machine::{AnyMachine, Machine},
     removing::{Changing, UnfinishedGroups},
     router::Router,
     scrub,
@@ -259,8 +259,8 @@ impl Node {
     async fn restore_machine(
         &self,
         group: GroupId,
-        mut machine: Box<dyn StateMachine>,
-    ) -> Result<(Box<dyn StateMachine>, Found), NodeError> {
+        mut machine: Box<dyn AnyMachine>,
+    ) -> Result<(Box<dyn AnyMachine>, Found), NodeError> {
         let Some(snapshots) = &self.environment.snapshots else { return Ok((machine, Found::default())) };
         let node = self.environment.identity.node;
         let found = snapshots.try_run(move |store| store.newest(group)).await?;

@@ -323,3 +323,47 @@ async fn after_a_barrier_the_local_database_holds_every_acknowledged_write() {
     assert!(group.read_barrier().await.unwrap() >= written);
     assert_eq!(database.contents(), "a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_closure_sees_acknowledged_writes_or_the_local_state_as_requested() {
+    let cluster = Cluster::start().await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let commands = |read| cluster.group(follower).inspect(read, |list: &List| list.commands.clone());
+    cluster.group(follower).propose(text("a")).await.unwrap();
+    cluster.network.cut_off(follower);
+    cluster.group(leader).propose(text("b")).await.unwrap();
+
+    assert_eq!(commands(STALE).await.unwrap(), ["a"]);
+    assert_eq!(commands(Read::Linearizable).await, Err(ReadError::Expired));
+    cluster.network.reconnect(follower);
+    assert_eq!(commands(Read::Linearizable).await.unwrap(), ["a", "b"]);
+    assert_eq!(commands(Read::Lease).await.unwrap(), ["a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closure_that_panics_or_names_another_type_fails_only_that_read() {
+    let (_node, group) = alone(config(), Sessions::new(List::default())).await;
+    let unwrapped = group.inspect(STALE, |_: &List| ()).await;
+    assert!(matches!(unwrapped, Err(ReadError::Failed(why)) if why.contains("not a `node::list::List`")));
+    let panicked = group.inspect(STALE, |_: &Sessions<List>| -> u8 { panic!("on purpose") }).await;
+    assert_eq!(panicked, Err(ReadError::Failed("query panicked: on purpose".into())));
+    assert_eq!(group.inspect(STALE, Sessions::<List>::sessions).await, Ok(0));
+}
+
+#[tokio::test]
+async fn slow_closures_on_a_blocking_machine_each_run_once_off_the_runtime() {
+    for has_reader in [false, true] {
+        let (_node, group) = alone(threaded(), Machine { database: Database::default(), has_reader }).await;
+        group.propose(text("a")).await.unwrap();
+        // Slow enough that a batch runs out of time and postpones the rest.
+        let slow = |machine: &Machine| {
+            std::thread::sleep(Duration::from_millis(20));
+            (machine.database.contents(), std::thread::current().id())
+        };
+        for inspected in [(); 5].map(|()| group.inspect(Read::Linearizable, slow)) {
+            let (contents, thread) = inspected.await.unwrap();
+            assert_eq!(contents, "a");
+            assert_ne!(thread, std::thread::current().id());
+        }
+    }
+}

@@ -68,7 +68,7 @@ impl Driver {
             let mut answers = mem::take(&mut self.reads.spare_answers);
             if matches!(queries, Queries::Barrier(_)) || queries.is_abandoned() {
                 turn.looked = self.complete_read(token, Ok(&mut answers), &mut completed);
-            } else if self.machine.reader_accepts(queries.all()) {
+            } else if queries.inspection().is_none() && self.machine.reader_accepts(queries.all()) {
                 self.waiting.dequeue_read(token);
                 self.reads.parallel.insert(token);
             } else if let Some(result) = self.machine.query_inline(queries, &mut answers) {
@@ -130,7 +130,12 @@ impl Driver {
             return None;
         }
         self.reads.running.insert(token);
-        Some(Job { token, queries: queries.all().to_vec(), max_answer_bytes: queries.max_answer_bytes() })
+        Some(Job {
+            token,
+            queries: queries.all().to_vec(),
+            max_answer_bytes: queries.max_answer_bytes(),
+            inspection: queries.inspection().cloned(),
+        })
     }
 
     /// A parallel read has finished.

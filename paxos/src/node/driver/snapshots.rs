@@ -18,11 +18,12 @@ use crate::{
     core::Input,
     node::{
         event::Event,
+        machine::AnyMachine,
         request::Responder,
         snapshots::{self, Cancel, ChunkRequest},
     },
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
-    state_machine::{SnapshotSource, StateMachine},
+    state_machine::SnapshotSource,
     types::{Slot, Time},
 };
 
@@ -302,7 +303,7 @@ impl Driver {
         &mut self,
         now: Time,
         upto: Slot,
-        machine: Result<Box<dyn StateMachine>, String>,
+        machine: Result<Box<dyn AnyMachine>, String>,
     ) -> Result<(), End> {
         let machine = machine.map_err(|why| {
             End::Halted(format!(
