@@ -1,7 +1,8 @@
-//! The acceptor: what a replica promises candidates, accepts from its leader, and says of that.
+//! The acceptor: answers `Prepare` (phase 1), `Accept` (phase 2) and heartbeats.
 //!
-//! Every replica accepts, a leader too: its own vote takes the same way through the disk as everybody's. The
-//! [`log`](super::log) holds what was promised and accepted, and nothing is said of it before it is durable.
+//! Every replica is an acceptor, including the leader, whose own vote counts only once it is durable.
+//! Promises and accepted entries are stored in the [`log`](super::log) and are never reported before they are
+//! durable.
 
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::{mem, time::Duration};
@@ -17,23 +18,25 @@ use super::{
 use crate::planted;
 use crate::types::{Accepted, Ballot, Entry, NodeId, Slot};
 
-/// About what a damaged slot takes in a message.
+/// Approximate encoded size of a damaged slot in a `Promise`.
 const DAMAGED_SLOT_BYTES: usize = 9;
 
-/// How many chosen slots a promise may report as damaged; a candidate that is further behind learns from others.
+/// Maximum number of chosen slots that a promise reports as damaged. A candidate that is further behind must
+/// learn them from other peers.
 const MAX_UNTOLD_SLOTS: u64 = 1 << 16;
 
-/// Phase 1: the acceptor promises, and reports what it has accepted.
+/// Phase 1: promise a ballot and report accepted entries.
 impl Base {
-    /// The lowest ballot that this node still acts on: everything below it is refused.
+    /// The lowest ballot that this acceptor does not refuse.
     pub(super) fn floor(&self) -> Ballot {
         self.log.promised().max(self.leader().unwrap_or(Ballot::ZERO))
     }
 
-    /// Another node asks whether its candidacy has a chance.
+    /// Answers a pre-vote request.
     pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none();
-        // Whoever lacks what is trimmed here would lead only after a snapshot: this node can lead at once.
+        // A candidate that needs entries trimmed here would first have to fetch a snapshot, whereas this node
+        // could lead immediately.
         let granted = is_free && ballot > self.floor() && self.log.trimmed() <= chosen;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
@@ -46,10 +49,11 @@ impl Base {
         }
         let is_new = ballot > self.log.promised();
         if is_new {
-            // A leader asks new voters for promises at the ballot that holds the lease itself.
+            // The lease does not block its own holder: a leader sends `Prepare` to new voters at its current
+            // ballot.
             let holder = if self.has_granted(ballot) { Some(ballot) } else { released };
             if self.bound_until(holder).is_some() {
-                // The candidate asks again.
+                // The candidate will retry.
                 return Next::Stay;
             }
             self.log.promise(ballot);
@@ -59,7 +63,8 @@ impl Base {
         if is_new { Next::Follow(None) } else { Next::Stay }
     }
 
-    /// Reports to a candidate all that was accepted above the watermark, or may have been, in chunks.
+    /// Sends the `Promise`, in chunks: every entry accepted above the commit index, and every damaged slot
+    /// that may have held one.
     fn report(&mut self, ballot: Ballot, first: Slot) {
         let chosen = self.claimed_watermark(first);
         let known = first.max(chosen.next());
@@ -98,9 +103,9 @@ impl Base {
         }
     }
 
-    /// The watermark to claim in a promise to a candidate that needs everything from `first` on. If this node knows a slot
-    /// to be chosen but cannot supply its entry, it claims less, so that the candidate does not wait for it in vain: the
-    /// other voters may hold the entry as accepted without knowing that it is chosen.
+    /// The commit index to report to a candidate that needs the slots from `first` on. If this node cannot
+    /// supply a chosen entry, it reports a lower index so that the candidate does not wait to learn that
+    /// entry. Other voters may hold it as accepted without knowing that it is chosen.
     fn claimed_watermark(&self, first: Slot) -> Slot {
         let chosen = self.log.chosen();
         let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
@@ -112,7 +117,7 @@ impl Base {
     }
 }
 
-/// Phase 2: the acceptor accepts entries, and acknowledges them.
+/// Phase 2: accept entries and acknowledge them.
 impl Base {
     pub(super) fn on_accept(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, chosen: Slot) {
         if ballot > self.log.promised() && !planted::is("accept_keeps_promise") {
@@ -139,7 +144,7 @@ impl Base {
         self.acknowledge();
     }
 
-    /// Says, once it is durable, what has been accepted of the present leader.
+    /// Acknowledges the entries accepted from the current leader, once they are durable.
     pub(super) fn acknowledge(&mut self) {
         let Followed { ballot, received: upto, .. } = self.log.followed();
         if self.leader() != Some(ballot) {
@@ -151,7 +156,7 @@ impl Base {
         }
     }
 
-    /// A leader announces its watermark: what was accepted at its ballot up to there is chosen.
+    /// Handles the leader's commit index: entries up to `chosen` that were accepted at `ballot` are chosen.
     pub(super) fn on_leader_watermark(&mut self, ballot: Ballot, chosen: Slot) {
         if planted::is("watermark_of_any_ballot") {
             while self.log.chosen() < chosen && self.log.get(self.log.chosen().next()).is_some() {
@@ -159,7 +164,8 @@ impl Base {
             }
         }
         let followed = self.log.followed();
-        // What is missing below the leader's start must be learned: the mark says nothing of it.
+        // `received` covers only slots from the leader's `start` on. A gap below `start` must be learned
+        // first.
         if followed.ballot == ballot && self.log.chosen().next() >= followed.start {
             let upto = chosen.min(followed.received);
             while self.log.chosen() < upto && !self.log.lacks_membership() {
@@ -170,20 +176,19 @@ impl Base {
     }
 }
 
-/// The acceptor answers its leader's heartbeats.
+/// Heartbeat handling.
 impl Base {
-    /// The leader that this node follows lives, and says how much is chosen.
+    /// Handles a heartbeat from the current leader, whose commit index is `chosen`.
     pub(super) fn on_heartbeat(&mut self, ballot: Ballot, chosen: Slot) {
         self.on_leader_watermark(ballot, chosen);
         let Followed { received, durable, .. } = self.log.followed();
         if received > durable {
-            // Entries of this ballot that a restart found on the disk, or that were learned, are nowhere else
-            // acknowledged.
+            // Nothing else acknowledges entries of this ballot that were recovered from disk or learned.
             self.acknowledge();
         }
     }
 
-    /// Answers a heartbeat with this replica's state, if it follows the sender.
+    /// Sends a `HeartbeatReply` if the sender is the current leader.
     pub(super) fn answer_heartbeat(
         &mut self,
         ballot: Ballot,
@@ -194,7 +199,8 @@ impl Base {
         let from = ballot.node;
         if self.leader() != Some(ballot) {
             if !self.log.members().voters().any(|voter| voter == from) {
-                // A leader that is no longer a voter leads until it hears that the voters know so.
+                // A leader that is no longer a voter keeps leading until the voters confirm the new
+                // membership.
                 self.tell_membership(from);
             }
             return;
@@ -216,7 +222,7 @@ impl Base {
         self.send(from, Message::HeartbeatReply { ballot, pulse });
     }
 
-    /// The leader has nothing to do: if this node has not either, it rests.
+    /// Handles the leader's request to quiesce. This replica complies if it is caught up and idle.
     pub(super) fn rest_with_leader(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
         let is_in_step = self.log.chosen() >= chosen && self.has_nothing_to_do();
         if self.leader() == Some(ballot) && is_in_step && self.nodes.is_alive(ballot.node) {
@@ -225,7 +231,7 @@ impl Base {
         }
     }
 
-    /// Whether this replica has applied all that it knows of, and nobody waits for anything.
+    /// Whether every entry known to be chosen is applied, and no write, request or load is pending.
     pub(super) fn has_nothing_to_do(&self) -> bool {
         let is_up_to_date = self.applying.applied() == self.log.chosen() && !self.log.lags();
         is_up_to_date && self.log.is_at_rest() && self.requests.is_idle() && self.loading.is_idle()

@@ -1,93 +1,98 @@
-//! What must never happen, and is told when it does.
+//! Alarms: reports of conditions that should never occur.
 
 use alloc::string::String;
 
 use crate::types::{Ballot, NodeId, Quarantine, Slot};
 
-/// Something that cannot happen unless a node, a disk or this library is broken.
+/// A condition that indicates a faulty node, a faulty disk or a bug in this library.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Alarm {
-    /// A second value was offered for a slot at a ballot at which another was accepted.
+    /// Two different values were proposed for the same slot at the same ballot.
     TwoValues {
-        /// The slot for which both were proposed.
+        /// The slot of both proposals.
         slot: Slot,
-        /// The ballot at which they were.
+        /// The ballot of both proposals.
         ballot: Ballot,
     },
-    /// The store does not give back a slot that it was told to keep. The replica applies nothing from there on; the driver
-    /// should halt it.
+    /// Storage did not return an entry that was written to it. The replica applies nothing from this slot on;
+    /// the driver should halt it.
     Missing {
-        /// The slot that it does not give back.
+        /// The missing slot.
         slot: Slot,
     },
-    /// So many voters have damaged records of a slot that nobody can tell any more whether something was chosen there.
-    /// The leader proposes nothing there, or above, until enough of them have their records back; it never guesses. It
-    /// asks them again all the time, so that a voter whose disk can be read again, as a rule after a restart, ends it. Where
-    /// they are lost for good, the group has to begin anew.
+    /// So many voters have a damaged record for a slot that it is impossible to determine whether a value was
+    /// chosen. The leader never guesses: it proposes nothing at or above the slot, and keeps asking those
+    /// voters. It resumes when enough records are readable again, usually after a restart. If they are lost
+    /// permanently, the group must be bootstrapped again.
     Undecidable {
-        /// The first such slot.
+        /// The first undecidable slot.
         slot: Slot,
     },
-    /// A peer reported an entry that cannot be: the report was ignored.
+    /// A peer's promise named a slot implausibly far above its commit index. The promise was ignored.
     Implausible {
-        /// Who said so.
+        /// The peer that sent the promise.
         from: NodeId,
-        /// Where it claims to have accepted something.
+        /// The implausible slot.
         slot: Slot,
     },
-    /// The log holds a command of this node's present life that this life never proposed: the store has forgotten its
-    /// earlier lives. The replica can no longer tell its own commands apart; the driver should halt it.
+    /// The log holds a command with this node's current incarnation that this incarnation never proposed, so
+    /// an incarnation number was reused. The replica can no longer identify its own commands; the driver
+    /// should halt it.
     LifeReused {
         /// The slot of the command.
         slot: Slot,
     },
-    /// This replica and the other one have applied different things in the slots up to this one: what one of them stores was
-    /// altered, or a state machine's host computes wrongly. Raised by a leader, and by the peer that differs from it. The
-    /// odd one out quarantines itself; while no majority agrees, nobody does, and people have to find out who is right.
+    /// This replica and a peer have applied different entries up to `slot`, because of corrupt storage or
+    /// faulty hardware. Raised by both the leader and the peer that differs from it. The replica that
+    /// disagrees with a quorum quarantines itself. If no quorum agrees, no replica is quarantined and an
+    /// operator must decide which is correct.
     HashesDiffer {
-        /// Where they were compared.
+        /// The slot at which the hashes were compared.
         slot: Slot,
-        /// The other one.
+        /// The peer whose hash differs.
         peer: NodeId,
     },
-    /// A peer's disk has lost what the peer had acknowledged: it was set back to an older state. The peer has no vote any
-    /// more, and quarantines itself when it hears of it.
+    /// A peer's disk was rolled back and has lost state that the peer had acknowledged. The peer's vote no
+    /// longer counts, and it quarantines itself when the leader notifies it.
     RolledBack {
-        /// The peer whose disk it is.
+        /// The peer whose disk was rolled back.
         peer: NodeId,
-        /// The highest slot that it held.
+        /// The highest slot that the peer had reported as durable.
         slot: Slot,
     },
-    /// A peer speaks for another history of the group: most voters had lost their disks, and founded the group anew while this
-    /// replica was away. What this one holds is from before. The driver should halt it, before one is mixed with the other.
+    /// A peer belongs to a different history of the group: a majority of the voters lost their disks and
+    /// bootstrapped the group again while this replica was down. This replica holds the old history. The
+    /// driver should halt it before the two histories mix.
     FoundedTwice {
-        /// The peer that speaks for the other history.
+        /// The peer with the new history.
         peer: NodeId,
     },
-    /// The same, seen from the other side: a peer holds what the group had before it was founded anew, with this replica. The
-    /// peer takes no part; what it holds may be all that is left of that.
+    /// The counterpart of `FoundedTwice`: this replica belongs to the new history, and a peer still holds the
+    /// old one. The peer does not participate, but its data may be the only remaining copy of the old
+    /// history.
     HeldFromBefore {
-        /// The peer that holds what was before.
+        /// The peer with the old history.
         peer: NodeId,
     },
-    /// The replica has put itself under quarantine, durably, or began so: it takes part in nothing any more. The driver
-    /// halts it. A restart changes nothing; the way back is an empty store.
+    /// The replica has durably quarantined itself, or started in quarantine, and no longer participates. The
+    /// driver halts it. Quarantine survives a restart; the replica can rejoin only with empty storage.
     Quarantined(Quarantine),
-    /// A peer has trimmed what this replica lacks, and this replica has no place for the peer's snapshot: unless another
-    /// peer still holds the entries, it can never follow. Raised once for each watermark at which it stands still.
+    /// A peer has trimmed entries that this replica needs, and this replica has no snapshot store. It cannot
+    /// catch up unless another peer still holds the entries. Raised once each time the replica becomes
+    /// stranded.
     Stranded {
-        /// Who said so.
+        /// The peer that has trimmed the entries.
         peer: NodeId,
-        /// As of which slot the peer's snapshot is.
+        /// The slot of the peer's snapshot.
         snapshot: Slot,
     },
-    /// No ballot is left that is above all that were seen, so this node cannot lead any more.
+    /// Ballot rounds are exhausted: this node cannot pick a higher ballot, so it can never lead.
     NoBallotLeft,
-    /// A chosen entry cannot be decoded; it is treated as a no-op, the same on every replica.
+    /// A chosen entry cannot be decoded. Every replica treats it as a no-op.
     Malformed {
         /// The slot of the entry.
         slot: Slot,
-        /// What is wrong with it.
+        /// The decoding error.
         detail: String,
     },
 }

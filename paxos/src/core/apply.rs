@@ -1,4 +1,4 @@
-//! Handing chosen entries to the state machine: in order, without gaps, and each command once.
+//! Delivers chosen entries to the state machine in slot order, without gaps, and each command exactly once.
 
 use alloc::{string::ToString, vec::Vec};
 
@@ -13,23 +13,23 @@ use super::{
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, ProposalId, Slot};
 
-/// How far the state machine is.
+/// The progress of the state machine.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Applying {
-    /// Which command of each node comes next; others are copies.
+    /// The next expected sequence number of each proposing node. A command with any other number is skipped.
     origins: Origins,
-    /// The running hash over all that was handed out.
+    /// The running hash of all applied entries.
     pub(super) history: History,
-    /// The store has lost an entry, or holds an impossible one: nothing more is applied.
+    /// An entry is missing from storage or is impossible, so applying has stopped permanently.
     is_stuck: bool,
-    /// The state machine is being restored.
+    /// Applying is suspended while the state machine is restored.
     is_held: bool,
-    /// The other nodes whose users wait for commands that this leader has applied.
+    /// On a leader: the peers whose clients are waiting for commands that have just been applied here.
     awaited_at: Vec<NodeId>,
 }
 
 impl Applying {
-    /// Starts from this snapshot, or from the beginning of the log.
+    /// Starts after the given snapshot, or at the start of the log if its `upto` is zero.
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
         let history = History::after(Checkpoint { slot: upto, hash });
@@ -40,12 +40,12 @@ impl Applying {
         self.is_held = is_held;
     }
 
-    /// Other nodes where users wait for what was applied since the last call.
+    /// Drains the peers whose clients are waiting for commands applied since the last call.
     pub(super) fn take_awaited(&mut self) -> impl Iterator<Item = NodeId> {
         self.awaited_at.drain(..)
     }
 
-    /// The last entry handed to the state machine.
+    /// The slot of the last entry passed to the state machine.
     pub(super) const fn applied(&self) -> Slot {
         self.history.latest().slot
     }
@@ -58,7 +58,7 @@ impl Applying {
         !self.is_stuck && !self.is_held
     }
 
-    /// Goes on from a snapshot.
+    /// Resumes from an installed snapshot.
     pub(super) fn install(&mut self, upto: Slot, origins: Origins, hash: u64) {
         self.origins = origins;
         self.history = History::after(Checkpoint { slot: upto, hash });
@@ -66,7 +66,8 @@ impl Applying {
 }
 
 impl Base {
-    /// Hands out the entry of the next slot, which is chosen. False if it cannot be.
+    /// Emits the chosen entry at `slot`, which must follow the applied index. Returns false if applying has
+    /// to stop.
     pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) -> bool {
         let mut chosen = ChosenEntry { slot, ballot: Ballot::ZERO, commands: Vec::new() };
         let without_token = |command| ChosenCommand { command, token: None };
@@ -91,8 +92,7 @@ impl Base {
                 Err(error) => self.alarm(Alarm::Malformed { slot, detail: error.to_string() }),
             },
         }
-        // Own commands that are done make room for others on the way to the leader, and a node that leaves waits for the
-        // last of them.
+        // Applying a local command frees forwarding capacity, and may complete a drain.
         let makes_room = !self.leads() && self.requests.proposals.has_unforwarded();
         self.unsettled |= makes_room || self.requests.is_draining();
         self.applying.history.add(slot, &accepted.entry, chosen.commands.len());
@@ -100,19 +100,19 @@ impl Base {
         true
     }
 
-    /// Nothing can be applied any more, for this reason.
+    /// Stops applying permanently and raises the alarm.
     pub(super) fn stop_applying(&mut self, why: Alarm) {
         self.applying.is_stuck = true;
         self.alarm(why);
     }
 
-    /// Whether this is a command of this node's present life that it never proposed.
+    /// Whether `id` names this incarnation of this node but was never assigned by it.
     fn is_forged(&self, id: ProposalId) -> bool {
         let own = id.node == self.identity.node && id.incarnation == self.incarnation;
         own && id.sequence >= self.requests.proposals.end()
     }
 
-    /// The user of this node who waits for this command, if any.
+    /// The token of the local client that is waiting for this command, if any.
     fn waiting_user(&mut self, id: ProposalId) -> Option<Token> {
         if id.node != self.identity.node {
             if self.leads() && !self.applying.awaited_at.contains(&id.node) {
@@ -123,8 +123,8 @@ impl Base {
         if id.incarnation == self.incarnation { self.requests.proposals.applied(id.sequence) } else { None }
     }
 
-    /// Which command of each node comes next when everything up to `upto` is applied; `None` while part of that is not in
-    /// memory.
+    /// The `origins` that will result from applying the log up to `upto`. Returns `None` if some of those
+    /// entries are not in memory.
     pub(super) fn origins_upto(&self, upto: Slot) -> Option<Origins> {
         let from = self.applying.applied().next();
         if from < self.log.first_in_memory() {

@@ -1,23 +1,24 @@
-//! Replicas compare what they have applied: the running [`hash`] at equal slots. Whoever has applied something
-//! else than a quorum is *quarantined*: it says nothing any more, for good.
+//! Divergence detection. Replicas compare their running [`hash`] at equal slots. A replica that disagrees
+//! with a quorum is *quarantined*: it permanently stops participating.
 //!
-//! A leader's heartbeats name a slot that all living peers should have applied, with the leader's hash after it, and each
-//! peer answers with its own. Then the voters decide, with the leader counted like any other:
+//! Each heartbeat carries the leader's hash at a slot that all live peers should have applied, and each peer
+//! replies with its own hash at that slot. The leader's hash counts like that of any other voter:
 //!
-//! - A quorum has one hash and a peer has another: the leader tells that peer, which checks that and quarantines itself.
-//! - A quorum has one hash and the leader another: the leader quarantines itself, and another one is elected.
-//! - No hash has a quorum: nobody can tell who is right, so nobody is quarantined. The leader and everybody who differs from
-//!   it raise an alarm, and the group goes on; it decides as soon as enough voters answer.
+//! - If a peer differs from a quorum, the leader notifies the peer, which verifies the claim and quarantines
+//!   itself.
+//! - If the leader differs from a quorum, it quarantines itself and another leader is elected.
+//! - If no hash has a quorum, no replica is quarantined. The leader and the peers that differ from it raise
+//!   an alarm, and the group continues until enough voters have replied to decide.
 //!
-//! A hash that is wrong at a slot is wrong at every later one, and a quorum's hash at a slot is a fact that no later
-//! event changes. So it does not matter which slot is compared, nor whether a message is old, repeated or lost. A
-//! replica that does not know its hash (an old snapshot did not have it) claims nothing.
+//! A hash that is wrong at one slot is wrong at all later slots, and a quorum's hash at a slot never changes.
+//! The check is therefore correct at any slot, and with stale, duplicated or lost messages. A replica that
+//! does not know its hash, because it started from an old snapshot without one, makes no claim.
 //!
-//! The quarantine is kept in the hard state. It would not do to find out again after a restart: until then the replica
-//! would vote, teach and perhaps lead with what it holds; and a machine that keeps its own state on a disk may be wrong
-//! although the log, which the hash is made of, is whole.
+//! Quarantine is stored in the hard state. Detecting the divergence again after a restart would not be
+//! enough: until then the replica would vote, serve entries and possibly lead. Also, an on-disk state machine
+//! can be wrong even though the log, from which the hash is computed, is intact.
 //!
-//! A disk that was set back to an older state ends in quarantine too: see [`leader::rollback`](super::leader).
+//! A disk rollback also leads to quarantine: see [`leader::rollback`](super::leader).
 
 use alloc::collections::VecDeque;
 
@@ -30,22 +31,22 @@ use super::{
 };
 use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
 
-/// The hash is remembered every `CHECKPOINT_SLOTS` slots, for the last `MAX_CHECKPOINTS` of them.
+/// A checkpoint is recorded every `CHECKPOINT_SLOTS` slots, and the last `MAX_CHECKPOINTS` are retained.
 const CHECKPOINT_SLOTS: u64 = 32;
 const MAX_CHECKPOINTS: usize = 128;
 
-/// The running hash of a replica, now and at some slots before.
+/// A replica's current running hash and its recent checkpoints.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct History {
     latest: Checkpoint,
-    /// The oldest first.
+    /// Oldest first.
     earlier: VecDeque<Checkpoint>,
-    /// The leader from whom this replica has differed already.
+    /// The last leader for which a mismatch alarm was raised, to avoid repeating it.
     differed_from: Option<Ballot>,
 }
 
 impl History {
-    /// Starts from a snapshot, or from the beginning of the log.
+    /// Starts at a snapshot or at the start of the log.
     pub(super) const fn after(latest: Checkpoint) -> Self {
         Self { latest, earlier: VecDeque::new(), differed_from: None }
     }
@@ -54,7 +55,7 @@ impl History {
         self.latest
     }
 
-    /// The next entry was handed out, with so many commands.
+    /// Extends the hash with the next entry, of which `commands` commands were applied.
     pub(super) fn add(&mut self, slot: Slot, entry: &Entry, commands: usize) {
         if !self.latest.is_known() {
             self.latest.slot = slot;
@@ -69,12 +70,12 @@ impl History {
         self.latest = Checkpoint { slot, hash: hash::extend(self.latest.hash, slot, entry, commands) };
     }
 
-    /// The hash at a slot; unknown if it is not remembered.
+    /// The checkpoint at `slot`, or an unknown one if none is retained.
     pub(super) fn at(&self, slot: Slot) -> Checkpoint {
         self.newest_upto(slot).filter(|checkpoint| checkpoint.slot == slot).unwrap_or_default()
     }
 
-    /// The newest slot that is remembered and not above this one.
+    /// The newest retained checkpoint at or below `slot`.
     pub(super) fn newest_upto(&self, slot: Slot) -> Option<Checkpoint> {
         let mut known = core::iter::once(&self.latest).chain(self.earlier.iter().rev());
         known.find(|checkpoint| checkpoint.slot <= slot).copied()
@@ -83,7 +84,8 @@ impl History {
 
 #[cfg(feature = "runtime")]
 impl super::Replica {
-    /// The driver has found that the state at `slot` differs from a quorum's. Poll afterwards, as after a step.
+    /// Quarantines the replica because the driver found that its state at `slot` differs from a quorum's. The
+    /// driver must poll afterwards, as after `step`.
     pub(crate) fn quarantine_diverged(&mut self, slot: Slot) {
         if self.base.log.quarantine().is_none() {
             self.turn(Next::Quarantine(Quarantine::Diverged { slot }));
@@ -92,7 +94,8 @@ impl super::Replica {
 }
 
 impl Base {
-    /// A leader's heartbeat names its hash at a slot: the own one there is the answer.
+    /// Compares the checkpoint in a heartbeat with the local hash at that slot, and returns the latter for
+    /// the reply.
     pub(super) fn compare_with_leader(&mut self, leader: Ballot, theirs: Checkpoint) -> Checkpoint {
         let history = &mut self.applying.history;
         let own = history.at(theirs.slot);
@@ -103,7 +106,8 @@ impl Base {
         if theirs.is_known() { own } else { Checkpoint::default() }
     }
 
-    /// A leader says that a quorum has this hash. This replica checks that before it obeys.
+    /// The leader reports that a quorum has the hash `right`. Quarantines this replica only if its own hash
+    /// differs.
     pub(super) fn on_diverged(&self, ballot: Ballot, right: Checkpoint) -> Next {
         let own = self.applying.history.at(right.slot);
         if self.leader() == Some(ballot) && own.differs(right) {
@@ -113,7 +117,8 @@ impl Base {
         }
     }
 
-    /// A leader says that an earlier life of this disk held what this life began without. This replica checks that before it obeys.
+    /// The leader reports that this disk once held `lost`. Quarantines this replica only if the current
+    /// incarnation started without it.
     pub(super) fn on_rolled_back(&self, ballot: Ballot, incarnation: Incarnation, lost: Holding) -> Next {
         let is_meant = self.leader() == Some(ballot) && incarnation == self.incarnation;
         if is_meant && self.log.began().lacks(lost) {
@@ -123,7 +128,7 @@ impl Base {
         }
     }
 
-    /// Says to the driver that this replica is under quarantine, if so: once that is durable.
+    /// Reports the quarantine, if any, to the driver. The quarantine must already be durable.
     pub(super) fn tell_quarantine(&mut self) {
         if let Some(why) = self.log.quarantine() {
             self.alarm(Alarm::Quarantined(why));

@@ -1,17 +1,18 @@
-//! How many users' commands become one entry's payload.
+//! The encoding of a batch of commands as the payload of one entry.
 //!
-//! A payload is the ballot of the leader that first proposed it and a sequence of *runs*; a run is consecutive commands
-//! of one origin. All integers are little-endian:
+//! A payload consists of the ballot of the leader that first proposed it, followed by *runs*. A run holds
+//! consecutive commands from one origin. All integers are little-endian:
 //!
 //! ```text
 //! payload = round u64, node u64, runs
 //! run     = node u64, incarnation u64, first sequence u64, count u32, count x (length u32), the commands' bytes
 //! ```
 //!
-//! That ballot stays when a later leader proposes the entry again at its own, so it is the same on every replica.
+//! The ballot in the payload does not change when a later leader re-proposes the entry, so it is the same on
+//! every replica.
 //!
-//! The payload is encoded once, by the leader, and is the same on the wire, on every disk and in every state machine;
-//! a decoded command is a slice of it.
+//! The leader encodes the payload once. The same bytes are sent, stored and applied, and a decoded command is
+//! a slice of them.
 
 use alloc::vec::Vec;
 
@@ -19,36 +20,36 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::types::{Ballot, Entry, EntryKind, Incarnation, NodeId, ProposalId};
 
-/// No more room than for so many commands is reserved because a payload claims to have them.
+/// Caps preallocation, because the command count in a payload is untrusted.
 const MAX_RESERVED: usize = 4_096;
 const BALLOT: usize = 8 + 8;
 const RUN_HEADER: usize = 8 + 8 + 8 + 4;
 
-/// A user's command and who proposed it.
+/// A client command and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Command {
-    /// Who proposed it.
+    /// The proposing node, its incarnation and the command's sequence number.
     pub id: ProposalId,
-    /// The command itself, opaque.
+    /// The opaque command bytes.
     pub payload: Bytes,
 }
 
 /// A decoded payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The ballot of the leader that first proposed it.
+    /// The ballot of the leader that first proposed the batch.
     pub ballot: Ballot,
     /// The commands, in order.
     pub commands: Vec<Command>,
 }
 
-/// The payload of a batch does not follow the format: a defect of the proposing node, not of the network or the disk,
-/// whose checksums held.
+/// A batch payload is malformed. Network and disk checksums have already passed, so this indicates a bug on
+/// the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed batch of commands")]
 pub struct MalformedBatch;
 
-/// Encodes commands, in order, as an entry of the leader that owns `ballot`.
+/// Encodes `commands`, in order, as an entry proposed at `ballot`.
 pub fn encode(ballot: Ballot, commands: &[Command]) -> Entry {
     let runs = || commands.chunk_by(|one, next| is_followed(one.id, next.id));
     let lengths = commands.iter().map(|command| 4 + command.payload.len());
@@ -71,19 +72,19 @@ pub fn encode(ballot: Ballot, commands: &[Command]) -> Entry {
     Entry { kind: EntryKind::Commands, payload: payload.into() }
 }
 
-/// Whether `next` is the id that its origin gave out after `one`.
+/// Whether `next` directly follows `one` from the same origin.
 fn is_followed(one: ProposalId, next: ProposalId) -> bool {
     one.sequence.checked_add(1) == Some(next.sequence)
         && (one.node, one.incarnation) == (next.node, next.incarnation)
 }
 
-/// Decodes the payload of an entry of kind [`EntryKind::Commands`]; nothing is copied.
+/// Decodes the payload of an [`EntryKind::Commands`] entry without copying the commands.
 pub fn decode(payload: &Bytes) -> Result<Batch, MalformedBatch> {
     let (ballot, commands) = decode_as(payload, |command| command)?;
     Ok(Batch { ballot, commands })
 }
 
-/// As [`decode`], with something made of each command.
+/// Like [`decode`], but maps each command through `make`.
 pub(super) fn decode_as<T>(
     payload: &Bytes,
     make: impl Fn(Command) -> T,
@@ -106,7 +107,7 @@ pub(super) fn decode_as<T>(
             count.checked_mul(4).and_then(|bytes| rest.split_at_checked(bytes)).ok_or(MalformedBatch)?;
         let mut values = payload.slice_ref(values);
         if commands.is_empty() {
-            // Just as many: as a rule there is one run.
+            // Reserve exactly: most batches have a single run.
             commands = Vec::with_capacity(count.min(MAX_RESERVED));
         } else {
             commands.reserve(count.min(MAX_RESERVED));

@@ -1,90 +1,99 @@
-//! Bounds and times of a replica.
+//! Limits and timeouts of a replica.
 
 use core::time::Duration;
 
 use super::lease::Lease;
 
-/// Bounds and times of one replica. Every bound is per group.
+/// Limits and timeouts of one replica. Every limit applies per group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// How often a leader tells its peers that it lives.
+    /// The interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// A follower that has heard nothing from its leader for this long, and up to twice as long (drawn at random),
-    /// canvasses; a leader that has heard no quorum for this long steps down when its next heartbeat is due.
+    /// A follower starts a pre-vote after hearing nothing from its leader for a random time between one and
+    /// two election timeouts. A leader that has not heard from a quorum for one election timeout steps down
+    /// at its next heartbeat.
     pub election_timeout: Duration,
-    /// After how many heartbeats in a row without anything to do a group rests: it says nothing until there is something
-    /// to do. Only with a driver that watches the peers' nodes ([`Input::PeerAlive`](super::Input::PeerAlive)). 0: never.
+    /// The number of consecutive idle heartbeats after which a group quiesces: it sends nothing until there
+    /// is work. Requires a driver that monitors peer nodes ([`Input::PeerAlive`](super::Input::PeerAlive)). 0
+    /// disables quiescence.
     pub rest_after_heartbeats: u32,
-    /// How many slots may be in flight, above the chosen watermark, beside those that a new leader inherits.
+    /// Maximum number of slots in flight above the commit index. The slots that a new leader inherits may
+    /// exceed it.
     pub max_window_entries: usize,
-    /// How many bytes of entries may be in flight, above the chosen watermark; and how many may wait for this node's own
-    /// disk before it takes no more.
+    /// Maximum bytes of entries in flight above the commit index. Also the maximum bytes waiting for the
+    /// local disk before this node stops accepting entries.
     pub max_window_bytes: usize,
-    /// How many commands may share an entry.
+    /// Maximum number of commands in one entry.
     pub max_batch_commands: usize,
-    /// How many bytes of commands may share an entry; a single larger command travels alone.
+    /// Maximum bytes of commands in one entry. A larger command gets an entry of its own.
     pub max_batch_bytes: usize,
-    /// The largest command, in bytes.
+    /// Maximum size of a command, in bytes.
     pub max_command_bytes: usize,
-    /// How many commands of this node's users may be waiting or in flight.
+    /// Maximum number of local commands that are queued or in flight.
     pub max_pending_commands: usize,
-    /// How many bytes of commands of this node's users may be waiting or in flight.
+    /// Maximum bytes of local commands that are queued or in flight.
     pub max_pending_bytes: usize,
-    /// How many reads of this node's users may be waiting.
+    /// Maximum number of pending local reads.
     pub max_pending_reads: usize,
-    /// How many bytes of entries one message carries at the most (a single larger entry travels alone).
+    /// Maximum bytes of entries in one message. A larger entry gets a message of its own.
     pub max_message_bytes: usize,
-    /// How many bytes of entries may be on the way to one peer without an answer.
+    /// Maximum bytes of unacknowledged entries sent to one peer.
     pub max_peer_inflight_bytes: usize,
-    /// How many bytes of chosen entries are kept in memory for peers that are a little behind.
+    /// Maximum bytes of chosen entries cached in memory for peers that lag slightly.
     pub max_cache_bytes: usize,
-    /// How long the leader may wait for a message that carries an advanced watermark before it sends it alone. Nodes
-    /// whose users wait for it are told at once, and heartbeats tell everybody.
+    /// How long the leader waits to piggyback a new commit index on another message before sending it
+    /// separately. Nodes whose clients are waiting for it are notified immediately, and every heartbeat
+    /// carries it.
     pub max_watermark_delay: Duration,
-    /// Entries leave at once to as many voters as make a quorum, quick ones, and to nodes whose users wait for them. The
-    /// others may wait so long for their copies, but never longer than for the next heartbeat, and are then sent many at once:
-    /// that takes less of the processors and disks. Zero: everybody is sent everything at once.
+    /// How long the leader may delay entries for peers outside the quorum, but never past the next heartbeat.
+    /// Entries go immediately to a quorum of fast voters and to nodes whose clients are waiting for them. The
+    /// other peers receive them in batches, which saves CPU time and syncs. Zero sends every entry to all
+    /// peers immediately.
     pub max_copy_delay: Duration,
-    /// If nothing has been chosen for so long although the quorum was asked, all others are asked too: when a voter that was
-    /// counted on turns out to be slow, a command takes so much longer, once. Zero: everybody is sent everything at once.
+    /// How long the leader waits for the selected quorum to choose an entry before it sends to all peers.
+    /// This is the one-time latency added when a selected voter turns out to be slow. Zero sends every entry
+    /// to all peers immediately.
     pub max_vote_delay: Duration,
-    /// Whether the driver keeps snapshots. Without, this replica takes none, trims nothing, and cannot follow peers that
-    /// have trimmed what it lacks. A node sets it when it is given a place for snapshots.
+    /// Whether the driver stores snapshots. If false, the replica takes no snapshots, never trims its log,
+    /// and cannot catch up from peers that have trimmed the entries it needs. A node sets this when it is
+    /// given a snapshot store.
     pub snapshots: bool,
-    /// After how many applied entries the next snapshot is taken; 0 for never by count. Behind a large snapshot it is taken later
-    /// ([`Input::SnapshotGap`](super::Input::SnapshotGap)), as by bytes.
+    /// The number of applied entries that triggers a snapshot; 0 disables this trigger. After a large
+    /// snapshot, both triggers are delayed ([`Input::SnapshotGap`](super::Input::SnapshotGap)).
     pub snapshot_entries: u64,
-    /// After how many bytes of applied entries the next snapshot is taken; 0 for never by bytes.
+    /// The bytes of applied entries that trigger a snapshot; 0 disables this trigger.
     pub snapshot_bytes: u64,
-    /// How many entries are kept behind the newest snapshot at the most, so that peers which were away for a short time
-    /// need no snapshot.
+    /// Maximum number of entries retained below the newest snapshot, so that peers can catch up from a short
+    /// outage without a snapshot.
     pub keep_entries: u64,
-    /// How many bytes of entries are kept behind the newest snapshot at the most, to within a thirtieth.
+    /// Maximum bytes of entries retained below the newest snapshot, accurate to about 3%.
     pub keep_bytes: u64,
-    /// How many further entries are kept for peers that are alive and still need them; further behind, they get a
-    /// snapshot. For so many entries a new snapshot also waits while a peer fetches the last one.
+    /// Maximum number of additional entries retained for live peers that still need them. A peer that lags
+    /// further gets a snapshot. A new snapshot is also postponed by up to this many entries while a peer
+    /// fetches the current one.
     pub max_laggard_entries: u64,
-    /// How many bytes of a snapshot one message carries.
+    /// Maximum bytes of a snapshot in one message.
     pub snapshot_chunk_bytes: usize,
-    /// Whether each voter of the highest [priority](crate::types::Member::priority) shall lead its share of many groups:
-    /// the group's id says which. A leader that is not the one hands over when things have been quiet for a while, unless a
-    /// user has made it leader. Off by default.
+    /// Whether to spread leadership of the groups over the voters with the highest
+    /// [priority](crate::types::Member::priority). The group id determines the preferred voter. Any other
+    /// leader transfers leadership once that voter has been ready for a while, unless a client explicitly
+    /// made it leader. Off by default.
     pub balance_leaders: bool,
-    /// Whether leaders are granted leases, for reads without a round of heartbeats ([`Input::ReadByLease`]); off by
-    /// default. Mind what [`Lease`] assumes of clocks, and that a leader whose connections break is replaced only when
-    /// its lease is over.
+    /// Enables leader leases, which allow reads without a heartbeat round ([`Input::ReadByLease`]). Off by
+    /// default. Leases rely on the clock assumptions described at [`Lease`], and a disconnected leader cannot
+    /// be replaced until its lease expires.
     ///
     /// [`Input::ReadByLease`]: super::Input::ReadByLease
     pub lease: Option<Lease>,
-    /// Whether commands proposed, and reads begun, on a node that is not leader are forwarded (or rejected with a
-    /// hint). What a leader took is forwarded in any case when it is deposed.
+    /// Whether a follower forwards commands and reads to the leader, instead of rejecting them with a leader
+    /// hint. A deposed leader always forwards the commands that it has already admitted.
     pub forward: bool,
-    /// Whether the leader records the disk of each member in the membership once it has heard it, so that a disk that
-    /// was lost is noticed: the node that comes back without it has no vote until it is admitted anew.
+    /// Whether the leader records each member's storage id in the membership, so that a lost disk is
+    /// detected. A node that returns with a different disk cannot vote until it is readmitted.
     pub pin_storages: bool,
-    /// Whether the leader admits a member that has lost its disk anew, with the new disk, once it has caught up.
+    /// Whether the leader readmits a member with a new disk once it has caught up.
     pub readmit: bool,
-    /// Whether the leader makes learners voters once they have caught up.
+    /// Whether the leader promotes learners to voters once they have caught up.
     pub promote_learners: bool,
 }
 
@@ -125,27 +134,27 @@ impl Default for Config {
     }
 }
 
-/// A bound or interval that makes no sense.
+/// An invalid configuration value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} must be {expected}")]
 pub struct ConfigError {
-    /// The field of [`Config`].
+    /// The name of the invalid [`Config`] field.
     pub field: &'static str,
-    /// What it must be.
+    /// The requirement that the value violates.
     pub expected: &'static str,
 }
 
 impl Config {
-    /// The most bytes of commands, entries or a snapshot that one message may carry.
+    /// The maximum bytes of commands, entries or snapshot data in one message.
     pub fn max_frame_bytes(&self) -> usize {
-        // A message takes one entry, and a batch one command, of any size.
+        // A message always admits one entry, and a batch one command, regardless of size.
         self.max_message_bytes
             .max(self.max_batch_bytes)
             .max(self.max_command_bytes)
             .max(self.snapshot_chunk_bytes)
     }
 
-    /// Whether a replica can work with these bounds.
+    /// Validates the configuration.
     pub fn check(&self) -> Result<(), ConfigError> {
         let bounds = [
             ("max_window_entries", self.max_window_entries),

@@ -1,9 +1,10 @@
-//! Elections: how a replica asks for votes, and how it answers others who do.
+//! Leader election: pre-vote and phase 1.
 //!
-//! Whoever misses a leader first asks all voters whether they *would* promise, before it raises any ballot (the *pre-vote* of
-//! Ongaro's dissertation, section 9.6): a node that cannot win disturbs nobody. If a quorum says yes, it stands as
-//! [`Candidate`], with a ballot above all that were seen, and collects promises (phase 1 of Paxos). With a quorum of these, and
-//! everything that any of those voters knows chosen, it leads.
+//! When its election timer fires, a replica first asks the voters whether they *would* promise, without
+//! raising any ballot (the *pre-vote* of Ongaro's dissertation, section 9.6). This keeps a node that cannot
+//! win from disrupting the group. If a quorum agrees, the replica becomes a [`Candidate`] with a ballot above
+//! any it has seen, and collects promises (phase 1 of Paxos). It becomes leader once it has a quorum of
+//! promises and has learned every entry that those voters know to be chosen.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -18,20 +19,21 @@ use super::{
 };
 use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
 
-/// How far above its watermark a replica may plausibly hold entries, in addition to its window: after a crash the stored
-/// watermark lags behind.
+/// How far above its commit index a replica may plausibly hold entries, in addition to its window. The stored
+/// commit index lags after a crash.
 const MAX_PLAUSIBLE_TAIL: u64 = 1 << 20;
 
-/// A question to all voters whether a candidacy has a chance.
+/// A pre-vote in progress.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct PreVote {
     pub(super) ballot: Ballot,
-    /// Who said yes, with which disk.
+    /// The voters that granted the pre-vote, with their storage ids.
     granted: BTreeMap<NodeId, StorageId>,
 }
 
 impl PreVote {
-    /// Asks the voters, if this node may and can lead. `in_vain` means that it has asked before and still nobody leads.
+    /// Starts a pre-vote if this node is eligible to lead. `in_vain` means that the previous pre-vote did not
+    /// produce a leader.
     pub(super) fn begin(base: &mut Base, in_vain: bool) -> Option<Self> {
         if !base.is_voter() {
             base.nudge_voters();
@@ -45,7 +47,8 @@ impl PreVote {
             return None;
         }
         if in_vain {
-            // Whoever was removed, and is not known any more, is answered when it has told where it was.
+            // This node may have been removed without knowing it. Peers can reply only after it has sent them
+            // its address.
             base.nudge_voters();
         }
         let ballot = base.next_ballot()?;
@@ -59,7 +62,7 @@ impl PreVote {
         self.conclude(base)
     }
 
-    /// Stands for election if a quorum has said yes.
+    /// Becomes a candidate if a quorum has granted the pre-vote.
     pub(super) fn conclude(&self, base: &Base) -> Next {
         if is_quorum(base.log.members(), |node| self.granted.get(&node).copied()) {
             Next::Stand { released: None, by_hand: false }
@@ -69,25 +72,25 @@ impl PreVote {
     }
 }
 
-/// Phase 1.
+/// A replica in phase 1.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Candidate {
     pub(super) ballot: Ballot,
-    /// What each voter has reported so far, this node included once its own promise is durable.
+    /// The promises received so far, including this node's own once it is durable.
     pub(super) promises: Promises,
     ask_again_at: Time,
-    /// The leader that has asked for this candidacy.
+    /// The ballot of the leader that is transferring leadership to this candidate.
     released: Option<Ballot>,
-    /// A user wants this node to lead.
+    /// A client explicitly asked for this node to lead.
     pub(super) by_hand: bool,
-    /// The driver was told to reach the voters at the addresses of a membership that is only accepted, and may never be
-    /// chosen.
+    /// The driver was given the addresses of a membership that is accepted but may never be chosen. They must
+    /// be reset when the candidacy ends.
     pub(super) reaches_accepted: bool,
 }
 
 impl Candidate {
-    /// Begins phase 1 at a new ballot, unless a lease forbids it; `released` is the leader that asks for it, `by_hand` tells
-    /// that a user does.
+    /// Starts phase 1 at a new ballot, unless a granted lease forbids it. `released` and `by_hand` are as in
+    /// the fields.
     pub(super) fn stand(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
         if base.bound_until(released).is_some() {
             return None;
@@ -95,7 +98,8 @@ impl Candidate {
         base.postpone_election();
         let ballot = base.next_ballot()?;
         base.log.promise_own(ballot);
-        // A voter may have moved by a change that is accepted here, and perhaps chosen: its promise comes from there.
+        // An accepted membership may already be chosen and may have moved a voter, whose promise must then
+        // come from its new address.
         let moved = base.log.accepted_membership().filter(|next| next.version > base.log.members().version);
         let reaches_accepted = moved.is_some();
         base.outputs.extend(moved.map(Output::Peers));
@@ -107,7 +111,7 @@ impl Candidate {
         Some(Self { ballot, promises, ask_again_at, released, by_hand, reaches_accepted })
     }
 
-    /// This node's own promise is durable: it reports to itself.
+    /// Counts this node's own promise, which is now durable.
     pub(super) fn on_own_promise(&mut self, base: &mut Base) -> Next {
         let chosen = base.log.chosen();
         let damaged = base.log.damage.lost_from(chosen.next()).collect();
@@ -131,14 +135,15 @@ impl Candidate {
         self.conclude(base)
     }
 
-    /// Leads once a quorum has reported everything and all that any of them knows chosen is known here.
+    /// Becomes leader once a quorum has reported completely and the local commit index has reached the
+    /// highest one reported.
     pub(super) fn conclude(&self, base: &mut Base) -> Next {
         if !self.promises.are_complete(base.log.members(), base.log.chosen()) {
             return Next::Stay;
         }
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
         if is_too_low || !base.is_voter() {
-            // The membership became known after the ballot was chosen.
+            // The ballot was picked before this node learned the current membership.
             base.postpone_election();
             base.hasten_election();
             return Next::Follow(None);
@@ -146,10 +151,10 @@ impl Candidate {
         Next::Lead
     }
 
-    /// Asks again for promises, or chunks of them, that did not come; and for votes anew if nothing came for long.
+    /// Retries missing promises or chunks. Starts a new pre-vote if the election timer has expired.
     pub(super) fn on_time(&mut self, base: &mut Base) -> Next {
         if !self.promises.has(base.identity.node) {
-            // A new ballot would not become durable any sooner.
+            // The own promise is not durable yet, and a new ballot would only queue behind it.
             return Next::Stay;
         }
         if base.is_election_due() {
@@ -171,7 +176,7 @@ impl Candidate {
 }
 
 impl Base {
-    /// The ballot to stand with: above every ballot seen.
+    /// A ballot above every ballot seen, or `None` if the rounds are exhausted.
     fn next_ballot(&mut self) -> Option<Ballot> {
         let Some(round) = self.log.highest_ballot().round.checked_add(1) else {
             self.alarm(Alarm::NoBallotLeft);
@@ -186,7 +191,7 @@ impl Base {
         member.map_or(0, |member| member.first_round)
     }
 
-    /// Asks these voters for promises, each from this slot on.
+    /// Sends `Prepare` to each of `voters`, starting at the slot paired with it.
     pub(super) fn ask_for_promises(
         &mut self,
         ballot: Ballot,
@@ -200,7 +205,7 @@ impl Base {
         }
     }
 
-    /// Whether an acceptor can hold the slots that it reports; raises an alarm if not.
+    /// Whether the reported slots are within reach of the acceptor's commit index. Raises an alarm if not.
     pub(super) fn is_plausible(&mut self, from: NodeId, chosen: Slot, reported: &Reported) -> bool {
         let last = chosen.plus(MAX_PLAUSIBLE_TAIL + 4 * self.config.max_window_entries as u64);
         let beyond = reported.slots().find(|slot| *slot > last);
@@ -210,13 +215,13 @@ impl Base {
         beyond.is_none()
     }
 
-    /// The leader that this node follows wants to be succeeded by it.
+    /// Handles the leader's request that this node take over.
     pub(super) fn on_take_over(&mut self, ballot: Ballot, start: Slot, chosen: Slot, by_hand: bool) -> Next {
-        // It may have left already, by a membership that this node knows.
+        // This node may already have stopped following the sender, because a membership change removed it.
         let has_left =
             self.leader().is_none() && self.log.followed().ballot == ballot && self.floor() <= ballot;
         let is_followed = self.leader() == Some(ballot);
-        // A leader that is not followed (any more) has nothing to give.
+        // Only the current leader can transfer leadership.
         if !(is_followed || has_left) || !self.could_lead() {
             return Next::Stay;
         }

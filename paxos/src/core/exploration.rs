@@ -1,22 +1,22 @@
-//! What simulators and model checkers need beside [`Replica::step`]: whether a replica has done all that it can, timers
-//! that expire when a checker chooses, and one form for all replicas that differ in nothing that matters.
+//! Hooks for simulators and model checkers, in addition to [`Replica::step`]: a check for unfinished work,
+//! explicit timer expiry, and a canonical form for equivalent replicas.
 //!
-//! A model checker keeps the time it steps with constant. No timer expires by itself then, and every point in time that a
-//! replica remembers is the same, whatever way led there.
+//! A model checker steps with a constant time. Timers then never expire on their own, and stored timestamps
+//! do not depend on the path that led to a state.
 
 use super::{Output, Replica, role::Role};
 
 /// A timer of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// Nothing was heard of a leader for long enough: the replica asks for votes. A leader has no such timer.
+    /// The election timer, which starts a pre-vote. A leader does not have one.
     Election,
-    /// A leader's next heartbeat. Others have no such timer.
+    /// The heartbeat timer. Only a leader has one.
     Heartbeat,
 }
 
 impl Replica {
-    /// What would come out if the replica looked at everything again, though nothing has happened: nothing, once
+    /// Returns the output that an extra pass would produce without new input. This must be `None` once
     /// [`Self::poll`] has returned `None`.
     pub fn left_undone(&self) -> Option<Output> {
         let mut replica = self.clone();
@@ -24,8 +24,8 @@ impl Replica {
         replica.poll()
     }
 
-    /// Lets a timer expire: it is acted on in the next round of polling. Does nothing if the replica has no such timer
-    /// now.
+    /// Expires a timer, which takes effect at the next poll. Does nothing if the current role has no such
+    /// timer.
     pub fn expire(&mut self, timer: Timer) {
         let now = self.base.now;
         match (timer, &mut self.role) {
@@ -35,10 +35,10 @@ impl Replica {
         }
     }
 
-    /// Forgets what makes no difference: the state of the randomness, timeouts drawn at random, and how many writes
-    /// were made. Afterwards the driver counts its writes anew: the oldest one that is not reported durable is number 1.
+    /// Resets state that does not affect safety: the PRNG, randomized timeouts and the write counter. The
+    /// driver must then renumber its writes so that the oldest one not yet reported durable has id 1.
     ///
-    /// To be called when [`Self::poll`] has returned `None`, by a driver that keeps the time constant.
+    /// Call this only after [`Self::poll`] has returned `None`, from a driver that keeps the time constant.
     pub fn normalize(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.forget_times();

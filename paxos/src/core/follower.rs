@@ -1,6 +1,6 @@
-//! How a replica follows a leader: whom, how long it waits for a sign of life, and what it has promised with a lease.
+//! Follower state: the current leader, the election timer and the granted lease.
 //!
-//! Every replica follows somebody, or waits for a leader to come. A leader follows itself: see [`acceptor`](super::acceptor).
+//! Every replica has this state. A leader follows itself: see [`acceptor`](super::acceptor).
 
 use core::time::Duration;
 
@@ -11,13 +11,13 @@ use super::{
 };
 use crate::types::{Ballot, Slot, Time, nanos};
 
-/// Whom this replica follows, and until when it waits for others.
+/// The current leader and the election timer.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Following {
-    /// Whom this node follows, itself included.
+    /// The ballot of the current leader, which may be this node.
     leader: Option<Ballot>,
     heard_at: Time,
-    /// When this node asks for votes if it hears of no leader; `None` while it rests.
+    /// When this node starts a pre-vote unless it hears from a leader. `None` while quiesced.
     election_at: Option<Time>,
     pub(super) granted: Granted,
     rng: Rng,
@@ -29,7 +29,7 @@ impl Following {
         Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng(seed) }
     }
 
-    /// Forgets what was drawn at random, and when something was heard.
+    /// Resets the PRNG and the timestamps.
     #[cfg(feature = "testing")]
     pub(super) fn forget_times(&mut self, now: Time, election_at: Time) {
         self.rng = Rng(0);
@@ -37,7 +37,7 @@ impl Following {
         self.election_at = Some(election_at);
     }
 
-    /// The time to wait for a leader is over.
+    /// Expires the election timer.
     #[cfg(feature = "testing")]
     pub(super) fn expire(&mut self, now: Time) {
         self.election_at = Some(now);
@@ -50,8 +50,8 @@ impl Base {
         self.following.leader
     }
 
-    /// Records who leads, or that nobody is known to. A role that has to end for it says so through
-    /// [`Next`](super::next::Next).
+    /// Records the current leader, or that none is known. This does not change the role; the caller does that
+    /// through [`Next`](super::next::Next).
     pub(super) fn set_leader(&mut self, leader: Option<Ballot>) {
         self.unsettled = true;
         if self.leader() == leader {
@@ -65,31 +65,31 @@ impl Base {
         }
     }
 
-    /// The leader that this node follows has said something.
+    /// Records a message from the current leader and resets the election timer.
     pub(super) fn hear_leader(&mut self, ballot: Ballot, start: Slot) {
         self.log.note_ballot(ballot);
         self.expect_leader();
         self.log.begin_to_follow(ballot, start);
     }
 
-    /// Whether a leader has been heard so recently that nobody should try to replace it.
+    /// Whether the leader is presumed alive, in which case pre-votes are refused.
     pub(super) fn hears_leader(&self) -> bool {
         let rests = self.following.election_at.is_none();
         let recently = || self.now.since(self.following.heard_at) < self.config.election_timeout;
         self.leads() || (self.leader().is_some() && (rests || recently()))
     }
 
-    /// Gives the present leader, or a candidate that asks, time.
+    /// Resets the election timer.
     pub(super) fn postpone_election(&mut self) {
         self.following.election_at = Some(self.draw_patience());
     }
 
-    /// When this node asks for votes; never while it rests.
+    /// When the election timer fires. `None` while quiesced.
     pub(super) const fn election_at(&self) -> Option<Time> {
         self.following.election_at
     }
 
-    /// Sets when to ask for votes; `None` while the replica rests.
+    /// Sets the election timer. `None` quiesces the replica.
     pub(super) const fn wait_until(&mut self, election_at: Option<Time>) {
         self.following.election_at = election_at;
     }
@@ -98,34 +98,36 @@ impl Base {
         self.following.election_at.is_some_and(|at| self.now >= at)
     }
 
-    /// Draws the time until which to wait for a leader: between one and two election timeouts from now.
+    /// Returns a random time between one and two election timeouts from now.
     pub(super) fn draw_patience(&mut self) -> Time {
         let timeout = self.config.election_timeout;
         self.now.plus(timeout + self.following.rng.up_to(timeout))
     }
 
-    /// Asks for votes soon, with a little randomness against duels.
+    /// Schedules an election as soon as any granted lease has expired, with jitter to avoid dueling
+    /// candidates.
     pub(super) fn hasten_election(&mut self) {
         let from = self.bound_until(None).unwrap_or(self.now);
         let soon = self.following.rng.up_to(self.config.heartbeat_interval / 2);
         self.following.election_at = Some(from.plus(soon));
     }
 
-    /// The leader's node has been silent for an election timeout: what is left of the waiting is the random part.
+    /// The leader's node has already been silent for one election timeout, so only the random part of the
+    /// wait remains.
     pub(super) fn miss_leader(&mut self) {
         let soon = self.following.rng.up_to(self.config.election_timeout);
         self.following.election_at = Some(self.now.plus(soon));
     }
 
-    /// The group has something to do again: the leader has the usual time to say something.
+    /// Treats the leader as just heard from, and resets the election timer.
     pub(super) fn expect_leader(&mut self) {
         self.following.heard_at = self.now;
         self.postpone_election();
     }
 }
 
-/// The replica's own randomness: seeded, so that the same inputs give the same outputs. It is SplitMix64 (Steele, Lea,
-/// Flood: *Fast Splittable Pseudorandom Number Generators*, 2014).
+/// A seeded PRNG, which keeps the replica deterministic. The algorithm is SplitMix64 (Steele, Lea and Flood,
+/// *Fast Splittable Pseudorandom Number Generators*, 2014).
 #[derive(Clone, Debug, Hash)]
 struct Rng(u64);
 
@@ -138,7 +140,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A duration from zero up to, but not including, `limit`.
+    /// A random duration in `0..limit`.
     fn up_to(&mut self, limit: Duration) -> Duration {
         Duration::from_nanos(self.next() % nanos(limit).max(1))
     }

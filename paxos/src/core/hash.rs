@@ -1,8 +1,8 @@
-//! The running hash over everything that a replica hands out to apply: two replicas that have applied the same, in the
-//! same order, have the same hash, and two that have not have different ones, but for one case in 2^64. It guards
-//! against accidents (a broken disk, memory or program), not against somebody who looks for a collision.
+//! The running hash of a replica's applied entries. Replicas that applied the same entries in the same order
+//! have equal hashes; otherwise the hashes collide with probability 2^-64. The hash detects accidental
+//! corruption from disk, memory or software faults. It is not cryptographic.
 //!
-//! Ballots are left out, because they differ between replicas. All arithmetic is modulo 2^64, all words are
+//! Ballots are excluded because they differ between replicas. Arithmetic is modulo 2^64, and words are
 //! little-endian:
 //!
 //! ```text
@@ -11,17 +11,17 @@
 //! extend(h, slot, kind, payload, commands):
 //!   h             = mix(mix(mix(h, slot), kind << 56 | commands), length of the payload)
 //!   lane[i]       = mix(h, i), for i = 0 to 3
-//!   for each 32 bytes of the payload, the last ones filled up with zeros:
-//!     lane[i]     = mix(lane[i], word i of the four)
-//!   h             = mix(mix(mix(lane[0], lane[1]), lane[2]), lane[3]), and 1 if that is 0
+//!   for each 32-byte block of the payload, the last one zero-padded:
+//!     lane[i]     = mix(lane[i], word i of the block)
+//!   h             = mix(mix(mix(lane[0], lane[1]), lane[2]), lane[3]), or 1 if that is 0
 //! ```
 //!
-//! `commands` is how many commands of the entry were handed out: those that an earlier slot already held are not, and
-//! the replicas must agree on that too. Zero is no hash: it stands for one that is not known.
+//! `commands` is the number of commands left after duplicates are removed, on which replicas must also agree.
+//! Zero is reserved for an unknown hash.
 //!
-//! Why not the checksum of the frame or record that the entry came in: those cover more than the payload, and the core
-//! sees neither. Each step of `mix` is a bijection, so a change within one word of a payload always gives another hash,
-//! but that 0 is taken for 1; the four lanes are there because they are computed side by side.
+//! Frame and record checksums cannot be reused, because they cover more than the payload and the core never
+//! sees them. `mix` is a bijection in each argument, so a change confined to one word of a payload always
+//! changes the hash, except that 0 maps to 1. The four lanes allow instruction-level parallelism.
 
 use crate::types::{Entry, GroupId, Slot};
 
@@ -41,7 +41,7 @@ pub(super) const fn begin(group: GroupId) -> u64 {
     mix(SEED, group.0 as u64)
 }
 
-/// The hash after `slot`, from the one before it. `commands` of the entry were handed out.
+/// Extends the hash `before` with the entry at `slot`, of which `commands` commands were applied.
 pub(super) fn extend(before: u64, slot: Slot, entry: &Entry, commands: usize) -> u64 {
     let kind = u64::from(entry.kind as u8) << 56;
     let hash = mix(mix(before, slot.0), kind | commands as u64);

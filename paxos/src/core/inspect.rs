@@ -1,4 +1,4 @@
-//! What a replica is at a moment, for its driver, for people and for tests.
+//! Read-only views of a replica for drivers, operators and tests.
 
 use alloc::collections::BTreeMap;
 
@@ -6,17 +6,18 @@ use super::{Replica, leader::Leader, status::Status};
 use crate::types::{Ballot, Time};
 
 impl Replica {
-    /// The ballot at which this node leads under a lease, and until when, on the clock that it is stepped with. `None`:
-    /// it has no lease.
+    /// The ballot and expiry time of this node's leader lease, on the clock passed to `step`. Returns `None`
+    /// if it holds no lease.
     ///
-    /// A read that ended [`Output::ReadReady`](super::Output::ReadReady) with a lease may be answered if, *after* the query has run, this still
-    /// names the same ballot and a time that the clock has not reached: then no other node has led before that moment.
-    /// To be called from the thread that steps the replica.
+    /// When [`Output::ReadReady`](super::Output::ReadReady) names a lease, the driver must call this *after*
+    /// running the query, on the thread that steps the replica. The result of the query is valid only if the
+    /// ballot is the same and the lease has not expired, which proves that no other node has led in the
+    /// meantime.
     pub fn lease(&self) -> Option<(Ballot, Time)> {
         self.role.leader()?.lease(&self.base)
     }
 
-    /// What the replica is now.
+    /// The replica's current status.
     pub fn status(&self, now: Time) -> Status {
         let base = &self.base;
         let leader = self.role.leader();

@@ -1,4 +1,4 @@
-//! What goes into a replica and what comes out of it.
+//! The inputs and outputs of a replica.
 
 use alloc::{string::String, vec, vec::Vec};
 use core::ops::Deref;
@@ -17,188 +17,197 @@ use crate::types::{
     Membership, NodeId, Slot, StorageId, WriteOp,
 };
 
-/// What a replica is made from: who it is and what its store holds.
+/// The identity and recovered state from which a replica is created.
 #[derive(Clone, Debug)]
 pub struct Start {
-    /// The group that it is a replica of.
+    /// The replica's group.
     pub group: GroupId,
-    /// Cluster, node and disk.
+    /// The cluster, node and storage ids.
     pub identity: Identity,
-    /// This life of the replica; larger than every earlier one of this group on this node, across restarts too.
+    /// Must be greater than every earlier incarnation of this group on this node, including across restarts.
     pub incarnation: Incarnation,
     /// Seeds all of the replica's randomness (election timeouts).
     pub seed: u64,
-    /// The membership in force after `hard_state.chosen`: the one that the store holds at `hard_state.membership` (with
-    /// the ballot it is stored with), or the newest snapshot's, or the group's first one. A node that joins begins with
-    /// one of version 0, without members.
+    /// The membership in effect after `hard_state.chosen`: the entry stored at `hard_state.membership` (with
+    /// its stored ballot), the newest snapshot's membership, or the group's initial one. A joining node
+    /// starts with an empty membership of version 0.
     pub membership: ChosenMembership,
-    /// As recovered.
+    /// The recovered hard state.
     pub hard_state: HardState,
-    /// As recovered: all slots up to this one are trimmed.
+    /// All slots up to and including this one are trimmed.
     pub trimmed: Slot,
-    /// All entries held above `hard_state.chosen`, in order.
+    /// All stored entries above `hard_state.chosen`, in slot order.
     pub tail: Vec<(Slot, Accepted)>,
-    /// As recovered: slots whose records are damaged. What they held is asked of the peers, and nothing is promised for
-    /// them meanwhile. If the entry of `hard_state.membership` is among them and no snapshot has it, `membership` is one
-    /// of version 0 at that slot: the replica does not vote until it has learned who the members are.
+    /// The slots whose records are damaged. Their entries are requested from peers, and promises do not count
+    /// for them until they are repaired. If they include `hard_state.membership` and no snapshot has that
+    /// membership, `membership` must be version 0 at that slot; the replica then does not vote until it has
+    /// learned the members.
     pub damaged: Vec<Slot>,
-    /// What the newest snapshot that is whole and durable on this node says; needed when anything is trimmed. The
-    /// replica begins from it, even if it is above `hard_state.chosen`: a crash came between making a peer's snapshot
-    /// durable and installing it. The driver restores the machine from it, unless the machine is as far already.
+    /// The header of the newest intact, durable local snapshot. Required if any slot is trimmed. The replica
+    /// starts from it even if it is above `hard_state.chosen`, which happens after a crash between storing
+    /// and installing a peer's snapshot. The driver restores the state machine from it unless the machine has
+    /// already reached that slot.
     pub snapshot: Option<SnapshotHeader>,
 }
 
-/// Numbers the writes of one replica, from 1.
+/// The sequence number of a replica's write, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PersistId(pub u64);
 
-/// Names a proposal or a read of this node's user; chosen by the driver, larger each time.
+/// Identifies a local client request. The driver assigns tokens in increasing order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What happens to a replica.
+/// An event that the driver passes to a replica.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Only time has passed.
+    /// Time has passed.
     Tick,
-    /// A message came in.
+    /// A message has arrived from a peer.
     Message {
-        /// The node that sent it.
+        /// The sender.
         from: NodeId,
-        /// That node's disk.
+        /// The sender's storage id.
         storage: StorageId,
-        /// What it said.
+        /// The message.
         message: Message,
     },
-    /// This write, and all before it, are durable. A write that did not ask for a sync may be reported once the store
-    /// has taken it, or never.
+    /// This write and all earlier ones are durable. A write that did not request a sync may be reported as
+    /// soon as storage has accepted it, or not at all.
     Persisted(PersistId),
-    /// A user of this node proposes a command. Ends in exactly one of [`Output::Apply`] with its token,
+    /// A local client proposes a command. Completes with exactly one of [`Output::Apply`] carrying the token,
     /// [`Output::Rejected`] or [`Output::Unknown`].
     Propose {
-        /// Names the proposal in the answer.
+        /// Identifies the proposal in the result.
         token: Token,
-        /// The command, opaque.
+        /// The opaque command.
         command: Bytes,
     },
-    /// A user of this node wants to read linearizably. Ends in exactly one of [`Output::ReadReady`] and
+    /// A local client requests a linearizable read. Completes with exactly one of [`Output::ReadReady`] or
     /// [`Output::Rejected`].
     Read {
-        /// Names the read in the answer.
+        /// Identifies the read in the result.
         token: Token,
     },
-    /// As [`Input::Read`], but answered at once while this node leads under a lease ([`Config::lease`](super::Config)).
+    /// Like [`Input::Read`], but completes immediately if this node holds a leader lease
+    /// ([`Config::lease`](super::Config)).
     ReadByLease {
-        /// Names the read in the answer.
+        /// Identifies the read in the result.
         token: Token,
     },
-    /// A user of this node wants another node to lead, or this one not to. Ends in exactly one [`Output::Transferred`],
+    /// A local client requests a leadership transfer. Completes with exactly one [`Output::Transferred`]
     /// within two election timeouts.
     TransferLeadership {
-        /// Names the request in the answer.
+        /// Identifies the request in the result.
         token: Token,
-        /// Who shall lead; `None`: anybody else, if this node leads.
+        /// The new leader. `None` means any node other than this one.
         to: Option<NodeId>,
     },
-    /// A user of this node wants the membership changed. Ends in exactly one of [`Output::MembershipChanged`] and
-    /// [`Output::Unknown`]. The nodes that it takes out end what their users have under way first.
+    /// A local client requests a membership change. Completes with exactly one of
+    /// [`Output::MembershipChanged`] or [`Output::Unknown`]. Nodes that the change removes drain their
+    /// pending commands first.
     ChangeMembership {
-        /// Names the request in the answer.
+        /// Identifies the request in the result.
         token: Token,
-        /// The version of the membership that the changes are for: a retry can never change anything twice.
+        /// The membership version to which the changes apply. This makes retries idempotent.
         expected: u64,
-        /// The changes: made together or not at all.
+        /// The changes, which are applied atomically.
         changes: Vec<Change>,
-        /// Make the change even if voters of the new membership are not reached or lag behind, so that the group may
-        /// stand still. An invalid change stays invalid.
+        /// Apply the change even if voters of the new membership are unreachable or lagging, which may stall
+        /// the group. Invalid changes are still rejected.
         force: bool,
     },
-    /// The user waits no longer. A proposal that may already have left this queue and a change of the membership end
-    /// [`Output::Unknown`]; other proposals, and reads, end [`Output::Rejected`] with [`Rejection::Expired`]. Does nothing
-    /// if the token has ended already, nor to a request for another leader, which ends soon anyway.
+    /// The client has stopped waiting. Membership changes, and proposals that may already have been sent,
+    /// complete with [`Output::Unknown`]. Other proposals and reads complete with [`Output::Rejected`] and
+    /// [`Rejection::Expired`]. Has no effect on a completed request or on a leadership transfer, which has
+    /// its own timeout.
     Cancel {
-        /// The proposal, read or change.
+        /// The proposal, read or membership change to cancel.
         token: Token,
     },
-    /// Answers [`Output::Load`]: what the store holds in these slots, up to the first damaged one.
+    /// Answers [`Output::Load`] with the stored entries, up to the first damaged slot.
     Loaded {
-        /// The first slot asked for.
+        /// The first requested slot.
         from: Slot,
-        /// The entries found there, in order.
+        /// The entries, in slot order.
         entries: Vec<(Slot, Accepted)>,
     },
-    /// A user wants a snapshot as of now. It is taken unless nothing was applied since the newest one
-    /// ([`Status::applied`](super::Status::applied), [`Status::snapshot`](super::Status::snapshot)); while another one is being saved, after that.
+    /// A client requests a snapshot of the current state. Has no effect if nothing was applied since the
+    /// newest one ([`Status::applied`](super::Status::applied),
+    /// [`Status::snapshot`](super::Status::snapshot)). If a snapshot is being saved, the new one starts
+    /// afterwards.
     TakeSnapshot,
     /// Answers [`Output::TakeSnapshot`]: the snapshot is durable.
     SnapshotTaken {
-        /// As of which slot it is.
+        /// The slot of the snapshot.
         upto: Slot,
     },
-    /// Answers [`Output::TakeSnapshot`], or an [`Output::StoreChunk`]: there will be no such snapshot here. The machine
-    /// could not be frozen or written, or what a peer sent is not a whole snapshot. What was stored of it is gone.
+    /// Answers [`Output::TakeSnapshot`] or [`Output::StoreChunk`] with a failure: the state could not be
+    /// frozen or written, or the peer's data is not a valid snapshot. Any partial data has been discarded.
     SnapshotFailed {
-        /// As of which slot it would have been.
+        /// The slot of the failed snapshot.
         upto: Slot,
     },
-    /// From now on at least so many bytes of entries are applied between two snapshots, unless a user wants one: a large state takes long
-    /// to write.
+    /// Sets the minimum bytes of entries applied between automatic snapshots, because a large state is
+    /// expensive to write.
     SnapshotGap(u64),
-    /// The machine cannot apply for the time being, because it is being restored (true), or can again (false). Meanwhile
-    /// no [`Output::Apply`] comes out, beyond those on their way already, and this replica does not stand for election.
+    /// Suspends (true) or resumes (false) applying, while the state machine is restored. A suspended replica
+    /// emits no [`Output::Apply`] beyond those already queued, and does not start elections.
     HoldApply(bool),
-    /// The driver can keep no snapshots any more: its place for them has failed for good. From now on this replica is one
-    /// without ([`Config::snapshots`](super::Config::snapshots)), but for those that it has already.
+    /// The snapshot store has failed permanently. The replica now behaves as if
+    /// [`Config::snapshots`](super::Config::snapshots) were false, but still relies on its existing
+    /// snapshots.
     SnapshotsOff,
-    /// A user wants the log to be trimmed no more (true), or again (false).
+    /// Pauses (true) or resumes (false) log trimming.
     PauseTrimming(bool),
-    /// On these nodes somebody waits for whatever is chosen: while this replica leads, it sends them entries and tells them the
-    /// watermark at once, as it does for a while after their own commands. Takes the place of those named before.
+    /// Names the nodes on which clients are waiting for every chosen entry. While this replica leads, it
+    /// sends them entries and the commit index without delay, as it does after they forward a command.
+    /// Replaces the previous list.
     HurryTo(Vec<NodeId>),
     /// Answers [`Output::LoadChunk`].
     ChunkLoaded {
-        /// The peer that it is for.
+        /// The peer that requested the chunk.
         to: NodeId,
-        /// The slot that the snapshot is of.
+        /// The slot of the snapshot.
         upto: Slot,
-        /// How many bytes it has as a whole; 0 if there is no such snapshot (any more), or it cannot be read.
+        /// The size of the snapshot in bytes, or 0 if it does not exist or cannot be read.
         total: u64,
-        /// Where the piece begins.
+        /// The byte offset of the chunk.
         offset: u64,
-        /// The piece: up to as many bytes as were asked for, fewer only at the snapshot's end.
+        /// The chunk. It is shorter than requested only at the end of the snapshot.
         data: Bytes,
     },
     /// Answers [`Output::StoreChunk`] unless the snapshot is complete or failed.
     ChunkStored {
-        /// The slot that the snapshot is of.
+        /// The slot of the snapshot.
         upto: Slot,
-        /// How many bytes of it are stored, without a gap: where to go on. More than the chunk's end if they have been
-        /// stored by an earlier attempt.
+        /// The length of the stored prefix, which is where the fetch continues. May be past the end of the
+        /// chunk if an earlier attempt stored more.
         next_offset: u64,
     },
-    /// Answers the last [`Output::StoreChunk`] of a snapshot: the whole has been verified and is durable.
+    /// Answers the last [`Output::StoreChunk`] of a snapshot: the snapshot is verified and durable.
     SnapshotReceived(SnapshotHeader),
-    /// The store has found records damaged, in a read or otherwise. They are repaired from memory or by the peers. Comes
-    /// before the [`Input::Loaded`] of the read that found them, which has what stands before them.
+    /// Storage has found damaged records, which are then repaired from memory or from peers. If a load found
+    /// them, this must precede its [`Input::Loaded`], which carries the entries before the damage.
     Damaged {
-        /// Which: at most a few thousand at once.
+        /// The damaged slots; at most a few thousand per input.
         slots: Vec<Slot>,
     },
-    /// The transport can send to this peer, which it could not before: perhaps to a process that has just been started.
+    /// The transport has connected to this peer, which may have just restarted.
     Connected(NodeId),
-    /// The connection to a peer broke: a hint that it may be gone.
+    /// The connection to this peer was lost, which suggests that the peer is down.
     Disconnected(NodeId),
     /// The transport refused a message to this peer (its queue is full or there is no connection).
     SendRefused(NodeId),
-    /// The driver hears this peer's node: see [`peers`](super::peers). A group rests only with peers of whom this was
-    /// said last.
+    /// The driver's failure detector considers this peer alive: see [`peers`](super::peers). A replica
+    /// quiesces only with peers last reported as alive.
     PeerAlive(NodeId),
-    /// The driver has not heard this peer's node for an election timeout, or it was started anew.
+    /// The driver has not heard from this peer for an election timeout, or the peer has restarted.
     PeerSilent(NodeId),
 }
 
 impl Input {
-    /// Whether a user asks for something, and waits for the answer.
+    /// Whether this is a client request that expects a result.
     pub(super) const fn is_request(&self) -> bool {
         matches!(
             self,
@@ -211,67 +220,69 @@ impl Input {
     }
 }
 
-/// What a replica wants done.
+/// An action that the driver must perform for a replica.
 #[derive(Clone, Debug, Hash)]
 pub enum Output {
-    /// Send this message to each of these nodes, at once. To refuse is allowed ([`Input::SendRefused`]).
+    /// Send the message to each receiver immediately. The transport may refuse it ([`Input::SendRefused`]).
     Send {
         /// The receivers: at least one, never the replica's own node.
         to: Receivers,
-        /// What to say.
+        /// The message.
         message: Message,
     },
     /// Make these changes durable, atomically, after all earlier ones; then step [`Input::Persisted`].
     Persist {
-        /// The number of this write.
+        /// The id of this write.
         id: PersistId,
         /// The changes, in order.
         ops: Vec<WriteOp>,
-        /// False when nothing waits for it: it may ride along with a later write.
+        /// False if nothing depends on this write, so its sync may be deferred to a later one.
         sync: bool,
     },
-    /// Apply the next chosen entry. Slots come in order, without gaps, once per life, from the first one held above the
-    /// snapshot that the replica began with, or has installed.
+    /// Apply the next chosen entry. Each incarnation emits slots once, in order and without gaps, starting
+    /// after the snapshot that the replica started from or last installed.
     Apply(ChosenEntry),
-    /// Save the machine as it is when all earlier outputs are carried out, which is after the header's slot, together
-    /// with the header: freeze it now, write it elsewhere while applying goes on. Then step [`Input::SnapshotTaken`] or
-    /// [`Input::SnapshotFailed`] (also if the machine is not at that slot, because it was ahead of the log when it was
-    /// started). One is open at a time.
+    /// Snapshot the state machine, with this header, after executing all earlier outputs; it is then at the
+    /// header's slot. Freeze the state now and write it in the background while applying continues. Then step
+    /// [`Input::SnapshotTaken`] or [`Input::SnapshotFailed`]; the latter also applies if the machine started
+    /// ahead of the log and is not at that slot. At most one is outstanding.
     TakeSnapshot(SnapshotHeader),
-    /// Replace the machine's state by this snapshot, the last one reported by [`Input::SnapshotReceived`], before anything
-    /// that comes later is applied. It is ahead of all that was applied. It must be kept until then, even if a newer one
-    /// is received before.
+    /// Restore the state machine from the snapshot last reported by [`Input::SnapshotReceived`], before
+    /// applying any later entry. The snapshot is ahead of the applied index. The driver must retain it until
+    /// the restore completes, even if a newer one arrives.
     InstallSnapshot {
-        /// As of which slot it is.
+        /// The slot of the snapshot.
         upto: Slot,
     },
-    /// Read a piece of a snapshot for a peer and step [`Input::ChunkLoaded`]. One is open for each peer.
+    /// Read a snapshot chunk for a peer, then step [`Input::ChunkLoaded`]. At most one is outstanding per
+    /// peer.
     LoadChunk {
-        /// Who asked for it.
+        /// The peer that requested the chunk.
         to: NodeId,
-        /// The slot that the snapshot is of.
+        /// The slot of the snapshot.
         upto: Slot,
-        /// Where the piece begins, in bytes; may be beyond the end.
+        /// The byte offset of the chunk, which may be past the end.
         offset: u64,
-        /// How long it may be.
+        /// The maximum length of the chunk.
         max_bytes: usize,
     },
-    /// Keep a piece of a peer's snapshot: append it to what is stored of that snapshot if it begins just there, else
-    /// only say where to go on. A piece at offset 0 of another snapshot, or of one with another total, begins anew and
-    /// drops what was stored. Then step [`Input::ChunkStored`]; or, with the last piece, verify the whole, make it durable
-    /// and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. Few are open at once, all of one snapshot.
+    /// Store a chunk of a peer's snapshot. Append it if `offset` equals the stored length; otherwise only
+    /// report that length. A chunk at offset 0 with a different slot or total discards the stored data and
+    /// starts over. Then step [`Input::ChunkStored`]. After the last chunk, instead verify the snapshot, make
+    /// it durable, and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. Only a few are
+    /// outstanding at a time, all for the same snapshot.
     StoreChunk {
-        /// The slot that the snapshot is of.
+        /// The slot of the snapshot.
         upto: Slot,
-        /// How many bytes it has as a whole.
+        /// The size of the snapshot in bytes.
         total: u64,
-        /// Where the piece begins.
+        /// The byte offset of the chunk.
         offset: u64,
-        /// The bytes of the piece.
+        /// The chunk.
         data: Bytes,
     },
-    /// Read the entries of these slots from the store and step [`Input::Loaded`], after [`Input::Damaged`] if some of them
-    /// are. One load is open at a time.
+    /// Read these slots from storage and step [`Input::Loaded`], preceded by [`Input::Damaged`] if any are
+    /// damaged. At most one is outstanding.
     Load {
         /// The first slot.
         from: Slot,
@@ -282,85 +293,90 @@ pub enum Output {
     },
     /// The read may be answered once this slot has been applied.
     ReadReady {
-        /// The read, as it was named.
+        /// The token of the read.
         token: Token,
-        /// Wait for this slot.
+        /// The read index: the slot that must be applied first.
         slot: Slot,
-        /// The ballot under whose lease the read is answered: the driver has to look again after the query has run, as
-        /// [`Replica::lease`](super::Replica::lease) says, and steps [`Input::Read`] with the same token if it is over.
+        /// The ballot of the lease, for a lease read. After running the query, the driver must check
+        /// [`Replica::lease`](super::Replica::lease), and step [`Input::Read`] with the same token if the
+        /// lease has ended.
         lease: Option<Ballot>,
     },
-    /// The proposal or read certainly did not happen.
+    /// The proposal or read was rejected and will never take effect.
     Rejected {
-        /// The proposal or read, as it was named.
+        /// The token of the proposal or read.
         token: Token,
-        /// Why it did not happen.
+        /// The reason for the rejection.
         reason: Rejection,
     },
-    /// The proposal, or the change of the membership, may or may not happen later.
+    /// The outcome of the proposal or membership change is unknown: it may have taken effect, or may still do
+    /// so.
     Unknown {
-        /// The proposal or change, as it was named.
+        /// The token of the proposal or change.
         token: Token,
     },
-    /// Who leads has changed, as far as this replica knows.
+    /// This replica's view of the leader has changed.
     Leader(Option<Ballot>),
-    /// Another membership is in force from the slot after `at` on: the driver must be able to reach its members. The one
-    /// that the replica started with does not come this way.
+    /// A new membership is in effect from the slot after `at`. The driver must make its members reachable.
+    /// Not emitted for the membership that the replica started with.
     Membership {
         /// The slot of its entry.
         at: Slot,
-        /// Who belongs to the group now.
+        /// The new membership.
         membership: Membership,
     },
     /// Answers [`Input::TransferLeadership`].
     Transferred {
-        /// The request, as it was named.
+        /// The token of the request.
         token: Token,
-        /// Who leads now; it may have been so already.
+        /// The current leader, which may be unchanged, or the reason for the failure.
         result: Result<NodeId, TransferRejection>,
     },
-    /// A request for another membership has ended.
+    /// Answers [`Input::ChangeMembership`].
     MembershipChanged {
-        /// The request, as it was named.
+        /// The token of the request.
         token: Token,
-        /// The new membership, which is chosen; or why it was certainly not changed.
+        /// The new, chosen membership, or the reason why the change will never take effect.
         result: Result<Membership, ChangeRejection>,
     },
-    /// These nodes belong to the group, or may do so soon: the driver should be able to reach them too.
+    /// These nodes are members or may soon be. The driver should make them reachable too.
     Peers(Membership),
-    /// A node that was removed asks, from there, what has become of the group: the driver should be able to answer it.
+    /// A removed node is asking for the current membership. The driver should make it reachable for the
+    /// reply.
     Departed {
-        /// The node that asks.
+        /// The removed node.
         node: NodeId,
-        /// Where it was when it was a member.
+        /// Its address when it was a member.
         address: String,
     },
-    /// Something that must never happen was seen; the replica has refused it and goes on.
+    /// The replica has detected a fault. Each [`Alarm`] variant describes the consequences.
     Alarm(Alarm),
 }
 
-/// A chosen entry on its way to the state machine.
+/// A chosen entry, ready to be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChosenEntry {
-    /// The slot that the entry stands in.
+    /// The slot of the entry.
     pub slot: Slot,
-    /// The ballot of the leader that first proposed the commands: the same on every replica. Zero without commands.
+    /// The ballot of the leader that first proposed the commands, which is the same on every replica. Zero
+    /// for a no-op or a membership.
     pub ballot: Ballot,
-    /// The commands to apply, in order: none for a no-op or a membership, and none that an earlier slot already held.
+    /// The commands to apply, in order and without duplicates of earlier slots. Empty for a no-op or a
+    /// membership.
     pub commands: Vec<ChosenCommand>,
 }
 
-/// A command on its way to the state machine.
+/// A chosen command, ready to be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChosenCommand {
-    /// Who proposed it.
+    /// The command and its origin.
     pub command: Command,
-    /// The proposal of this node's user that this command is, if any still waits: its reply goes there.
+    /// The token of the local client that is waiting for the reply, if any.
     pub token: Option<Token>,
 }
 
-/// The nodes that a message is for: as a slice, in the order in which they were added. A single one, as it mostly is, takes
-/// no allocation.
+/// The receivers of a message. Dereferences to a slice in insertion order. The common case of a single
+/// receiver does not allocate.
 #[derive(Clone, Debug, Hash)]
 pub struct Receivers(OneOrMany);
 

@@ -1,20 +1,21 @@
-//! Leases: the right of a leader to answer reads alone until a time (Chandra, Griesemer, Redstone: *Paxos Made Live*,
-//! section 5.2).
+//! Leader leases, which let a leader serve reads locally for a limited time (Chandra, Griesemer and Redstone,
+//! *Paxos Made Live*, section 5.2).
 //!
-//! Every heartbeat asks for a lease. A follower that grants it promises nothing to anybody else for
-//! [`Lease::duration`] from then on, on its own clock: it neither promises a ballot, nor encourages a candidate, nor
-//! stands itself. A leader whose heartbeat a quorum has granted therefore leads alone for that long *from the sending of
-//! that heartbeat*, whatever became of the answers on their way, as any other leader needs the promise of one of that
-//! quorum. It counts less than that, because clocks drift ([`Lease::usable`]).
+//! Every heartbeat requests a lease. For [`Lease::duration`] on its own clock, a follower that grants it does
+//! not promise another ballot, grant a pre-vote or start an election. Any new leader needs a promise from a
+//! member of the granting quorum. A leader whose heartbeat a quorum has granted is therefore the only leader
+//! for that duration, measured *from when the heartbeat was sent*, however long the replies took. The leader
+//! relies on a shorter period to allow for clock drift ([`Lease::usable`]).
 //!
-//! What makes it safe:
+//! Safety rests on these rules:
 //!
-//! - Only differences of monotonic clocks count, each on one node. The bound of their drift is the one assumption.
-//! - A grant is not written down. A node that starts may have granted a lease in its former life, so it promises
-//!   nothing for as long as a lease lasts.
-//! - A leader that hands over has given its lease away *before* it says so: from then on its ballot never holds one
-//!   again. Only the `Prepare` that names that ballot as released is promised during the grant.
-//! - Whoever reads looks at the clock after the query has run: see [`Replica::lease`](super::Replica::lease).
+//! - Only intervals on a single node's monotonic clock are used. Bounded drift is the only assumption.
+//! - Grants are not persisted. A previous incarnation may have granted a lease, so a node makes no promises
+//!   for one lease duration after it starts.
+//! - A leader gives up its lease *before* it sends `TakeOver`, and that ballot never holds a lease again.
+//!   During a grant, an acceptor promises another ballot only if the `Prepare` names the lease holder as
+//!   `released`.
+//! - A reader checks the clock after running its query: see [`Replica::lease`](super::Replica::lease).
 
 use core::time::Duration;
 
@@ -22,35 +23,36 @@ use super::Base;
 use crate::planted;
 use crate::types::{Ballot, Time};
 
-/// How leases are granted and counted. The same on all nodes of a group; to shorten or switch off what has been in use,
-/// keep each node down for the old duration.
+/// Lease settings, which must be the same on all nodes of a group. To shorten or disable leases that have
+/// been in use, keep each node down for the old duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// How long a follower keeps its word, on its clock. At most the election timeout, so that leases make no failover
-    /// slower that is found by silence; at least two heartbeat intervals, or a leader would hardly ever hold one.
+    /// How long a grant binds a follower, on its own clock. Must be at most the election timeout, so that
+    /// leases do not delay a timeout-triggered failover, and at least two heartbeat intervals, so that the
+    /// lease is renewed in time.
     pub duration: Duration,
-    /// How far any node's monotonic clock may run fast or slow against true time, in thousandths. **Reads by lease are
-    /// linearizable only as long as that is true.** Quartz stays within 1; a clock that is being slewed may be off by
-    /// more; a virtual machine that is stopped and moved may have a monotonic clock that stood still meanwhile, which
-    /// no bound covers.
+    /// The maximum rate error of any node's monotonic clock, in parts per thousand. **Lease reads are
+    /// linearizable only while this bound holds.** A quartz oscillator stays within 1, but a clock that is
+    /// being slewed can exceed that. No bound covers a clock that stops while a virtual machine is paused or
+    /// migrated.
     pub max_drift_permille: u32,
 }
 
 impl Lease {
-    /// For how long a leader may rely on a grant, on its own clock. In the worst case that runs slow, and the grantor's
-    /// fast.
+    /// How long a leader may rely on a grant, on its own clock. Assumes the worst case: the leader's clock
+    /// runs slow and the follower's runs fast.
     pub fn usable(&self) -> Duration {
         let drift = self.max_drift_permille.min(1_000);
         self.duration * (1_000 - drift) / (1_000 + drift)
     }
 }
 
-/// What this node has granted.
+/// The latest lease that this node has granted.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Granted {
     to: Ballot,
     until: Time,
-    /// A former life may have granted a lease to anybody until then.
+    /// A previous incarnation may have granted a lease, to any node, that lasts until this time.
     silent_until: Time,
 }
 
@@ -62,8 +64,9 @@ impl Granted {
 }
 
 impl Base {
-    /// A leader asks for a lease. False if this node could not keep its word: after a restart it would be silent for
-    /// its own configured duration only.
+    /// Grants a lease to `ballot` and returns true, unless `duration` is zero or exceeds the configured one.
+    /// After a restart this node waits only for its configured duration, so it could not honor a longer
+    /// grant.
     pub(super) fn grant(&mut self, ballot: Ballot, duration: Duration) -> bool {
         let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
         if able {
@@ -74,12 +77,13 @@ impl Base {
         able
     }
 
-    /// Whether this ballot holds the last lease that this node has granted.
+    /// Whether the latest lease was granted to `ballot`.
     pub(super) fn has_granted(&self, ballot: Ballot) -> bool {
         self.following.granted.to == ballot
     }
 
-    /// Until when this node must not help anybody to lead but the holder of the lease, unless the holder has released it.
+    /// The time until which a grant forbids this node to support another leader, or `None` if it is free. A
+    /// grant to the ballot `released` is ignored.
     pub(super) fn bound_until(&self, released: Option<Ballot>) -> Option<Time> {
         if planted::is("promise_during_grant") {
             return None;

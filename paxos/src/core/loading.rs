@@ -1,30 +1,30 @@
-//! Where chosen entries go, from memory or read back from the store: to the state machine, which comes first, and to peers
-//! that catch up.
+//! Delivers chosen entries from memory or storage to the state machine and to peers that are catching up. The
+//! state machine has priority.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
 use super::{Base, alarm::Alarm, io::Output, message::Message};
 use crate::types::{Accepted, NodeId, Slot};
 
-/// How many peers' requests for old entries wait for the store at once; one per peer, further ones are dropped and
-/// asked again.
+/// Maximum number of peer requests queued for a storage read, at most one per peer. Further requests are
+/// dropped, and the peers retry.
 const MAX_SERVED_PEERS: usize = 64;
 
-/// What a read of the store is for.
+/// The consumer of a storage read.
 #[derive(Clone, Copy, Debug, Hash)]
 enum Purpose {
     Apply,
     Teach(NodeId),
-    /// A snapshot was installed meanwhile.
+    /// The result is discarded because a snapshot was installed in the meantime.
     Nothing,
 }
 
-/// What is being read, one run of entries at a time, and who waits for the next one.
+/// The outstanding storage read, of which there is at most one, and the queued peer requests.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Loading {
-    /// The first slot of the run.
+    /// The first slot and the consumer of the outstanding read.
     open: Option<(Slot, Purpose)>,
-    /// Peers that asked for old entries, with the first and the last slot.
+    /// Queued requests: the peer, the first slot and the last slot.
     waiting: VecDeque<(NodeId, Slot, Slot)>,
 }
 
@@ -33,7 +33,7 @@ impl Loading {
         self.open.is_none() && self.waiting.is_empty()
     }
 
-    /// What is being read is of no use any more: the state machine goes on from a snapshot.
+    /// Discards the result of the outstanding read, because a snapshot was installed.
     pub(super) const fn forget(&mut self) {
         if let Some((_, purpose)) = &mut self.open {
             *purpose = Purpose::Nothing;
@@ -60,7 +60,7 @@ impl Base {
         self.teach(from, first, entries);
     }
 
-    /// Whether the store holds this slot. If not, the peer is told: that there is a snapshot, or that it has to ask another.
+    /// Whether storage can supply slot `first`. If not, replies with `Trimmed` or an empty `Learned`.
     fn can_teach(&mut self, peer: NodeId, first: Slot) -> bool {
         let is_trimmed = first <= self.log.trimmed();
         if is_trimmed && !self.lacks_snapshot() {
@@ -73,12 +73,13 @@ impl Base {
         false
     }
 
-    /// Sends a peer chosen entries from `first` on. With none, it hears the watermark and asks another peer.
+    /// Sends chosen entries from `first` on. An empty list only reports the commit index, and the peer asks
+    /// another node.
     pub(super) fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }
 
-    /// Gives the state machine what is chosen, as far as it is in memory.
+    /// Applies chosen entries for as long as they are in memory.
     pub(super) fn apply_chosen(&mut self) {
         while self.applying.applied() < self.log.chosen() && self.applying.may_apply() {
             let slot = self.applying.applied().next();
@@ -89,27 +90,26 @@ impl Base {
         }
     }
 
-    /// Whether the state machine is away, or old entries are still on their way to it from the store, or will never come.
+    /// Whether applying is suspended, stopped or waiting for entries from storage.
     pub(super) const fn is_replaying(&self) -> bool {
         !self.applying.may_apply() || matches!(self.loading.open, Some((_, Purpose::Apply)))
     }
 
-    /// Hands out the next chosen entry. A snapshot may be due after it.
+    /// Applies the next chosen entry, and takes a snapshot if one is due.
     fn feed(&mut self, slot: Slot, accepted: &Accepted) {
         if self.apply(slot, accepted) {
             self.count_applied(slot, accepted.entry.size());
         }
     }
 
-    /// Whether the next entry for the state machine is damaged or gone with a snapshot, so that it waits for the peers'
-    /// help.
+    /// Whether applying is blocked on peers, because the next entry is damaged or the snapshot is lost.
     fn waits_for_repair(&self) -> bool {
         let next = self.applying.applied().next();
         let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
         self.lacks_snapshot() || (is_in_store && self.log.damage.has(next))
     }
 
-    /// Reads the next run of entries that somebody waits for.
+    /// Starts the next storage read, if none is outstanding.
     pub(super) fn load_from_store(&mut self) {
         if self.loading.open.is_some() {
             return;
@@ -129,7 +129,7 @@ impl Base {
 
     fn load(&mut self, from: Slot, upto: Slot, purpose: Purpose) {
         self.loading.open = Some((from, purpose));
-        // What stands behind a damaged slot is read later.
+        // Stop before the first damaged slot.
         let damaged = self.log.damage.first_from(from);
         let upto = damaged.map_or(upto, |damaged| upto.min(damaged.previous()));
         let max_bytes = self.config.max_message_bytes;
@@ -144,7 +144,7 @@ impl Base {
         let mut run = run.map(|(_, entry)| entry).peekable();
         match purpose {
             Purpose::Nothing => {}
-            // It was trimmed meanwhile: the peer is told so.
+            // The entries were trimmed during the read, so reply with `Trimmed`.
             Purpose::Teach(peer) if first <= self.log.trimmed() => _ = self.can_teach(peer, first),
             Purpose::Teach(peer) => self.teach(peer, first, run.map(|(_, accepted)| accepted).collect()),
             Purpose::Apply if run.peek().is_none() && !self.waits_for_repair() => {

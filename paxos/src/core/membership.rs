@@ -1,4 +1,4 @@
-//! What this node is in its group, and what it does that finds itself outside, or meets others who are.
+//! This node's standing in its group, and the handling of nodes that are joining, removed or not admitted.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
@@ -8,14 +8,15 @@ use super::{
 };
 use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
 
-/// What peers have told of memberships that this node has not learned yet, and who knows the latest one.
+/// Hints from peers about memberships that this node has not learned from the log yet.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Told {
-    /// A later membership bars this node from voting: the slot of its entry, and what this node is in it.
+    /// The slot of a later membership that bars this node from voting, and this node's standing in it.
     barred: Option<(Slot, Standing)>,
-    /// Who the members are, and the slot of that entry: for a node that lags behind or joins.
+    /// The newest membership that a peer has sent, and its slot. A lagging or joining node finds its peers
+    /// with it.
     members: (Slot, Membership),
-    /// Voters that have shown that they know the latest membership: a node that has left need not tell them.
+    /// The voters known to have the latest membership. A removed node no longer needs to send it to them.
     informed: BTreeSet<NodeId>,
 }
 
@@ -29,9 +30,9 @@ fn standing_in(members: &Membership, (node, storage): AcceptorId) -> Standing {
     }
 }
 
-/// This node's place in the group.
+/// This node's standing.
 impl Base {
-    /// What this node is in its group, as far as it knows.
+    /// This node's standing in the newest membership that it knows of.
     pub(super) fn standing(&self) -> Standing {
         let latest = self.log.membership();
         match self.told.barred {
@@ -44,31 +45,31 @@ impl Base {
         self.standing() == Standing::Voter
     }
 
-    /// Whether this node would be a useful leader. One that still replays its log could not take commands; one that cannot
-    /// read it must never lead.
+    /// Whether this node is eligible to lead. A node that is replaying its log could not serve commands, and
+    /// one that cannot read its log must never lead.
     pub(super) fn could_lead(&self) -> bool {
-        // Others may have to learn what this node has lost, chosen entries or the state that they led to, before they can go
-        // on: then one of them shall lead. Nobody has use for the entries of a node that is alone.
+        // Peers may need the chosen entries or the snapshot that this node has lost, so one of them should
+        // lead instead. That does not apply to a sole member.
         let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
         self.is_voter() && !self.is_replaying() && (!has_lost || self.other_members().next().is_none())
     }
 
-    /// Has the driver reach the members of the latest chosen membership that this node was told of, because one that was only
-    /// accepted may have come to nothing. A leader that proposes it anew names its members again.
+    /// Resets the driver's peer addresses to the newest known chosen membership, because an accepted one may
+    /// never be chosen. A leader that re-proposes it emits its addresses again.
     pub(super) fn reach_members_as_told(&mut self) {
         let (at, told) = &self.told.members;
         let members = if *at > self.log.membership().at { told } else { self.log.members() };
         self.outputs.push_back(Output::Peers(members.clone()));
     }
 
-    /// The entry that the log holds at the next slot is chosen. If it is a membership, that is in force from then on.
+    /// Advances the commit index by one slot. A membership in that slot takes effect from the next slot on.
     pub(super) fn advance_chosen(&mut self) -> NewlyChosen {
         let mut newly = self.log.advance();
         newly.changes_members = newly.changes_members && self.enact_membership(newly.slot);
         newly
     }
 
-    /// The entry at the new watermark holds a membership. False if it has no effect.
+    /// Enacts the membership entry at the new commit index. Returns false if it has no effect.
     fn enact_membership(&mut self, slot: Slot) -> bool {
         let Some(accepted) = self.log.get(slot) else {
             return false;
@@ -87,7 +88,7 @@ impl Base {
         takes_effect
     }
 
-    /// Another membership is in force.
+    /// Reacts to a new membership taking effect.
     pub(super) fn on_new_membership(&mut self) {
         self.told.informed.clear();
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
@@ -95,18 +96,18 @@ impl Base {
         let has_to_go = self.leader_elsewhere().is_some_and(|leader| leads_no_more(leader.node));
         self.outputs.push_back(Output::Membership { at, membership });
         if has_to_go {
-            // It will lead no longer than it must.
+            // The leader is no longer a voter and is about to step down.
             self.set_leader(None);
             self.hasten_election();
         }
     }
 }
 
-/// Others who do not belong to the group, or not yet.
+/// Messages from nodes that are not admitted voters.
 impl Base {
-    /// Whether the sender is known not to be allowed to lead: it was removed, has another disk than it was admitted with,
-    /// or speaks as leader without being a voter. Nothing is known of nodes that were never members, nor of a leader that
-    /// knows more to be chosen than this node does: they may belong to a later membership.
+    /// Whether the sender is known to be ineligible to lead: it was removed, its disk is not the admitted
+    /// one, or it acts as leader without being a voter. Unknown nodes and leaders with a higher commit index
+    /// are not barred merely for not being voters, because they may belong to a later membership.
     pub(super) fn is_barred(&self, from: AcceptorId, message: &Message) -> bool {
         let members = self.log.members();
         let is_behind = |watermark| watermark <= self.log.chosen();
@@ -116,9 +117,9 @@ impl Base {
                 && !members.may_vote(from.0, from.1))
     }
 
-    /// A node that may not lead, as far as this node knows, is told so when it tries, or asks what has become of the
-    /// members that it knows. What it knows chosen is chosen all the same, and shows this node that it is itself behind.
-    /// False if the message is about something else.
+    /// Handles a barred node's attempt to lead, or its membership query, by replying with the current
+    /// membership. The sender's commit index is still valid and may show that this node is the one that lags.
+    /// Returns false if the message is of another kind and should be processed normally.
     pub(super) fn turn_away(&mut self, from: NodeId, message: &Message) -> bool {
         let watermark = match message {
             Message::Members { membership, .. } if self.log.members().contradicts(membership) => {
@@ -126,7 +127,7 @@ impl Base {
                 return true;
             }
             Message::Members { at, membership } if *at < self.log.membership().at => {
-                // The members may have forgotten where it is.
+                // The current members may no longer know the sender's address.
                 if let Some(member) = membership.member(from) {
                     let address = member.address.clone();
                     self.outputs.push_back(Output::Departed { node: from, address });
@@ -146,16 +147,17 @@ impl Base {
         true
     }
 
-    /// Tells a node of the membership by which it may not lead.
+    /// Sends the current membership to a node that it bars from leading.
     pub(super) fn tell_membership(&mut self, to: NodeId) {
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         self.send(to, Message::NotAdmitted { at, membership });
     }
 }
 
-/// What others know of the members.
+/// Membership hints exchanged with peers.
 impl Base {
-    /// Takes note of what a membership that this node has not learned yet says of it. Returns whether it may vote there.
+    /// Records this node's standing in a membership that it has not learned yet. Returns whether it is a
+    /// voter there.
     pub(super) fn on_later_membership(&mut self, from: NodeId, at: Slot, membership: &Membership) -> bool {
         self.log.note_watermark(from, at);
         let standing = standing_in(membership, self.own());
@@ -165,7 +167,7 @@ impl Base {
         standing == Standing::Voter
     }
 
-    /// Somebody tells who belongs to the group.
+    /// Handles a peer's `Members` message.
     pub(super) fn on_members(&mut self, from: NodeId, at: Slot, membership: Membership) {
         let latest = self.log.membership();
         if at <= latest.at && latest.membership.version > 0 {
@@ -178,13 +180,13 @@ impl Base {
         }
     }
 
-    /// Tells a peer how much is chosen, so that it asks for it.
+    /// Sends a peer the commit index, which prompts it to catch up.
     pub(super) fn hint_watermark(&mut self, to: NodeId) {
         self.teach(to, self.log.chosen().next(), Vec::new());
     }
 
-    /// Whom to ask for entries: the members, and whoever else is known to have some. When all members are new, nobody else
-    /// has.
+    /// The peers that can be asked for entries: the members, the leader and `source`. After all members were
+    /// replaced, only the last two may have them.
     pub(super) fn teachers(&self, source: Option<NodeId>) -> Vec<NodeId> {
         let mut teachers: Vec<NodeId> = match self.log.members().version {
             0 => self.told.members.1.members.iter().map(|member| member.node).collect(),
@@ -197,8 +199,8 @@ impl Base {
         teachers
     }
 
-    /// No leader is heard, and this node cannot become one. Perhaps the voters do not know yet that they are; perhaps this
-    /// node is a member no more, and was not told.
+    /// Sends the membership to the voters when there is no leader and this node cannot become one. They may
+    /// not know yet that they are voters, or this node may have been removed without being told.
     pub(super) fn nudge_voters(&mut self) {
         let ChosenMembership { at, membership, .. } = self.log.membership();
         let own = self.identity.node;
@@ -213,7 +215,7 @@ impl Base {
         self.send_all(to, message);
     }
 
-    /// `node` knows everything up to `chosen`.
+    /// Records that `node` knows the current membership if its commit index `chosen` covers it.
     pub(super) fn note_informed(&mut self, node: NodeId, chosen: Slot) {
         if chosen >= self.log.membership().at {
             self.told.informed.insert(node);
@@ -221,9 +223,10 @@ impl Base {
     }
 }
 
-/// Users of a node that leaves.
+/// Pending commands on a node that is being removed.
 impl Base {
-    /// A node that leaves, or has left, takes no commands. One that has left and hears a leader may have been added again.
+    /// Rejects unsent commands if this node is draining or removed. A removed node that hears from a leader
+    /// may have been added again, so it keeps them.
     pub(super) fn refuse_when_leaving(&mut self) {
         let may_stay = || self.leader().is_some() || self.standing() != Standing::Removed;
         if !self.requests.proposals.has_waiting() || (!self.requests.is_draining() && may_stay()) {
@@ -234,8 +237,8 @@ impl Base {
         self.outputs.extend(refused.map(|token| Output::Rejected { token, reason }));
     }
 
-    /// A node that was removed hears of no leader any more: its users shall not wait for one. What it knows to be chosen
-    /// it still learns and applies.
+    /// Completes in-flight commands as unknown on a removed node, which will not hear from a leader again.
+    /// Entries already known to be chosen are learned and applied first.
     pub(super) fn end_proposals_of_removed(&mut self) {
         let hears_more = self.leader().is_some() || self.applying.applied() < self.log.known();
         if hears_more || !self.requests.proposals.has_numbered() || self.standing() != Standing::Removed {

@@ -1,4 +1,4 @@
-//! What replicas of one group say to each other.
+//! The messages exchanged by the replicas of a group.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,220 +11,221 @@ use super::{
 };
 use crate::types::{Accepted, Ballot, Change, ChangeRejection, Entry, Incarnation, Membership, NodeId, Slot};
 
-/// A message of the protocol. The sender (node and disk) and the group travel around it, in
-/// [`Envelope`](crate::wire::Envelope).
+/// A protocol message. The sender's node id, its storage id and the group are carried outside the message:
+/// see [`Envelope`](crate::wire::Envelope).
 ///
-/// A reply names the ballot, or the question, that it answers and counts for that only.
+/// A reply names the ballot or request that it answers, and counts only for that one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// The pre-vote: "Would you promise to me?" Asked before a ballot is raised, so that a node that cannot win disturbs nobody.
+    /// A pre-vote request: asks whether the receiver would promise `ballot`. It precedes any ballot increase,
+    /// so that a node that cannot win does not disrupt the group.
     Canvass {
-        /// The ballot that the candidate would use. Promises nothing.
+        /// The ballot that the candidate would use. Nothing is promised yet.
         ballot: Ballot,
-        /// The candidate's chosen watermark.
+        /// The candidate's commit index.
         chosen: Slot,
     },
     /// Answers [`Message::Canvass`].
     CanvassReply {
-        /// The ballot of the question.
+        /// The ballot of the request.
         ballot: Ballot,
-        /// False when the answering node hears a live leader, has promised as high a ballot, or has trimmed what the
-        /// candidate lacks.
+        /// False if the sender has a live leader, is bound by a lease, has promised an equal or higher
+        /// ballot, or has trimmed entries that the candidate lacks.
         granted: bool,
-        /// The highest ballot that the answering node has seen, so that the next question is high enough.
+        /// The highest ballot that the sender has seen, so that the candidate can pick a higher one.
         highest: Ballot,
-        /// The answering node's chosen watermark, so that a candidate that is behind catches up.
+        /// The sender's commit index, so that a lagging candidate catches up.
         chosen: Slot,
     },
-    /// Phase 1 for all slots from `from` on ("1a", range prepare).
+    /// Phase 1a, for all slots from `from` on.
     Prepare {
-        /// The candidate's ballot; durable on its own disk before this message exists.
+        /// The candidate's ballot. It is durable on the candidate before this message is sent.
         ballot: Ballot,
-        /// The first slot that the candidate still needs a report of.
+        /// The first slot for which the candidate still needs a report.
         from: Slot,
-        /// The leader that has asked the candidate to take over: leases granted to it bind nobody any more.
+        /// The ballot of the leader that told the candidate to take over. Leases granted to it no longer
+        /// apply.
         released: Option<Ballot>,
     },
-    /// Answers [`Message::Prepare`] ("1b"), in chunks: reports every entry above both `from` and the sender's
-    /// watermark. The sender's promise is durable before this message exists.
+    /// Phase 1b: answers [`Message::Prepare`], in chunks. Reports every accepted entry that is at or after
+    /// `from` and above the sender's commit index. The promise is durable before this message is sent.
     Promise {
         /// The ballot promised.
         ballot: Ballot,
-        /// The sender's chosen watermark: the candidate must learn up to it before it proposes.
+        /// The sender's commit index. The candidate must learn the entries up to it before proposing.
         chosen: Slot,
-        /// What this chunk reports.
+        /// The slots that this chunk reports.
         reported: Reported,
     },
-    /// "I promised a higher ballot": answers a `Prepare`, `Accept` or `Heartbeat` with a ballot that is too low.
+    /// Rejects a message from a candidate or leader whose ballot is too low.
     Refuse {
-        /// The ballot that is refused.
+        /// The rejected ballot.
         ballot: Ballot,
-        /// The higher one that the sender has promised or follows.
+        /// The higher ballot that the sender has promised or follows.
         promised: Ballot,
     },
-    /// Phase 2 for a run of slots ("2a").
+    /// Phase 2a, for a run of consecutive slots.
     Accept {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The first slot that this leader proposed for at this ballot: all below it were chosen when it began.
+        /// The first slot of this leadership. All lower slots were chosen when it began.
         start: Slot,
-        /// The slot of the first entry; the others follow without a gap.
+        /// The slot of the first entry.
         first: Slot,
-        /// What is proposed.
+        /// The proposed entries, for consecutive slots.
         entries: Vec<Entry>,
-        /// The leader's chosen watermark.
+        /// The leader's commit index.
         chosen: Slot,
     },
-    /// Answers [`Message::Accept`] ("2b"). What it asserts is durable before this message exists.
+    /// Phase 2b: answers [`Message::Accept`]. The entries are durable before this message is sent.
     Accepted {
         /// The ballot at which the entries were accepted.
         ballot: Ballot,
-        /// Every slot from the leader's `start` (or the sender's watermark, if that is higher) up to this one has been
-        /// accepted at `ballot`.
+        /// Every slot from `max(start, chosen + 1)` up to this one has been accepted at `ballot`, where
+        /// `start` is the leader's first slot.
         upto: Slot,
-        /// The sender's chosen watermark. Slots up to it are *not* claimed to be accepted at `ballot`.
+        /// The sender's commit index. Slots up to it are *not* claimed to be accepted at `ballot`.
         chosen: Slot,
     },
-    /// The leader lives; carries the watermark and asks for a sign of life.
+    /// Asserts leadership, carries the commit index and requests a reply.
     Heartbeat {
         /// The leader's ballot.
         ballot: Ballot,
         /// As in [`Message::Accept`].
         start: Slot,
-        /// The leader's chosen watermark.
+        /// The leader's commit index.
         chosen: Slot,
-        /// Counts the leader's heartbeats; a quorum that answers this one or a later one proves that the leader was
-        /// still leader when it sent this one.
+        /// The heartbeat's sequence number. Replies from a quorum to this round or a later one prove that the
+        /// sender was still leader when it sent this round.
         round: u64,
-        /// The lease that the leader asks for; zero: none.
+        /// The requested lease duration, or zero for no lease.
         lease: Duration,
-        /// What the leader has applied up to a slot that the receiver should know too, for comparison.
+        /// The leader's running hash at a slot that the receiver should also have applied.
         checkpoint: Checkpoint,
     },
     /// Answers [`Message::Heartbeat`].
     HeartbeatReply {
         /// The leader's ballot.
         ballot: Ballot,
-        /// What the sender says of itself.
+        /// The sender's state.
         pulse: Pulse,
     },
-    /// The watermark has advanced and no `Accept` is there to carry it. Not answered.
+    /// Carries a new commit index when there is no `Accept` to piggyback it on. Has no reply.
     Chosen {
         /// The leader's ballot.
         ballot: Ballot,
         /// As in [`Message::Accept`].
         start: Slot,
-        /// The leader's chosen watermark.
+        /// The leader's commit index.
         chosen: Slot,
     },
-    /// "Send me the chosen entries from here on."
+    /// Requests a range of chosen entries.
     Learn {
-        /// The first slot wanted.
+        /// The first requested slot.
         from: Slot,
-        /// The last slot wanted; the sender of the answer may stop earlier.
+        /// The last requested slot. The reply may end earlier.
         upto: Slot,
     },
     /// Answers [`Message::Learn`] with a run of *chosen* entries.
     Learned {
-        /// The first slot asked for: the slot of the first entry.
+        /// The first requested slot, which is the slot of the first entry.
         from: Slot,
-        /// The entries, without gaps, all chosen; empty when the sender has none of them.
+        /// Chosen entries for consecutive slots. Empty if the sender cannot supply the first one.
         entries: Vec<Accepted>,
-        /// The sender's chosen watermark.
+        /// The sender's commit index.
         chosen: Slot,
     },
-    /// Answers a [`Message::Learn`] for entries that the sender has trimmed: it has a snapshot instead.
+    /// Answers [`Message::Learn`] when the sender has trimmed the entries and offers a snapshot instead.
     Trimmed {
-        /// The slot that the sender's newest snapshot is of.
+        /// The slot of the sender's newest snapshot.
         snapshot: Slot,
     },
-    /// "Send me a piece of your snapshot."
+    /// Requests a chunk of a snapshot.
     FetchSnapshot {
-        /// Which one; [`Slot::ZERO`] for the newest.
+        /// The slot of the snapshot, or [`Slot::ZERO`] for the newest.
         upto: Slot,
-        /// Where the piece begins, in bytes.
+        /// The byte offset of the chunk.
         offset: u64,
     },
     /// Answers [`Message::FetchSnapshot`].
     SnapshotChunk {
-        /// The slot that the snapshot is of.
+        /// The slot of the snapshot.
         upto: Slot,
-        /// How many bytes the whole snapshot has; zero when the sender does not have that one any more.
+        /// The size of the snapshot in bytes, or zero if the sender no longer has it.
         total: u64,
-        /// Where the piece begins, in bytes.
+        /// The byte offset of the chunk.
         offset: u64,
-        /// The piece; shorter than wanted only at the end.
+        /// The chunk. Only the last one is shorter than the sender's chunk size.
         data: Bytes,
     },
-    /// Commands of a node that is not leader, in order.
+    /// Forwards a follower's commands to the leader, in order.
     Forward {
-        /// The leader's ballot: it takes commands in this leadership only.
+        /// The leader's ballot. The commands are ignored at any other ballot.
         ballot: Ballot,
-        /// The sender's life.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// The sequence number of the first command; the others follow without a gap.
+        /// The sequence number of the first command. The others are numbered consecutively.
         first: u64,
         /// The commands.
         commands: Vec<Bytes>,
     },
-    /// Answers [`Message::Forward`]: which command the leader takes next.
+    /// Acknowledges [`Message::Forward`] cumulatively.
     Forwarded {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The life that the answer is for.
+        /// The incarnation that forwarded the commands.
         incarnation: Incarnation,
         /// The leader has all commands below this sequence number.
         expected: u64,
     },
-    /// "From which slot on may I read linearizably?"
+    /// Requests a read index for linearizable reads.
     ReadIndex {
-        /// Chosen by the asking node, larger for each new question of all its lives. The same question may be asked
-        /// again; any answer that was given after it was first asked is right.
+        /// A request id that increases across all incarnations of the sender. A request may be retransmitted;
+        /// any reply generated after its first transmission is valid.
         token: u64,
     },
     /// Answers [`Message::ReadIndex`].
     ReadIndexReply {
-        /// The question that this answers.
+        /// The request id.
         token: u64,
-        /// A read that waits until this slot is applied sees every write acknowledged before the question was asked;
-        /// `None` when the answering node is not leader.
+        /// The read index. A read that waits until this slot is applied sees every write acknowledged before
+        /// the request was sent. `None` if the sender cannot confirm that it is leader.
         slot: Option<Slot>,
     },
-    /// The leader wants to be succeeded by the receiver, which has all that it needs: it shall stand at once. Not
-    /// answered, but by its candidacy.
+    /// Tells the leader's successor, which is caught up, to start phase 1 immediately. Has no reply.
     TakeOver {
-        /// The leader's ballot; who does not follow it does nothing.
+        /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
         /// As in [`Message::Accept`].
         start: Slot,
-        /// The leader's chosen watermark.
+        /// The leader's commit index.
         chosen: Slot,
-        /// A user has named the receiver: it leads on, whoever else is preferred.
+        /// A client explicitly named the receiver, which overrides leader priorities and balancing.
         by_hand: bool,
     },
-    /// "Let that node lead." Asked of the leader by a node whose user wants it, also if it is the leader
-    /// that shall lead on. Success shows in the change of leader, or in [`Message::LeadsOn`].
+    /// Asks the leader to transfer leadership to `to`, or to keep it if `to` is the leader. Success is
+    /// observed as a leader change or as [`Message::LeadsOn`].
     TransferLeadership {
-        /// The sender's name for the request.
+        /// The sender's request id.
         request: u64,
-        /// Who shall lead.
+        /// The requested leader.
         to: NodeId,
     },
-    /// Answers [`Message::TransferLeadership`] when nothing comes of it.
+    /// Rejects [`Message::TransferLeadership`].
     TransferRefused {
-        /// The request that this answers.
+        /// The request id.
         request: u64,
-        /// Why nothing comes of it.
+        /// The reason for the rejection.
         reason: TransferRejection,
     },
-    /// Answers [`Message::TransferLeadership`] when it was the leader itself that was named: it knows that it shall lead
-    /// on.
+    /// Answers a [`Message::TransferLeadership`] that named the current leader, which has recorded that it
+    /// should remain leader.
     LeadsOn {
-        /// The request that this answers.
+        /// The request id.
         request: u64,
     },
-    /// A heartbeat of a leader that has nothing to do: "if you have not either, rest". Answered with a
-    /// [`Message::HeartbeatReply`], and with [`Message::Rests`] by those who do.
+    /// A heartbeat from an idle leader that asks the receiver to quiesce. Answered with
+    /// [`Message::HeartbeatReply`], and also with [`Message::Rests`] if the receiver quiesces.
     Rest {
         /// As in [`Message::Heartbeat`].
         ballot: Ballot,
@@ -237,81 +238,86 @@ pub enum Message {
         /// As in [`Message::Heartbeat`].
         checkpoint: Checkpoint,
     },
-    /// Answers [`Message::Rest`]: the sender has everything, and waits for no sign of life any more.
+    /// Answers [`Message::Rest`]: the sender is caught up and has stopped its election timer.
     Rests {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The round of the question.
+        /// The round of the request.
         round: u64,
     },
-    /// A user of a node that is not leader wants the membership changed.
+    /// Forwards a membership change request to the leader.
     ChangeMembership {
-        /// Chosen by the asking node, another one for each request of all its lives. A request is sent once.
+        /// A request id that is unique across all incarnations of the sender. The request is never
+        /// retransmitted.
         token: u64,
-        /// The version of the membership that the changes are for.
+        /// The membership version to which the changes apply.
         expected: u64,
-        /// What is to change.
+        /// The requested changes.
         changes: Vec<Change>,
-        /// Whether voters that are not reached, or lag behind, are accepted.
+        /// Whether to proceed even if voters are unreachable or lagging.
         force: bool,
     },
-    /// Answers [`Message::ChangeMembership`], when the change is complete or refused.
+    /// Answers [`Message::ChangeMembership`] once the change is complete or rejected.
     MembershipChanged {
-        /// The request that this answers.
+        /// The request id.
         token: u64,
-        /// The new membership, or why it was certainly not changed.
+        /// The new membership, or the reason why the change will never take effect.
         result: Result<Membership, ChangeRejection>,
     },
-    /// "You are about to be taken out of the group: take no more commands, and tell me when none is open." Said by the
-    /// leader before it proposes the membership, and again with its heartbeats until that is chosen.
+    /// Tells a node that is about to be removed to reject new commands and to report when none is pending.
+    /// The leader sends it before proposing the membership, and repeats it with each heartbeat until the
+    /// membership is chosen.
     Drain {
-        /// The leader's ballot; who does not follow it does nothing.
+        /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
-        /// Counts the leader's drains.
+        /// The sequence number of the drain within this leadership.
         number: u64,
     },
-    /// Answers [`Message::Drain`]: no command of the sender's users is open.
+    /// Answers [`Message::Drain`]: the sender has no pending commands.
     Drained {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The drain that this answers.
+        /// The sequence number of the drain.
         number: u64,
     },
-    /// "You do not belong to the group, or not with this disk": answers whoever would lead it and may not.
+    /// Tells the receiver that it may not lead: it was removed, is not a voter, or does not have its admitted
+    /// disk.
     NotAdmitted {
-        /// The slot of the membership's entry, which is chosen.
+        /// The slot at which the membership was chosen.
         at: Slot,
-        /// The membership that says so.
+        /// The membership that bars the receiver.
         membership: Membership,
     },
-    /// Who belongs to the group: for a node that joins and must find its peers, and for one that may not know yet that it
-    /// is a voter. An address book and a hint to learn; never a right to vote.
+    /// Announces the membership to a joining node that must find its peers, or to a node that may not know
+    /// that it is a voter. It only supplies addresses and prompts catch-up; it never confers the right to
+    /// vote.
     Members {
-        /// The slot of the membership's entry, which is chosen.
+        /// The slot at which the membership was chosen.
         at: Slot,
-        /// The members, as of that slot.
+        /// The membership.
         membership: Membership,
     },
-    /// "You have applied something else than a quorum": the receiver, if that is so, quarantines itself.
+    /// Tells the receiver that its hash differs from a quorum's. The receiver verifies this and quarantines
+    /// itself.
     Diverged {
-        /// The leader's ballot; who does not follow it does nothing.
+        /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
-        /// What a quorum has applied.
+        /// The quorum's checkpoint.
         right: Checkpoint,
     },
-    /// "Your disk once held more than you began with": the receiver, if that is so, quarantines itself.
+    /// Tells the receiver that its disk was rolled back. The receiver verifies this and quarantines itself.
     RolledBack {
-        /// The leader's ballot; who does not follow it does nothing.
+        /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
-        /// The receiver's life that began with too little.
+        /// The receiver's incarnation that started without the lost state.
         incarnation: Incarnation,
-        /// What an earlier life has said to be on its disk.
+        /// The state that the receiver had previously reported as durable.
         lost: Holding,
     },
 }
 
 impl Message {
-    /// What whoever speaks as leader knows to be chosen.
+    /// The leader's commit index, if this is a replication or heartbeat message from a leader.
     pub(super) const fn watermark_of_leader(&self) -> Option<Slot> {
         match self {
             Self::Accept { chosen, .. }
@@ -322,7 +328,7 @@ impl Message {
         }
     }
 
-    /// The ballot of whoever speaks as leader or candidate: it has to be the sender's own.
+    /// The ballot of a message from a leader or candidate. It must belong to the sender.
     pub(super) const fn ballot_of_speaker(&self) -> Option<Ballot> {
         match self {
             Self::Prepare { ballot, .. }
@@ -338,7 +344,7 @@ impl Message {
         }
     }
 
-    /// Whether the message is an answer. Some of them may come late to a leader that rests.
+    /// Whether this is a reply. A late reply does not wake a quiesced leader.
     pub(super) const fn is_reply(&self) -> bool {
         matches!(
             self,
@@ -397,11 +403,11 @@ impl Message {
         }
     }
 
-    /// Whether the message may be large and can wait, so that it travels on the bulk lane and control messages
-    /// overtake it.
+    /// Whether the message may be large and is not urgent. Such messages use the bulk lane, so that control
+    /// messages can overtake them.
     ///
-    /// `Accept` is control: it is bounded by the window, and a heartbeat that overtook it would announce entries that
-    /// have not arrived yet.
+    /// `Accept` is a control message: the window bounds its size, and a heartbeat that overtook it would
+    /// announce entries that have not arrived yet.
     pub const fn is_bulk(&self) -> bool {
         matches!(self, Self::Promise { .. } | Self::Learned { .. } | Self::SnapshotChunk { .. })
     }

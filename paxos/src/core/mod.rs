@@ -1,65 +1,71 @@
-//! The protocol: one replica of one group, as a pure state machine.
+//! The Multi-Paxos protocol: one replica of one group, as a pure state machine.
 //!
-//! A [`Replica`] is acceptor, proposer and learner of one group on one node. It does no IO, knows no clock, has no
-//! thread and draws its randomness from a seed, so the same inputs give the same outputs, always. A *driver* owns it:
-//! the tokio [`node`](crate::node) in production, the simulator in tests.
+//! A [`Replica`] is the acceptor, proposer and learner of one group on one node. It performs no IO, reads no
+//! clock, starts no threads and takes its randomness from a seed, so its outputs are a deterministic function
+//! of its inputs. A *driver* owns it: the tokio [`node`](crate::node) in production, the simulator in tests.
 //!
-//! # The contract between driver and replica
+//! The *commit index* (`chosen` in the code) is the slot up to which a replica knows every entry to be
+//! chosen. An *incarnation* is one run of a replica, from a start to the following shutdown or crash.
 //!
-//! 1. The driver calls [`Replica::step`] with the time and an [`Input`]; as many as are waiting.
-//! 2. Then it calls [`Replica::poll`] until that returns `None`, and carries out each [`Output`] in order.
-//! 3. It calls `step` with [`Input::Tick`] no later than at [`Replica::deadline`].
+//! # Driver contract
 //!
-//! Commands that were stepped before one round of polling share an entry; writes that came out of one round of polling
-//! are one [`Output::Persist`].
+//! 1. The driver calls [`Replica::step`] with the current time, once for each pending [`Input`].
+//! 2. It then calls [`Replica::poll`] until that returns `None`, and executes each [`Output`] in order.
+//! 3. It steps [`Input::Tick`] no later than [`Replica::deadline`].
 //!
-//! **Writes**: persists are made durable in order. When one is, the driver steps [`Input::Persisted`] with its
-//! number; that acknowledges all earlier ones too. The driver may merge several into one write. If a write fails, the
-//! driver must stop the replica for good.
+//! Steps 1 and 2 form a *cycle*. Commands stepped in the same cycle are batched into one entry, and the
+//! writes of a cycle form one [`Output::Persist`].
 //!
-//! **Messages**: an output message may be sent at once: what it asserts is durable by the time it exists. Messages may
-//! be lost, repeated, delayed and reordered by the network.
+//! **Writes** must become durable in order. When one is durable, the driver steps [`Input::Persisted`] with
+//! its id, which also acknowledges all earlier writes. The driver may merge several writes into one. If a
+//! write fails, the driver must stop the replica permanently.
 //!
-//! **Time** is monotonic. The driver looks at the clock after it has taken in what it steps, or a lease might be counted
-//! from before it was asked for. A driver that was held up steps what came in meanwhile before it polls, so that a pause
-//! is not taken for silence.
+//! **Messages** may be sent immediately: a message is emitted only after the state that it asserts is
+//! durable. The network may drop, duplicate, delay and reorder messages.
 //!
-//! **Replay**: a new replica hands out [`Output::Apply`] for every entry of the log from the first one held, because what
-//! earlier entries held decides which later commands are duplicates; from the first one above its snapshot, if it began
-//! with one. A driver whose state machine is ahead skips what the machine has.
+//! **Time** is monotonic. The driver must read the clock after it has received the inputs that it steps;
+//! otherwise a lease could be counted from before it was requested. After a stall, the driver must step the
+//! inputs that arrived in the meantime before it polls, so that its own pause is not mistaken for a peer's
+//! silence.
 //!
-//! **Snapshots** exist only with a driver that keeps them ([`Config::snapshots`]).
+//! **Replay**: a new replica emits [`Output::Apply`] for every chosen entry after its snapshot, or from the
+//! start of the log if it has none, because duplicate detection depends on the earlier entries. If the state
+//! machine is further ahead, the driver skips the entries that it has already applied.
 //!
-//! **Crash**: a replica is made anew from what the store holds, [`Replica::new`].
+//! **Snapshots** are used only if the driver stores them ([`Config::snapshots`]).
 //!
-//! # Who may change what
+//! **Crash recovery**: the driver builds a new replica from the stored state with [`Replica::new`].
 //!
-//! Every replica accepts, learns and applies, whatever its role: that is its `Base`, of which each state has one owner. What
-//! only some do is a `Role`: the one that asks for votes (`election`), and the leader (`leader`).
+//! # State ownership
+//!
+//! A replica accepts, learns and applies in every role; that state is in `Base`. State that only a candidate
+//! (`election`) or a leader (`leader`) needs is in `Role`. Each piece of state is modified by one module:
 //!
 //! | state | owner |
 //! |---|---|
-//! | the promise, the accepted entries, the watermark, who votes | `log` |
-//! | what users of this node wait for | `requests` |
-//! | whom this replica follows, and how long it waits for a leader | `follower` |
-//! | how far the state machine is | `apply` |
-//! | the snapshots here, and who needs the log behind them | `snapshots` |
-//! | what is read back from the store, and for whom | `loading` |
-//! | what is known of memberships that are not learned yet | `membership` |
-//! | what is missing or damaged here, and who is asked for it | `catch_up` |
-//! | the role | `Replica::turn`, which does what the role itself says (`next`) |
+//! | promised ballot, accepted entries, commit index, chosen memberships | `log` |
+//! | pending requests of local clients | `requests` |
+//! | current leader and election timer | `follower` |
+//! | applied index and duplicate detection | `apply` |
+//! | local snapshots, and peers that still need the log they cover | `snapshots` |
+//! | pending reads from storage | `loading` |
+//! | hints about memberships not yet learned from the log | `membership` |
+//! | requests to peers for missing or damaged entries | `catch_up` |
+//! | the role | `Replica::turn`, which performs the transition that a role returns (`next`) |
 //!
-//! Each calls those above it in this table only; all of them may ask who leads.
+//! A module calls only the modules above it in this table, except that any module may query the current
+//! leader.
 //!
-//! # The way of a command
+//! # Life of a command
 //!
-//! 1. [`Input::Propose`] puts it into the `requests`. On a follower, it goes on to the leader from there.
-//! 2. The leader gives it a slot (`leader::proposing`), writes it to its own log, and sends it to its peers
+//! 1. [`Input::Propose`] queues the command in `requests`. A follower forwards it to the leader.
+//! 2. The leader assigns it a slot (`leader::proposing`), writes it to its own log, and sends it to its peers
 //!    (`leader::replication`).
-//! 3. Each peer accepts it (`acceptor`) and says so once it is durable.
-//! 4. The leader counts who has accepted it (`leader`), and moves the watermark: now it is chosen. The next message tells the
-//!    followers.
-//! 5. Everybody hands it to the state machine (`apply`); its own node answers the user.
+//! 3. Each peer accepts the entry (`acceptor`) and acknowledges it once it is durable.
+//! 4. When a quorum has accepted the entry, it is chosen and the leader advances the commit index (`leader`).
+//!    The next message carries the commit index to the followers.
+//! 5. Every replica passes the command to its state machine (`apply`). The node that proposed it replies to
+//!    the client.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -129,14 +135,14 @@ use self::{
 };
 use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
 
-/// One replica of one group. See the [module's contract](self).
+/// One replica of one group. See the [driver contract](self).
 #[derive(Clone, Debug, Hash)]
 pub struct Replica {
     base: Base,
     role: Role,
 }
 
-/// The part of a replica that is the same in every role.
+/// The state that a replica has in every role.
 #[derive(Clone, Debug, Hash)]
 struct Base {
     config: Arc<Config>,
@@ -152,20 +158,19 @@ struct Base {
     loading: Loading,
     snapshots: Snapshots,
     requests: Requests,
-    /// Something has happened that the next pass over everything has to look at, or that the last one has looked at too
-    /// early.
+    /// Another `flush` pass is needed: an input arrived, or the last pass created work for a stage that had
+    /// already run.
     unsettled: bool,
     outputs: VecDeque<Output>,
 }
 
 impl Replica {
-    /// A replica as its store remembers it, at this time. It follows nobody yet. The replicas of a node should share their
-    /// configuration: what each turn looks at is then one place in memory less.
+    /// Creates a replica from recovered state, as a follower with no known leader. Replicas on one node
+    /// should share one `Arc<Config>` for cache locality.
     ///
     /// # Panics
     ///
-    /// If a bound or interval of the configuration is zero ([`Config::check`]), or the recovered state contradicts
-    /// itself.
+    /// Panics if the configuration is invalid ([`Config::check`]) or the recovered state is inconsistent.
     pub fn new(config: impl Into<Arc<Config>>, start: Start, now: Time) -> Self {
         let config = config.into();
         if let Err(error) = config.check() {
@@ -177,11 +182,13 @@ impl Replica {
         Self { base, role: Role::Follower }
     }
 
-    /// Takes one input in. Cheap; all effects come out of [`Self::poll`]. A time before an earlier one counts as that.
+    /// Processes one input. This is cheap; all effects are returned by [`Self::poll`]. If `now` is earlier
+    /// than a previous time, the previous time is used.
     pub fn step(&mut self, now: Time, input: Input) {
         self.base.now = self.base.now.max(now);
         self.base.unsettled = true;
-        // In quarantine users are still answered, and the quarantine itself becomes durable.
+        // A quarantined replica still answers client requests, and must see its quarantine record become
+        // durable.
         let passes = || input.is_request() || matches!(input, Input::Persisted(_) | Input::Cancel { .. });
         if self.base.log.quarantine().is_some() && !passes() {
             return;
@@ -258,7 +265,7 @@ impl Replica {
         }
     }
 
-    /// Acts on something that the log held back until its write was durable.
+    /// Performs an action that the log deferred until a write was durable.
     fn release(&mut self, released: After) {
         match released {
             After::Send(message) => self.base.send(message.0, message.1),
@@ -277,7 +284,7 @@ impl Replica {
         }
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next output, or `None` when there is nothing left to do.
     pub fn poll(&mut self) -> Option<Output> {
         while self.base.unsettled && self.base.outputs.is_empty() && self.base.log.quarantine().is_none() {
             self.base.unsettled = false;
@@ -286,18 +293,19 @@ impl Replica {
         self.base.outputs.pop_front().or_else(|| self.base.log.gate.take_write())
     }
 
-    /// What may be said as soon as a write is durable, without another look at this replica; `None` when that is all. For
-    /// the write that [`Self::poll`] has just handed out. What is not asked for comes out as [`Output::Send`] after
-    /// [`Input::Persisted`].
+    /// Takes the next message that may be sent as soon as write `id` is durable, without stepping the replica
+    /// again. Returns `None` when none is left. `id` must be the write that [`Self::poll`] has just returned.
+    /// Messages that the driver does not take are emitted as [`Output::Send`] after [`Input::Persisted`].
     ///
-    /// These messages stay true whatever happens until then: a promise and an acceptance are never taken back, and a later
-    /// promise reports what was accepted before it.
+    /// These messages remain valid whatever happens in the meantime: promises and acceptances are never
+    /// retracted, and a later promise reports everything accepted before it.
     pub fn message_after(&mut self, id: PersistId) -> Option<(NodeId, Message)> {
         self.base.log.gate.message_after(id, self.base.identity.node, self.base.log.chosen())
     }
 
-    /// The first write that this replica waits for: [`Input::Persisted`] is due as soon as it is durable. Other writes may
-    /// be reported with whatever comes next. Valid after `poll` has returned `None`, until the next `step`.
+    /// The first write that this replica is waiting for. The driver must step [`Input::Persisted`] as soon as
+    /// that write is durable; other writes may be reported with the next input. Valid from when `poll`
+    /// returns `None` until the next `step`.
     pub fn awaits(&self) -> Option<PersistId> {
         let waits = |what: &After| match (what, &self.role) {
             (After::Accepted { is_told: true, .. }, _) => false,
@@ -309,9 +317,10 @@ impl Replica {
         self.base.log.awaits(self.base.disk_lags(), waits)
     }
 
-    /// Turns what was stepped into outputs: once for all inputs of a round, so that they share entries, messages and
-    /// writes. Each part comes after those that give it something to do. Whatever gives an earlier one something to do sets
-    /// `unsettled`, and there is another pass; the simulator checks that nothing is left undone.
+    /// Turns the stepped inputs into outputs. It runs once per cycle, so that inputs share entries, messages
+    /// and writes. Each stage runs after the stages that create work for it. A stage that creates work for an
+    /// earlier one must set `unsettled` to force another pass; the simulator checks that no work is left
+    /// over.
     fn flush(&mut self) {
         self.send_acknowledgement();
         self.on_time();
@@ -341,7 +350,8 @@ impl Replica {
         self.base.log.write_watermark(self.base.now, self.base.config.heartbeat_interval);
     }
 
-    /// When [`Input::Tick`] is due at the latest. Valid after `poll` has returned `None`, until the next `step`.
+    /// The latest time at which the driver must step [`Input::Tick`]. Valid from when `poll` returns `None`
+    /// until the next `step`.
     pub fn deadline(&self) -> Option<Time> {
         let base = &self.base;
         if base.log.quarantine().is_some() {
@@ -401,23 +411,23 @@ impl Base {
         self.leader().is_some_and(|ballot| ballot.node == self.identity.node)
     }
 
-    /// Whom this node follows, if it is another one.
+    /// The leader's ballot, if the leader is another node.
     fn leader_elsewhere(&self) -> Option<Ballot> {
         self.leader().filter(|ballot| ballot.node != self.identity.node)
     }
 
-    /// How many slots above its watermark a node accepts entries: memory is bounded by it.
+    /// How many slots above its commit index an acceptor accepts. Bounds memory use.
     fn max_ahead(&self) -> u64 {
         2 * self.config.max_window_entries as u64
     }
 
-    /// Whether the disk is so far behind that this node takes no more entries: memory is bounded by that, too. A quorum
-    /// of faster disks goes on without it.
+    /// Whether so many bytes await a sync that this node must stop accepting entries. Bounds memory use; a
+    /// quorum with faster disks proceeds without this node.
     fn disk_lags(&self) -> bool {
         self.log.pending_bytes() >= self.config.max_window_bytes
     }
 
-    /// When a question that is asked now is asked again, if nobody answers it.
+    /// The retry time for a request sent now.
     fn ask_again_at(&self) -> Time {
         self.now.plus(self.config.heartbeat_interval * 2)
     }
@@ -436,7 +446,7 @@ impl Base {
         }
     }
 
-    /// Sends a message that says something about this node's disk, as soon as that is true.
+    /// Sends a message that asserts durable state, once all preceding writes are durable.
     fn send_when_durable(&mut self, to: NodeId, message: Message) {
         if let Some(After::Send(message)) = self.log.gate.after(After::Send((to, message).into())) {
             self.send(message.0, message.1);

@@ -1,23 +1,25 @@
-//! What becomes of a replica's role.
+//! Role transitions.
 
 use crate::types::{Ballot, Quarantine};
 
-/// What a replica becomes after an event. A role only says it; [`Replica::turn`](super::Replica) makes it so.
+/// The role transition that an event causes. Handlers only return it; [`Replica::turn`](super::Replica)
+/// performs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum Next {
-    /// It keeps its role.
+    /// Keep the current role.
     Stay,
-    /// A follower of this leader, or of nobody as yet.
+    /// Become a follower of this leader, or with no known leader.
     Follow(Option<Ballot>),
-    /// A follower of nobody, which gives others an election timeout before it asks for votes.
+    /// Become a follower with no known leader, and reset the election timer.
     StepDown,
-    /// Somebody who asks whether a candidacy has a chance.
+    /// Start a pre-vote.
     PreVote,
-    /// A candidate; `released` is the leader that asks for it, `by_hand` tells that a user does.
+    /// Become a candidate. `released` is the leader that is transferring leadership, and `by_hand` means that
+    /// a client named this node.
     Stand { released: Option<Ballot>, by_hand: bool },
-    /// The leader: a quorum has promised this candidate what it needs.
+    /// Become leader: phase 1 is complete.
     Lead,
-    /// Nothing any more, for good.
+    /// Stop participating permanently.
     Quarantine(Quarantine),
 }

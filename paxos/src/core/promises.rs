@@ -1,4 +1,4 @@
-//! What acceptors have promised a candidate or leader, and what they reported with it: phase 1 of Paxos.
+//! The promises that a candidate or leader has collected in phase 1, and the entries reported with them.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -9,34 +9,36 @@ use super::report::{AcceptorId, Reported};
 use crate::planted;
 use crate::types::{Accepted, Member, Membership, NodeId, Slot, StorageId};
 
-/// The promises at one ballot.
+/// The promises for one ballot.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Promises {
     reports: BTreeMap<NodeId, Report>,
-    /// For each slot the entry of the highest ballot reported, as long as it has not been adopted.
+    /// The highest-ballot entry reported for each slot that has not been re-proposed yet.
     found: BTreeMap<Slot, Accepted>,
 }
 
-/// How far an acceptor has reported.
+/// One acceptor's promise, assembled from its chunks.
 #[derive(Clone, Debug, Hash)]
 struct Report {
-    /// The reporter's disk.
+    /// The acceptor's storage id.
     storage: StorageId,
-    /// Everything up to this slot has been reported; [`Slot::MAX`] when all has.
+    /// All slots up to this one have been reported. [`Slot::MAX`] when the promise is complete.
     covered: Slot,
-    /// The reporter's watermark.
+    /// The acceptor's commit index.
     chosen: Slot,
-    /// The slots of which it cannot tell what it has accepted.
+    /// The slots whose records are damaged on the acceptor.
     damaged: BTreeSet<Slot>,
 }
 
-/// Whether a quorum of the voters takes part, each with its admitted disk. `with` gives the disk of a node that takes part.
+/// Whether the participating nodes form a quorum, counting only voters with their admitted disk. `with`
+/// returns a node's storage id if it participates.
 pub(super) fn is_quorum(members: &Membership, with: impl Fn(NodeId) -> Option<StorageId>) -> bool {
     members.is_quorum(|member| with(member.node).is_some_and(|storage| member.admits(storage)))
 }
 
 impl Promises {
-    /// Takes in one chunk of a promise; `known` is where reports begin. Returns whether it told anything new.
+    /// Records one chunk of a promise. `known` is the local commit index, after which reports begin. Returns
+    /// whether the chunk covered new slots.
     pub(super) fn take(
         &mut self,
         (from, storage): AcceptorId,
@@ -57,7 +59,8 @@ impl Promises {
         let within = |slot: &Slot| (first..=last).contains(slot);
         let told = report.covered;
         report.covered = told.max(last);
-        // Nothing changes any more in what has been told once: who has a record back tells of it, too.
+        // A slot that was reported intact stays intact, even if a later chunk lists it as damaged. A damaged
+        // slot becomes intact when the acceptor recovers its record.
         report.damaged.retain(|slot| !within(slot) || damaged.contains(slot));
         let untold = damaged.into_iter().filter(|slot| within(slot) && *slot > told);
         report.damaged.extend(untold);
@@ -69,20 +72,20 @@ impl Promises {
         last > told
     }
 
-    /// The candidate's own report: all that its log holds above the watermark is found at the end, by
+    /// Records the candidate's own promise. Its entries are added when phase 1 ends, by
     /// [`add_own`](Self::add_own).
     pub(super) fn take_own(&mut self, (own, storage): AcceptorId, chosen: Slot, damaged: BTreeSet<Slot>) {
         self.reports.insert(own, Report { storage, covered: Slot::MAX, chosen, damaged });
     }
 
-    /// Adds what the candidate's own log holds above the watermark.
+    /// Adds the candidate's own entries above the commit index.
     pub(super) fn add_own<'a>(&mut self, held: impl Iterator<Item = (Slot, &'a Accepted)>) {
         for (slot, accepted) in held {
             self.find(slot, accepted.clone(), false);
         }
     }
 
-    /// Of two entries for one slot the one with the higher ballot counts.
+    /// Keeps the entry with the highest ballot for each slot (P2c in *Paxos Made Simple*).
     fn find(&mut self, slot: Slot, accepted: Accepted, is_wrong: bool) {
         let is_wrong = is_wrong || planted::is("wrong_ballot_adopted");
         let known = self.found.get(&slot);
@@ -91,7 +94,7 @@ impl Promises {
         }
     }
 
-    /// Keeps the promises of these nodes only.
+    /// Retains only the promises of the nodes that satisfy `of`.
     pub(super) fn keep(&mut self, of: impl Fn(NodeId) -> bool) {
         self.reports.retain(|node, _| of(*node));
     }
@@ -100,8 +103,8 @@ impl Promises {
         self.reports.contains_key(&node)
     }
 
-    /// Whether a quorum of these voters has reported everything, and everything that any of them knows to be chosen is
-    /// known here.
+    /// Whether a quorum of `members` has reported completely, and the local commit index `chosen` has reached
+    /// that of every complete report.
     pub(super) fn are_complete(&self, members: &Membership, chosen: Slot) -> bool {
         let done = |report: &&Report| report.covered == Slot::MAX;
         let with = |node| self.reports.get(&node).filter(done).map(|report| report.storage);
@@ -109,15 +112,15 @@ impl Promises {
         is_quorum(members, with) && inherited.max().is_none_or(|inherited| inherited <= chosen)
     }
 
-    /// The last slot that anybody has accepted something at, or may have.
+    /// The highest slot reported as accepted or damaged.
     pub(super) fn last(&self) -> Slot {
         let damaged = self.reports.values().filter_map(|report| report.damaged.last().copied());
         let found = self.found.keys().next_back().copied();
         damaged.chain(found).max().unwrap_or_default()
     }
 
-    /// Whether a quorum of these voters has told what it has accepted at `slot`: where its record is damaged, a voter
-    /// tells nothing.
+    /// Whether a quorum of `members` has reported on `slot`. A voter whose record of it is damaged does not
+    /// count.
     pub(super) fn tell_of(&self, slot: Slot, members: &Membership) -> bool {
         let is_whole = self.reports.values().all(|report| report.damaged.is_empty());
         if is_whole || planted::is("damaged_slot_counts") {
@@ -129,7 +132,8 @@ impl Promises {
         is_quorum(members, |node| self.reports.get(&node).filter(tells).map(|report| report.storage))
     }
 
-    /// What is still to be asked of the voters: from which slot on. `known` is where reports begin.
+    /// The voters whose promises are incomplete, each with the first slot still needed. `known` is the local
+    /// commit index.
     pub(super) fn missing(&self, members: &Membership, known: Slot) -> Vec<(NodeId, Slot)> {
         let ask = |voter: &Member| {
             let report = self.reports.get(&voter.node);
@@ -142,13 +146,14 @@ impl Promises {
         members.voting().filter_map(ask).collect()
     }
 
-    /// Whose records of `slot` are damaged, as they have told: they may have them back.
+    /// The voters that reported `slot` as damaged. They may have recovered the record since.
     pub(super) fn damaged_at(&self, slot: Slot) -> impl Iterator<Item = NodeId> + '_ {
         let damaged = self.reports.iter().filter(move |(_, report)| report.damaged.contains(&slot));
         damaged.map(|(node, _)| *node)
     }
 
-    /// The entry that an earlier leader may have got chosen at `slot`, if any was found. It is handed out once.
+    /// Takes the highest-ballot entry reported for `slot`, which may have been chosen under an earlier
+    /// leader.
     pub(super) fn take_found(&mut self, slot: Slot) -> Option<Accepted> {
         self.found.remove(&slot)
     }

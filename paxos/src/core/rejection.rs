@@ -1,71 +1,71 @@
-//! Why something that a user asked for certainly did not happen.
+//! Reasons for rejecting client requests.
 
 use serde::{Deserialize, Serialize};
 
 use crate::types::NodeId;
 
-/// Why a proposal or read certainly did not happen.
+/// Why a proposal or read was rejected. A rejected request never takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rejection {
-    /// This node is not leader and does not forward.
+    /// This node is not the leader, and forwarding is disabled.
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// A bound on pending work is reached.
+    /// A limit on pending requests has been reached.
     Overloaded,
     /// The command exceeds [`Config::max_command_bytes`](super::Config::max_command_bytes).
     TooLarge,
-    /// It was cancelled before it left this node.
+    /// The request was cancelled before it could take effect.
     Expired,
-    /// This node is about to be taken out of the group, or has been: its users have to go to another one.
+    /// This node is being removed from the group, or has been. Clients must use another node.
     Leaving,
 }
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferRejection {
-    /// Nobody leads, as far as is known.
+    /// No leader is known.
     #[error("no leader is known; try again when there is one")]
     NoLeader,
-    /// The node that shall lead does not vote in the group.
+    /// The target is not a voter in the group.
     #[error("node {node} is no voter of the group; name one that is")]
     NotVoter {
-        /// The node that was named.
+        /// The target.
         node: NodeId,
     },
-    /// The leader has not heard that node for an election timeout.
+    /// The leader has not heard from the target for an election timeout.
     #[error("node {node} does not answer the leader; wait until it does, or name another one")]
     NotAlive {
-        /// The node that was named.
+        /// The target.
         node: NodeId,
     },
-    /// That node still reads its log.
+    /// The target is not ready to lead, usually because it is still replaying its log.
     #[error("node {node} is still starting; try again later, or name another one")]
     NotReady {
-        /// The node that was named.
+        /// The target.
         node: NodeId,
     },
     /// No other voter is alive and ready.
     #[error("no other voter is alive and ready to lead")]
     NobodyElse,
-    /// Leadership is being handed to another node.
+    /// A transfer to another node is in progress.
     #[error("leadership is being handed to node {to} already; try again when that is done")]
     UnderWay {
-        /// The node that is to lead next.
+        /// The target of that transfer.
         to: NodeId,
     },
-    /// That node did not take over within an election timeout. It may do so yet.
+    /// The target did not take over within an election timeout. It may still do so.
     #[error("the node did not take over in time; the leader goes on")]
     TimedOut,
-    /// Leadership changed, but to another node.
+    /// A node other than the target became leader.
     #[error("node {node} leads instead")]
     OtherLeader {
-        /// The node that leads.
+        /// The new leader.
         node: NodeId,
     },
-    /// Too many such requests are open on this node.
+    /// Too many transfer requests are pending on this node.
     #[error("too many requests for a transfer are open; try again later")]
     TooMany,
 }

@@ -1,4 +1,4 @@
-//! What replicas say of themselves in their messages: what they have accepted, applied and stored.
+//! The state that replicas report in their messages: accepted entries, running hashes and durable state.
 
 use alloc::vec::Vec;
 
@@ -6,77 +6,75 @@ use serde::Serialize;
 
 use crate::types::{Accepted, Ballot, Incarnation, NodeId, Slot, StorageId};
 
-/// Who says something: a node, and its disk. A node with another disk is another acceptor.
+/// Identifies an acceptor. The same node with a different disk is a different acceptor.
 pub(super) type AcceptorId = (NodeId, StorageId);
 
-/// What one chunk of a promise reports of a run of slots: see [`Message::Promise`](super::Message::Promise).
+/// The range of slots reported in one chunk of a [`Message::Promise`](super::Message::Promise).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reported {
-    /// The first slot that it tells about.
+    /// The first slot covered.
     pub first: Slot,
-    /// The last slot that it tells about; [`Slot::MAX`] in the last chunk.
+    /// The last slot covered; [`Slot::MAX`] in the final chunk.
     pub last: Slot,
-    /// All that the sender has accepted in these slots.
+    /// Every entry that the sender has accepted in the range.
     pub entries: Vec<(Slot, Accepted)>,
-    /// Those of these slots of which the sender cannot tell what it has accepted, because its record of that is
-    /// damaged: for them, the promise does not count.
+    /// The slots in the range whose records are damaged. The promise does not count for them.
     pub damaged: Vec<Slot>,
 }
 
 impl Reported {
-    /// The slots that something was accepted at, or may have been.
+    /// The slots reported as accepted or damaged.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         let held = self.entries.iter().map(|(slot, _)| *slot);
         held.chain(self.damaged.iter().copied())
     }
 }
 
-/// What a replica says of itself when it answers a heartbeat: see
-/// [`Message::HeartbeatReply`](super::Message::HeartbeatReply).
+/// The state that a replica reports in a [`Message::HeartbeatReply`](super::Message::HeartbeatReply).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pulse {
-    /// The heartbeat answered.
+    /// The round of the heartbeat being answered.
     pub round: u64,
-    /// As `upto` of [`Message::Accepted`](super::Message::Accepted), but of what has been received, durable or not: tells
-    /// the leader what was lost on the way. Votes for nothing.
+    /// Like `upto` in [`Message::Accepted`](super::Message::Accepted), but including entries that are not
+    /// durable yet. The leader uses it to detect lost messages; it is not a vote.
     pub received: Slot,
-    /// As `upto` of [`Message::Accepted`](super::Message::Accepted), durable.
+    /// The same as `upto` in [`Message::Accepted`](super::Message::Accepted): a durable vote.
     pub accepted: Slot,
-    /// The sender's chosen watermark.
+    /// The sender's commit index.
     pub chosen: Slot,
-    /// Whether the sender could lead: it votes, and has handed all of its log to its state machine.
+    /// Whether the sender could lead: it is a voter and has finished replaying its log.
     pub ready: bool,
-    /// Whether the lease is granted: the sender helps nobody else to lead for so long, from when it says so.
+    /// Whether the sender granted the lease, and so will not support another leader for the requested
+    /// duration.
     pub leased: bool,
-    /// What the sender has applied up to the leader's slot; unknown if it does not remember, or the leader asked for
-    /// nothing.
+    /// The sender's running hash at the slot of the leader's checkpoint. Unknown if the sender does not have
+    /// it or the leader sent none.
     pub checkpoint: Checkpoint,
-    /// What the sender's disk holds, and held when this life of the sender began.
+    /// The sender's incarnation and durable state, for rollback detection.
     pub life: Life,
 }
 
-/// The running hash at a slot, which tells whether replicas have applied the same up to there.
+/// The running hash at a slot. Replicas compare it to check that they have applied the same entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Checkpoint {
     /// The last slot that the hash covers.
     pub slot: Slot,
-    /// The hash; zero while it is not known, because the replica began with a snapshot that does not tell it.
+    /// The hash, or zero if it is unknown because the replica started from a snapshot without one.
     pub hash: u64,
 }
 
 impl Checkpoint {
-    /// Whether there is anything to compare with.
     pub(super) const fn is_known(self) -> bool {
         self.hash != 0
     }
 
-    /// Whether both are hashes of the same slot, and different ones.
+    /// Whether both hashes are known, are for the same slot, and differ.
     pub(super) const fn differs(self, other: Self) -> bool {
         self.is_known() && other.is_known() && self.slot.0 == other.slot.0 && self.hash != other.hash
     }
 }
 
-/// What a disk holds durably.
+/// A summary of a replica's durable state. Neither field ever decreases on a correct disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Holding {
     /// The highest slot that holds an entry, or did before it was trimmed.
@@ -86,30 +84,30 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// Whether anything of `other` is missing here.
+    /// Whether either field is behind that of `other`.
     pub(super) fn lacks(self, other: Self) -> bool {
         self.slot < other.slot || self.promised < other.promised
     }
 
-    /// What both have together.
+    /// The field-wise maximum.
     pub(super) fn join(self, other: Self) -> Self {
         Self { slot: self.slot.max(other.slot), promised: self.promised.max(other.promised) }
     }
 }
 
-/// A life of a replica, from one start to the next, and what its disk held and holds.
+/// An incarnation of a replica, with its durable state at startup and now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Life {
-    /// The number of this life.
+    /// The incarnation number.
     pub incarnation: Incarnation,
-    /// What the disk held when it began.
+    /// The durable state when the incarnation started.
     pub began: Holding,
-    /// What the disk holds now.
+    /// The current durable state.
     pub holds: Holding,
 }
 
 impl Life {
-    /// The same life, with this held as well.
+    /// A copy with `held` joined into `holds`.
     pub(super) fn with(self, held: Holding) -> Self {
         Self { holds: self.holds.join(held), ..self }
     }

@@ -1,4 +1,4 @@
-//! The roles of a replica, and the one place where it takes another.
+//! A replica's roles and the only code that switches between them.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::{cmp::Ordering, mem};
@@ -18,12 +18,12 @@ use crate::planted;
 use crate::snapshot::SnapshotHeader;
 use crate::types::{Accepted, Ballot, Membership, NodeId, Slot, Time};
 
-/// A replica's part in its group, with what belongs to that part only.
+/// A replica's role, with the state that only this role needs.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Role {
-    /// Follows a leader, or waits for one: see [`follower`](super::follower). All that it needs every replica has.
+    /// Follows a leader or waits for one. Its state is in `Base`: see [`follower`](super::follower).
     Follower,
-    /// Asks whether its candidacy has a chance.
+    /// Collects pre-votes.
     PreVote(PreVote),
     /// Collects promises (phase 1).
     Candidate(Candidate),
@@ -47,7 +47,7 @@ impl Role {
 }
 
 impl Replica {
-    /// Takes another role, if `next` says so. Nearly always it does not, or only repeats who leads.
+    /// Performs the transition `next`. The common cases, which keep the role, are inlined.
     #[inline]
     pub(super) fn turn(&mut self, next: Next) {
         match next {
@@ -112,7 +112,7 @@ impl Replica {
         }
     }
 
-    /// Lets the leader act, if this node leads.
+    /// If this node is the leader, runs `act` and performs the transition that it returns.
     pub(super) fn lead(&mut self, act: impl FnOnce(&mut Leader, &mut Base) -> Next) {
         if let Role::Leader(leader) = &mut self.role {
             let next = act(leader, &mut self.base);
@@ -120,7 +120,8 @@ impl Replica {
         }
     }
 
-    /// Follows the leader that has spoken, or refuses it if its ballot is too low. Returns whether it is followed.
+    /// Follows the leader at `ballot`, or sends `Refuse` if the ballot is too low. Returns whether it is
+    /// followed.
     pub(super) fn follow(&mut self, ballot: Ballot, start: Slot) -> bool {
         if ballot < self.base.floor() && !planted::is("accept_below_promise") {
             self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.floor() });
@@ -131,7 +132,8 @@ impl Replica {
         true
     }
 
-    /// Tells the leader, which may be this node, of all that became durable in this round, in one message.
+    /// Sends the leader, which may be this node, one acknowledgement for everything that became durable in
+    /// this cycle.
     pub(super) fn send_acknowledgement(&mut self) {
         let base = &mut self.base;
         let Some((ballot, upto)) = base.log.take_acknowledgement() else { return };
@@ -182,7 +184,7 @@ impl Replica {
         }
     }
 
-    /// An acceptor has promised a higher ballot.
+    /// Steps down if an acceptor has refused this node's current ballot for a higher one.
     pub(super) fn on_refuse(&mut self, ballot: Ballot, promised: Ballot) {
         self.base.log.note_ballot(promised);
         let own = match &self.role {
@@ -206,7 +208,7 @@ impl Replica {
         }
     }
 
-    /// A peer's snapshot is durable here.
+    /// Handles a fetched snapshot that is now durable.
     pub(super) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
         let (before, members_of) = (self.base.log.chosen(), self.base.log.membership().at);
         self.base.on_snapshot_received(header);
@@ -214,19 +216,19 @@ impl Replica {
             return;
         }
         if let Role::Leader(_) = self.role {
-            // Others have chosen what this leader did not.
+            // Another leader has had entries chosen beyond this leader's commit index.
             self.turn(Next::StepDown);
         } else {
             self.review_candidacy(members_of);
         }
     }
 
-    /// More is known to be chosen here: perhaps that is what a candidate lacked. Its votes and promises are those of the
-    /// members as of this slot.
+    /// Re-evaluates an election after the commit index has advanced, which may complete phase 1. `members_of`
+    /// is the slot of the membership under which the votes and promises were collected.
     fn review_candidacy(&mut self, members_of: Slot) {
         let members_changed = self.base.log.membership().at > members_of;
         match &self.role {
-            // A voter that has moved since is another one, and has promised nothing.
+            // The promises may be void: a voter whose address changed is a different acceptor.
             Role::PreVote(_) | Role::Candidate(_) if members_changed => self.turn(Next::Follow(None)),
             Role::Candidate(candidate) => {
                 self.base.postpone_election();
@@ -237,12 +239,12 @@ impl Replica {
         }
     }
 
-    /// A peer knows a membership by which this node may not lead.
+    /// Handles a peer's claim that `membership` bars this node from leading.
     pub(super) fn on_not_admitted(&mut self, sender: AcceptorId, at: Slot, membership: &Membership) {
         let (from, base) = (sender.0, &mut self.base);
         let latest = base.log.membership();
         if latest.membership.contradicts(membership) {
-            // Nothing to obey, and nothing to learn from.
+            // The peer holds a different history of the group, so its claim does not apply.
             return base.alarm(Alarm::HeldFromBefore { peer: from });
         }
         match at.cmp(&latest.at) {

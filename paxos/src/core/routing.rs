@@ -1,4 +1,4 @@
-//! Which part of a replica takes in which message.
+//! Dispatches incoming messages to their handlers.
 
 use core::time::Duration;
 
@@ -78,14 +78,15 @@ impl Replica {
         Next::Stay
     }
 
-    /// A leader lives, and says how much is chosen.
+    /// Handles the commit index in a leader's `Heartbeat`, `Rest` or `Chosen`.
     fn on_watermark(&mut self, ballot: Ballot, start: Slot, chosen: Slot) {
         if self.follow(ballot, start) {
             self.base.on_heartbeat(ballot, chosen);
         }
     }
 
-    /// What only a leader takes in, and only for its present ballot. Others say that they do not lead, if anybody waits.
+    /// Dispatches the messages addressed to a leader, ignoring those for another ballot. A non-leader rejects
+    /// the requests that expect a reply and drops the rest.
     fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
         let (from, base) = (sender.0, &mut self.base);
         let asker = |number| Asker::Peer { node: from, number };

@@ -1,9 +1,8 @@
-//! Snapshots: when one is taken, what of the log is dropped behind it, and how a replica that needs entries which nobody
-//! holds any more is given one.
+//! Decides when to take a snapshot and how far to trim the log, and serves snapshots to peers.
 //!
-//! The core decides and the driver carries bytes. A snapshot is fetched by *pull*: the replica that needs it asks for
-//! one chunk after the other, so it is never sent more than it can store, and a lost chunk is asked for again. What has
-//! arrived is never installed before the driver has verified the whole and made it durable.
+//! The core makes the decisions and the driver moves the bytes. Snapshots are *pulled*: the receiver requests
+//! one chunk at a time, so it is never sent more than it can store, and it retries lost chunks. A snapshot is
+//! installed only after the driver has verified all of it and made it durable.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -14,46 +13,49 @@ use crate::planted;
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
 
-/// How many peers may catch up from this node at once; further ones ask elsewhere, or later.
+/// Maximum number of peers tracked as catching up from this node. Further snapshot requests are dropped, and
+/// those peers retry or ask another node.
 const MAX_READERS: usize = 64;
 
-/// This node's own snapshots, and who still needs the log behind them.
+/// The local snapshots, and the peers that still need the entries they cover.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Snapshots {
-    /// As of which slot the newest durable one of this node is.
+    /// The slot of the newest durable local snapshot.
     newest: Slot,
-    /// The one that the driver is saving.
+    /// The slot of the snapshot that the driver is saving.
     saving: Option<Slot>,
-    /// As of which slot the last one was begun, successfully or not, and how many bytes had been applied then.
+    /// The slot of the last snapshot attempt, successful or not. `begun_bytes` is `applied.total` at that
+    /// slot.
     begun: Slot,
     begun_bytes: u64,
-    /// So many bytes are applied before the next one, at least.
+    /// Minimum bytes of entries applied between automatic snapshots.
     pub(super) gap: u64,
-    /// A user asked for one.
+    /// A snapshot was explicitly requested.
     is_wanted: bool,
     applied: AppliedBytes,
     is_trim_paused: bool,
-    /// Something has happened after which there may be more to trim.
+    /// An event may have made more of the log trimmable.
     is_trim_due: bool,
     readers: BTreeMap<NodeId, Reader>,
 }
 
-/// A peer that catches up from this node.
+/// A peer that is catching up from this node.
 #[derive(Clone, Debug, Default, Hash)]
 struct Reader {
-    /// It has everything up to here, or will have when it has installed what it fetches.
+    /// The slot up to which the peer has the log, or will have it after installing the snapshot it is
+    /// fetching.
     has: Slot,
     heard_at: Time,
     fetches: bool,
-    /// A chunk for it is being read.
+    /// A chunk is being read for the peer.
     loading: bool,
 }
 
-/// What a leader knows of a peer that may still need the log.
+/// A leader's view of a peer that may still need old entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Laggard {
     pub(super) node: NodeId,
-    /// What it knows chosen; `None` while it has not been heard by this leader.
+    /// The peer's commit index. `None` until it has replied to this leader.
     pub(super) has: Option<Slot>,
     pub(super) is_alive: bool,
 }
@@ -63,13 +65,13 @@ impl Snapshots {
         Self { newest, begun: newest, is_trim_due, ..Self::default() }
     }
 
-    /// This node goes on from a snapshot.
+    /// Records an installed snapshot.
     pub(super) fn begin_after(&mut self, newest: Slot) {
         self.newest = newest;
         self.count_from(newest);
     }
 
-    /// Entries and bytes count towards the next snapshot from this slot on.
+    /// Restarts the entry and byte counts for the next snapshot at `slot`.
     fn count_from(&mut self, slot: Slot) {
         self.begun = slot;
         self.begun_bytes = self.applied.total;
@@ -80,7 +82,7 @@ impl Snapshots {
         self.newest
     }
 
-    /// A snapshot of this node is durable.
+    /// Records a durable local snapshot.
     fn note_newest(&mut self, upto: Slot) {
         self.newest = self.newest.max(upto);
         self.is_trim_due = true;
@@ -102,14 +104,15 @@ impl Snapshots {
 }
 
 impl Base {
-    /// Whether the log is trimmed and no snapshot of this node reaches it: the state below it is lost here.
+    /// Whether no local snapshot covers the trimmed part of the log, so that the state below it is lost on
+    /// this node.
     pub(super) fn lacks_snapshot(&self) -> bool {
         self.snapshots.newest() < self.log.trimmed()
     }
 
-    /// Drops what no longer needs to be held of the log. `peers` are those of a leader.
+    /// Trims the entries that are no longer needed. `peers` is empty unless this node leads.
     pub(super) fn trim(&mut self, peers: &[Laggard]) {
-        // What is lost of the log and covered by a snapshot is of no use.
+        // Always trim past damaged entries that a snapshot covers.
         let newest = self.snapshots.newest;
         let lost = self.log.damage.lost_from(Slot::ZERO).take_while(|slot| *slot <= newest).last();
         let upto = self.trim_limit(peers).max(lost.unwrap_or_default());
@@ -118,8 +121,8 @@ impl Base {
         }
     }
 
-    /// Up to where the log may be dropped: never above the newest snapshot, less the tail, less what live peers lack that
-    /// are not too far behind.
+    /// The highest slot that may be trimmed: the newest snapshot minus the retained tail, lowered further for
+    /// live peers that lag by at most `max_laggard_entries`.
     fn trim_limit(&self, peers: &[Laggard]) -> Slot {
         let newest = self.snapshots.newest;
         let by_entries = Slot(newest.0.saturating_sub(self.config.keep_entries));
@@ -133,7 +136,7 @@ impl Base {
         };
         for peer in peers.iter().filter(|peer| peer.is_alive) {
             let Some(has) = peer.has else {
-                // A new leader does not know yet what it has.
+                // A new leader does not know this peer's position yet.
                 return self.log.trimmed();
             };
             wait_for(has);
@@ -149,7 +152,7 @@ impl Base {
         self.now.since(reader.heard_at) < self.config.election_timeout * 4
     }
 
-    /// A peer that has everything up to `has` catches up from here.
+    /// Records that `peer`, which has the log up to `has`, is catching up from this node.
     pub(super) fn note_reader(&mut self, peer: NodeId, has: Slot, fetches: bool) {
         let now = self.now;
         let forgotten_after = self.config.election_timeout * 4;
@@ -167,7 +170,7 @@ impl Base {
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
         let newest = self.snapshots.newest;
         if newest < upto && upto <= self.applying.applied() && self.snapshots.saving.is_none() {
-            // The peer has lost all that would do. It asks again, and then there is one.
+            // The peer needs a newer snapshot than any here. Take one, which its retry will find.
             return self.on_take_snapshot();
         }
         if newest == Slot::ZERO {
@@ -192,10 +195,10 @@ impl Base {
     }
 }
 
-/// How many points of the log are remembered for keeping a tail of so many bytes; the tail is that exact.
+/// The number of sample points per `keep_bytes` of log, which sets the precision of the retained tail.
 const TAIL_POINTS: usize = 32;
 
-/// How many bytes of entries were applied up to which slot, at some points of the log.
+/// Samples of the cumulative bytes of applied entries, by slot.
 #[derive(Clone, Debug, Default, Hash)]
 struct AppliedBytes {
     total: u64,
@@ -214,7 +217,7 @@ impl AppliedBytes {
         }
     }
 
-    /// A slot with at least so many bytes between it and `upto`; [`Slot::ZERO`] if none is known.
+    /// The highest sampled slot that is at least `bytes` before `upto`, or [`Slot::ZERO`] if there is none.
     fn behind(&self, upto: Slot, bytes: u64) -> Slot {
         let Some((_, total)) = self.points.iter().rfind(|(slot, _)| *slot <= upto) else {
             return Slot::ZERO;
@@ -254,7 +257,7 @@ impl Base {
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
         let Some(membership) = self.log.memberships.as_of(applied).filter(known).cloned() else {
-            // Not known while the log is replayed up to it, or on a node that joins.
+            // The membership is unknown during replay below its slot, and on a joining node.
             return;
         };
         let forgets = planted::is("origins_not_in_snapshot");
@@ -273,14 +276,15 @@ impl Base {
         }
     }
 
-    /// Whether a snapshot that has everything up to `slot` is about to be taken here.
+    /// Whether a local snapshot that covers `slot` is requested or being saved.
     pub(super) fn is_about_to_cover(&self, slot: Slot) -> bool {
         let is_wanted = self.snapshots.is_wanted && slot <= self.applying.applied();
         self.config.snapshots && (is_wanted || self.snapshots.saving.is_some_and(|saving| slot <= saving))
     }
 
-    /// Whether a peer is about to have the newest snapshot. Then another one waits, for a bounded stretch of the log: the
-    /// peer would find that it fetches an old one, and that the entries behind that are gone, again and again.
+    /// Whether a peer is fetching the newest snapshot. The next one is then postponed by up to
+    /// `max_laggard_entries`. Otherwise the peer could repeatedly finish a fetch only to find the following
+    /// entries trimmed.
     fn is_newest_fetched(&self) -> bool {
         let newest = self.snapshots.newest;
         let bounded = self.applying.applied().since(newest) <= self.config.max_laggard_entries;
@@ -295,7 +299,7 @@ impl Base {
         self.end_saving(upto);
     }
 
-    /// The snapshot that was being saved is done, or will never be: the next one may be.
+    /// Records that saving a snapshot has succeeded or failed, and starts the next one if it is due.
     pub(super) fn end_saving(&mut self, upto: Slot) {
         self.snapshots.saving.take_if(|saving| *saving == upto);
         self.take_snapshot_if_due();

@@ -1,4 +1,4 @@
-//! What a replica shows of itself.
+//! The status that a replica reports.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -8,103 +8,104 @@ use serde::Serialize;
 use super::report::Checkpoint;
 use crate::types::{Ballot, GroupId, Membership, NodeId, Quarantine, Slot};
 
-/// What a replica is, for people and tests.
+/// A replica's status, for operators and tests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// The group that it is a replica of.
+    /// The replica's group.
     pub group: GroupId,
-    /// The replica's part.
+    /// The replica's role.
     pub phase: Phase,
-    /// Whether the group rests, as far as this replica knows: nothing is to be done, so nothing is said.
+    /// Whether the replica has quiesced: it is idle and sends no messages.
     pub resting: bool,
-    /// The leader's ballot, as far as known.
+    /// The leader's ballot, if known.
     pub leader: Option<Ballot>,
-    /// The highest ballot promised, durable or not yet.
+    /// The highest promised ballot. It may not be durable yet.
     pub promised: Ballot,
-    /// The chosen watermark.
+    /// The commit index.
     pub chosen: Slot,
-    /// The highest watermark heard of: this replica lags behind while it is above `chosen`.
+    /// The highest commit index reported by any node. The replica is lagging while this exceeds `chosen`.
     pub known: Slot,
-    /// The last entry handed out to apply.
+    /// The last slot passed to the state machine.
     pub applied: Slot,
-    /// The running hash over everything handed out to apply: equal on all replicas that have applied as much.
+    /// The running hash at `applied`. It is equal on all replicas at the same slot.
     pub checkpoint: Checkpoint,
-    /// Why the replica takes no part in the group any more.
+    /// Why the replica is quarantined, if it is.
     pub quarantine: Option<Quarantine>,
-    /// As of which slot the newest durable snapshot of this node is; zero if there is none.
+    /// The slot of the newest durable local snapshot, or zero if there is none.
     pub snapshot: Slot,
     /// The snapshot that is being fetched from a peer.
     pub fetch: Option<FetchStatus>,
-    /// As of which slot a peer has a snapshot that this replica needs and cannot take: see [`Alarm::Stranded`](super::Alarm::Stranded).
+    /// The slot of a peer's snapshot that this replica needs but cannot store: see
+    /// [`Alarm::Stranded`](super::Alarm::Stranded).
     pub stranded: Option<Slot>,
     /// All slots up to this one are trimmed.
     pub trimmed: Slot,
-    /// Whether the log is trimmed and no snapshot of this node reaches it any more, because all are damaged or gone: one is
-    /// sought from the peers. Until then nothing is applied.
+    /// Whether no local snapshot covers the trimmed part of the log, because all are damaged or missing.
+    /// Nothing is applied until one is fetched from a peer.
     pub lacks_snapshot: bool,
-    /// How many slots of the log are damaged on this node's disk and not repaired yet.
+    /// The number of damaged slots that are not repaired yet.
     pub damaged: usize,
-    /// The slot for which a leader can propose nothing yet, because too few voters can tell what they have accepted there.
+    /// The slot at which the leader is blocked because too few voters have an intact record of it.
     pub undecided: Option<Slot>,
-    /// How many damaged slots have been repaired in this life, by writing them again or by trimming behind a snapshot.
+    /// The number of damaged slots repaired in this incarnation, by rewriting or trimming them.
     pub repaired: u64,
     /// The highest slot that holds an entry.
     pub last: Slot,
-    /// The membership in force at the slot after the watermark.
+    /// The membership in effect at the slot after the commit index.
     pub membership: Membership,
-    /// What this node is in it.
+    /// This node's standing in the group.
     pub standing: Standing,
-    /// Whether this node takes no commands, because the leader is about to take it out of the group.
+    /// Whether this node rejects commands because the leader is about to remove it.
     pub draining: bool,
-    /// What a leader knows of its peers; empty elsewhere.
+    /// The leader's view of its peers. Empty on other replicas.
     pub peers: BTreeMap<NodeId, PeerStatus>,
-    /// Commands of this node's users, waiting or in flight.
+    /// The number of local commands that are queued or in flight.
     pub pending_commands: usize,
-    /// Their bytes.
+    /// The total bytes of those commands.
     pub pending_bytes: usize,
-    /// Slots in flight (leader).
+    /// The number of slots in flight. Zero except on the leader.
     pub window_entries: usize,
 }
 
-/// A snapshot on its way from a peer.
+/// The progress of a snapshot fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct FetchStatus {
-    /// Who sends it.
+    /// The peer that is sending the snapshot.
     pub peer: NodeId,
-    /// As of which slot it is; zero while that is not known.
+    /// The slot of the snapshot, or zero until it is known.
     pub upto: Slot,
-    /// How many bytes of it are stored.
+    /// The bytes stored so far.
     pub done_bytes: u64,
-    /// How many it has; zero while that is not known.
+    /// The size of the snapshot in bytes, or zero until it is known.
     pub total_bytes: u64,
 }
 
-/// What a node is in its group, as far as it knows.
+/// A node's standing in its group, according to the newest membership that it knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// Votes.
+    /// A voting member.
     Voter,
-    /// Receives only.
+    /// A non-voting member, which only receives the log.
     Learner,
-    /// Has not learned yet that it belongs to the group.
+    /// The node has not yet learned a membership that includes it.
     #[default]
     Joining,
-    /// The member with this id was admitted with another disk: this node receives, and is admitted anew by the leader
-    /// when it has caught up.
+    /// This node id was admitted with a different disk. The node receives the log without voting, until the
+    /// leader readmits it after it has caught up.
     NotAdmitted,
-    /// Belongs to the group no more; it can be shut down.
+    /// The node was removed from the group and can be shut down.
     Removed,
 }
 
-/// A replica's part in its group.
+/// A replica's role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks whether its candidacy has a chance.
+    /// Collects pre-votes.
     Canvassing,
     /// Collects promises (phase 1).
     Candidate,
@@ -112,13 +113,14 @@ pub enum Phase {
     Leader,
 }
 
-/// What a leader knows of a peer.
+/// The leader's view of a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PeerStatus {
-    /// The peer has durably accepted everything up to this slot, or knows it chosen.
+    /// The peer has durably accepted, or knows to be chosen, every slot up to this one.
     pub matched: Slot,
-    /// Whether it answered a heartbeat within the election timeout; while the group rests, whether its node is heard.
+    /// Whether the peer replied within the last election timeout. While the group is quiesced, whether the
+    /// peer's node is alive.
     pub alive: bool,
-    /// How long ago the leader last heard it, at the time of the status.
+    /// The time since the leader last heard from the peer.
     pub heard_before: Option<Duration>,
 }

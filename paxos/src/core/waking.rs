@@ -1,12 +1,12 @@
-//! What wakes a replica that rests, and what its driver says of the peers' nodes. How a group comes to rest:
-//! [`leader::rest`](super::leader).
+//! Wakes a quiesced replica, and handles the driver's connectivity and liveness reports. For how a group
+//! quiesces, see [`leader::rest`](super::leader).
 
 use super::{Replica, io::Input, next::Next, role::Role};
 use crate::planted;
 use crate::types::{Ballot, NodeId, Slot};
 
 impl Replica {
-    /// Whether the replica rests: it sends nothing and has no timer, until something wakes it.
+    /// Whether the replica has quiesced: it sends nothing and has no timers until an input wakes it.
     pub const fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_resting(),
@@ -14,7 +14,7 @@ impl Replica {
         }
     }
 
-    /// Whoever brings something to do wakes the replica.
+    /// Wakes the replica if `input` creates work.
     pub(super) fn wake_for(&mut self, input: &Input) {
         let brings_work = match input {
             Input::Message { message, .. } => self.role.leader().is_some() && !message.is_reply(),
@@ -30,25 +30,26 @@ impl Replica {
         if let Role::Leader(leader) = &mut self.role {
             leader.wake(&self.base);
         } else if self.is_resting() {
-            // The leader is woken too, and has the usual time to say something.
+            // Restart the election timer. The leader is woken too, and gets the usual time to respond.
             self.base.expect_leader();
         }
     }
 
-    /// This node can reach the peer. If it does not hear it, that may be because the peer does not know of this node: a
-    /// leader has to tell it.
+    /// Handles a new connection. A peer that is reachable but silent may not know of this node, so a leader
+    /// wakes to send it the membership.
     pub(super) fn on_connected(&mut self, peer: NodeId) {
         if planted::is("unheard_peer_is_excused") {
             return;
         }
-        // Even if it counts as alive: it may have restarted before it was missed, and still fall silent.
+        // Even if the peer counts as alive: it may have restarted before the failure detector noticed, and
+        // may then stay silent.
         self.base.nodes.unheard.insert(peer);
         if self.base.leads() && !self.base.nodes.is_alive(peer) {
             self.wake();
         }
     }
 
-    /// The connection to a peer broke. If it leads, it may be dead: ask the others at once.
+    /// Handles a lost connection. If the peer was the leader, it may be down, so an election starts early.
     pub(super) fn on_disconnected(&mut self, peer: NodeId) {
         self.base.nodes.unheard.remove(&peer);
         if let Role::Leader(leader) = &mut self.role {
@@ -83,8 +84,9 @@ impl Replica {
         }
     }
 
-    /// Another node asks whether its candidacy has a chance. If it asks while this one rests, it is either the leader itself,
-    /// which then leads no more, or somebody who misses the leader, which then has to say something.
+    /// Handles a pre-vote request. If this replica is quiesced, the sender is either its leader, which has
+    /// evidently stepped down, or a node that has lost contact with the leader, which must then wake and
+    /// respond.
     pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         if self.is_resting() {
             if self.base.leader().is_some_and(|leader| leader.node == from && leader < ballot) {

@@ -1,4 +1,4 @@
-//! Fetching a peer's snapshot, and installing it.
+//! Fetches a snapshot from a peer and installs it.
 
 use alloc::{collections::BTreeMap, sync::Arc};
 
@@ -9,34 +9,34 @@ use crate::planted;
 use crate::snapshot::SnapshotHeader;
 use crate::types::{NodeId, Slot, Time};
 
-/// How many chunks may be on their way to the disk while the next one is on its way here.
+/// Maximum number of received chunks that may be waiting to be stored.
 const MAX_UNSTORED_CHUNKS: u8 = 2;
 
-/// After so many questions without an answer the rest of a snapshot is sought elsewhere.
+/// Number of unanswered retries after which the fetch moves to another peer.
 const MAX_UNANSWERED: u8 = 4;
 
-/// The pause after a failed fetch starts at an election timeout, and doubles at most this many times.
+/// The backoff after a failed fetch starts at one election timeout and doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
 
-/// The snapshots of peers that this replica needs.
+/// The state of snapshot fetching.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetching {
     pub(super) open: Option<Fetch>,
-    /// Who was asked last for a snapshot in the place of the own ones that are lost.
+    /// The last peer asked for a snapshot to replace lost local ones.
     sought: Option<NodeId>,
-    /// Whose snapshot failed last.
+    /// The peer of the last failed fetch.
     failed: Option<NodeId>,
     partial: Partial,
-    /// After a failure, no fetch begins before this time.
+    /// The end of the backoff after a failed fetch.
     not_before: Time,
-    /// How many fetches in a row have failed.
+    /// The number of consecutive failed fetches.
     failures: u32,
-    /// The slot of the last snapshot that a peer offered while this replica has no snapshot store.
+    /// The slot of the last snapshot offered by a peer while this replica had no snapshot store.
     stranded: Slot,
 }
 
-/// How much of which snapshot the driver may hold, and who was last asked for more. A new fetch resumes there, and a chunk
-/// that arrives after its fetch was given up is still taken.
+/// The partial snapshot that the driver may hold, and the peer last asked for it. A new fetch resumes from
+/// here, and a chunk that arrives after its fetch timed out is still accepted.
 #[derive(Clone, Debug, Default, Hash)]
 struct Partial {
     peer: NodeId,
@@ -47,18 +47,18 @@ struct Partial {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetch {
     peer: NodeId,
-    /// [`Slot::ZERO`]: whichever is the peer's newest.
+    /// [`Slot::ZERO`] requests the peer's newest snapshot.
     upto: Slot,
-    /// Unknown, zero, before the first chunk.
+    /// Zero until the first chunk arrives.
     total: u64,
-    /// Where the chunk begins that is asked for next, or has been asked for.
+    /// The offset of the outstanding or next chunk request.
     next: u64,
     asked: bool,
     unstored: u8,
     done: u64,
     unanswered: u8,
     again_at: Time,
-    /// A snapshot that the peer no longer has, as it said during this fetch.
+    /// A snapshot that the peer reported as unavailable during this fetch.
     gone: Slot,
 }
 
@@ -74,7 +74,7 @@ impl Fetch {
 }
 
 impl Base {
-    /// A peer has trimmed what this node asked it for.
+    /// Handles a peer's reply that it has trimmed the requested entries.
     pub(crate) fn on_trimmed(&mut self, from: NodeId, snapshot: Slot) {
         let is_ahead = snapshot > self.log.chosen();
         if self.config.snapshots {
@@ -91,7 +91,7 @@ impl Base {
         }
     }
 
-    /// The slot of a peer's snapshot that this replica needs but has no store for.
+    /// The slot of a peer's snapshot that this replica needs but cannot store.
     pub(crate) fn stranded(&self) -> Option<Slot> {
         Some(self.catch_up.fetching.stranded).filter(|snapshot| *snapshot > self.log.chosen())
     }
@@ -102,8 +102,9 @@ impl Base {
         self.catch_up.missing.close();
     }
 
-    /// All peers that were asked for entries have trimmed them or are silent: fetches one's snapshot. False if none was
-    /// offered that is of use, or it is too early. `for_damage` are further offers, of peers that were asked for repairs.
+    /// Starts fetching a snapshot, after every peer asked for entries has either trimmed them or not replied.
+    /// `for_damage` holds additional offers from peers that were asked for repairs. Returns false if no
+    /// useful snapshot was offered or the backoff has not ended.
     pub(super) fn begin_fetch(&mut self, for_damage: BTreeMap<NodeId, Slot>) -> bool {
         if self.now < self.catch_up.fetching.not_before {
             return false;
@@ -113,21 +114,22 @@ impl Base {
         offers.retain(|_, upto| self.is_wanted(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
         let Fetching { failed, partial, .. } = &self.catch_up.fetching;
-        // To go on with what was begun is best, the newest is next best; the leader has enough to do.
+        // Avoid the peer that failed last. Then prefer resuming, then the newest snapshot, then a peer other
+        // than the leader, which is the busiest.
         let best = offers.into_iter().max_by_key(|(peer, upto)| {
             (*failed != Some(*peer), *upto == partial.upto, *upto, Some(*peer) != leader)
         });
         let Some((peer, upto)) = best else {
             return false;
         };
-        // Not from the start: what the peer was asked for before may still come, and fits.
+        // Resume at the same offset, so that a late reply to an earlier request is still usable.
         let bytes = if partial.upto == upto { partial.bytes } else { 0 };
         self.catch_up.fetching.partial = Partial { peer, upto, bytes };
         self.open_fetch(Fetch::new(peer, upto, bytes));
         true
     }
 
-    /// Asks the peers, one after the other, for a snapshot that reaches the log, if none of the own ones does any more.
+    /// If no local snapshot covers the trimmed part of the log, asks each peer in turn for one that does.
     pub(crate) fn seek_lost_snapshot(&mut self) {
         let fetching = &self.catch_up.fetching;
         if !self.lacks_snapshot() || fetching.open.is_some() || self.now < fetching.not_before {
@@ -139,7 +141,7 @@ impl Base {
             return;
         };
         self.catch_up.fetching.sought = Some(peer);
-        // A peer with a newer one answers that it does not have this one, and is then asked for its newest.
+        // A peer with a newer snapshot replies that it lacks this one, and is then asked for its newest.
         self.open_fetch(Fetch::new(peer, self.log.trimmed(), 0));
     }
 
@@ -149,7 +151,7 @@ impl Base {
         self.ask_for_chunk();
     }
 
-    /// Whether a peer's snapshot as of this slot would be of use here.
+    /// Whether this replica needs a peer's snapshot at slot `upto`.
     fn is_wanted(&self, upto: Slot) -> bool {
         let in_place_of_lost = self.lacks_snapshot() && upto >= self.log.trimmed();
         upto > self.log.chosen() || in_place_of_lost || self.is_repaired_by(upto)
@@ -166,8 +168,8 @@ impl Base {
         self.send(peer, Message::FetchSnapshot { upto, offset });
     }
 
-    /// Asks again for a chunk that does not come; seeks another snapshot when its owner is silent for long, and forgets it
-    /// when it is of no use any more.
+    /// Retries an overdue chunk request. Abandons the fetch if the peer stays silent or the snapshot is no
+    /// longer needed.
     pub(crate) fn go_on_fetching(&mut self) {
         let Some(fetch) = &self.catch_up.fetching.open else {
             return;
@@ -201,7 +203,7 @@ impl Base {
         let Partial { peer, upto: begun, bytes } = self.catch_up.fetching.partial;
         if self.catch_up.fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted
         {
-            // It was asked for, and given up too early.
+            // A late reply to a fetch that timed out: resume that fetch.
             self.open_fetch(Fetch { asked: true, ..Fetch::new(peer, upto, offset) });
         }
         let fetching = &mut self.catch_up.fetching;
@@ -210,14 +212,14 @@ impl Base {
         };
         if total == 0 && (upto == fetch.upto || fetch.upto == Slot::ZERO) {
             if upto == fetch.gone {
-                // Nothing newer has taken its place: it cannot be read there.
+                // The peer has no newer snapshot, so this one must be unreadable there.
                 return self.fail_fetch();
             }
             *fetch = Fetch { gone: upto, ..Fetch::new(from, Slot::ZERO, 0) };
             return self.ask_for_chunk();
         }
         if data.is_empty() && upto == fetch.upto && offset == fetch.next && offset > 0 {
-            // It is shorter than the one that was begun, so it is another one.
+            // The peer's snapshot is shorter than the partial one, so it is a different file. Start over.
             *fetch = Fetch::new(from, upto, 0);
             return self.ask_for_chunk();
         }
@@ -241,7 +243,7 @@ impl Base {
         self.ask_for_chunk();
     }
 
-    /// There will be no such snapshot here, of this node's own or of a peer's.
+    /// Handles the failure to save a local snapshot or to store a fetched one.
     pub(crate) fn on_snapshot_failed(&mut self, upto: Slot) {
         if self.catch_up.fetching.open.as_ref().is_some_and(|fetch| fetch.upto == upto) {
             self.fail_fetch();
@@ -249,12 +251,13 @@ impl Base {
         self.end_saving(upto);
     }
 
-    /// Nothing comes of the fetch: another peer's snapshot is tried next, after a pause.
+    /// Abandons the fetch. Another peer is tried after a backoff.
     pub(super) fn fail_fetch(&mut self) {
         let fetching = &mut self.catch_up.fetching;
         fetching.failed = fetching.open.take().map(|fetch| fetch.peer);
         fetching.partial = Partial::default();
-        // A full disk stays full for long, and each try may move a whole snapshot.
+        // Back off exponentially: a full disk tends to stay full, and each attempt may transfer a whole
+        // snapshot.
         let pause = self.config.election_timeout * (1 << fetching.failures.min(MAX_DOUBLINGS));
         fetching.not_before = self.now.plus(pause);
         fetching.failures += 1;
@@ -270,7 +273,8 @@ impl Base {
         fetch.done = next_offset;
         fetching.partial = Partial { peer: fetch.peer, upto, bytes: next_offset };
         if fetch.unstored == 0 && fetch.next != next_offset {
-            // The driver holds more of it, from an earlier attempt, or less.
+            // The driver holds more (from an earlier attempt) or less than expected. Continue from its
+            // offset.
             fetch.next = next_offset;
             fetch.asked = false;
         }
@@ -295,8 +299,8 @@ impl Base {
         })
     }
 
-    /// A snapshot of a peer is durable here. It is installed if it is ahead of what this node knows chosen: never
-    /// backwards, and never when the log has it all anyway.
+    /// Handles a fetched snapshot that is now durable. It is installed only if `is_wanted`, so the state
+    /// machine never moves backwards, and is not restored when the log suffices.
     pub(crate) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
         let fetching = &mut self.catch_up.fetching;
@@ -329,7 +333,8 @@ impl Base {
         self.acknowledge();
     }
 
-    /// Own commands that the snapshot holds the effects of: they have happened, but their replies are not known here.
+    /// Ends local proposals that the snapshot covers. They were applied, but their replies are not available
+    /// here.
     fn end_covered_proposals(&mut self, slot: Slot) {
         let next = self.applying.origins().next(self.identity.node, self.incarnation);
         if next == 0 || next > self.requests.proposals.end() {

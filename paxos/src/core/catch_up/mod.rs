@@ -1,25 +1,26 @@
-//! Catching up: what is chosen and missing here, or damaged, is asked of the peers.
+//! Catch-up: requests missing or damaged chosen entries from peers.
 //!
-//! A peer says how much it knows chosen. Whatever this replica lacks of that it asks for at once, of whoever said so; on
-//! silence, or if that peer has trimmed it, the next one is asked. When nobody is left, a snapshot is fetched of one that has
-//! trimmed it: see [`fetching`].
+//! When a peer reports a higher commit index, this replica immediately asks that peer for the missing
+//! entries. If the peer does not reply or has trimmed them, the next peer is asked. When no peer is left, a
+//! snapshot is fetched from one that has trimmed them: see [`fetching`].
 //!
 //! # Damaged records
 //!
-//! After protocol-aware recovery (Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage*, FAST 2018). A slot
-//! whose record is damaged is neither accepted nor empty: nobody knows what this node has said about it.
+//! Recovery follows Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage* (FAST 2018). A
+//! slot with a damaged record is treated as neither accepted nor empty, because this node's vote in it is
+//! unknown.
 //!
-//! - **Above the watermark** the node may have helped to get a value chosen there. Its promises name the slot as damaged,
-//!   and do not count for phase 1 of that slot: a new leader proposes nothing there before a quorum of voters whose slot
-//!   is whole has promised, so that every value that may have been chosen is still found. Until then it waits and asks; it
-//!   never guesses.
-//! - **At or below the watermark** the chosen value is known elsewhere: it is asked of the peers like everything that is
-//!   missing, and comes as a snapshot if they have trimmed it. Until then the node tells learners that it has nothing
-//!   there, and its state machine waits.
-//! - **Below the newest own snapshot** nobody needs the slot: the log is trimmed there.
-//! - **Where the log is trimmed and no snapshot reaches it** any more, because all of them are damaged or gone, the state is
-//!   fetched from a peer as a snapshot that does. Until then the node votes for what its log holds, tells nobody anything
-//!   of what it has lost, and its state machine waits.
+//! - **Above the commit index**, this node's vote may have helped to choose a value. Its promises list the
+//!   slot as damaged and do not count towards phase 1 for that slot. A new leader proposes there only after a
+//!   quorum of voters with intact records has promised, so it finds any value that may have been chosen.
+//!   Until then it waits and retries.
+//! - **At or below the commit index**, the chosen value is requested from peers like a missing entry, or
+//!   arrives in a snapshot if they have trimmed it. Until then this node answers `Learn` for the slot with no
+//!   entries, and its state machine waits.
+//! - **At or below the newest local snapshot**, the slot is not needed, and the log is trimmed past it.
+//! - **If no snapshot covers the trimmed part of the log**, because all are damaged or missing, one is
+//!   fetched from a peer. Until then this node still votes on the slots in its log, but cannot serve the lost
+//!   ones, and its state machine waits.
 
 mod fetching;
 
@@ -32,26 +33,26 @@ use self::fetching::Fetching;
 use super::{Base, log::NewlyChosen, message::Message, next::Next};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
-/// What is asked of the peers.
+/// Outstanding catch-up requests.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct CatchUp {
-    /// For entries above the watermark.
+    /// The request for entries above the commit index.
     missing: Inquiry,
-    /// For those up to the watermark whose records are damaged.
+    /// The request for damaged entries at or below the commit index.
     damaged: Inquiry,
-    /// The last slot of which it was said that nobody can tell what is chosen there.
+    /// The last slot for which `Alarm::Undecidable` was raised.
     undecidable: Option<Slot>,
     fetching: Fetching,
 }
 
-/// A question for entries that goes from one peer to the next until somebody has them.
+/// A request for entries that is sent to each peer in turn until one supplies them.
 #[derive(Clone, Debug, Default, Hash)]
 struct Inquiry {
-    /// Whom it was asked last, and when somebody is asked again.
+    /// The peer asked last, and the retry time.
     open: Option<(NodeId, Time)>,
-    /// Who has been asked since something came of it last.
+    /// The peers asked since the last progress.
     tried: BTreeSet<NodeId>,
-    /// Peers that have trimmed the entries, and as of which slot they have a snapshot instead.
+    /// The peers that have trimmed the entries, each with the slot of its snapshot.
     offers: BTreeMap<NodeId, Slot>,
 }
 
@@ -65,18 +66,18 @@ impl Inquiry {
         self.open = Some((peer, again_at));
     }
 
-    /// This peer cannot help: the next one is asked without waiting.
+    /// Skips a peer that cannot help, so that the next one is asked immediately.
     fn pass_over(&mut self, peer: NodeId) {
         self.open.take_if(|(asked, _)| *asked == peer);
     }
 
-    /// All peers are asked again.
+    /// Makes every peer eligible to be asked again.
     fn begin_anew(&mut self) {
         self.open = None;
         self.tried.clear();
     }
 
-    /// The entries have come, or are not needed any more. Called in every pass, so it does as little as it can.
+    /// Ends the request. Called on every `flush` pass, so it avoids work when nothing is open.
     fn close(&mut self) {
         if self.open.is_some() || !self.tried.is_empty() || !self.offers.is_empty() {
             *self = Self::default();
@@ -85,15 +86,15 @@ impl Inquiry {
 }
 
 impl CatchUp {
-    /// Notes that nobody can tell what is chosen at this slot. Returns whether that is news.
+    /// Records `slot` as undecidable. Returns false if it was already recorded.
     pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
         self.undecidable.replace(slot) != Some(slot)
     }
 }
 
-/// Entries above the watermark that are chosen and missing here.
+/// Missing entries above the commit index.
 impl Base {
-    /// Asks peers, or the store, for what is missing.
+    /// Requests missing entries from peers or from storage.
     pub(super) fn catch_up(&mut self) -> Next {
         self.log.evict(self.config.max_cache_bytes);
         self.ask_for_missing();
@@ -103,8 +104,8 @@ impl Base {
         next
     }
 
-    /// A peer teaches a run of chosen entries. Returns the slots that are chosen now, and whether an entry differed from
-    /// what was held here: then somebody leads at a higher ballot.
+    /// Handles a run of chosen entries from a peer. Returns the newly chosen slots, and whether any entry
+    /// differed from the local one, which implies a leader with a higher ballot.
     pub(super) fn on_learned(
         &mut self,
         from: NodeId,
@@ -130,7 +131,8 @@ impl Base {
         }
         self.log.note_watermark(from, chosen);
         self.note_informed(from, chosen);
-        // In the same write as the entries: what was learned must never look like an accept of this node's own.
+        // The commit index must be in the same write as the entries. Otherwise, after a crash, a learned
+        // entry would look like one that this acceptor voted for.
         if is_other || is_repaired {
             self.log.write_hard_state();
         }
@@ -147,7 +149,8 @@ impl Base {
         (newly, is_other)
     }
 
-    /// Asks for chosen entries that are missing here: first whoever announced them, on silence the next member.
+    /// Requests missing chosen entries, first from the peer that announced them and after a timeout from the
+    /// next.
     pub(super) fn ask_for_missing(&mut self) {
         self.go_on_fetching();
         if !self.log.lags() {
@@ -171,7 +174,7 @@ impl Base {
         }
     }
 
-    /// The next peer that may hold what is missing: whoever announced it, the leader, then all others in turn.
+    /// The next untried peer: the one that announced the entries, then the leader, then the other members.
     fn next_to_ask(&self) -> Option<NodeId> {
         let (source, missing) = (self.log.source(), &self.catch_up.missing);
         let members = self.teachers(source);
@@ -183,7 +186,7 @@ impl Base {
         first.chain(members.iter().copied()).find(untried)
     }
 
-    /// Whether nothing more is to be taken in for now.
+    /// Whether catch-up must wait for the disk or for a snapshot fetch.
     fn is_busy(&self) -> bool {
         self.disk_lags() || self.catch_up.fetching.open.is_some()
     }
@@ -195,16 +198,16 @@ impl Base {
     }
 }
 
-/// Whether the held entry is the chosen one. For a membership the ballot counts too: it tells from which ballot on the
-/// membership is known to be chosen.
+/// Whether `held` is the chosen entry `taught`. For a membership the ballot also matters, because it records
+/// the ballot at which the membership is known to be chosen.
 fn is_known(held: &Accepted, taught: &Accepted) -> bool {
     let is_older = held.entry.kind == EntryKind::Membership && held.ballot < taught.ballot;
     held.entry == taught.entry && !is_older
 }
 
-/// Entries whose records are damaged here.
+/// Repair of damaged entries.
 impl Base {
-    /// The store cannot give these slots back.
+    /// Records slots that storage cannot read.
     pub(super) fn on_damaged(&mut self, slots: Vec<Slot>) {
         for slot in slots {
             self.log.note_damage(slot);
@@ -212,7 +215,7 @@ impl Base {
         self.snapshots.trim_soon();
     }
 
-    /// Asks the peers, one after the other, for chosen entries that are damaged here.
+    /// Asks each peer in turn for the first run of damaged chosen entries.
     fn ask_for_repairs(&mut self) -> Next {
         let Some((from, upto)) = self.log.damage.first_run(self.log.chosen()) else {
             self.catch_up.damaged.close();
@@ -236,12 +239,13 @@ impl Base {
         }
         self.catch_up.damaged.ask(peer, self.ask_again_at());
         self.send(peer, Message::Learn { from, upto });
-        // No peer could help. They may hold the entry as accepted, and learn from the next leader that it is chosen.
+        // No peer could supply the entry. Peers may hold it as accepted, and a new leader's phase 1 would get
+        // it chosen again, so step down.
         let must_yield = untried.is_none() && self.leads() && !self.is_about_to_cover(from);
         if must_yield { Next::StepDown } else { Next::Stay }
     }
 
-    /// Takes a peer's copy of a chosen entry at or below the watermark. Returns whether it was needed.
+    /// Repairs a slot at or below the commit index with a peer's copy. Returns whether the slot needed it.
     fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
         let names_members = self.log.lacks_membership() && self.log.membership().at == slot;
         let membership = if names_members { Membership::from_entry(&accepted.entry) } else { None };
@@ -256,7 +260,7 @@ impl Base {
         is_wanted
     }
 
-    /// This peer cannot repair the damage: if there is another one, that is asked without waiting.
+    /// Skips a peer that cannot repair the damage, so that the next one, if any, is asked immediately.
     fn ask_repairs_of_another_than(&mut self, peer: NodeId) {
         let teachers = self.teachers(None);
         let all_tried = teachers.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
@@ -265,7 +269,7 @@ impl Base {
         }
     }
 
-    /// A peer has trimmed a damaged entry that it was asked for.
+    /// Handles a peer's reply that it has trimmed a damaged entry.
     fn on_damaged_trimmed(&mut self, from: NodeId, snapshot: Slot) {
         let Some((lost, _)) = self.log.damage.first_run(self.log.chosen()) else {
             return;
@@ -273,14 +277,15 @@ impl Base {
         if self.is_repaired_by(snapshot) {
             self.catch_up.damaged.offers.insert(from, snapshot);
         } else if lost <= self.applying.applied() {
-            // Only peers have use for the entry: a snapshot of the own state serves them as well.
+            // The entry is already applied, so only peers need it, and a local snapshot serves them equally
+            // well.
             self.on_take_snapshot();
         }
         self.ask_repairs_of_another_than(from);
     }
 
-    /// Whether a peer's snapshot, which may be no newer than what is known chosen here, brings the state machine over a
-    /// damaged entry.
+    /// Whether a peer's snapshot would move the state machine past a damaged entry. The snapshot need not be
+    /// ahead of the commit index.
     pub(super) fn is_repaired_by(&self, snapshot: Slot) -> bool {
         let lost = self.log.damage.lost_from(self.applying.applied().next()).next();
         lost.is_some_and(|lost| lost <= snapshot && lost <= self.log.chosen())

@@ -1,5 +1,5 @@
-//! The leader checks that its peers are sound: whether they have applied the same ([`audit`](crate::core::audit)), and
-//! still hold what they reported ([`rollback`](super::rollback)).
+//! The leader's checks on its peers: that they have applied the same entries ([`audit`](crate::core::audit)),
+//! and that they still hold what they reported as durable ([`rollback`](super::rollback)).
 
 use super::{Leader, progress::Progress};
 use crate::core::{
@@ -13,8 +13,7 @@ use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Quarantine};
 
 impl Leader {
-    /// The checkpoint that a heartbeat asks the peers to compare: the newest one that every live peer has reached, among
-    /// those that the leader remembers.
+    /// The checkpoint to send in a heartbeat: the newest retained one that every live peer has reached.
     pub(super) fn checkpoint_to_compare(&self, base: &Base) -> Checkpoint {
         let history = &base.applying.history;
         let peers = self.peers.iter().filter(|peer| peer.contact.is_alive(base));
@@ -23,7 +22,7 @@ impl Leader {
         common.filter(|common| common.is_known()).unwrap_or_default()
     }
 
-    /// A peer has answered with its hash.
+    /// Handles the checkpoint in a peer's heartbeat reply.
     pub(super) fn compare_with_peer(&mut self, base: &mut Base, peer: NodeId, theirs: Checkpoint) -> Next {
         let own = base.applying.history.at(theirs.slot);
         let Some(progress) = self.peers.get_mut(peer) else {
@@ -45,7 +44,7 @@ impl Leader {
         }
     }
 
-    /// This leader and some peer have different hashes at the slot of `own`.
+    /// Resolves a hash mismatch at the slot of `own`, if one of the hashes has a quorum.
     fn decide_who_is_right(&self, base: &mut Base, own: Checkpoint) -> Next {
         let has_quorum = |hash: u64| {
             let wanted = Checkpoint { hash, ..own };
@@ -70,8 +69,8 @@ impl Leader {
 }
 
 impl Progress {
-    /// This peer has answered a heartbeat; `sent` is the last round sent. True if its disk was set back, so that nothing
-    /// that it says counts: then it is told so.
+    /// Checks a heartbeat reply for a disk rollback; `sent` is the latest heartbeat round sent. If the disk
+    /// was rolled back, notifies the peer and returns true, and the caller must ignore the reply.
     pub(super) fn has_rolled_back(
         &mut self,
         base: &mut Base,

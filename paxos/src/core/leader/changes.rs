@@ -1,4 +1,4 @@
-//! Which changes of the members a leader makes: those that users ask for, if nothing is against them, and some of its own.
+//! Validates the membership changes that clients request, and derives the automatic ones.
 
 use alloc::vec::Vec;
 
@@ -7,12 +7,13 @@ use crate::core::Base;
 use crate::planted;
 use crate::types::{ChangeRejection, Member, Membership, NodeId, Role, StorageId};
 
-/// How far above all known rounds a member that has lost its disk starts. It may have used rounds that nobody has seen, but
-/// each of those took a successful pre-vote and a failed election.
+/// How far above all known rounds a member with a new disk starts, so that it never reuses a ballot. It may
+/// have used rounds that no other node saw, but each one required a successful pre-vote and a failed
+/// election.
 const ROUND_GAP: u64 = 1 << 20;
 
 impl Leader {
-    /// The members that the next membership lacks and that can be told: this node, and those that it hears.
+    /// The members that `next` removes and that can be drained: this node and live peers.
     pub(super) fn leaving(&self, base: &Base, next: &Membership) -> Vec<NodeId> {
         let members = base.log.members().members.iter().map(|member| member.node);
         let leaves = members
@@ -21,7 +22,7 @@ impl Leader {
         leaves.collect()
     }
 
-    /// The membership that a change leads to.
+    /// Validates a change and returns the resulting membership.
     pub(super) fn check_change(
         &self,
         base: &Base,
@@ -46,7 +47,8 @@ impl Leader {
         Ok(next)
     }
 
-    /// Refuses a change after which nothing could be chosen at once.
+    /// Rejects a change if a new voter is unreachable or lagging, or if `next` would lack a quorum that is
+    /// caught up.
     fn check_voters(&self, base: &Base, next: &Membership) -> Result<(), ChangeRejection> {
         let is_reached =
             |voter: &&Member| self.voter_satisfies(base, voter, |peer| peer.contact.is_alive(base), true);
@@ -66,9 +68,9 @@ impl Leader {
         }
     }
 
-    /// Whether this member has nearly all that is chosen.
+    /// Whether the member is within `max_ahead` slots of the commit index.
     fn has_caught_up(&self, base: &Base, node: NodeId) -> bool {
-        // What a peer has accepted of this leader says nothing of the slots before.
+        // `matched` covers only slots from this leader's `start` on.
         let has = |peer: &Progress| match peer.known_chosen {
             chosen if chosen.next() >= self.start => peer.holds(),
             chosen => chosen,
@@ -77,8 +79,8 @@ impl Leader {
         node == base.identity.node || self.peers.get(node).is_some_and(|peer| lag(peer) <= base.max_ahead())
     }
 
-    /// The membership that the leader proposes unasked, if any: it records disks, readmits members with new ones, and
-    /// promotes learners.
+    /// The automatic membership change that is due, if any: pinning storage ids, readmitting members with new
+    /// disks, and promoting learners.
     pub(super) fn own_change(&self, base: &Base) -> Option<Membership> {
         if self.is_in_transition() || !self.is_established(base) {
             return None;
@@ -114,7 +116,7 @@ impl Leader {
         Some(next)
     }
 
-    /// The disk that a member has now, as far as this leader has heard.
+    /// The current storage id of a member, if it is this node or a live peer.
     fn disk_of(&self, base: &Base, node: NodeId) -> Option<StorageId> {
         if node == base.identity.node {
             return Some(base.identity.storage);
@@ -122,7 +124,7 @@ impl Leader {
         self.peers.get(node)?.storage.filter(|_| self.is_alive(base, node))
     }
 
-    /// Records the disk of each member whose disk is not recorded yet.
+    /// Records the storage id of each member that has none yet.
     fn pin(&self, base: &Base, membership: &mut Membership) {
         if base.config.pin_storages {
             for member in &mut membership.members {
@@ -132,7 +134,7 @@ impl Leader {
     }
 }
 
-/// The first round of a member whose earlier ballots nobody remembers.
+/// The first round for a member whose earlier ballots are unknown.
 fn next_first_round(base: &Base) -> u64 {
     base.log.highest_ballot().round.saturating_add(ROUND_GAP)
 }

@@ -1,15 +1,16 @@
-//! Handing leadership over on purpose (Ongaro: *Consensus: Bridging Theory and Practice*, section 3.10): the leader
-//! waits until its successor holds the whole log, durably, and tells it to stand at once, without a pre-vote.
+//! Leadership transfer (Ongaro, *Consensus: Bridging Theory and Practice*, section 3.10). The leader waits
+//! until its successor holds the whole log durably, then tells it to start phase 1 immediately, without a
+//! pre-vote.
 //!
-//! While the successor still catches up, commands go on. They wait only for the last stretch: two message rounds and two
-//! disk writes, as a rule. No timer is involved, unless something fails: then the transfer is given up after an election
-//! timeout and the leader goes on.
+//! Proposals continue while the successor catches up. They pause only for the final step, which usually takes
+//! two round trips and two disk writes. No timeout is involved unless the transfer fails, in which case the
+//! leader abandons it after one election timeout and continues to lead.
 //!
-//! # Who should lead
+//! # Preferred leader
 //!
-//! The node that a user has named; else one of those with the highest priority, and of many groups each node its share. What a
-//! user has said holds while that node leads, and until the voters or their priorities change: then somebody has said
-//! something newer.
+//! A node that a client has explicitly named is preferred for as long as it leads and the voters and their
+//! priorities do not change. Otherwise a voter with the highest priority is preferred; with
+//! `balance_leaders`, groups are spread over those voters.
 
 use alloc::vec::Vec;
 
@@ -18,20 +19,21 @@ use crate::core::{Base, io::Token, message::Message, next::Next, rejection::Tran
 use crate::planted;
 use crate::types::{Member, Membership, NodeId, Role, Slot, Time};
 
-/// For how many election timeouts another node has to be the better one before it is made leader.
+/// How many election timeouts another node must remain preferred before leadership is transferred to it.
 const PATIENCE: u32 = 4;
-/// How often that is doubled when hand-overs come to nothing.
+/// `PATIENCE` doubles after each failed transfer to a node, at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
-/// The state of handing leadership over, and of deciding who should lead.
+/// The state of leadership transfer and leader preference.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Handover {
     open: Option<Transfer>,
-    /// Another node was told to take over: this ballot holds no lease any more.
+    /// `TakeOver` has been sent, so this ballot can never hold a lease again.
     is_released: bool,
-    /// Set when a user has asked for this node to lead: the voters and their priorities at that time.
+    /// Set when a client has explicitly asked for this node to lead: the voters and their priorities at that
+    /// time.
     kept_among: Option<Vec<(NodeId, u8)>>,
-    /// The node that this leader would rather see in its place, and since when.
+    /// The other node that is preferred as leader, if any.
     preferred: Option<NodeId>,
     preferred_since: Time,
 }
@@ -39,13 +41,12 @@ pub(super) struct Handover {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Transfer {
     to: NodeId,
-    /// A user has named the successor.
+    /// A client explicitly named the successor.
     by_hand: bool,
-    /// What the log held when the transfer began: once the successor has that, commands wait.
+    /// The last slot when the transfer began. Proposals pause once the successor holds it.
     goal: Slot,
     commands_wait: bool,
-    /// When the successor, which holds everything, was last told to take over. From the first time on it may, at any
-    /// time.
+    /// When `TakeOver` was last sent. After the first one, the successor may take over at any time.
     told_at: Option<Time>,
     give_up_at: Time,
 }
@@ -75,7 +76,7 @@ fn priorities(members: &Membership) -> Vec<(NodeId, u8)> {
 }
 
 impl Leader {
-    /// A user of this node wants another node to lead, or this one to lead on.
+    /// Handles a local request to transfer leadership, or to keep it on this node.
     pub(crate) fn transfer_for_user(&mut self, base: &mut Base, token: Token, to: Option<NodeId>) {
         let own = base.identity.node;
         if to == Some(own) {
@@ -91,18 +92,18 @@ impl Leader {
         }
     }
 
-    /// A user of another node asks for `to` to lead.
+    /// Handles a peer's request to make `to` the leader.
     pub(crate) fn on_transfer_request(&mut self, base: &mut Base, from: NodeId, request: u64, to: NodeId) {
         match self.begin_transfer(base, Some(to), true) {
             Err(reason) => base.send(from, Message::TransferRefused { request, reason }),
             Ok(leader) if leader == base.identity.node => base.send(from, Message::LeadsOn { request }),
-            // Success shows in the change of leader.
+            // The requester observes success as a leader change.
             Ok(_) => {}
         }
     }
 
-    /// Opens a transfer to this node, or to the one that is best fit. Returns to whom. `by_hand` tells that a user has
-    /// named it.
+    /// Starts a transfer to `to`, or to the best successor if it is `None`, and returns the target. `by_hand`
+    /// means that a client named the target.
     fn begin_transfer(
         &mut self,
         base: &Base,
@@ -135,7 +136,7 @@ impl Leader {
         Ok(to)
     }
 
-    /// How far this peer has the log, if it could lead.
+    /// The last slot that `node` holds, or the reason why it cannot take over.
     fn may_succeed(&self, base: &Base, node: NodeId) -> Result<Slot, TransferRejection> {
         let voter = base.log.members().member(node).filter(|member| member.role == Role::Voter);
         let voter = voter.ok_or(TransferRejection::NotVoter { node })?;
@@ -146,7 +147,7 @@ impl Leader {
         }
     }
 
-    /// Among the voters that could lead, the one of the highest priority that has most of the log.
+    /// The eligible voter with the highest priority. Ties go to the longest log.
     pub(super) fn best_successor(&self, base: &Base) -> Option<NodeId> {
         let members = base.log.members().members.iter();
         let fit = members.filter_map(|member| {
@@ -162,7 +163,7 @@ impl Leader {
         base.send(to, Message::TakeOver { ballot, start, chosen, by_hand });
     }
 
-    /// Moves an open transfer on: called when all that has come in is acted on.
+    /// Advances the transfer in progress. Called after all inputs of a cycle have been processed.
     pub(crate) fn hand_over(&mut self, base: &mut Base) -> Next {
         let Some(transfer) = &mut self.handover.open else {
             return Next::Stay;
@@ -173,9 +174,9 @@ impl Leader {
         let holds = self.peers.get(transfer.to).map_or(Slot::ZERO, Progress::holds);
         transfer.commands_wait |= holds >= transfer.goal;
         let has_all = holds >= self.next.previous();
-        // At a membership it is not known yet who may lead.
+        // While a membership is pending, it is not known which nodes may lead.
         if !transfer.commands_wait || !has_all || self.reconfiguration.bars_proposals() {
-            // It may have been told, and have lost its disk since.
+            // The successor may have lost its disk since `TakeOver` was sent.
             transfer.told_at = None;
             return Next::Stay;
         }
@@ -187,9 +188,9 @@ impl Leader {
         Next::Stay
     }
 
-    /// The successor did not take over in time: this node leads on.
+    /// Abandons a transfer that has timed out.
     fn give_up_transfer(&mut self, base: &mut Base) -> Next {
-        // Commands have waited for it.
+        // Paused proposals can resume.
         base.unsettled = true;
         if let Some(transfer) = self.handover.open.take() {
             let failed = &mut base.nodes.failed_handovers;
@@ -200,7 +201,8 @@ impl Leader {
         if !self.handover.is_released || base.config.lease.is_none() {
             return Next::Stay;
         }
-        // The successor may still take over, so this ballot holds no lease any more. The next one can.
+        // The successor may still take over, so this ballot can never hold a lease again. Move to a new
+        // ballot.
         if base.could_lead() {
             Next::Stand { released: Some(self.ballot), by_hand: self.handover.kept_among.is_some() }
         } else {
@@ -208,10 +210,10 @@ impl Leader {
         }
     }
 
-    /// Called with every heartbeat: hands over to a node that should lead instead, if that has been so for a while.
+    /// Starts a transfer if another node has been preferred for long enough. Called on every heartbeat.
     pub(super) fn follow_preference(&mut self, base: &Base) {
         if self.reconfiguration.drain().is_some() {
-            // The change would be refused for it.
+            // A transfer would cause the pending membership change to be rejected.
             return;
         }
         let preferred = self.preferred_leader(base).filter(|node| *node != base.identity.node);
@@ -226,20 +228,20 @@ impl Leader {
         let patience = base.config.election_timeout * (PATIENCE << doublings);
         if base.now.since(self.handover.preferred_since) >= patience {
             self.handover.preferred_since = base.now;
-            // Refused: then it is not so any more, or a transfer is open.
+            // An error means that the node is no longer eligible or that a transfer is already in progress.
             let _ = self.begin_transfer(base, preferred, false);
         }
     }
 
-    /// A user wants this leader to stay.
+    /// Records a client's request for this node to remain leader.
     pub(super) fn keep_leading(&mut self, base: &Base) {
         self.handover.kept_among = Some(priorities(base.log.members()));
     }
 
-    /// The voter that should lead. That is this node if a user asked for it and the voters have not changed since.
-    /// Otherwise it is one of the highest priority among those that could lead: this node if possible or, with balanced
-    /// leaders, the one that the group's id draws. Voters that cannot lead now take part in the draw and are skipped, so
-    /// that the other voters' groups stay where they are.
+    /// The voter that should lead. This is the local node if a client asked for it and the voters have not
+    /// changed since. Otherwise it is an eligible voter of the highest priority: the local node if possible
+    /// or, with `balance_leaders`, the one selected by the group id. Ineligible voters take part in that
+    /// selection and are then skipped, so that one voter's outage does not move the other voters' groups.
     pub(super) fn preferred_leader(&self, base: &Base) -> Option<NodeId> {
         let (own, members) = (base.identity.node, base.log.members());
         if self.handover.kept_among.as_ref().is_some_and(|voters| *voters == priorities(members)) {

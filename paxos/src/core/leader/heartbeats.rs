@@ -1,4 +1,4 @@
-//! Heartbeats: how a leader shows that it lives, and what it may rely on since: that it is followed, and its lease.
+//! Heartbeats, and what the leader derives from the replies: its quorum check and its lease.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -8,16 +8,16 @@ use crate::core::{Base, io::Receivers, message::Message};
 use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Slot, Time};
 
-/// How many heartbeats are remembered by their time.
+/// The number of recent heartbeats whose send times are retained.
 const MAX_REMEMBERED: usize = 64;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Heartbeats {
-    /// The number of the last one.
+    /// The round of the latest heartbeat.
     pub(super) round: u64,
-    /// When the next regular one is due.
+    /// When the next periodic heartbeat is due.
     pub(super) next_at: Time,
-    /// When the latest ones were sent, the last one first.
+    /// The send times of recent heartbeats, newest first.
     sent: VecDeque<Time>,
 }
 
@@ -29,7 +29,7 @@ impl Heartbeats {
         self.round
     }
 
-    /// When a heartbeat was sent, if that is remembered.
+    /// The send time of heartbeat `round`, if it is still retained.
     pub(super) fn sent_at(&self, round: u64) -> Option<Time> {
         self.sent.get(usize::try_from(self.round.checked_sub(round)?).ok()?).copied()
     }
@@ -41,7 +41,7 @@ impl Leader {
         self.beat_later(base);
     }
 
-    /// Sends a heartbeat to some peers only. It does not replace the next regular one.
+    /// Sends a heartbeat to the selected peers, without rescheduling the periodic one.
     pub(super) fn heartbeat_to(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) {
         let (to, round) = self.begin_round(base, to);
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
@@ -50,7 +50,7 @@ impl Leader {
         base.send_all(to, Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint });
     }
 
-    /// A heartbeat that asks the peers to rest.
+    /// Sends a heartbeat that asks the peers to quiesce.
     pub(super) fn ask_to_rest(&mut self, base: &mut Base) {
         let (to, round) = self.begin_round(base, |_| true);
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
@@ -59,12 +59,13 @@ impl Leader {
         self.beat_later(base);
     }
 
-    /// Schedules the next heartbeat, for the same moment in all groups of a node.
+    /// Schedules the next heartbeat at a multiple of the interval, so that all groups on a node send theirs
+    /// together.
     fn beat_later(&mut self, base: &Base) {
         self.heartbeats.next_at = base.now.next_multiple_of(base.config.heartbeat_interval);
     }
 
-    /// Sends what has to precede a heartbeat. Returns the heartbeat's receivers and its round.
+    /// Sends the messages that must precede a heartbeat. Returns the heartbeat's receivers and round.
     fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
         self.hurry_copies(base, |peer| to(peer.node));
         base.snapshots.trim_soon();
@@ -84,8 +85,9 @@ impl Leader {
         if let Some(drain) = self.reconfiguration.drain() {
             drain.tell(base, self.ballot, &receivers);
         }
-        // They may not know yet who the members are, or have forgotten it with their disk, or where they are now. First of
-        // all, because they may be those of another group than they know.
+        // A silent peer may not know the membership or the current addresses, or may have lost them with its
+        // disk. Send the membership before the heartbeat, because the peer may hold a different history of
+        // the group.
         let latest = base.log.membership();
         if latest.at > Slot::ZERO {
             let (at, membership) = (latest.at, latest.membership.clone());
@@ -94,14 +96,14 @@ impl Leader {
         (receivers, round)
     }
 
-    /// Whether a quorum has followed this leader within an election timeout, as far as is known.
+    /// Whether a quorum has replied to this leader within the last election timeout.
     pub(super) fn was_followed(&self, base: &Base) -> bool {
         let (own, storage) = base.own();
         base.log.members().is_quorum(|voter| {
             if voter.node == own {
                 return voter.admits(storage);
             }
-            // A peer that has not been heard yet has an election timeout to answer.
+            // A peer that has not replied yet gets one election timeout to do so.
             self.peers.get(voter.node).is_some_and(|peer| {
                 let is_admitted = peer.storage.is_none_or(|storage| voter.admits(storage));
                 is_admitted && peer.counts() && !peer.contact.is_overdue(base)
@@ -109,10 +111,10 @@ impl Leader {
         })
     }
 
-    /// The ballot at which this node leads under a lease, and until when.
+    /// The ballot and expiry time of this leader's lease, if it holds one.
     pub(crate) fn lease(&self, base: &Base) -> Option<(Ballot, Time)> {
         let lease = base.config.lease?;
-        // While the membership changes, two quorums would have to grant it.
+        // No lease during a membership change, because two quorums would have to grant it.
         if self.handover.has_released_lease() || !self.is_established(base) {
             return None;
         }
@@ -122,20 +124,20 @@ impl Leader {
             }
             self.counting_voter(voter)?.contact.granted
         };
-        // It counts from the sending of the newest heartbeat that a quorum has granted.
+        // The lease starts at the send time of the newest heartbeat that a quorum has granted.
         let from = base.log.members().reached_by_quorum(granted).flatten()?;
         Some((self.ballot, from.plus(lease.usable())))
     }
 }
 
-/// What a model checker needs.
+/// Hooks for model checkers.
 #[cfg(feature = "testing")]
 impl Leader {
     pub(crate) fn forget_times(&mut self) {
         self.heartbeats.sent.clear();
     }
 
-    /// The next heartbeat is due.
+    /// Expires the heartbeat timer.
     pub(crate) fn expire(&mut self, now: Time) {
         self.heartbeats.next_at = now;
     }

@@ -1,17 +1,16 @@
-//! The leader: phase 2 of Paxos. It gives users' commands their slots, sends them to the peers and counts who has accepted
-//! them.
+//! The leader: phase 2 of Paxos. It assigns slots to commands, replicates the entries and counts the votes.
 //!
-//! | file | what the leader does there |
+//! | module | responsibility |
 //! |---|---|
-//! | [`proposing`] | collects commands, its own users' and forwarded ones, into entries |
-//! | [`replication`] | sends entries and the watermark: to whom, and when |
-//! | [`heartbeats`] | shows that it lives, and hears who follows it |
-//! | [`reads`] | proves that it still leads, for linearizable reads |
-//! | [`reconfigure`], by [`stage`]s, with [`changes`] | changes the members |
-//! | [`handover`] | makes another node leader |
-//! | [`rest`] | falls silent when there is nothing to do |
-//! | [`audit`], [`rollback`] | finds peers that have applied something else, or whose disks were set back |
-//! | [`progress`] | what it knows of each peer |
+//! | [`proposing`] | batches local and forwarded commands into entries |
+//! | [`replication`] | decides when each peer is sent entries and the commit index |
+//! | [`heartbeats`] | heartbeats, the quorum check and the lease |
+//! | [`reads`] | confirms leadership for linearizable reads |
+//! | [`reconfigure`], [`stage`], [`changes`] | membership changes |
+//! | [`handover`] | leadership transfer |
+//! | [`rest`] | quiesces an idle group |
+//! | [`audit`], [`rollback`] | detects diverged peers and disk rollbacks |
+//! | [`progress`] | per-peer replication state |
 
 mod audit;
 mod changes;
@@ -51,22 +50,22 @@ use super::{
 use crate::planted;
 use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
 
-/// What a leader holds beside what every replica holds.
+/// The state that only a leader has. Invariant: `start <= chosen + 1 <= next`.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Leader {
     ballot: Ballot,
     /// When this leadership began.
     since: Time,
-    /// All below was chosen when this leadership began.
+    /// The first slot of this leadership. All lower slots were chosen when it began.
     start: Slot,
-    /// The next slot to propose for.
+    /// The next slot to assign.
     next: Slot,
-    /// The last slot that was adopted from earlier leaders: reads wait until it is chosen.
+    /// The last slot inherited from earlier leaders. Reads wait until it is chosen.
     inherited: Slot,
     peers: ProgressTable,
-    /// Up to where this node has accepted its own entries durably.
+    /// The slot up to which this node has durably accepted its own entries.
     own_matched: Slot,
-    /// Bytes of entries above the watermark.
+    /// Bytes of proposed entries above the commit index.
     in_flight_bytes: usize,
     intake: Intake,
     delays: Delays,
@@ -77,10 +76,10 @@ pub(super) struct Leader {
     rest: Rest,
 }
 
-/// A leadership begins, acts on the clock, and ends.
+/// Lifecycle and timers.
 impl Leader {
-    /// Phase 1 is complete: this node leads, adopts what was found, and says so to everybody. `by_hand` tells that a user
-    /// wants it.
+    /// Becomes leader after phase 1: re-proposes the inherited entries and sends a heartbeat. `by_hand` means
+    /// that a client explicitly asked for this node to lead.
     pub(super) fn begin(base: &mut Base, ballot: Ballot, mut promises: Promises, by_hand: bool) -> Self {
         let (chosen, now) = (base.log.chosen(), base.now);
         let start = chosen.next();
@@ -90,7 +89,7 @@ impl Leader {
             since: now,
             start,
             next: start,
-            // Damaged slots are proposed for too: that repairs them.
+            // Includes damaged slots, which re-proposing repairs.
             inherited: promises.last().max(chosen),
             own_matched: chosen,
             reconfiguration: Reconfiguration { promises, ..Reconfiguration::default() },
@@ -108,7 +107,7 @@ impl Leader {
         leader
     }
 
-    /// This node leads no longer: whoever waits for this leader is told, as far as anything is known.
+    /// Ends this leadership, and completes or requeues the requests that were waiting for it.
     pub(super) fn end(mut self, base: &mut Base) {
         self.give_up_change(base);
         self.give_up_reads(base);
@@ -144,7 +143,8 @@ impl Leader {
 
 /// The leader's view of its peers.
 impl Leader {
-    /// Whether a voter counts and `of_peer` holds of it; if the voter is this node, whether it counts and `of_self` holds.
+    /// Whether `voter`'s vote counts and it satisfies a condition: `of_self` if it is this node, otherwise
+    /// `of_peer`.
     fn voter_satisfies(
         &self,
         base: &Base,
@@ -158,12 +158,13 @@ impl Leader {
         self.counting_voter(voter).is_some_and(of_peer)
     }
 
-    /// Whether a quorum of these members, this node among them if it votes, satisfies a condition.
+    /// Whether a quorum of `members` satisfies `holds`. This node always satisfies it.
     fn has_quorum(&self, base: &Base, members: &Membership, holds: impl Fn(&Progress) -> bool) -> bool {
         members.is_quorum(|voter| self.voter_satisfies(base, voter, &holds, true))
     }
 
-    /// What is known of a peer whose vote counts: it has the disk that it was admitted with, and has lost nothing of it.
+    /// The progress of a voter whose vote counts: it has its admitted disk, and that disk was not rolled
+    /// back.
     fn counting_voter(&self, voter: &Member) -> Option<&Progress> {
         self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter) && peer.counts())
     }
@@ -172,7 +173,7 @@ impl Leader {
         self.peers.get(peer).is_some_and(|peer| peer.contact.is_alive(base))
     }
 
-    /// What the peers have of the log.
+    /// Each peer's log position, for deciding how far to trim.
     pub(super) fn laggards(&self, base: &Base) -> Vec<Laggard> {
         let laggard = |peer: &Progress| Laggard {
             node: peer.node,
@@ -185,7 +186,7 @@ impl Leader {
     pub(super) fn peers_status(&self, base: &Base, now: Time) -> BTreeMap<NodeId, PeerStatus> {
         let status = |peer: &Progress| {
             let heard_before = peer.contact.is_heard.then(|| now.since(peer.contact.at));
-            // While the group rests, only the peer's node is heard.
+            // A quiesced group sends no heartbeats, so use the node-level failure detector.
             let alive = heard_before.is_some_and(|ago| {
                 if self.is_resting() {
                     base.nodes.is_alive(peer.node)
@@ -203,9 +204,9 @@ impl Leader {
     }
 }
 
-/// The leader assigns slots and counts the votes for them.
+/// Slot assignment and vote counting.
 impl Leader {
-    /// Gives an entry the next slot. The own vote for it comes through the disk like everybody's.
+    /// Assigns the next slot to `entry`. The leader's own vote counts only once the write is durable.
     fn assign(&mut self, base: &mut Base, entry: Entry) {
         self.in_flight_bytes += entry.size();
         self.delays.copy_bytes += entry.size();
@@ -213,7 +214,7 @@ impl Leader {
         self.next = self.next.next();
     }
 
-    /// A peer has accepted everything up to `upto`.
+    /// Handles a peer's acknowledgement of all slots up to `upto`.
     pub(super) fn on_accepted(&mut self, base: &mut Base, sender: AcceptorId, upto: Slot, chosen: Slot) {
         let Some(peer) = self.peers.sender(sender).filter(|peer| peer.counts()) else { return };
         peer.acknowledged(upto, chosen, base.now);
@@ -226,7 +227,7 @@ impl Leader {
         let Some(peer) = self.peers.get_mut(from) else {
             return Next::Stay;
         };
-        // Only answers to new heartbeats tell which disk a node has now: others may be late.
+        // Only a reply to a newer heartbeat proves that the disk has changed. An older reply may be stale.
         if *peer.storage.get_or_insert(storage) != storage {
             if pulse.round <= peer.contact.answered {
                 return Next::Stay;
@@ -234,11 +235,11 @@ impl Leader {
             *peer = Progress { storage: Some(storage), ..Progress::new(from, self.start, 0, base.now) };
         }
         if peer.has_rolled_back(base, self.ballot, &pulse, self.heartbeats.round) {
-            // Nobody knows which of its lives made the promise.
+            // Its promise may have been lost in the rollback.
             self.reconfiguration.promises.keep(|node| node != from);
             return Next::Stay;
         }
-        // A heartbeat that is not remembered was sent too long ago to grant anything.
+        // A heartbeat whose send time is no longer retained is too old to extend the lease.
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
         let now = base.now;
         peer.acknowledged(pulse.accepted, pulse.chosen, now);
@@ -264,7 +265,8 @@ impl Leader {
         self.count_votes(base);
     }
 
-    /// Moves the watermark over every next slot that a quorum of the voters in force there has accepted.
+    /// Advances the commit index slot by slot, while a quorum of the membership in effect at that slot has
+    /// accepted it.
     fn count_votes(&mut self, base: &mut Base) {
         while self.is_next_chosen(base, base.log.chosen() < self.own_matched) {
             let newly = base.advance_chosen();
@@ -272,7 +274,8 @@ impl Leader {
         }
     }
 
-    /// Whether the slot after the watermark is proposed and has a quorum of votes, with or without this node's own.
+    /// Whether the slot after the commit index is proposed and has a quorum. `own_voted` says whether to
+    /// count this node's vote.
     pub(super) fn is_next_chosen(&self, base: &Base, own_voted: bool) -> bool {
         let slot = base.log.chosen().next();
         if slot >= self.next {
@@ -287,7 +290,7 @@ impl Leader {
         }) || (planted::is("quorum_too_small") && votes + 1 == members.quorum())
     }
 
-    /// The watermark moved over an entry: the peers must hear of it.
+    /// Updates the window after the commit index advanced by one slot, and schedules notifying the peers.
     fn on_chosen(&mut self, base: &mut Base, newly: NewlyChosen) {
         let NewlyChosen { slot, bytes, changes_members } = newly;
         if slot >= self.next {
@@ -302,10 +305,10 @@ impl Leader {
         }
     }
 
-    /// A peer has taught entries, or a snapshot has come: more is chosen than this leader has counted.
+    /// Handles entries that were learned from a peer instead of being chosen by this leader's own vote count.
     pub(super) fn on_learned(&mut self, base: &mut Base, newly: &[NewlyChosen], is_other: bool) -> Next {
         if is_other || newly.iter().any(|newly| newly.changes_members) {
-            // Somebody leads at a higher ballot, and may be far ahead.
+            // A leader with a higher ballot exists and may be far ahead.
             return Next::Follow(None);
         }
         for newly in newly {
@@ -314,31 +317,33 @@ impl Leader {
         Next::Stay
     }
 
-    /// Whether everything that earlier leaders may have got chosen has been proposed again.
+    /// Whether every entry that may have been chosen under an earlier leader has been re-proposed, and
+    /// nothing blocks proposals.
     pub(super) fn has_adopted(&self) -> bool {
         !self.reconfiguration.bars_proposals() && self.next > self.inherited
     }
 
-    /// Whether everything inherited from earlier leaders is chosen, and nothing bars proposals.
+    /// Whether every inherited entry is chosen and nothing blocks proposals.
     fn is_established(&self, base: &Base) -> bool {
         self.has_adopted() && base.log.chosen() >= self.inherited
     }
 
-    /// Whether the members or the leader are about to change, or this leader waits for more promises.
+    /// Whether a membership change or leadership transfer is in progress, or the leader is waiting for more
+    /// promises.
     const fn is_in_transition(&self) -> bool {
         !self.reconfiguration.is_steady() || self.handover.is_open()
     }
 
-    /// Sends nothing but heartbeats to this peer until it answers one.
+    /// Pauses replication to `peer` until it answers a later heartbeat.
     pub(super) fn pause(&mut self, peer: NodeId) {
         if let Some(progress) = self.peers.get_mut(peer) {
             progress.sending.pause(self.heartbeats.round);
-            // Others are needed in its place.
+            // Another voter must replace it in the quorum.
             self.delays.ask_all_now();
         }
     }
 
-    /// Whether everything that was proposed is chosen, and nobody waits for anything.
+    /// Whether every proposed entry is chosen and no request or notification is pending.
     fn is_idle(&self, base: &Base) -> bool {
         base.has_nothing_to_do()
             && self.next.previous() == base.log.chosen()

@@ -1,4 +1,4 @@
-//! What a leader knows of each peer, and how much it sends to it: flow control.
+//! The leader's per-peer replication state and flow control.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::{slice, time::Duration};
@@ -11,10 +11,10 @@ use crate::core::{
 use crate::planted;
 use crate::types::{Member, Membership, NodeId, Slot, StorageId, Time};
 
-/// How many heartbeats are remembered for telling what was lost before them.
+/// Maximum number of unanswered heartbeats tracked for detecting lost `Accept` messages.
 const MAX_PROBES: usize = 16;
 
-/// An `Accept` that was sent and not acknowledged.
+/// An unacknowledged `Accept`.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Sent {
     /// The last slot.
@@ -23,16 +23,17 @@ struct Sent {
     at: Time,
 }
 
-/// The order in which a leader relies on its voters, given how long a voter takes and how long the quickest does. Voters
-/// more than half again as slow come last; the others follow the leader in the order of their ids. So all groups that a
-/// node leads rely on the same voters, which then get large batches, and the load is spread evenly over the nodes.
+/// The sort key by which a leader selects voters for a quorum, given a voter's latency (`takes`) and the
+/// lowest latency (`quickest`). Voters slower than 1.5 times the quickest come last. The others are in id
+/// order, starting after the leader and wrapping around. All groups led by one node thus select the same
+/// voters, which get large batches, and the load is spread evenly over the nodes.
 pub(super) fn quorum_order(takes: Duration, quickest: Duration, voter: NodeId, leader: NodeId) -> impl Ord {
     let is_quick = takes <= quickest.saturating_add(quickest / 2);
     let lateness = if is_quick { Duration::ZERO } else { takes };
     (lateness, voter < leader, voter)
 }
 
-/// A moving average of a delay, in which the last sample weighs an eighth; `None` before the first.
+/// An exponentially weighted moving average of latency, with weight 1/8. `None` before the first sample.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Latency(Option<Duration>);
 
@@ -41,14 +42,15 @@ impl Latency {
         self.0 = Some(self.0.map_or(took, |before| (before * 7 + took) / 8));
     }
 
-    /// The average, or the age of the oldest open request if that is more; forever if nothing is known.
+    /// The greater of the average and the age of the oldest outstanding request. `Duration::MAX` without a
+    /// sample.
     fn takes(self, oldest_open: Option<Time>, now: Time) -> Duration {
         let open = oldest_open.map_or(Duration::ZERO, |at| now.since(at));
         self.0.unwrap_or(Duration::MAX).max(open)
     }
 }
 
-/// All peers, sorted by node. A leader goes through them at every turn, which is faster in a vector than in a tree.
+/// All peers, sorted by node id. The leader scans them in every cycle, so a vector is faster than a tree.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct ProgressTable(Vec<Progress>);
 
@@ -61,20 +63,21 @@ impl ProgressTable {
         self.iter_mut().find(|peer| peer.node == node)
     }
 
-    /// The peer that sent a message, unless it is known with another disk. Its first message tells which disk it has.
+    /// The progress of a message's sender, or `None` if it is unknown or was seen with a different storage
+    /// id. The first message sets the storage id.
     pub(super) fn sender(&mut self, (node, storage): AcceptorId) -> Option<&mut Progress> {
         let peer = self.get_mut(node)?;
         (*peer.storage.get_or_insert(storage) == storage).then_some(peer)
     }
 
-    /// Adds a peer, unless it is known already.
+    /// Adds a peer unless it is already present.
     pub(super) fn add(&mut self, new: Progress) {
         if let Err(place) = self.0.binary_search_by_key(&new.node, |peer| peer.node) {
             self.0.insert(place, new);
         }
     }
 
-    /// Takes out the peers that are not among these members, and yields them.
+    /// Removes and yields the peers that are not in `members`.
     pub(super) fn remove_others(&mut self, members: &Membership) -> impl Iterator<Item = NodeId> {
         self.0.extract_if(.., |peer| members.member(peer.node).is_none()).map(|peer| peer.node)
     }
@@ -88,73 +91,76 @@ impl ProgressTable {
     }
 }
 
-/// One peer as the leader sees it.
+/// The leader's view of one peer.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Progress {
     pub(super) node: NodeId,
-    /// The disk that all of the following is about, once the peer has been heard.
+    /// The storage id to which the other fields apply. `None` until the peer's first message.
     pub(super) storage: Option<StorageId>,
-    /// The peer has durably accepted everything from the leader's start up to here at the leader's ballot...
+    /// The peer has durably accepted the slots in `known_chosen < slot <= matched` at the leader's ballot,
+    /// from the leader's `start` on.
     pub(super) matched: Slot,
-    /// ...except for the slots up to here, which it knew to be chosen: for these it claims nothing.
+    /// The peer's commit index. Slots up to it are not votes, since the peer may hold them at another ballot.
     pub(super) known_chosen: Slot,
     pub(super) sending: Sending,
     pub(super) contact: Contact,
-    /// The highest watermark that was sent.
+    /// The highest commit index sent to the peer.
     pub(super) told: Slot,
-    /// Its users wait for the watermark.
+    /// The peer's clients are waiting for the commit index, so it is sent without delay.
     pub(super) is_told_now: bool,
-    /// Its hash at the last slot that was compared; and whether it has ever been another one than this leader's.
+    /// The peer's most recently compared checkpoint. `differs` records whether one ever mismatched the
+    /// leader's.
     pub(super) compared: Checkpoint,
     pub(super) differs: bool,
-    /// What it has said of its disk.
+    /// The durable state that the peer has reported, for rollback detection.
     pub(super) reported: ReportedState,
 }
 
-/// What of the log a peer is sent.
+/// Flow control for the entries sent to one peer.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Sending {
     /// The next slot to send.
     pub(super) next: Slot,
-    /// It was not needed when the last entries were sent, and gets its copies later...
+    /// The peer is outside the selected quorum and receives entries later, in a batch.
     pub(super) left_out: bool,
-    /// ...unless its users wait for something that it has not been sent.
+    /// The peer's clients are waiting for unsent entries. Overrides `left_out`.
     pub(super) awaits: bool,
-    /// Nothing is sent until the peer answers a later heartbeat than this one: the transport refused, or the connection
-    /// broke.
+    /// Set when a send was refused or the connection broke. No entries are sent until the peer answers a
+    /// heartbeat later than this round.
     paused: Option<u64>,
-    /// What is on the way, oldest first.
+    /// Unacknowledged messages, oldest first.
     in_flight: VecDeque<Sent>,
     in_flight_bytes: usize,
-    /// From sending entries to the acknowledgement that they are durable.
+    /// Latency from sending entries to their acknowledgement.
     accepting: Latency,
-    /// The oldest heartbeats that were sent and not answered, each with `next` at that time.
+    /// The rounds of the oldest unanswered heartbeats, each with the value of `next` when it was sent.
     probes: VecDeque<(u64, Slot)>,
 }
 
-/// When a peer was heard, and what it said of itself.
+/// A peer's liveness and its latest heartbeat reply.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Contact {
-    /// When it was last heard, or when this leadership began.
+    /// When the peer last replied, or when this leader began tracking it.
     pub(super) at: Time,
-    /// Whether it was heard in this leadership.
+    /// Whether the peer has replied to this leader.
     pub(super) is_heard: bool,
-    /// The oldest heartbeat that was sent and not answered, and when.
+    /// The round and send time of the oldest unanswered heartbeat.
     asked: Option<(u64, Time)>,
-    /// From sending a heartbeat to its answer.
+    /// Heartbeat round-trip time.
     answering: Latency,
     /// The highest heartbeat round answered.
     pub(super) answered: u64,
-    /// When the newest heartbeat was sent for which it granted a lease.
+    /// The send time of the newest heartbeat for which the peer granted a lease.
     pub(super) granted: Option<Time>,
-    /// Whether it could lead, as it said last.
+    /// Whether the peer last reported that it could lead.
     pub(super) is_ready: bool,
-    /// The last round in which it said that it rests.
+    /// The latest round in which the peer confirmed that it has quiesced.
     pub(super) rests_in: u64,
 }
 
 impl Contact {
-    /// Whether the peer has been silent for an election timeout. One that was never heard has that long to answer.
+    /// Whether the peer has been silent for an election timeout. A new peer gets that long for its first
+    /// reply.
     pub(super) fn is_overdue(&self, base: &Base) -> bool {
         base.now.since(self.at) >= base.config.election_timeout
     }
@@ -163,14 +169,14 @@ impl Contact {
         self.is_heard && !self.is_overdue(base)
     }
 
-    /// How long it takes to answer a heartbeat.
+    /// The estimated heartbeat round-trip time.
     pub(super) fn answers_after(&self, now: Time) -> Duration {
         self.answering.takes(self.asked.map(|(_, at)| at), now)
     }
 }
 
 impl Sending {
-    /// Whether the transport takes messages to the peer, as far as is known.
+    /// Whether sending to the peer is not paused.
     pub(super) const fn is_possible(&self) -> bool {
         self.paused.is_none()
     }
@@ -179,27 +185,27 @@ impl Sending {
         self.paused.is_none() && self.in_flight_bytes < max_in_flight_bytes
     }
 
-    /// An `Accept` for the slots up to `upto` is sent.
+    /// Records an `Accept` for the slots up to `upto`.
     pub(super) fn sent(&mut self, upto: Slot, bytes: usize, at: Time) {
         self.next = upto.next();
         self.in_flight.push_back(Sent { upto, bytes, at });
         self.in_flight_bytes += bytes;
     }
 
-    /// Sends nothing more until the peer has said what it has.
+    /// Stops sending entries until the peer answers a heartbeat later than `last_heartbeat`.
     pub(super) const fn pause(&mut self, last_heartbeat: u64) {
         self.paused = Some(last_heartbeat);
     }
 
-    /// How long the peer takes to accept entries durably.
+    /// The estimated time for the peer to accept entries durably.
     pub(super) fn accepts_after(&self, now: Time) -> Duration {
         self.accepting.takes(self.in_flight.front().map(|sent| sent.at), now)
     }
 }
 
 impl Progress {
-    /// A peer that is optimistically sent everything from `start` on. Its reports of its disk count from after heartbeat
-    /// `round`.
+    /// Tracks a peer that is optimistically sent entries from `start` on. Rollback detection uses only its
+    /// replies to heartbeats after `round`.
     pub(super) fn new(node: NodeId, start: Slot, round: u64, now: Time) -> Self {
         Self {
             node,
@@ -210,22 +216,22 @@ impl Progress {
         }
     }
 
-    /// Whether it votes, with the disk that it has.
+    /// Whether the peer is a voter in `members` with its current disk.
     pub(super) fn may_vote(&self, members: &Membership) -> bool {
         self.storage.is_some_and(|storage| members.may_vote(self.node, storage))
     }
 
-    /// Whether it was heard with the disk that this member was admitted with.
+    /// Whether the peer has replied with a storage id that `member` admits.
     pub(super) fn is_admitted_as(&self, member: &Member) -> bool {
         self.storage.is_some_and(|storage| member.admits(storage))
     }
 
-    /// Whether the peer's word counts: its disk has lost nothing that it had reported.
+    /// Whether the peer's messages count, which they do unless its disk was rolled back.
     pub(super) fn counts(&self) -> bool {
         self.reported.lost.is_none() || planted::is("rolled_back_counts")
     }
 
-    /// Whether the peer has accepted at the leader's ballot what that proposed for `slot`.
+    /// Whether the peer has accepted `slot` at the leader's ballot.
     pub(super) fn voted(&self, slot: Slot) -> bool {
         self.known_chosen < slot && slot <= self.matched
     }
@@ -235,12 +241,13 @@ impl Progress {
         self.matched.max(self.known_chosen)
     }
 
-    /// Whether the peer knows that everything up to `chosen` is chosen, is sent things, and has applied the same.
+    /// Whether the peer's commit index has reached `chosen`, sending is not paused, and its hash has never
+    /// differed.
     pub(super) fn is_in_step(&self, chosen: Slot) -> bool {
         self.known_chosen >= chosen && self.sending.is_possible() && !self.differs
     }
 
-    /// A heartbeat is sent.
+    /// Records a sent heartbeat.
     pub(super) fn probe(&mut self, round: u64, now: Time) {
         self.contact.asked.get_or_insert((round, now));
         if self.sending.probes.len() < MAX_PROBES {
@@ -248,7 +255,7 @@ impl Progress {
         }
     }
 
-    /// The peer is heard, with a cumulative acknowledgement: what that covers need not be sent.
+    /// Handles a cumulative acknowledgement. Slots up to `upto` or `chosen` no longer need to be sent.
     pub(super) fn acknowledged(&mut self, upto: Slot, chosen: Slot, now: Time) {
         (self.contact.at, self.contact.is_heard) = (now, true);
         self.matched = self.matched.max(upto);
@@ -265,8 +272,8 @@ impl Progress {
         }
     }
 
-    /// The peer answered a heartbeat, and has received everything up to `received`. What was sent before that heartbeat
-    /// and has not arrived is lost, and is sent again.
+    /// Handles a heartbeat reply from a peer that has received all slots up to `received`. Later slots that
+    /// were sent before that heartbeat are presumed lost and are sent again.
     pub(super) fn heartbeat_answered(&mut self, round: u64, received: Slot, now: Time) {
         if let Some((_, at)) = self.contact.asked.take_if(|(asked, _)| *asked <= round) {
             self.contact.answering.note(now.since(at));

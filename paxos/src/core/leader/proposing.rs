@@ -1,4 +1,4 @@
-//! How commands become entries: whatever waits when its turn comes shares one, within the bounds of the window.
+//! Batches queued commands into entries, within the limits of the in-flight window.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -13,15 +13,15 @@ use crate::core::{
 use crate::snapshot::Origins;
 use crate::types::ProposalId;
 
-/// Commands that other nodes have forwarded; this node's own wait in its [requests](crate::core::requests).
+/// The queue of forwarded commands. Local commands are queued in [`requests`](crate::core::requests).
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Intake {
-    /// Which command of each other node comes next, behind all that is in the log or waits here; `None` until everything
-    /// inherited is known.
+    /// The next expected sequence number of each peer, counting the commands in the log and in this queue.
+    /// `None` until all inherited entries are known.
     origins: Option<Origins>,
     forwarded: VecDeque<Command>,
     forwarded_bytes: usize,
-    /// Whether own commands or forwarded ones go first in the next batch: takes turns.
+    /// Whether local commands go before forwarded ones in a batch. Alternates, so that neither kind starves.
     own_first: bool,
 }
 
@@ -32,7 +32,7 @@ impl Intake {
 }
 
 impl Leader {
-    /// Turns everything that waits into entries, as far as the window allows.
+    /// Proposes queued commands until the window is full.
     pub(crate) fn propose_waiting(&mut self, base: &mut Base) {
         if self.handover.commands_wait() || !self.has_adopted() {
             return;
@@ -62,7 +62,7 @@ impl Leader {
         }
     }
 
-    /// The commands of the next entry: forwarded ones and own ones take turns to go first.
+    /// Takes the commands for the next entry.
     fn next_batch(&mut self, base: &mut Base) -> Vec<Command> {
         let (max_commands, mut room) = (base.config.max_batch_commands, base.config.max_batch_bytes);
         let mut batch = Vec::new();
@@ -86,7 +86,7 @@ impl Leader {
         batch
     }
 
-    /// A follower forwards commands of its users, numbered from `first` on.
+    /// Queues forwarded commands, numbered from `first` on. Duplicates and commands after a gap are dropped.
     pub(crate) fn on_forward(&mut self, base: &mut Base, first: ProposalId, commands: Vec<Bytes>) {
         let ProposalId { node: from, incarnation, .. } = first;
         let Intake { origins: Some(origins), forwarded, forwarded_bytes, .. } = &mut self.intake else {

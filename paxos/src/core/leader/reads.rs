@@ -1,7 +1,7 @@
-//! Linearizable reads by read index (Ongaro: *Consensus: Bridging Theory and Practice*, section 6.4): the leader takes
-//! its watermark, proves by a heartbeat round that it still was leader then, and the read waits until the reading node
-//! has applied that far. One round is shared by all reads that wait, and asks as many voters as are needed: quick
-//! ones, and all of them if that takes long.
+//! Linearizable reads by read index (Ongaro, *Consensus: Bridging Theory and Practice*, section 6.4). The
+//! leader records its commit index and confirms with a heartbeat round that it was still leader at that
+//! point. The read then waits until the reading node has applied that index. All queued reads share one
+//! round, which goes to a quorum of fast voters, and to all peers if those are slow to reply.
 
 use alloc::vec::Vec;
 
@@ -15,19 +15,19 @@ use crate::types::{NodeId, Slot, Time};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct LeaderReads {
-    /// Questions of other nodes; this node's own reads wait elsewhere.
+    /// `ReadIndex` requests from peers. Local reads are queued in `requests`.
     waiting: Vec<Asker>,
     round: Option<Round>,
 }
 
-/// The reads that the same heartbeat serves.
+/// The reads that one heartbeat round confirms.
 #[derive(Clone, Debug, Hash)]
 struct Round {
-    /// The heartbeat that proves it.
+    /// A quorum must answer this heartbeat round or a later one.
     heartbeat: u64,
     index: Slot,
     askers: Vec<Asker>,
-    /// When everybody is asked, if only some were.
+    /// When to send the heartbeat to all peers, if it went only to a quorum.
     widen_at: Option<Time>,
 }
 
@@ -50,10 +50,10 @@ impl Leader {
         }
     }
 
-    /// Begins a round for the reads that wait, and asks more voters if the open one takes long.
+    /// Starts a round for the queued reads, or widens the current round if it is overdue.
     pub(crate) fn serve_reads(&mut self, base: &mut Base) {
         if let Some(round) = &mut self.reads.round {
-            // The voters that were asked have not answered in time: perhaps others do.
+            // The selected voters have not replied in time, so ask all peers.
             if round.widen_at.take_if(|at| *at <= base.now).is_some() {
                 self.heartbeat_to(base, |_| true);
             }
@@ -74,8 +74,8 @@ impl Leader {
         self.confirm_reads(base);
     }
 
-    /// The quickest voters whose answers are enough to prove that this node leads; `None` if there are too few, or if the
-    /// voters are about to change.
+    /// The fastest peers that form a quorum with this node. Returns `None` if too few are available or the
+    /// membership is changing.
     fn quick_quorum(&self, base: &Base) -> Option<Vec<NodeId>> {
         if self.reconfiguration.bars_proposals() {
             return None;
@@ -86,7 +86,7 @@ impl Leader {
         let prompt = counting.filter(|peer| peer.sending.is_possible());
         let quickest = prompt.clone().map(|peer| peer.contact.answers_after(now)).min().unwrap_or_default();
         let rank = |peer: &Progress| {
-            // Others would first have to be sent the entries that they were left out of.
+            // Avoid peers with delayed entries, which would have to be sent before the heartbeat.
             let lacks_entries = peer.sending.left_out && peer.sending.next < self.next;
             (
                 lacks_entries,
@@ -99,7 +99,7 @@ impl Leader {
         (voters.len() >= needed).then(|| voters.into_iter().take(needed).map(|(.., node)| node).collect())
     }
 
-    /// Answers the reads of the open round if a quorum has answered its heartbeat.
+    /// Completes the current round if a quorum has answered its heartbeat.
     pub(super) fn confirm_reads(&mut self, base: &mut Base) {
         let Some(Round { heartbeat, .. }) = self.reads.round else { return };
         let has_answered =
@@ -117,7 +117,8 @@ impl Leader {
         }
     }
 
-    /// This leadership ends: own reads wait for the next leader, peers are told to.
+    /// Fails all pending read index requests when the leadership ends. Each requester retries with the next
+    /// leader.
     pub(super) fn give_up_reads(&mut self, base: &mut Base) {
         let LeaderReads { waiting, round } = core::mem::take(&mut self.reads);
         for asker in round.map(|round| round.askers).into_iter().flatten().chain(waiting) {

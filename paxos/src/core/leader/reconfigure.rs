@@ -1,14 +1,15 @@
-//! Where a leader stops and waits for more promises: at a membership, and at a slot that too few voters can tell of.
+//! The two barriers at which a leader stops proposing and collects more promises.
 //!
-//! At a membership the leader waits until the entry and all before it are chosen, because only then is it known who may vote
-//! for what follows; then it collects promises for the slots that follow from a quorum of the new voters, and goes on with what
-//! they report. A voter that has moved is a new one: who answers at its new address may be somebody else than at the old one,
-//! on a copy of the same disk, and has promised nothing. (Lamport: *Paxos Made Simple*, section 3, lets a membership decide
-//! about a fixed number of slots later instead; here it decides about the next one, and the leader stops there.)
+//! **A membership entry.** The voters for later slots are known only once the entry and all earlier ones are
+//! chosen. The leader waits for that, runs phase 1 for the later slots with a quorum of the new voters, and
+//! adopts the entries that they report. A voter whose address has changed counts as new, because the process
+//! at the new address may run on a copy of the disk that lacks the promise. In the terms of *Paxos Made
+//! Simple*, section 3, this is reconfiguration with α = 1, except that the leader limits its window only at
+//! membership entries.
 //!
-//! At a slot that earlier leaders may have got something chosen at, and whose records are damaged at so many voters that
-//! no quorum is left to tell, it waits for the promises of others, or for a voter that has its record back: see
-//! [`catch_up`](crate::core::catch_up).
+//! **An undecided slot.** A value may have been chosen in the slot under an earlier leader, but so many
+//! voters have damaged records that no quorum can report on it. The leader waits for promises from other
+//! voters, or for a voter to recover its record: see [`catch_up`](crate::core::catch_up).
 
 use super::{
     Leader,
@@ -28,9 +29,9 @@ use crate::core::{
 use crate::planted;
 use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
 
-/// A user's change of the membership is checked, drained for, and answered.
+/// Membership change requests: validation, draining and the reply.
 impl Leader {
-    /// Makes a change that was asked for, unless it has to be refused. The nodes that it takes out are drained first.
+    /// Validates and starts a requested change. Nodes that it removes are drained before it is proposed.
     pub(crate) fn on_change(&mut self, base: &mut Base, asker: Asker, change: ChangeRequest) {
         let next = match self.check_change(base, &change) {
             Ok(next) => next,
@@ -53,7 +54,7 @@ impl Leader {
         }
     }
 
-    /// The nodes that a change takes out have been drained: proposes it, unless it has to be refused by now.
+    /// Validates the change again after the drain, and proposes it.
     fn end_drain(&mut self, base: &mut Base) {
         let Stage::Draining(drain, change) = core::mem::take(&mut self.reconfiguration.stage) else {
             return;
@@ -61,7 +62,7 @@ impl Leader {
         match self.check_change(base, &change) {
             Ok(next) => self.propose_membership(base, &next, Some(drain)),
             Err(refusal) => {
-                // The others notice by themselves.
+                // Peers stop draining when heartbeats arrive without `Drain`.
                 base.requests.stop_draining();
                 self.answer_change(base, Err(refusal));
             }
@@ -74,8 +75,8 @@ impl Leader {
         }
     }
 
-    /// This leadership ends, perhaps with a change under way: it is known to have happened once its membership is chosen,
-    /// and not to have happened as long as it is not proposed.
+    /// Ends a pending change when the leadership ends. The change succeeded if its membership is chosen, and
+    /// failed if it was never proposed. Otherwise the outcome is unknown.
     pub(super) fn give_up_change(&mut self, base: &mut Base) {
         match &self.reconfiguration.stage {
             Stage::Draining(..) => self.answer_change(base, Err(ChangeRejection::NoLeader)),
@@ -83,22 +84,23 @@ impl Leader {
                 if let Some(Asker::Own(token)) = self.reconfiguration.asker.take() {
                     base.outputs.push_back(Output::Unknown { token });
                 }
-                // It may come to nothing, and with it where it says the members are.
+                // The proposed membership may never be chosen, so revert to the chosen addresses.
                 base.reach_members_as_told();
             }
             _ => self.answer_change(base, Ok(base.log.members().clone())),
         }
     }
 
-    /// A user of this node has cancelled a request. Returns whether it was the change under way.
+    /// Handles the cancellation of a local request. Returns whether it was the pending change.
     pub(crate) fn forget_asker(&mut self, token: Token) -> bool {
         self.reconfiguration.asker.take_if(|asker| *asker == Asker::Own(token)).is_some()
     }
 }
 
-/// The leader proposes inherited entries and memberships.
+/// Proposing inherited entries and memberships.
 impl Leader {
-    /// Proposes what earlier leaders may have got chosen, and no-ops in the holes, up to the next membership.
+    /// Re-proposes the entries found in phase 1 and fills gaps with no-ops. Stops at a membership or an
+    /// undecided slot.
     pub(super) fn adopt(&mut self, base: &mut Base) {
         while self.reconfiguration.is_steady() && self.next <= self.inherited {
             if !self.reconfiguration.promises.tell_of(self.next, base.log.members()) {
@@ -116,13 +118,14 @@ impl Leader {
         base.acknowledge();
     }
 
-    /// Proposes a membership, above everything else.
+    /// Proposes a membership in the next slot.
     pub(super) fn propose_membership(&mut self, base: &mut Base, next: &Membership, drain: Option<Drain>) {
         self.assign_in_turn(base, next.to_entry(), drain);
         base.acknowledge();
     }
 
-    /// Gives an entry the next slot, and stops there if it is a membership.
+    /// Assigns the next slot to `entry`, and blocks further proposals if it is a membership that takes
+    /// effect.
     fn assign_in_turn(&mut self, base: &mut Base, entry: Entry, drain: Option<Drain>) {
         let membership = Membership::from_entry(&entry);
         self.assign(base, entry);
@@ -130,7 +133,7 @@ impl Leader {
             return;
         };
         self.add_peers(base, &next);
-        // Whoever will have to vote is sent the entry, too.
+        // The new members must receive the entry too.
         base.outputs.push_back(Output::Peers(next.clone()));
         if !planted::is("barrier_skipped") {
             self.reconfiguration.stage = Stage::Proposed(next, drain);
@@ -140,15 +143,15 @@ impl Leader {
     pub(super) fn add_peers(&mut self, base: &Base, members: &Membership) {
         let (next, round) = (base.log.chosen().next(), self.heartbeats.round);
         for member in members.members.iter().filter(|member| member.node != base.identity.node) {
-            // It may have been a member before, and have forgotten that.
+            // Start with fresh progress: a former member may have discarded its state.
             self.peers.add(Progress::new(member.node, next, round, base.now));
         }
     }
 }
 
-/// The leader collects the promises that it needs in order to go on.
+/// Collecting promises at a barrier.
 impl Leader {
-    /// The membership that this leader has proposed is chosen.
+    /// Handles the choice of the membership that this leader proposed.
     pub(super) fn on_change_chosen(&mut self, base: &mut Base) {
         let own = base.own();
         let (before, latest) = (base.log.memberships.previous().clone(), base.log.membership().clone());
@@ -159,7 +162,7 @@ impl Leader {
         self.reconfiguration.promises.keep(stays);
         for peer in self.peers.iter_mut() {
             if !peer.may_vote(&before) || !peer.may_vote(&current) {
-                // What it said when it was no voter, or before, obliges it to nothing.
+                // Non-voters may discard state, so rollback detection starts over.
                 peer.reported = ReportedState::since(self.heartbeats.round);
             }
         }
@@ -175,7 +178,8 @@ impl Leader {
         };
         base.send_all(gone, Message::NotAdmitted { at, membership: current });
         if !may_lead {
-            // The sooner the others know, the sooner one of them leads: the best fit takes over at once, despite the lease.
+            // Shorten the leaderless period: the best successor takes over without waiting for the lease to
+            // expire.
             if let Some(successor) = self.best_successor(base) {
                 self.tell_to_take_over(base, successor, false);
             }
@@ -183,7 +187,7 @@ impl Leader {
         }
     }
 
-    /// Goes on from where it stands, if what it waits for has come.
+    /// Advances to the next stage if the current one is complete.
     pub(crate) fn tend_reconfiguration(&mut self, base: &mut Base) -> Next {
         let Reconfiguration { stage, promises, .. } = &self.reconfiguration;
         let (members, chosen) = (base.log.members(), base.log.chosen());
@@ -197,7 +201,8 @@ impl Leader {
             }
             Stage::Leaving { .. } => return self.leave_if_known(base),
             Stage::Chosen { .. } => promises.are_complete(members, chosen),
-            // Who came late may know more to be chosen, of which it reports nothing: that must be learned.
+            // A late promise may carry a higher commit index and omit the entries below it. Those must be
+            // learned first.
             Stage::Undecided { .. } => {
                 promises.are_complete(members, chosen) && promises.tell_of(self.next, members)
             }
@@ -211,7 +216,7 @@ impl Leader {
         self.reconfiguration.stage = Stage::Steady;
         if has_changed {
             self.answer_change(base, Ok(base.log.members().clone()));
-            // Whoever leads alone from now on hears no answer any more that would do it.
+            // If this node is now the only voter, no heartbeat reply will arrive to confirm the reads.
             self.confirm_reads(base);
         }
         self.adopt(base);
@@ -230,18 +235,18 @@ impl Leader {
         let mut asked = promises.missing(base.log.members(), base.log.chosen());
         if let Stage::Undecided { since, .. } = stage {
             let patience = base.config.election_timeout * 4;
-            // What somebody knows to be chosen is being learned.
+            // While the log lags, the slot may still be learned from a peer.
             let is_undecidable = asked.is_empty() && !base.log.lags() && base.now.since(*since) >= patience;
             asked.extend(promises.damaged_at(self.next).map(|voter| (voter, self.next)));
             if is_undecidable && base.catch_up.give_up_deciding(self.next) {
-                // All voters have said for long what they have, and it is not enough: somebody has to know.
+                // Every voter has reported and the slot is still undecided, so an operator must be alerted.
                 base.alarm(Alarm::Undecidable { slot: self.next });
             }
         }
         base.ask_for_promises(self.ballot, asked, None);
     }
 
-    /// The slot that this leader waits at because too few voters can tell what they have accepted there.
+    /// The slot at which this leader is blocked because too few voters have an intact record of it.
     pub(crate) const fn undecided(&self) -> Option<Slot> {
         match self.reconfiguration.stage {
             Stage::Undecided { .. } => Some(self.next),
@@ -249,7 +254,7 @@ impl Leader {
         }
     }
 
-    /// A promise to a leader that waits for more of them.
+    /// Handles a promise that arrives while this node is already leader.
     pub(crate) fn on_promise(
         &mut self,
         base: &mut Base,
@@ -258,7 +263,7 @@ impl Leader {
         mut reported: Reported,
     ) {
         let collects = matches!(self.reconfiguration.stage, Stage::Chosen { .. } | Stage::Undecided { .. });
-        // Whoever has forgotten something may have forgotten what it should report.
+        // A peer whose disk was rolled back may omit entries that it had accepted.
         let counts = |peer: &Progress| peer.counts() || peer.storage != Some(from.1);
         let counts = self.peers.get(from.0).is_none_or(counts);
         if collects && counts {
@@ -270,9 +275,9 @@ impl Leader {
     }
 }
 
-/// A leader that is no longer a voter steps down.
+/// Stepping down after being removed from the voters.
 impl Leader {
-    /// A voter knows the present membership, by which this node may not lead.
+    /// Records that a voter knows the current membership, in which this node is not a voter.
     pub(crate) fn on_removal_acknowledged(&mut self, base: &Base, from: AcceptorId) {
         if matches!(self.reconfiguration.stage, Stage::Leaving { .. })
             && let Some(peer) = self.peers.sender(from)
@@ -281,7 +286,7 @@ impl Leader {
         }
     }
 
-    /// Leads no longer, because this node is no voter any more, once a quorum of the voters knows that.
+    /// Steps down once a quorum of the new voters knows the membership that excludes this node.
     fn leave_if_known(&mut self, base: &mut Base) -> Next {
         let latest = base.log.membership();
         if !self.has_quorum(base, &latest.membership, |peer| peer.known_chosen >= latest.at) {

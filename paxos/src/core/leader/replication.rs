@@ -1,14 +1,15 @@
-//! What a leader sends of its log, to whom, and when.
+//! Decides when each peer is sent entries and the commit index.
 //!
-//! An entry is chosen when a quorum has accepted it, so it leaves at once to as many voters as that takes, and to the peers
-//! whose users wait for it. The others are sent their copies a little later, many entries at once: each of them then
-//! syncs once for many entries instead of once for each, and a command costs the whole cluster less (the *thrifty*
-//! optimization of Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments*, SOSP 2013, which
-//! never sends the rest).
+//! Only a quorum must accept an entry, so the leader sends it immediately to just enough voters, and to peers
+//! whose clients are waiting for it. The other peers receive entries later in batches and sync once per
+//! batch, which lowers the cost of a command across the cluster. This is a variant of the *thrifty*
+//! optimization (Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments*, SOSP
+//! 2013), which never sends to the other peers.
 //!
-//! Who belongs to that quorum is decided anew each time: the voters that are quick, and of equals the next ones after the
-//! leader ([`quorum_order`]). So a voter that is slow is left out next, also when it has caught up. Until that shows, an entry
-//! waits for [`max_vote_delay`](crate::core::Config::max_vote_delay) longer at the most, since it is sent to everybody then.
+//! The quorum is selected again for each send, by latency and then by node id ([`quorum_order`]). A voter
+//! that was slow is therefore left out next time, even after it has caught up. Until its slowness is
+//! measured, an entry is delayed by at most [`max_vote_delay`](crate::core::Config::max_vote_delay), after
+//! which it is sent to all peers.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -20,16 +21,16 @@ use super::{
 use crate::core::{Base, io::Receivers, message::Message};
 use crate::types::{Entry, NodeId, Time};
 
-/// The deadlines of what the leader holds back from some peers: entries and the watermark.
+/// Deadlines for the entries and commit index notifications that the leader is delaying.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Delays {
-    /// When those that have not been told the watermark are told, if nothing carries it before.
+    /// When to send the commit index separately, unless another message carries it first.
     tell_at: Option<Time>,
-    /// When those that were left out when entries were sent are sent them.
+    /// When to send the delayed entries to the peers that were left out.
     copy_at: Option<Time>,
-    /// When they are asked for their votes too, if nothing is chosen until then.
+    /// When to send the delayed entries early because nothing has been chosen.
     ask_all_at: Option<Time>,
-    /// Bytes of the entries that were proposed since they were left out.
+    /// Bytes of entries proposed since peers were first left out.
     pub(super) copy_bytes: usize,
 }
 
@@ -42,21 +43,21 @@ impl Delays {
         self.tell_at.is_none() && self.copy_at.is_none()
     }
 
-    /// An entry was chosen; `more` tells that others are in flight.
+    /// Updates the deadlines after an entry was chosen. `more` means that other entries are in flight.
     pub(super) fn on_chosen(&mut self, base: &Base, more: bool) {
         self.tell_at.get_or_insert(base.now.plus(base.config.max_watermark_delay));
-        // The quorum that was asked does vote.
+        // The selected quorum is making progress, so restart its timer.
         if self.ask_all_at.is_some() {
             self.ask_all_at = more.then_some(base.now.plus(base.config.max_vote_delay));
         }
     }
 
-    /// The quorum that was asked will not vote.
+    /// Sends to all peers at the next pass, because the selected quorum cannot be completed.
     pub(super) fn ask_all_now(&mut self) {
         self.ask_all_at = self.copy_at.map(|_| Time::default());
     }
 
-    /// Nobody waits any longer: what was chosen concerns all.
+    /// Ends all delays, because every peer needs the chosen entry now.
     pub(super) fn end(&mut self, now: Time) {
         self.copy_at = self.copy_at.map(|_| now);
         self.tell_at = Some(now);
@@ -64,8 +65,9 @@ impl Delays {
 }
 
 impl Leader {
-    /// Leaves out the peers that need not be sent entries at once; nobody if too few voters are nearly up to date. Peers
-    /// that have been sent everything count as asked, or each call would pick further ones.
+    /// Selects a quorum and marks the other peers as `left_out`. No peer is left out if too few voters are
+    /// nearly caught up. Peers that have already been sent every entry count towards the quorum; otherwise
+    /// each call would select more.
     fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
         let (members, own, now) = (base.log.members(), base.identity.node, base.now);
         let (chosen, end) = (base.log.chosen(), self.next);
@@ -74,7 +76,7 @@ impl Leader {
         }
         let is_prompt = |peer: &Progress| peer.contact.is_heard && peer.sending.is_possible();
         let is_asked = |voter: &&_| {
-            // A disk that does not keep up with the others is not counted on.
+            // Do not count on a voter whose disk is behind the commit index.
             let of_peer = |peer: &Progress| {
                 let keeps_up = peer.sending.next >= end || peer.holds() >= chosen;
                 is_prompt(peer) && !peer.sending.left_out && keeps_up
@@ -107,7 +109,7 @@ impl Leader {
         }
     }
 
-    /// Sends the peers what they lack and may be sent now. Those that are in step share one message.
+    /// Sends each peer the entries that are due. Peers at the same position share one message.
     pub(crate) fn replicate(&mut self, base: &mut Base) {
         for node in &base.nodes.hurried {
             if let Some(peer) = self.peers.get_mut(*node) {
@@ -120,15 +122,16 @@ impl Leader {
         let oldest = base.log.first_in_memory();
         let (ballot, start, end) = (self.ballot, self.start, self.next);
         let may_be_sent = |peer: &Progress| {
-            // Further above its watermark a peer accepts nothing: it must learn first.
+            // A peer accepts at most `max_ahead` slots above its commit index. Beyond that it must catch up
+            // first.
             let next = peer.sending.next;
             let acceptable = !peer.contact.is_heard || next <= peer.known_chosen.plus(max_ahead);
             let sendable = next < end && next >= oldest.max(start);
             sendable && acceptable && peer.sending.may_go_on(max_in_flight)
         };
-        // Never more than one message has room for, nor than is certainly still in memory.
+        // Delayed entries must fit in one message and must still be in the cache when they are sent.
         let max_copy_bytes = base.config.max_message_bytes.min(base.config.max_cache_bytes / 2);
-        // Nor than their receiver has room for, beside what is in flight then.
+        // They must also fit in the receiver's window, together with the entries in flight.
         let max_copy_entries = base.config.max_window_entries as u64;
         let is_far_behind =
             |peer: &Progress| may_be_sent(peer) && end.since(peer.sending.next) >= max_copy_entries;
@@ -136,7 +139,7 @@ impl Leader {
         let is_over = |at: &mut Option<Time>| at.take_if(|at| *at <= now).is_some();
         let delays_over = [&mut self.delays.copy_at, &mut self.delays.ask_all_at].map(is_over);
         let is_due = is_full || delays_over.contains(&true);
-        // In a transition, who votes is about to change, or somebody waits for a certain voter.
+        // During a transition the voters are about to change, or a specific voter is needed.
         let asks_everybody =
             is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.is_in_transition();
         let is_left_out = |peer: &Progress| peer.sending.left_out && !peer.sending.awaits && !asks_everybody;
@@ -144,7 +147,7 @@ impl Leader {
             return;
         }
         if is_due && chosen.next() == end {
-            // Nothing is on its way that could carry the watermark to those who have the entries.
+            // No entry is in flight to carry the commit index to the peers that already have the entries.
             self.delays.tell_at = self.delays.tell_at.map(|_| now);
         }
         if asks_everybody {
@@ -158,7 +161,8 @@ impl Leader {
             let Some(first) = ready.map(|peer| peer.sending.next).min() else {
                 break;
             };
-            // What lies from `end` on is of earlier leaders, and waits for a membership to be chosen.
+            // Entries from `end` on belong to earlier leaders, and must wait until a pending membership is
+            // chosen.
             let run = base.log.run(first, end, base.config.max_message_bytes);
             let entries: Vec<Entry> = run.map(|accepted| accepted.entry.clone()).collect();
             let bytes = entries.iter().map(Entry::size).sum();
@@ -189,7 +193,7 @@ impl Leader {
         }
     }
 
-    /// Sends these peers now what they were left out of: they are about to hear that it is chosen.
+    /// Sends delayed entries to the selected peers now, before they are told that those entries are chosen.
     pub(super) fn hurry_copies(&mut self, base: &mut Base, to: impl Fn(&Progress) -> bool) {
         let chosen = base.log.chosen();
         let mut any = false;
@@ -204,7 +208,8 @@ impl Leader {
         }
     }
 
-    /// Tells the watermark to the peers whose users wait for it, and to all when it has waited long enough.
+    /// Sends the commit index to peers whose clients are waiting for it, and to all peers once `tell_at` has
+    /// passed.
     pub(crate) fn tell_watermark(&mut self, base: &mut Base) {
         for node in base.applying.take_awaited() {
             self.tell_soon(node);
@@ -224,7 +229,7 @@ impl Leader {
         let mut all_told = true;
         for peer in self.peers.iter_mut() {
             let is_told_now = mem::take(&mut peer.is_told_now) || due;
-            // Copies that are on their way carry it.
+            // The delayed `Accept` will carry the commit index.
             let is_carried = peer.sending.left_out && peer.sending.next <= chosen;
             if !has_news || peer.told >= chosen || is_carried {
                 continue;
@@ -242,7 +247,7 @@ impl Leader {
         base.send_all(to, Message::Chosen { ballot: self.ballot, start: self.start, chosen });
     }
 
-    /// Users of this peer wait for the watermark.
+    /// Marks `peer` to be sent the commit index without delay.
     pub(super) fn tell_soon(&mut self, peer: NodeId) {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.is_told_now = true;

@@ -1,27 +1,29 @@
-//! Quiet groups: a leader that has had nothing to do for a while, and whose living peers all have everything, asks them
-//! to rest. A replica that rests sends nothing and has no timer, so an idle group costs nothing.
+//! Quiescence of idle groups. When a leader has been idle for a while and all live peers are caught up, it
+//! asks them to quiesce. A quiesced replica sends no messages and has no timers, so an idle group uses no CPU
+//! or bandwidth.
 //!
-//! Nobody in a resting group notices that the leader is gone, so the nodes watch each other instead, once per pair of
-//! nodes whatever the number of groups: see [`peers`](crate::core::peers). The driver tells its replicas what it finds, by
-//! [`Input::PeerAlive`](crate::core::Input::PeerAlive) and [`Input::PeerSilent`](crate::core::Input::PeerSilent). A replica
-//! that has been told nothing of a peer takes no rest with it, so a driver that watches nobody has groups that never rest.
+//! A quiesced group cannot detect the loss of its leader. Instead, nodes monitor each other once per pair,
+//! regardless of the number of groups: see [`peers`](crate::core::peers). The driver reports the results with
+//! [`Input::PeerAlive`](crate::core::Input::PeerAlive) and
+//! [`Input::PeerSilent`](crate::core::Input::PeerSilent). A replica never quiesces with a peer whose status
+//! is unknown, so groups stay active under a driver without a failure detector.
 //!
-//! The leader falls silent only when every peer that is alive has confirmed that it rests: by then it knows all that is
-//! chosen. Peers whose nodes are silent do not keep a group awake, unless the driver can reach them: then they may not
-//! know the members yet, and are told by whoever leads. When a node is heard again, its leaders wake and bring it up to
-//! date. What else wakes a replica: see [`waking`](crate::core::waking).
+//! The leader quiesces only after every live peer has confirmed that it has quiesced, which implies that the
+//! peer knows the commit index. A silent peer does not keep the group active unless the driver is connected
+//! to it; such a peer may not know the membership yet, and the leader must send it. When a peer returns, the
+//! leader wakes and brings it up to date. For other wake-up causes, see [`waking`](crate::core::waking).
 
 use super::Leader;
 use crate::core::Base;
 use crate::planted;
 use crate::types::NodeId;
 
-/// A leader on its way to rest.
+/// A leader's progress towards quiescence.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Rest {
-    /// Heartbeats since there was something to do.
+    /// The number of consecutive idle heartbeats.
     heartbeats: u32,
-    /// The round in which the peers were first asked to rest; none of the later ones was a plain heartbeat.
+    /// The first round of the current unbroken sequence of `Rest` messages.
     asked_in: Option<u64>,
     is_resting: bool,
 }
@@ -40,12 +42,12 @@ impl Leader {
         }
     }
 
-    /// Whether the nodes that are alive are enough to lead on.
+    /// Whether the live nodes form a quorum.
     pub(crate) fn hears_quorum(&self, base: &Base) -> bool {
         self.has_quorum(base, base.log.members(), |peer| base.nodes.is_alive(peer.node))
     }
 
-    /// Whether every peer has everything that is chosen and knows it, but for those whose nodes are silent.
+    /// Whether every peer, except excused silent ones, is alive and has reached the commit index.
     fn all_in_step(&self, base: &Base) -> bool {
         self.peers.iter().all(|peer| {
             let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
@@ -53,7 +55,7 @@ impl Leader {
         }) || planted::is("rests_before_its_peers_know")
     }
 
-    /// The next heartbeat is due.
+    /// Sends the periodic heartbeat, or asks the peers to quiesce if the group has been idle for long enough.
     pub(super) fn heartbeat_or_rest(&mut self, base: &mut Base) {
         let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
@@ -72,7 +74,7 @@ impl Leader {
         self.heartbeat(base);
     }
 
-    /// Falls silent if every peer whose node is alive has confirmed that it rests.
+    /// Quiesces if every peer, except excused silent ones, has confirmed that it has quiesced.
     fn rest_if_all_do(&mut self, base: &Base) {
         let Some(asked_in) = self.rest.asked_in else { return };
         let mut awake = self.peers.iter().filter(|peer| peer.contact.rests_in < asked_in);

@@ -1,50 +1,55 @@
-//! Notices a store that has gone back to an older state, with everything that it had acknowledged since: a disk restored
-//! from a copy, a virtual machine set back. Such a node has forgotten promises and votes, so it must not count.
+//! Detects a peer whose storage was rolled back, for example by restoring a disk copy or a VM snapshot. Such
+//! a peer has forgotten promises and votes that it acknowledged, so it must not count towards a quorum.
 //!
-//! The backends notice what they can by themselves; a directory that was replaced as a whole they cannot. So every
-//! answer to a heartbeat tells the sender's life, what its disk held when that life began, and what it holds durably
-//! now. Whatever a life has said to hold, every later life of the same disk must begin with: the leader remembers it
-//! for as long as it leads, and does not count a peer any more that lacks some of it. The peer is told, checks that,
-//! and quarantines itself.
+//! Backends detect some rollbacks themselves, but not the replacement of a whole directory. Every heartbeat
+//! reply therefore reports the sender's incarnation, what its disk held when that incarnation started, and
+//! what it holds durably now. The invariant is that every incarnation starts with everything that earlier
+//! incarnations on the same disk reported. The leader checks this for the duration of its leadership. It
+//! stops counting a peer that violates it, and notifies the peer, which verifies the claim and quarantines
+//! itself.
 //!
-//! How the leader knows what came first: lives have numbers that grow, as long as nothing goes wrong. They come from the
-//! disk and the clock, so those of a disk that was set back under a clock that is behind do not; and a virtual machine
-//! that is set back with its memory goes on in the same life. But whatever answers a heartbeat is later than all that the
-//! leader had heard when it sent that heartbeat. So it does not matter in which order answers come, how often, or how
-//! late.
+//! Incarnation numbers alone cannot order the reports. They derive from the disk and the clock, so they can
+//! decrease when both are rolled back, and a VM restored with its memory keeps its incarnation. The leader
+//! also uses causality: a reply to a heartbeat is newer than every report received before that heartbeat was
+//! sent. The check therefore tolerates reordered, duplicated and delayed replies.
 //!
-//! Only voters are judged: others may forget what they hold, as [`Node::remove_group`](crate::Node::remove_group) does.
+//! Only voters are checked. Other members may discard their state, as
+//! [`Node::remove_group`](crate::Node::remove_group) does.
 //!
-//! What is not noticed: a disk set back while nobody leads who has heard of what is lost, that of a leader which does not
-//! come back as a peer of the same leadership (it never does), a machine set back with its memory that holds as much again
-//! when it answers the next heartbeat, and what the node does until the leader hears of it.
+//! A rollback is not detected:
+//!
+//! - if the current leader never received a report of the lost state;
+//! - on the leader itself, which never rejoins its own leadership as a peer;
+//! - if a VM restored with its memory has regained as much state by its next heartbeat reply;
+//! - before the peer's next heartbeat reply, so the peer can act on the older state until then.
 
 use crate::core::report::{Holding, Life};
 
-/// What a peer of the leader has said of its lives.
+/// The durable state that one peer has reported to this leader.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct ReportedState {
-    /// Answers to heartbeats up to this one say nothing: it was no voter then.
+    /// Replies up to this heartbeat round are ignored, because the peer was not a voter then.
     since: u64,
-    /// Its newest life, and all that any of its lives has said to hold.
+    /// The peer's newest incarnation, with `holds` joined over the reports of all incarnations.
     pub(super) life: Life,
-    /// The same when this heartbeat was the last one sent: whatever answers a later one is later than that.
+    /// A heartbeat round, and `life` when that round was the latest one sent. A reply to a later round is
+    /// newer than this state.
     before: (u64, Life),
-    /// What will be `before` when a later heartbeat than this one is answered.
+    /// Replaces `before` when a later round than this one is answered.
     next: (u64, Life),
-    /// What its disk has lost: it counts no more.
+    /// The state that the disk has lost. Once this is set, the peer no longer counts.
     pub(super) lost: Option<Holding>,
 }
 
 impl ReportedState {
-    /// Starts a record in which answers to heartbeats up to this round do not count.
+    /// Starts a record that ignores replies to heartbeats up to `round`.
     pub(super) fn since(round: u64) -> Self {
         let unknown = (round, Life::default());
         Self { since: round, before: unknown, next: unknown, ..Self::default() }
     }
 
-    /// Takes in what the peer says in answer to the heartbeat of this round, when heartbeats up to `sent` have been sent.
-    /// Returns what its disk has lost, if it has.
+    /// Records the peer's reply to heartbeat `round`; `sent` is the latest round sent. Returns the lost state
+    /// if a rollback has been detected.
     pub(super) fn take(&mut self, said: Life, round: u64, sent: u64) -> Option<Holding> {
         if round <= self.since {
             return self.lost;
@@ -63,7 +68,7 @@ impl ReportedState {
             }
             *newest = said.with(newest.holds);
         } else if is_later && is_other && said.incarnation <= before.incarnation {
-            // The numbers went back with the disk.
+            // The incarnation number was rolled back along with the disk.
             if said.began.lacks(before.holds) {
                 self.lost = Some(before.holds);
             }
@@ -95,14 +100,14 @@ mod tests {
         Life { incarnation: Incarnation(number), began, holds }
     }
 
-    /// What is found after all of these answers, in this order, to heartbeats of one moment.
+    /// The result after these replies, all to the same heartbeat.
     fn lost_after(answers: &[Life]) -> Option<Holding> {
         let mut peer = ReportedState::since(0);
         let said = answers.iter().map(|life| peer.take(*life, 1, 9));
         said.last().flatten()
     }
 
-    /// What is found after all of these answers, each to a heartbeat that was sent when the one before had come.
+    /// The result after these replies, each to a heartbeat sent after the previous reply arrived.
     fn lost_in_turn(answers: &[Life]) -> Option<Holding> {
         let mut peer = ReportedState::since(0);
         let said = (1..).zip(answers).map(|(round, life)| peer.take(*life, round, round));

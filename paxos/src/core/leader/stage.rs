@@ -1,26 +1,26 @@
-//! The stages of a leader that changes the members, or waits at a slot that too few voters can report on. What it does
-//! at each stage: [`reconfigure`](super::reconfigure).
+//! The stages of a leader that is changing the membership or is blocked at an undecided slot. The transitions
+//! are in [`reconfigure`](super::reconfigure).
 //!
 //! ```text
-//!           a change takes nodes out                          its entry is chosen
+//!           change removes nodes                              entry is chosen
 //! Steady ──────────────────────────> Draining ──> Proposed ──────────────────────> Chosen ──> Steady
-//!    │ └──────── any other change, or one that is adopted ──────^          └─> Leaving, if this node is no voter in it
+//!    │ └──────── other change, or inherited membership ─────────^          └─> Leaving (not a voter)
 //!    └──> Undecided ──> Steady
 //! ```
 //!
 //! # Draining
 //!
-//! A node that a change takes out first finishes what its users have under way, so that none of them is left in doubt. Once
-//! it is out, nobody would tell it what became of a command that it had sent to the leader.
+//! A node finishes its pending commands before it is removed. Afterwards it would never learn the outcome of
+//! the commands that it had forwarded.
 //!
-//! The leader tells the nodes that leave, itself included, to take no more commands. From then on they reject what is
-//! proposed there and what waits to be sent to the leader: that certainly does not happen. They wait for the commands that
-//! may be on their way. When all have said that nothing is open, or an election timeout is over, the change is checked again
-//! and proposed. Nodes that the leader does not hear are not waited for.
+//! The leader sends `Drain` to the nodes being removed, and drains itself if it is one of them. A draining
+//! node rejects new and unsent commands, which are guaranteed not to take effect, and waits for those that
+//! may be in flight. When all have replied `Drained`, or after one election timeout, the leader validates the
+//! change again and proposes it. It does not wait for nodes that are down.
 //!
-//! They are told again with each heartbeat, until the membership is chosen. A node that hears the leader's heartbeats
-//! and is no longer told to drain takes commands again, and so does one that follows another leader, or none. A node that
-//! is out hears no more heartbeats, so it keeps draining until it learns that it is out.
+//! `Drain` is repeated with each heartbeat until the membership is chosen. A node stops draining when
+//! heartbeats keep arriving without `Drain`, or when its leader changes. A removed node receives no more
+//! heartbeats, so it keeps draining until it learns of its removal.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -29,43 +29,42 @@ use crate::types::{Ballot, Change, Membership, NodeId, Time};
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct ChangeRequest {
-    /// The version of the membership that it is for.
+    /// The membership version to which the changes apply.
     pub(crate) expected: u64,
     pub(crate) changes: Vec<Change>,
     pub(crate) force: bool,
 }
 
-/// Where the leader stands in a change of the members, or at a slot that it cannot decide yet.
+/// The leader's stage in a membership change or at an undecided slot.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) enum Stage {
-    /// Nothing is under way: it proposes whatever comes.
+    /// No change is in progress.
     #[default]
     Steady,
-    /// The nodes that a change takes out end what their users have under way. Then it is proposed; until then the leader goes
-    /// on.
+    /// The nodes being removed are finishing their pending commands. Other proposals continue.
     Draining(Drain, ChangeRequest),
-    /// The last slot that it proposed for holds a membership, which is not chosen yet. Nodes that it takes out are told so
-    /// with each heartbeat.
+    /// The last proposed slot holds a membership that is not chosen yet. Any drain continues until it is.
     Proposed(Membership, Option<Drain>),
-    /// The membership is chosen; promises of its voters are being collected, and asked for again at this time. The
-    /// membership before it counts too until then.
+    /// The membership is chosen, and the leader is collecting promises from its voters, retrying at `ask_at`.
+    /// Until then, reads also need a quorum of `before`.
     Chosen { before: Membership, ask_at: Time },
-    /// The next slot may hold something that earlier leaders got chosen, and too few voters can tell, because records are
-    /// damaged: promises of others are asked for at this time. It has been so since then.
+    /// A value may have been chosen in the next slot, and too few voters have an intact record of it. The
+    /// leader has been blocked since `since`, and asks for promises again at `ask_at`.
     Undecided { since: Time, ask_at: Time },
-    /// By the membership, which is chosen, this node is no voter: it leads until a quorum of the voters know that.
+    /// The chosen membership excludes this node from the voters. It leads until a quorum of them knows that
+    /// membership.
     Leaving { before: Membership },
 }
 
-/// The leader's state for changing the members and for adopting inherited entries.
+/// The leader's state for changing the membership and adopting inherited entries.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Reconfiguration {
     pub(super) stage: Stage,
-    /// What has been promised at this leader's ballot, with what is still to be adopted.
+    /// The promises at this leader's ballot, including the entries not yet adopted.
     pub(super) promises: Promises,
-    /// Who waits for the change.
+    /// The requester of the pending change.
     pub(super) asker: Option<Asker>,
-    /// How often this leadership has drained nodes.
+    /// The number of drains started by this leader.
     pub(super) drains: u64,
 }
 
@@ -78,7 +77,7 @@ impl Reconfiguration {
         !matches!(self.stage, Stage::Steady | Stage::Draining(..))
     }
 
-    /// The drain of the nodes that a change takes out, until that change is chosen.
+    /// The current drain, which lasts until its membership change is chosen.
     pub(super) const fn drain(&self) -> Option<&Drain> {
         match &self.stage {
             Stage::Draining(drain, _) | Stage::Proposed(_, Some(drain)) => Some(drain),
@@ -86,7 +85,7 @@ impl Reconfiguration {
         }
     }
 
-    /// The memberships of which the leader needs a quorum each in order to know that it leads.
+    /// The memberships that must each provide a quorum to confirm leadership.
     pub(super) fn electorates<'a>(&'a self, current: &'a Membership) -> impl Iterator<Item = &'a Membership> {
         let other = match &self.stage {
             Stage::Steady | Stage::Draining(..) | Stage::Undecided { .. } => None,
@@ -96,7 +95,7 @@ impl Reconfiguration {
         core::iter::once(current).chain(other)
     }
 
-    /// When the leader asks again for the promises that it waits for.
+    /// When to retry the outstanding `Prepare` requests.
     pub(super) const fn deadline(&self) -> Option<Time> {
         match &self.stage {
             Stage::Chosen { ask_at, .. } | Stage::Undecided { ask_at, .. } => Some(*ask_at),
@@ -105,18 +104,18 @@ impl Reconfiguration {
     }
 }
 
-/// The nodes that a change takes out.
+/// A drain of the nodes that a change removes.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Drain {
-    /// Names it among those of this leadership.
+    /// Identifies the drain within this leadership.
     number: u64,
-    /// The other nodes that leave, and whether they have said that nothing is open there.
+    /// The peers being removed, and whether each has replied `Drained`.
     told: BTreeMap<NodeId, bool>,
     give_up_at: Time,
 }
 
 impl Drain {
-    /// Tells these nodes to drain.
+    /// Starts draining the nodes in `leaving`.
     pub(super) fn begin(base: &mut Base, ballot: Ballot, number: u64, leaving: &[NodeId]) -> Self {
         let own = base.identity.node;
         if leaving.contains(&own) {
@@ -129,7 +128,7 @@ impl Drain {
         drain
     }
 
-    /// Tells those of these nodes that leave to drain.
+    /// Sends `Drain` to the nodes in `among` that are being removed.
     pub(super) fn tell(&self, base: &mut Base, ballot: Ballot, among: &[NodeId]) {
         let to = among.iter().copied().filter(|node| self.told.contains_key(node)).collect();
         base.send_all(to, Message::Drain { ballot, number: self.number });
@@ -143,7 +142,7 @@ impl Drain {
         }
     }
 
-    /// Whether nothing is open any more at those who leave, or they have had their time.
+    /// Whether all nodes have drained or the drain has timed out.
     pub(super) fn is_over(&self, base: &Base) -> bool {
         let own_open = base.requests.is_draining() && base.requests.proposals.has_numbered();
         let is_open = own_open || self.told.values().any(|is_drained| !is_drained);

@@ -1,5 +1,5 @@
-//! Which slots' records are damaged. A slot is whole again when something has been written over it durably: an accepted
-//! entry, a learned one, or, where the entry is still in memory, that.
+//! Tracks slots with damaged records. A slot is repaired once it has been durably overwritten with an
+//! accepted entry, a learned entry or the copy still in memory.
 
 use alloc::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use super::Log;
 use crate::core::io::PersistId;
 use crate::types::{Accepted, Slot};
 
-/// The damaged slots above the trimmed mark; at most as many as the log has.
+/// The damaged slots above the trim point. Bounded by the length of the log.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Damage {
-    /// Each with the write that repairs it, once that is under way.
+    /// Each slot, with the id of its repairing write once that has been issued.
     slots: BTreeMap<Slot, Option<PersistId>>,
     repaired: u64,
 }
@@ -24,23 +24,23 @@ impl Damage {
         self.slots.len()
     }
 
-    /// How many slots have been repaired in this life.
+    /// The number of slots repaired in this incarnation.
     pub(crate) const fn repaired(&self) -> u64 {
         self.repaired
     }
 
-    /// Whether the slot is damaged, even if a write that repairs it is under way.
+    /// Whether `slot` is damaged, even if a repair is in progress.
     pub(crate) fn has(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
     }
 
-    /// The damaged slots from `first` on for which no repair is under way.
+    /// The damaged slots from `first` on with no repair in progress.
     pub(crate) fn lost_from(&self, first: Slot) -> impl DoubleEndedIterator<Item = Slot> + '_ {
         let lost = self.slots.range(first..).filter(|(_, persist)| persist.is_none());
         lost.map(|(slot, _)| *slot)
     }
 
-    /// The first run of such slots up to `last`.
+    /// The first and last slot of the first contiguous run of `lost_from` slots, up to `last`.
     pub(crate) fn first_run(&self, last: Slot) -> Option<(Slot, Slot)> {
         let mut lost = self.lost_from(Slot(1)).take_while(|slot| *slot <= last);
         let from = lost.next()?;
@@ -49,12 +49,12 @@ impl Damage {
         Some((from, upto))
     }
 
-    /// The first damaged slot from `first` on, whether or not a repair is under way.
+    /// The first damaged slot from `first` on, even if a repair is in progress.
     pub(crate) fn first_from(&self, first: Slot) -> Option<Slot> {
         self.slots.range(first..).next().map(|(slot, _)| *slot)
     }
 
-    /// Whether something up to `slot` is damaged.
+    /// Whether any slot up to `slot` is damaged.
     pub(crate) fn reaches(&self, slot: Slot) -> bool {
         self.slots.first_key_value().is_some_and(|(first, _)| *first <= slot)
     }
@@ -63,7 +63,7 @@ impl Damage {
         self.slots.values().any(Option::is_some)
     }
 
-    /// This write puts an entry into the slot.
+    /// Records that write `persist` overwrites `slot`.
     pub(super) fn overwrites(&mut self, slot: Slot, persist: PersistId) {
         if let Some(state) = self.slots.get_mut(&slot) {
             *state = Some(persist);
@@ -87,7 +87,7 @@ impl Damage {
 }
 
 impl Log {
-    /// The store cannot give back this slot. If its entry is in memory, it is written again.
+    /// Marks `slot` as damaged, and rewrites its entry if that is still in memory.
     pub(crate) fn note_damage(&mut self, slot: Slot) {
         if slot > self.trimmed && !self.damage.has(slot) {
             self.damage.slots.insert(slot, None);
@@ -97,7 +97,7 @@ impl Log {
         }
     }
 
-    /// Writes the chosen entry of a slot at or below the watermark again, if it is damaged. Returns whether it was.
+    /// Rewrites a chosen entry if its slot is damaged and no repair is in progress. Returns whether it did.
     pub(crate) fn repair(&mut self, slot: Slot, accepted: Accepted) -> bool {
         let is_lost = self.damage.slots.get(&slot) == Some(&None);
         if is_lost {

@@ -1,21 +1,21 @@
-//! How much the log holds of what one leader has proposed.
+//! Tracks the contiguous run of entries accepted from the current leader.
 
 use core::mem;
 
 use super::Log;
 use crate::types::{Ballot, Slot};
 
-/// A mark such as `received` means: every slot from the leader's `start` (or this node's watermark, if that is higher) up to
-/// the mark has been accepted at `ballot`.
+/// Every slot from `max(start, chosen + 1)` up to `received` has been accepted at `ballot`, and up to
+/// `durable` it is also durable. Invariant: `durable <= received`.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Followed {
-    /// The ballot of the leader that this node follows, or followed last.
+    /// The ballot of the current or most recent leader.
     pub(crate) ballot: Ballot,
-    /// The first slot that the leader proposed for; of those below, this node may hold anything or nothing.
+    /// The leader's first slot. `received` and `durable` say nothing about lower slots.
     pub(crate) start: Slot,
     pub(crate) received: Slot,
     pub(crate) durable: Slot,
-    /// More has become durable than the leader has been told.
+    /// `durable` has not been acknowledged to the leader yet.
     pub(super) is_untold: bool,
 }
 
@@ -24,7 +24,7 @@ impl Log {
         self.followed
     }
 
-    /// This node begins to follow a leader that proposes from `start` on, if it does not do so already.
+    /// Starts tracking a leader whose first slot is `start`. Does nothing if `ballot` is already tracked.
     pub(crate) fn begin_to_follow(&mut self, ballot: Ballot, start: Slot) {
         if self.followed.ballot != ballot {
             let upto = start.previous().max(self.chosen);
@@ -33,7 +33,7 @@ impl Log {
         }
     }
 
-    /// Counts how far the leader's entries are here without a gap.
+    /// Advances `received` over the contiguous entries accepted at the leader's ballot.
     pub(super) fn count_received(&mut self) {
         let Followed { ballot, received, .. } = self.followed;
         let mut upto = received.max(self.chosen);
@@ -43,8 +43,8 @@ impl Log {
         self.followed.received = upto;
     }
 
-    /// Notes that the entries accepted at `ballot` up to `upto` are durable; `is_told` if the leader has been told already.
-    /// Returns whether that is the leader that this node follows.
+    /// Records that the entries accepted at `ballot` up to `upto` are durable. `is_told` means that they are
+    /// already acknowledged. Returns whether `ballot` is the tracked leader.
     pub(crate) fn accepted_durably(&mut self, ballot: Ballot, upto: Slot, is_told: bool) -> bool {
         let followed = &mut self.followed;
         let counts = followed.ballot == ballot;
@@ -55,8 +55,7 @@ impl Log {
         counts
     }
 
-    /// What the leader is to be told, if more has become durable since it was: its ballot, and up to where its entries are
-    /// accepted.
+    /// Takes the pending acknowledgement, if any: the leader's ballot and the last durable slot.
     pub(crate) fn take_acknowledgement(&mut self) -> Option<(Ballot, Slot)> {
         let Followed { ballot, durable, .. } = self.followed;
         mem::take(&mut self.followed.is_untold).then_some((ballot, durable))

@@ -1,4 +1,5 @@
-//! The durability gate: what asserts a durable fact waits here until its write is durable.
+//! The durability gate: defers every action that asserts durable state until the corresponding write is
+//! durable.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::mem;
@@ -10,26 +11,26 @@ use crate::core::{
 };
 use crate::types::{Ballot, NodeId, Slot, WriteOp};
 
-/// What becomes true, or may be said, once a write is durable.
+/// An action deferred until a write is durable.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum After {
-    /// This message may be sent.
+    /// Send this message.
     Send(Box<(NodeId, Message)>),
-    /// This node has accepted at `ballot` all slots up to `upto` (as [`Message::Accepted`] words it).
+    /// Acknowledge the slots up to `upto` at `ballot`, as defined by [`Message::Accepted`].
     Accepted {
         ballot: Ballot,
         upto: Slot,
-        /// The [message](crate::core::Replica::message_after) that says so is out.
+        /// The driver has already taken the [message](crate::core::Replica::message_after).
         is_told: bool,
     },
-    /// This node has promised itself as candidate.
+    /// Count a candidate's promise to itself.
     OwnPromise { ballot: Ballot },
-    /// This node has put itself under quarantine.
+    /// Report the quarantine to the driver.
     Quarantined,
 }
 
 impl After {
-    /// Merges `later` into this one if one message can say both, as for acceptances at one ballot. Returns whether it did.
+    /// Merges `later` into `self` if one acknowledgement can cover both. Returns whether it did.
     fn takes_in(&mut self, later: &Self) -> bool {
         match (self, later) {
             (Self::Accepted { ballot, upto, is_told }, Self::Accepted { ballot: other, upto: later, .. })
@@ -43,30 +44,31 @@ impl After {
     }
 }
 
-/// A write on its way to the disk.
+/// A write that is not durable yet.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct PendingWrite {
     pub(super) id: PersistId,
     /// The bytes of its entries.
     bytes: usize,
-    /// What it adds to what the disk holds.
+    /// The highest slot and promised ballot in the write.
     adds: Holding,
 }
 
-/// Collects the changes of one round into one write, and holds back what depends on writes. Only the log adds changes.
+/// Batches the operations of one cycle into one write, and defers the actions that depend on writes. Only the
+/// log adds operations. Invariant: `durable < building` and `needed <= building`.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Gate {
     pub(super) ops: Vec<WriteOp>,
-    /// The number that the collected changes will get.
+    /// The id that the write of `ops` will have.
     pub(super) building: PersistId,
-    /// The last write on which something may depend.
+    /// The last write that requires a sync.
     pub(super) needed: PersistId,
     pub(super) durable: PersistId,
     /// The writes that are not durable yet.
     pub(super) pending: VecDeque<PendingWrite>,
-    /// The bytes of entries in them.
+    /// The bytes of entries in `pending`.
     pub(super) pending_bytes: usize,
-    /// What the disk holds of this life's writes.
+    /// The highest slot and promised ballot that this incarnation has made durable.
     pub(super) holds: Holding,
     pub(super) held: VecDeque<(PersistId, After)>,
 }
@@ -76,7 +78,7 @@ impl Gate {
         Self { building: PersistId(1), ..Self::default() }
     }
 
-    /// Adds a change to the write of this round; returns the number of that write.
+    /// Adds an operation to the current write and returns that write's id.
     pub(super) fn write(&mut self, op: WriteOp) -> PersistId {
         self.needed = self.building;
         let (bytes, mut adds) = (op.entry_bytes(), Holding::default());
@@ -97,13 +99,13 @@ impl Gate {
         self.building
     }
 
-    /// Adds a change that nothing waits for: it rides along with the next write, or goes unsynced.
+    /// Adds an operation on which nothing depends. It does not by itself cause a sync.
     pub(super) fn write_lazily(&mut self, op: WriteOp) {
         self.ops.push(op);
     }
 
-    /// Holds `what` back until everything written so far, lazy changes aside, is durable. Returns it if that is so
-    /// already.
+    /// Defers `what` until all non-lazy operations so far are durable. Returns it immediately if they already
+    /// are.
     pub(crate) fn after(&mut self, what: After) -> Option<After> {
         if self.needed <= self.durable {
             return Some(what);
@@ -114,7 +116,8 @@ impl Gate {
         None
     }
 
-    /// The next message to another node than `own` that may leave as soon as the write that was handed out last is durable.
+    /// Takes the next message to a node other than `own` that may be sent once write `id` is durable. `id`
+    /// must be the last write emitted.
     pub(crate) fn message_after(
         &mut self,
         id: PersistId,
@@ -138,12 +141,12 @@ impl Gate {
         None
     }
 
-    /// Whether nothing that matters is collected or on its way to the disk.
+    /// Whether all non-lazy operations are durable.
     pub(super) const fn is_idle(&self) -> bool {
         self.needed.0 <= self.durable.0
     }
 
-    /// The write of this round, if there is anything to write.
+    /// Takes the current write, unless it is empty.
     pub(crate) fn take_write(&mut self) -> Option<Output> {
         if self.ops.is_empty() {
             return None;
@@ -153,7 +156,7 @@ impl Gate {
         Some(Output::Persist { id, ops: mem::take(&mut self.ops), sync: self.needed == id })
     }
 
-    /// This write and all before it are durable.
+    /// Records that write `id` and all earlier ones are durable.
     pub(super) fn persisted(&mut self, id: PersistId) {
         assert!(id < self.building, "only writes that were handed out can be durable");
         self.durable = self.durable.max(id);
@@ -163,7 +166,7 @@ impl Gate {
         }
     }
 
-    /// Takes the next item whose write has become durable.
+    /// Takes the next deferred action whose write is durable.
     pub(crate) fn released(&mut self) -> Option<After> {
         self.held.pop_front_if(|(id, _)| *id <= self.durable).map(|(_, what)| what)
     }

@@ -1,10 +1,11 @@
-//! Which membership is in force at which slot: the one rule of who may vote for what.
+//! The history of chosen memberships, which determines the voters for each slot.
 
 use alloc::{vec, vec::Vec};
 
 use crate::types::{ChosenMembership, Membership, Slot};
 
-/// The chosen memberships of a group, the oldest first; never empty. Those that nothing needs any more are forgotten.
+/// A group's chosen memberships, oldest first. Never empty. Memberships that are no longer needed are
+/// dropped.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Memberships(Vec<ChosenMembership>);
 
@@ -13,12 +14,12 @@ impl Memberships {
         Self(vec![first])
     }
 
-    /// The last one that is chosen: in force after the chosen watermark.
+    /// The latest chosen membership, which is in effect after the commit index.
     pub(super) fn latest(&self) -> &ChosenMembership {
         self.0.last().expect("the history begins with one membership and never becomes empty")
     }
 
-    /// The one before the last, or the last if there was none.
+    /// The membership before the latest, or the latest if there is only one.
     pub(crate) fn previous(&self) -> &Membership {
         match &self.0[..] {
             [.., before, _] => &before.membership,
@@ -26,14 +27,14 @@ impl Memberships {
         }
     }
 
-    /// The one in force after `slot`, which is the last one chosen at or below it. `None` if that is not known: a restart
-    /// remembers none from before its watermark.
+    /// The membership in effect after `slot`: the last one chosen at or below it. Returns `None` if that is
+    /// unknown; a restart recovers only the latest membership.
     pub(crate) fn as_of(&self, slot: Slot) -> Option<&ChosenMembership> {
         self.0.iter().rev().find(|chosen| chosen.at <= slot)
     }
 
-    /// A snapshot's membership is in force from before the log that is left. If a later one is known already, it is not
-    /// known what came in between.
+    /// Restarts the history from a snapshot's membership. If a later membership is already known, the
+    /// snapshot's is ignored, because there may have been others in between.
     pub(super) fn begin_with(&mut self, of_snapshot: ChosenMembership) {
         if of_snapshot.at >= self.latest().at {
             self.0 = vec![of_snapshot];
@@ -44,7 +45,7 @@ impl Memberships {
         self.0.push(chosen);
     }
 
-    /// Nothing below `slot` is asked for any more.
+    /// Drops the memberships that were superseded at or below `slot`.
     pub(super) fn forget_below(&mut self, slot: Slot) {
         let later = self.0.partition_point(|known| known.at <= slot);
         self.0.drain(..later.saturating_sub(1));
@@ -64,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_restart_takes_no_membership_for_the_one_of_a_slot_that_it_has_not_replayed() {
-        // The snapshot is of slot 10; the log behind it changed the membership at 15 and at 16.
+        // The snapshot is at slot 10, and the log changed the membership at slots 15 and 16.
         let mut memberships = Memberships::new(chosen(16, 4));
         memberships.begin_with(chosen(4, 2));
         assert_eq!(memberships.as_of(Slot(15)), None, "it may have changed since");

@@ -1,8 +1,8 @@
-//! The log of one replica: what it has promised and accepted, what of that is chosen, who votes, and the writes that make
-//! all of it durable.
+//! A replica's log: the promised ballot, accepted entries, commit index and memberships, and the writes that
+//! make them durable.
 //!
-//! Only [`Log`] changes any of this. Roles and time-outs decide *whether* to promise or accept, the log does it; of other
-//! nodes it remembers only whose entries it holds and who has more of them.
+//! Only [`Log`] modifies this state. Its callers decide *whether* to promise or accept. Of other nodes it
+//! knows only the leader whose entries it holds and the peer with the highest commit index.
 
 mod damage;
 mod followed;
@@ -25,27 +25,27 @@ use crate::types::{
     Time, WriteOp,
 };
 
-/// What always holds:
+/// Invariants:
 ///
-/// - The promise, the watermark and the trimmed mark never go back, and `trimmed <= chosen`.
-/// - Every slot up to `chosen` is chosen, and its entry never changes. Above, an entry may be replaced by one of a higher
-///   ballot.
-/// - What is told to others about this log waits in the gate until it is durable.
+/// - `promised`, `chosen` and `trimmed` never decrease, and `trimmed <= chosen <= known`.
+/// - Every slot up to `chosen` is chosen, and its value never changes. Above `chosen`, an entry may be
+///   replaced by one with a higher ballot or by the chosen value.
+/// - Promises and acknowledgements wait in `gate` until the state that they assert is durable.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Log {
     group: GroupId,
-    /// The highest ballot promised; its write may still be under way.
+    /// The highest promised ballot. It may not be durable yet.
     promised: Ballot,
-    /// The highest ballot seen anywhere: this node's next one is above it.
+    /// The highest ballot seen. This node's next ballot must exceed it.
     highest: Ballot,
-    /// Every slot up to this one is chosen, and known to be.
+    /// The commit index: every slot up to and including this one is known to be chosen.
     chosen: Slot,
-    /// The highest watermark heard of, and from whom.
+    /// The highest commit index reported by any node, and the peer to ask for it.
     known: (Slot, Option<NodeId>),
-    /// The watermark as last handed to the store, and when.
+    /// The commit index most recently passed to storage.
     chosen_written: Slot,
     chosen_written_at: Time,
-    /// Every slot up to this one is dropped: a snapshot covers it.
+    /// Every slot up to and including this one is covered by a snapshot and has been dropped.
     trimmed: Slot,
     pub(super) memberships: Memberships,
     window: Window,
@@ -53,20 +53,20 @@ pub(super) struct Log {
     pub(super) damage: Damage,
     pub(super) gate: Gate,
     quarantine: Option<Quarantine>,
-    /// What the store held when this life began.
+    /// What storage held when this incarnation started.
     began: Holding,
 }
 
-/// An entry that has just turned out to be chosen.
+/// An entry over which the commit index has just advanced.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewlyChosen {
     pub(super) slot: Slot,
     pub(super) bytes: usize,
-    /// Whether another membership is in force from the next slot on.
+    /// Whether a new membership is in effect from the next slot on.
     pub(super) changes_members: bool,
 }
 
-/// These methods only read.
+/// Read-only accessors.
 impl Log {
     pub(super) const fn group(&self) -> GroupId {
         self.group
@@ -88,12 +88,12 @@ impl Log {
         self.known.0
     }
 
-    /// Who is likely to hold what is missing here.
+    /// The peer most likely to hold the missing entries.
     pub(super) const fn source(&self) -> Option<NodeId> {
         self.known.1
     }
 
-    /// Whether more is known to be chosen than this log has.
+    /// Whether a peer has reported a commit index above the local one.
     pub(super) fn lags(&self) -> bool {
         self.known.0 > self.chosen
     }
@@ -102,37 +102,38 @@ impl Log {
         self.trimmed
     }
 
-    /// The members now: those of the last membership that is chosen.
+    /// The latest chosen membership.
     pub(super) fn members(&self) -> &Membership {
         &self.memberships.latest().membership
     }
 
-    /// The last membership that is chosen, with its place in the log.
+    /// The latest chosen membership, with its slot and ballot.
     pub(super) fn membership(&self) -> &ChosenMembership {
         self.memberships.latest()
     }
 
-    /// Who votes for the slot after the watermark.
+    /// The membership that votes on the slot after the commit index.
     pub(super) fn electorate(&self) -> &Membership {
         if planted::is("old_quorum_after_change") { self.memberships.previous() } else { self.members() }
     }
 
-    /// Whether the membership in force is not known, because its entry is damaged. Until it is repaired nothing more is
-    /// taken for chosen here: which later membership takes effect depends on it.
+    /// Whether the current membership is unknown because its entry is damaged. The commit index must not
+    /// advance until it is repaired, because `takes_effect` depends on it.
     pub(super) fn lacks_membership(&self) -> bool {
         let ChosenMembership { at, membership, .. } = self.memberships.latest();
         *at > Slot::ZERO && membership.version == 0
     }
 
-    /// The last membership that is accepted here and not known to be chosen.
+    /// The last membership that is accepted but not known to be chosen.
     pub(super) fn accepted_membership(&self) -> Option<Membership> {
         self.from(self.chosen.next())
             .filter_map(|(_, accepted)| Membership::from_entry(&accepted.entry))
             .last()
     }
 
-    /// Whether a membership in the next entry would count. One that was made from another membership than the present
-    /// one, and came up again after that was replaced, is a no-op: changes are compare-and-set, in the log too.
+    /// Whether `membership` would take effect in the next slot. Changes are compare-and-set on the version,
+    /// in the log as well: an entry derived from a superseded membership, which a later leader may
+    /// re-propose, is a no-op.
     pub(super) fn takes_effect(&self, membership: &Membership) -> bool {
         let present = self.members().version;
         present == 0 || membership.version == present + 1
@@ -147,7 +148,8 @@ impl Log {
         self.window.from(slot)
     }
 
-    /// The entries from `first` on and below `end` that one message has room for: at least one, however large.
+    /// The entries in `first..end` that fit in `max_bytes`. The first entry is included regardless of its
+    /// size.
     pub(super) fn run(&self, first: Slot, end: Slot, max_bytes: usize) -> impl Iterator<Item = &Accepted> {
         let mut bytes = 0;
         self.from(first).map_while(move |(slot, accepted)| {
@@ -157,7 +159,7 @@ impl Log {
         })
     }
 
-    /// The first slot whose entry can be in memory: those below have to be read from the store.
+    /// The lowest slot that can be in memory. Lower slots must be read from storage.
     pub(super) const fn first_in_memory(&self) -> Slot {
         self.window.first()
     }
@@ -174,7 +176,7 @@ impl Log {
         self.began
     }
 
-    /// What the disk holds now.
+    /// The highest slot and promised ballot that are durable.
     pub(super) fn holds(&self) -> Holding {
         self.began.join(self.gate.holds)
     }
@@ -184,7 +186,8 @@ impl Log {
         self.gate.pending_bytes
     }
 
-    /// Whether everything that is known is durable, and no entry is held above the watermark.
+    /// Whether the log permits quiescing: no entry is above the commit index, no write is pending, and no
+    /// chosen entry is damaged.
     pub(super) fn is_at_rest(&self) -> bool {
         self.window.last() <= self.chosen
             && self.chosen_written == self.chosen
@@ -194,9 +197,10 @@ impl Log {
     }
 }
 
-/// The log promises, accepts, and moves its watermark.
+/// Promising, accepting and advancing the commit index.
 impl Log {
-    /// A log as its store remembers it; it goes on from the newest snapshot, if that is ahead.
+    /// Rebuilds the log from recovered state. It starts after `snapshot` if that is ahead of the stored
+    /// commit index.
     pub(super) fn recovered(start: Start, snapshot: &SnapshotHeader, now: Time) -> Self {
         let Start { group, membership, hard_state, trimmed, tail, damaged, .. } = start;
         assert!(trimmed <= hard_state.chosen, "only chosen slots are trimmed");
@@ -216,7 +220,7 @@ impl Log {
             window.set(slot, accepted, PersistId(0));
         }
         let damage = Damage::new(damaged.into_iter().filter(|slot| *slot > trimmed));
-        // A damaged record counts, too: the disk has not forgotten it.
+        // Damaged slots count as held, so that damage is not mistaken for a rollback.
         let last =
             chosen.max(window.last()).max(damage.lost_from(Slot::ZERO).next_back().unwrap_or_default());
         let mut log = Self {
@@ -246,19 +250,19 @@ impl Log {
         self.highest = self.highest.max(ballot);
     }
 
-    /// A peer says that everything up to `chosen` is chosen.
+    /// Records a peer's commit index.
     pub(super) fn note_watermark(&mut self, from: NodeId, chosen: Slot) {
         if chosen > self.known.0 {
             self.known = (chosen, Some(from));
         }
     }
 
-    /// This peer has just taught what was missing: it is asked first for more.
+    /// Records that `from` has just supplied entries, so that it is asked first for more.
     pub(super) const fn note_source(&mut self, from: NodeId) {
         self.known.1 = Some(from);
     }
 
-    /// Promises `ballot`, durably. The caller has checked that it is not below the present promise.
+    /// Promises `ballot` and writes the promise. Requires `ballot >= promised`.
     pub(super) fn promise(&mut self, ballot: Ballot) {
         assert!(ballot >= self.promised, "a promise never goes down");
         self.promised = ballot;
@@ -266,7 +270,7 @@ impl Log {
         self.write_hard_state();
     }
 
-    /// Promises this node its own new ballot.
+    /// Promises this node's own ballot as a candidate.
     pub(super) fn promise_own(&mut self, ballot: Ballot) {
         if planted::is("own_ballot_not_durable") {
             self.promised = ballot;
@@ -276,8 +280,8 @@ impl Log {
         }
     }
 
-    /// Holds an entry at this slot, which is above the watermark, durably. The caller has checked that its ballot may be
-    /// accepted there, or that it is chosen.
+    /// Stores and writes an entry above the commit index. The caller must have checked that its ballot may be
+    /// accepted or that it is chosen.
     pub(super) fn put(&mut self, slot: Slot, accepted: Accepted) {
         debug_assert!(slot > self.chosen, "a chosen entry never changes");
         let persist = self.write_entry(slot, accepted.clone());
@@ -293,7 +297,7 @@ impl Log {
         persist
     }
 
-    /// The entry that is held at the next slot is chosen.
+    /// Advances the commit index by one slot, whose chosen entry must be in memory.
     pub(super) fn advance(&mut self) -> NewlyChosen {
         let slot = self.chosen.next();
         let accepted = self.window.get(slot).expect("a slot is marked chosen only where its entry is held");
@@ -304,7 +308,7 @@ impl Log {
         NewlyChosen { slot, bytes, changes_members }
     }
 
-    /// Everything up to this slot is chosen.
+    /// Raises the commit index to at least `upto`.
     fn know_chosen(&mut self, upto: Slot) {
         self.chosen = self.chosen.max(upto);
         self.known.0 = self.known.0.max(upto);
@@ -313,15 +317,16 @@ impl Log {
         }
     }
 
-    /// The next membership is chosen: it is in force from the following slot on.
+    /// Records a chosen membership, which is in effect from the following slot on.
     pub(super) fn enact(&mut self, chosen: ChosenMembership) {
         self.note_ballot(chosen.ballot);
         self.memberships.add(chosen);
-        // A restart must know who its peers are.
+        // A restarted replica must know its peers.
         self.write_hard_state();
     }
 
-    /// Takes a membership that is in force from before the remaining log. Returns whether it is news.
+    /// Adopts a membership from a snapshot or a repaired entry. Returns whether the current membership
+    /// changed.
     pub(super) fn begin_with(&mut self, chosen: ChosenMembership) -> bool {
         let ChosenMembership { at, ballot, .. } = chosen;
         let before = self.memberships.latest().at;
@@ -331,14 +336,14 @@ impl Log {
         is_news
     }
 
-    /// The state machine has passed everything up to `slot`: later snapshots need no earlier membership.
+    /// Drops the memberships that no future snapshot needs, now that `slot` is applied.
     pub(super) fn forget_memberships_below(&mut self, slot: Slot) {
         if !planted::is("old_quorum_after_change") {
             self.memberships.forget_below(slot);
         }
     }
 
-    /// From now on this replica takes part in nothing, and nothing happens any more that waits for a write.
+    /// Writes the quarantine to the hard state and discards all deferred actions.
     pub(super) fn enter_quarantine(&mut self, why: Quarantine) {
         self.quarantine = Some(why);
         self.gate.held.clear();
@@ -346,11 +351,11 @@ impl Log {
     }
 }
 
-/// The log drops what snapshots cover.
+/// Snapshots and trimming.
 impl Log {
-    /// Goes on from a snapshot. Returns whether its membership is news.
+    /// Resets the log to start after a snapshot. Returns whether the current membership changed.
     pub(super) fn install(&mut self, upto: Slot, membership: ChosenMembership) -> bool {
-        // Where damage held the state machine up, more may be known chosen than the snapshot has.
+        // A snapshot that repairs damage may be below the commit index.
         let is_ahead = upto > self.chosen;
         if is_ahead && !planted::is("install_keeps_window") {
             self.window.skip_to(upto);
@@ -361,7 +366,7 @@ impl Log {
         is_news
     }
 
-    /// A snapshot takes the place of everything up to `upto`.
+    /// Trims the log up to `upto`, which a snapshot replaces, with a synced write.
     fn begin_after(&mut self, upto: Slot) {
         self.trimmed = upto;
         self.damage.trimmed(upto);
@@ -369,27 +374,28 @@ impl Log {
         self.gate.write(WriteOp::Trim { group: self.group, upto });
     }
 
-    /// Drops everything up to `upto`, which a snapshot covers. That rides along with the next write.
+    /// Trims the log up to `upto`, which a snapshot covers. The write is lazy.
     pub(super) fn trim(&mut self, upto: Slot) {
         self.trimmed = upto;
         self.damage.trimmed(upto);
         if self.chosen_written < upto {
-            // A restart must find trimmed slots chosen.
+            // Recovery requires `trimmed <= chosen` in the stored state.
             let op = self.hard_state_op();
             self.gate.write_lazily(op);
         }
         self.gate.write_lazily(WriteOp::Trim { group: self.group, upto });
     }
 
-    /// Drops chosen entries from memory while they have more than `max_bytes` there. The store keeps them.
+    /// Evicts chosen entries from memory until they total at most `max_bytes`. They remain in storage.
     pub(super) fn evict(&mut self, max_bytes: usize) {
         self.window.evict(self.gate.durable, max_bytes);
     }
 }
 
-/// The log writes its hard state and follows its writes to the disk.
+/// Hard state and write tracking.
 impl Log {
-    /// The change that stores the hard state, which the caller has to write: the watermark counts as written from now on.
+    /// Builds the operation that stores the hard state. The caller must write it, because this updates
+    /// `chosen_written`.
     fn hard_state_op(&mut self) -> WriteOp {
         self.chosen_written = self.chosen;
         let Self { group, promised, chosen, quarantine, .. } = *self;
@@ -402,8 +408,8 @@ impl Log {
         self.gate.write(op);
     }
 
-    /// Writes the watermark now and then, so that a restart finds most of the log chosen: with whatever else is written, or
-    /// alone when nothing is.
+    /// Lazily writes the commit index at most once per `interval`, so that little has to be relearned after a
+    /// restart. It joins the current write, or is written alone when the disk is idle.
     pub(super) fn write_watermark(&mut self, now: Time, interval: Duration) {
         let due = now.since(self.chosen_written_at) >= interval;
         if self.chosen > self.chosen_written && due && (!self.gate.ops.is_empty() || self.gate.is_idle()) {
@@ -418,7 +424,8 @@ impl Log {
         self.damage.persisted(id);
     }
 
-    /// The first write that something waits for; any, if `is_urgent` or damaged records are being written anew.
+    /// The first write with a deferred action that satisfies `waits`. If `is_urgent` or a repair is in
+    /// progress, the first pending write instead.
     pub(super) fn awaits(&self, is_urgent: bool, waits: impl Fn(&After) -> bool) -> Option<PersistId> {
         if is_urgent || self.damage.is_being_repaired() {
             return self.gate.pending.front().map(|write| write.id);
@@ -426,7 +433,7 @@ impl Log {
         self.gate.held.iter().find(|(_, what)| waits(what)).map(|(id, _)| *id)
     }
 
-    /// Forgets how many writes were made: the oldest one that is not durable gets number 1.
+    /// Renumbers the writes so that the oldest one that is not durable has id 1.
     #[cfg(feature = "testing")]
     pub(super) fn count_writes_anew(&mut self) {
         let durable = self.gate.durable;

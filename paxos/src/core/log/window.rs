@@ -1,4 +1,4 @@
-//! The in-memory tail of the log: every entry above the chosen watermark, and a bounded number of bytes below it.
+//! The in-memory tail of the log: every entry above the commit index, and a bounded cache of chosen entries.
 
 use alloc::collections::VecDeque;
 
@@ -8,16 +8,16 @@ use crate::types::{Accepted, Slot};
 #[derive(Clone, Debug, Hash)]
 struct Held {
     accepted: Accepted,
-    /// The write that makes it durable.
+    /// The write that makes the entry durable.
     persist: PersistId,
 }
 
-/// Entries by slot, gaps allowed, from `first` on.
+/// Entries indexed by slot, starting at `first`. May contain gaps.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Window {
     first: Slot,
     entries: VecDeque<Option<Held>>,
-    /// The bytes of the chosen entries, which come first: only they count for the bound on what is kept.
+    /// The bytes of the chosen entries, which form a prefix. Only they count towards the cache limit.
     chosen_bytes: usize,
 }
 
@@ -26,12 +26,12 @@ impl Window {
         Self { first, entries: VecDeque::new(), chosen_bytes: 0 }
     }
 
-    /// The first slot that the window can hold; below it the store must be asked.
+    /// The lowest slot that the window can hold. Lower slots must be read from storage.
     pub(super) const fn first(&self) -> Slot {
         self.first
     }
 
-    /// The last slot that is held, or the one before `first`.
+    /// The last slot held, or `first - 1` if the window is empty.
     pub(super) fn last(&self) -> Slot {
         Slot(self.first.0 + self.entries.len() as u64).previous()
     }
@@ -44,7 +44,7 @@ impl Window {
         self.entries.get(self.index(slot)?)?.as_ref().map(|held| &held.accepted)
     }
 
-    /// Sets what `slot` holds. The caller bounds how far `slot` may be above the rest.
+    /// Stores an entry at `slot`. The caller must bound the gap below it, which takes memory.
     pub(super) fn set(&mut self, slot: Slot, accepted: Accepted, persist: PersistId) {
         let Some(index) = self.index(slot) else { return };
         let held = Some(Held { accepted, persist });
@@ -56,12 +56,12 @@ impl Window {
         }
     }
 
-    /// The entry at `slot`, the next one, is chosen.
+    /// Counts the entry at `slot`, the first unchosen one, as chosen.
     pub(super) fn mark_chosen(&mut self, slot: Slot) {
         self.chosen_bytes += self.get(slot).map_or(0, |accepted| accepted.entry.size());
     }
 
-    /// Everything up to `upto` is chosen and of no use any more; what is held above stays.
+    /// Drops all entries up to `upto`, which must be at or above the commit index.
     pub(super) fn skip_to(&mut self, upto: Slot) {
         let count = usize::try_from(upto.next().since(self.first)).unwrap_or(usize::MAX);
         self.entries.drain(..count.min(self.entries.len()));
@@ -69,7 +69,7 @@ impl Window {
         self.chosen_bytes = 0;
     }
 
-    /// Everything held from `slot` on, in order.
+    /// The entries from `slot` on, in order.
     pub(super) fn from(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Accepted)> {
         let skip = self.index(slot).unwrap_or(0);
         let first = self.first;
@@ -80,14 +80,14 @@ impl Window {
             .filter_map(move |(index, held)| Some((first.plus(index as u64), &held.as_ref()?.accepted)))
     }
 
-    /// The write that makes each entry durable.
+    /// The write id of each entry.
     #[cfg(feature = "testing")]
     pub(super) fn writes(&mut self) -> impl Iterator<Item = &mut PersistId> {
         self.entries.iter_mut().flatten().map(|held| &mut held.persist)
     }
 
-    /// Forgets the oldest chosen entries while they have more than `max_bytes`. Entries whose write is not durable stay:
-    /// the store could not give them back.
+    /// Evicts the oldest chosen entries until the rest total at most `max_bytes`. Entries that are not
+    /// durable stay, because storage could not return them.
     pub(super) fn evict(&mut self, durable: PersistId, max_bytes: usize) {
         let is_durable = |held: &mut Option<Held>| held.as_ref().is_some_and(|held| held.persist <= durable);
         while self.chosen_bytes > max_bytes
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// A window from `first` on with entries at these slots, each written by the write of its slot's number.
+    /// A window starting at `first` with entries at `slots`. Each entry's write id equals its slot.
     fn window(first: u64, slots: &[u64]) -> Window {
         let mut window = Window::new(Slot(first));
         for slot in slots {

@@ -1,5 +1,5 @@
-//! Changes of the membership that users of this node ask for; and draining, by which a node that a change takes out finishes
-//! what its users have under way. The leader's part of both is in [`leader::stage`](crate::core::leader).
+//! Membership change requests from local clients, and the draining of a node that is being removed. The
+//! leader's side of both is in [`leader::stage`](crate::core::leader).
 
 use alloc::vec::Vec;
 
@@ -11,11 +11,11 @@ use crate::core::{
 };
 use crate::types::{Ballot, Change, ChangeRejection, Membership, NodeId};
 
-/// How many requests of this node's users may be on their way to the leader.
+/// Maximum number of outstanding change requests forwarded to the leader.
 const MAX_ASKED: usize = 16;
 
 impl Base {
-    /// A user of this node, which does not lead, wants another membership.
+    /// Forwards a local change request to the leader, which is another node.
     pub(crate) fn ask_for_change(&mut self, token: Token, expected: u64, changes: Vec<Change>, force: bool) {
         let leader = self.leader();
         let open = &mut self.requests;
@@ -33,8 +33,8 @@ impl Base {
         self.outputs.push_back(Output::MembershipChanged { token, result: Err(refusal) });
     }
 
-    /// Another leader: nobody will say what became of the requests to the one before. (A leader that leaves because of the
-    /// change itself still answers, so nothing is given up before there is another one.)
+    /// Completes the requests sent to earlier leaders as unknown. This waits for a new leader, because a
+    /// leader that is removed by the change itself still replies.
     pub(super) fn give_up_changes(&mut self, leader: Ballot) {
         let lost = self.requests.changes.extract_if(.., |_, (_, asked)| *asked != leader);
         self.outputs.extend(lost.map(|(_, (token, _))| Output::Unknown { token }));
@@ -54,7 +54,7 @@ impl Base {
         }
     }
 
-    /// Tells whoever has asked for other members what became of that.
+    /// Delivers the result of a membership change to its requester.
     pub(crate) fn answer_change(&mut self, asker: Asker, result: Result<Membership, ChangeRejection>) {
         match asker {
             Asker::Own(token) => self.outputs.push_back(Output::MembershipChanged { token, result }),
@@ -65,27 +65,27 @@ impl Base {
     }
 }
 
-/// How many heartbeats a node hears without being told to drain until it takes commands again: messages may be lost,
-/// and overtake each other.
+/// A node stops draining after more than this many heartbeats without a `Drain`. One would be too few,
+/// because messages can be lost or reordered.
 const MAX_UNTOLD_HEARTBEATS: u32 = 3;
 
-/// What the present leader has said; forgotten when the leader changes.
+/// A drain requested by the current leader. Cleared when the leader changes.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Draining {
-    /// Counts the drains of that leader.
+    /// The leader's sequence number for the drain.
     number: u64,
-    /// How many of that leader's heartbeats came since it said so last.
+    /// The number of heartbeats received since the last `Drain`.
     untold_heartbeats: u32,
     is_answer_due: bool,
 }
 
 impl Requests {
-    /// Whether this node takes no commands, because the leader is about to take it out of the group.
+    /// Whether this node rejects commands because the leader is about to remove it.
     pub(crate) const fn is_draining(&self) -> bool {
         self.draining.is_some()
     }
 
-    /// This node, which leads, is about to take itself out of the group.
+    /// Starts draining on a leader that is about to remove itself.
     pub(crate) fn drain_own(&mut self, number: u64) {
         self.draining = Some(Draining { number, untold_heartbeats: 0, is_answer_due: false });
     }
@@ -105,7 +105,7 @@ impl Requests {
 }
 
 impl Base {
-    /// A leader takes this node out.
+    /// Handles the leader's `Drain`.
     pub(crate) fn on_drain(&mut self, ballot: Ballot, number: u64) {
         let is_old = |known: Draining| known.number > number;
         if self.leader() == Some(ballot) && !self.requests.draining.is_some_and(is_old) {
@@ -114,7 +114,7 @@ impl Base {
         }
     }
 
-    /// Tells the leader when nothing is open here.
+    /// Replies `Drained` once no command is pending.
     pub(crate) fn answer_drain(&mut self) {
         if let Some(told @ Draining { number, is_answer_due: true, .. }) = self.requests.draining
             && self.requests.proposals.count() == 0

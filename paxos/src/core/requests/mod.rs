@@ -1,8 +1,8 @@
-//! What users of this node ask of the leader, wherever that is: commands, reads, other members, another leader.
+//! Requests from local clients: commands, reads, membership changes and leadership transfers.
 //!
-//! If this node leads, its users' requests go to its [leadership](super::leader) directly, else a message carries them there.
-//! Each ends exactly once. When another leader comes, commands and reads are asked of that one again; what became of a
-//! change of the members that the old one was asked for, nobody can tell.
+//! A request goes directly to the [`leader`](super::leader) role if this node leads, and is forwarded
+//! otherwise. Every request completes exactly once. After a leader change, commands and reads are resent to
+//! the new leader, and pending membership changes complete with an unknown outcome.
 
 mod changes;
 mod proposals;
@@ -15,26 +15,26 @@ use self::{changes::Draining, proposals::Proposals, reads::Reads, transfers::Tra
 use super::{Base, io::Token};
 use crate::types::{Ballot, Incarnation, NodeId};
 
-/// Who waits for an answer of the leader.
+/// The requester of an operation on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Asker {
-    /// A user of the leader's own node.
+    /// A client of the leader's own node.
     Own(Token),
-    /// A user of another node, and that node's number for the request.
+    /// A client of another node, with that node's request id.
     Peer { node: NodeId, number: u64 },
 }
 
-/// All open requests of this node's users.
+/// All pending requests from local clients.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    /// Changes asked of a leader elsewhere, by the number that names each to it: the user's token, and that leader.
+    /// Forwarded membership changes by request id, each with the client's token and the leader's ballot.
     changes: BTreeMap<u64, (Token, Ballot)>,
-    /// The last such number: larger than in every earlier life.
+    /// The last request id. It starts at `incarnation << 20`, above the ids of earlier incarnations.
     last_change: u64,
     transfers: Vec<TransferRequest>,
-    /// The leader is about to take this node out of the group.
+    /// Set while the leader is about to remove this node.
     draining: Option<Draining>,
 }
 
@@ -56,7 +56,7 @@ impl Requests {
 }
 
 impl Base {
-    /// The leader has changed, or none is known any more: open requests are asked again, or ended.
+    /// Resends or completes pending requests after the leader has changed or become unknown.
     pub(super) fn redirect_requests(&mut self) {
         self.requests.stop_draining();
         self.requests.proposals.forward_anew();

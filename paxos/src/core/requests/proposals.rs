@@ -1,4 +1,4 @@
-//! Commands of this node's users: their order, their numbers, and their way to the leader.
+//! Queues, numbers and forwards the commands of local clients.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -14,40 +14,43 @@ use crate::core::{
 };
 use crate::types::{Ballot, Entry, Incarnation, NodeId, ProposalId, Time};
 
-/// How many full messages of forwarded commands may be on the way without an answer.
+/// Limits unacknowledged forwarded commands to this many full messages.
 const MAX_FORWARDS: usize = 4;
 
 #[derive(Clone, Debug, Hash)]
 struct Proposal {
     token: Token,
     command: Bytes,
-    /// The user waits no longer.
+    /// The client has stopped waiting.
     cancelled: bool,
 }
 
 impl Proposal {
-    /// Its size for the bounds on forwarding, in bytes.
+    /// The bytes that the command counts towards the forwarding limits.
     fn size(&self) -> usize {
         self.command.len() + Entry::OVERHEAD
     }
 }
 
-/// All pending commands, oldest first: those that have a number may be on their way, those that wait have none.
+/// Pending commands, oldest first. Those in `numbered` have a sequence number and may be in flight. Those in
+/// `waiting` have never been proposed or forwarded, so they can safely be rejected.
+///
+/// Invariants: `first <= propose_next <= end()` and `first <= forward_acked <= forward_next <= end()`.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Proposals {
     numbered: VecDeque<Proposal>,
     waiting: VecDeque<Proposal>,
-    /// The sequence number of the first of `numbered`: the next one to be applied.
+    /// The sequence number of the front of `numbered`, which is the next command to be applied.
     first: u64,
-    /// The next one that this node, as leader, puts into an entry.
+    /// The next sequence number to propose while this node leads.
     propose_next: u64,
-    /// The next one to forward to the present leader.
+    /// The next sequence number to forward to the current leader.
     forward_next: u64,
-    /// The present leader has all below.
+    /// The current leader has acknowledged all lower sequence numbers.
     forward_acked: u64,
-    /// Bytes of the commands from `forward_acked` up to `forward_next`.
+    /// Bytes of the commands in `forward_acked..forward_next`.
     forwarding_bytes: usize,
-    /// When those are sent again.
+    /// When to retransmit the unacknowledged commands.
     forward_again_at: Time,
     bytes: usize,
 }
@@ -65,12 +68,12 @@ impl Proposals {
         self.bytes
     }
 
-    /// The number that the next waiting command will get.
+    /// The sequence number that the next waiting command will get.
     pub(crate) fn end(&self) -> u64 {
         self.first + self.numbered.len() as u64
     }
 
-    /// Whether any command has a number, and may be on its way.
+    /// Whether any command may be in flight.
     pub(crate) fn has_numbered(&self) -> bool {
         !self.numbered.is_empty()
     }
@@ -90,13 +93,13 @@ impl Proposals {
         }
     }
 
-    /// Gives the next waiting command its number.
+    /// Assigns a sequence number to the next waiting command.
     fn number_next(&mut self) {
         self.drop_cancelled();
         self.numbered.extend(self.waiting.pop_front());
     }
 
-    /// The log holds, or will hold, all own commands below `next`: a new leadership proposes from there.
+    /// Makes a new leader propose from `next` on, because the log already holds its lower-numbered commands.
     pub(crate) fn propose_from(&mut self, next: u64) {
         self.propose_next = next.clamp(self.first, self.end());
     }
@@ -109,7 +112,7 @@ impl Proposals {
         self.forward_next < self.end() || !self.waiting.is_empty()
     }
 
-    /// Takes the next command that this node, as leader, must put into an entry, if its length `fits`.
+    /// Takes the next command for this node to propose as leader, if `fits` accepts its length.
     pub(crate) fn next_to_propose(
         &mut self,
         node: NodeId,
@@ -135,19 +138,20 @@ impl Proposals {
         }
     }
 
-    /// A new leader knows nothing of what the old one was sent.
+    /// Restarts forwarding from the oldest pending command, for a new leader.
     pub(super) fn forward_anew(&mut self) {
         self.rewind_forwards(self.first);
     }
 
-    /// Forwards again from this command on.
+    /// Restarts forwarding from sequence number `to`.
     fn rewind_forwards(&mut self, to: u64) {
         self.forward_next = to;
         self.forward_acked = to;
         self.forwarding_bytes = 0;
     }
 
-    /// The own command with this number is applied: it is the oldest one.
+    /// Removes an applied command, which must be the oldest one. Returns its token if the client is still
+    /// waiting.
     pub(crate) fn applied(&mut self, sequence: u64) -> Option<Token> {
         if sequence != self.first {
             return None;
@@ -163,7 +167,7 @@ impl Proposals {
         (!pending.cancelled).then_some(pending.token)
     }
 
-    /// Takes out the commands that wait for a number.
+    /// Removes the unnumbered commands and yields the tokens of those not cancelled.
     pub(crate) fn take_waiting(&mut self) -> impl Iterator<Item = Token> + use<> {
         let waiting = core::mem::take(&mut self.waiting);
         self.bytes -= waiting.iter().map(|pending| pending.command.len()).sum::<usize>();
@@ -171,7 +175,7 @@ impl Proposals {
         open.map(|pending| pending.token)
     }
 
-    /// The next commands for the leader, as many as one message takes.
+    /// Takes as many commands to forward as fit in one message.
     fn next_to_forward(&mut self, max_bytes: usize) -> Vec<Bytes> {
         let mut commands = Vec::new();
         let mut bytes = 0;
@@ -194,12 +198,13 @@ impl Proposals {
         commands
     }
 
-    /// All own commands below `next` are in the log already; takes them out, and yields those whose users still wait.
+    /// Removes the commands below `next`, which a snapshot covers, and yields the tokens of those not
+    /// cancelled.
     pub(crate) fn covered(&mut self, next: u64) -> impl Iterator<Item = Token> {
         (self.first..next).filter_map(|sequence| self.applied(sequence))
     }
 
-    /// Gives up on the commands that may be on their way, and yields those whose users still wait.
+    /// Cancels all numbered commands and yields the tokens of those not already cancelled.
     pub(crate) fn give_up(&mut self) -> impl Iterator<Item = Token> {
         let numbered = self.numbered.iter_mut().filter(|pending| !pending.cancelled);
         numbered.map(|pending| {
@@ -229,7 +234,7 @@ impl Base {
         self.outputs.push_back(Output::Rejected { token, reason });
     }
 
-    /// The user of a command, a change of the members or a read waits no longer.
+    /// Cancels a command, membership change or read.
     pub(crate) fn on_cancel(&mut self, token: Token) {
         let cancel = |pending: &mut VecDeque<Proposal>| {
             let found = pending.binary_search_by_key(&token, |pending| pending.token);
@@ -248,7 +253,7 @@ impl Base {
         }
     }
 
-    /// Sends a leader elsewhere what it has not been sent, and again what it does not acknowledge.
+    /// Forwards new commands to a remote leader, and retransmits unacknowledged ones after a timeout.
     pub(crate) fn forward_waiting(&mut self) {
         let Some(ballot) = self.leader_elsewhere().filter(|_| self.requests.proposals.count() > 0) else {
             return;

@@ -1,4 +1,4 @@
-//! Reads of this node's users. The leader names the slot that a read has to wait for, and proves that it leads: see
+//! Reads from local clients. The leader supplies and confirms the read index: see
 //! [`leader::reads`](crate::core::leader).
 
 use alloc::{
@@ -16,21 +16,22 @@ use crate::core::{
 };
 use crate::types::{Incarnation, Slot, Time};
 
-/// How many questions to the leader may be open; further reads share the next one.
+/// Maximum number of outstanding `ReadIndex` requests. Further reads wait and share the next one.
 const MAX_OPEN_QUESTIONS: usize = 8;
 
-/// The reads that have not ended.
+/// Pending reads.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Reads {
     open: BTreeSet<Token>,
-    /// Those that have not been asked for.
+    /// Reads that are not yet part of a `ReadIndex` request or a heartbeat round.
     waiting: Vec<Token>,
     questions: VecDeque<Question>,
-    /// Larger than in every earlier life: an answer to a question of that life is old.
+    /// The last request id. It starts above the ids of earlier incarnations, so that replies to those are
+    /// ignored.
     last_question: u64,
 }
 
-/// A question to a leader elsewhere.
+/// A `ReadIndex` request to a remote leader.
 #[derive(Clone, Debug, Hash)]
 struct Question {
     number: u64,
@@ -51,28 +52,28 @@ impl Reads {
         !self.waiting.is_empty() || !self.questions.is_empty()
     }
 
-    /// The leader has changed: what was asked of the old one is asked again.
+    /// Schedules all outstanding requests to be resent to a new leader.
     pub(super) fn ask_again(&mut self, now: Time) {
         for question in &mut self.questions {
             question.ask_at = now;
         }
     }
 
-    /// This node leads now: nobody else is asked.
+    /// Requeues the reads of outstanding requests, because this node is now the leader.
     pub(crate) fn take_back(&mut self) {
         let asked = self.questions.drain(..).flat_map(|question| question.reads);
         self.waiting.extend(asked);
     }
 
-    /// Hands the reads that wait to the leader, which is this node.
+    /// Takes the queued reads for the local leader to confirm.
     pub(crate) fn take_waiting(&mut self) -> impl Iterator<Item = Token> {
         self.waiting.drain(..).filter(|read| self.open.contains(read))
     }
 
-    /// The user waits no longer. Returns whether the read was open.
+    /// Cancels a read. Returns whether it was pending.
     pub(super) fn cancel(&mut self, token: Token) -> bool {
         let was_open = self.open.remove(&token);
-        // Nothing else drops cancelled reads while no round begins.
+        // Without a quorum no round starts, so cancelled reads would accumulate in `waiting`.
         if self.waiting.len() > 2 * self.open.len() {
             self.waiting.retain(|token| self.open.contains(token));
         }
@@ -96,7 +97,8 @@ impl Base {
         self.outputs.push_back(Output::Rejected { token, reason });
     }
 
-    /// Tells a reader which slot to wait for. `None`: this node cannot confirm the read, so it has to be asked for again.
+    /// Delivers a read index to its requester. `None` means that this node cannot confirm the read, which
+    /// must be retried.
     pub(crate) fn answer_read(&mut self, asker: Asker, slot: Option<Slot>) {
         let reads = &mut self.requests.reads;
         match (asker, slot) {
@@ -112,7 +114,7 @@ impl Base {
         }
     }
 
-    /// Asks a leader elsewhere for all reads that wait, and again for what has not been answered.
+    /// Sends one `ReadIndex` for all queued reads to a remote leader, and retransmits overdue requests.
     pub(crate) fn ask_for_reads(&mut self) {
         let Some(leader) = self.leader_elsewhere().filter(|_| self.requests.reads.has_waiting()) else {
             return;
@@ -130,7 +132,7 @@ impl Base {
         }
     }
 
-    /// Takes the slot that the reads of a question have to wait for; `None` if the sender does not lead.
+    /// Handles a `ReadIndexReply`. If `slot` is `None`, the request is retried after a heartbeat interval.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
         let questions = &mut self.requests.reads.questions;
         let Some(at) = questions.iter().position(|question| question.number == number) else {

@@ -1,4 +1,4 @@
-//! Transfers of leadership that users of this node ask for.
+//! Leadership transfer requests from local clients.
 
 use crate::core::{
     Base,
@@ -8,23 +8,25 @@ use crate::core::{
 };
 use crate::types::{Ballot, NodeId, Time};
 
-/// How many requests of this node's users may be open.
+/// Maximum number of pending transfer requests.
 const MAX_OPEN: usize = 16;
 
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct TransferRequest {
     token: Token,
-    /// Who shall lead.
+    /// The requested leader.
     to: NodeId,
-    /// The leader that was asked.
+    /// The ballot of the leader that was asked.
     of: Ballot,
-    /// When a leader that shall lead on is asked again: nothing else shows whether it has heard of it.
+    /// The retry time, if `to` is already the leader. No leader change will confirm such a request, so it
+    /// needs a reply.
     ask_again_at: Option<Time>,
     give_up_at: Time,
 }
 
 impl Base {
-    /// A user of this node, which does not lead, wants `to` to lead, or the leader not to.
+    /// Handles a local transfer request on a node that is not the leader. With `to` of `None`, it is already
+    /// satisfied.
     pub(crate) fn ask_for_transfer(&mut self, token: Token, to: Option<NodeId>) {
         let Some(leader) = self.leader() else {
             return self.end_transfer(token, Err(TransferRejection::NoLeader));
@@ -38,7 +40,7 @@ impl Base {
         }
     }
 
-    /// Whether one more user may wait for another leader; else it is told so.
+    /// Whether another request may be queued. If not, rejects it with `TooMany`.
     pub(crate) fn can_await_transfer(&mut self, token: Token) -> bool {
         let has_room = self.requests.transfers.len() < MAX_OPEN;
         if !has_room {
@@ -47,11 +49,11 @@ impl Base {
         has_room
     }
 
-    /// The user waits until `to` leads.
+    /// Queues a request that completes when `to` becomes leader.
     pub(crate) fn await_transfer(&mut self, token: Token, to: NodeId) {
         let of = self.leader().unwrap_or_default();
         let ask_again_at = (to == of.node).then_some(self.ask_again_at());
-        // The leader gives up after one election timeout; it has to hear of this first.
+        // Wait longer than the leader, which gives up one election timeout after it receives the request.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
         self.requests.transfers.push(TransferRequest { token, to, of, ask_again_at, give_up_at });
     }
@@ -69,7 +71,7 @@ impl Base {
         self.outputs.extend(over.map(|open| Output::Transferred { token: open.token, result }));
     }
 
-    /// A new leader ends every request to an earlier one, one way or the other.
+    /// Completes every request sent to an earlier leader, successfully if the new leader is its target.
     pub(super) fn settle_transfers(&mut self, leader: Ballot) {
         let node = leader.node;
         for TransferRequest { token, to, .. } in
@@ -80,7 +82,7 @@ impl Base {
         }
     }
 
-    /// The leader that this node asked to lead on will do so.
+    /// Handles the leader's confirmation that it will remain leader.
     pub(crate) fn on_leads_on(&mut self, from: NodeId, request: u64) {
         let is_meant =
             |open: &TransferRequest| open.token.0 == request && open.of.node == from && open.to == from;
@@ -91,12 +93,12 @@ impl Base {
         self.end_transfers(|open| open.token.0 == request && open.of.node == from, Err(reason));
     }
 
-    /// The leader with this ballot, which is this node, leads on: the successor did not take over in time.
+    /// Fails the requests made to the local leader at ballot `of`, whose successor did not take over in time.
     pub(crate) fn transfer_failed(&mut self, of: Ballot) {
         self.end_transfers(|open| open.of == of, Err(TransferRejection::TimedOut));
     }
 
-    /// Asks again what may not have been heard, and ends the requests that wait in vain.
+    /// Retransmits unconfirmed requests and fails those that have timed out.
     pub(crate) fn tend_transfers(&mut self) {
         if self.requests.transfers.is_empty() {
             return;
