@@ -1,7 +1,8 @@
-//! How many allocations a command costs on its way from a client's socket through three nodes and back, all of them
-//! on one thread. A command that comes alone pays for the turn of everybody whom it wakes; commands that come together
-//! share that. And how much memory replies take that are much larger than the commands, and how many system calls a
-//! write costs a real node.
+//! Budgets for the command path: allocations per command, peak memory for large replies, and system calls per
+//! write.
+//!
+//! Allocations are counted from the client's socket through three nodes and back, all on one thread. A lone
+//! command pays for every task that it wakes, while batched commands share that cost.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -26,7 +27,7 @@ use tokio::{
 
 const GROUP: GroupId = GroupId(0);
 
-/// Three nodes in this thread, and where clients reach the leader.
+/// Three nodes on the current thread, and the leader's client address.
 struct Cluster {
     runtime: Runtime,
     leader: SocketAddr,
@@ -41,14 +42,14 @@ impl Cluster {
         Self { runtime, leader, _nodes: nodes, _stop: stop }
     }
 
-    /// Allocations for each command, if so many clients send so many at a time.
+    /// Allocations per command when each of `clients` clients sends `pipeline` commands at a time.
     fn allocations(&self, clients: usize, pipeline: usize, command: &[u8], reply: &[u8]) -> f64 {
         const ROUNDS: usize = 30;
         let exchange = |rounds| {
             let (request, reply) = (command.repeat(pipeline), reply.repeat(pipeline));
             self.runtime.block_on(exchange(self.leader, clients, rounds, &request, &reply));
         };
-        // What the rounds cost, and not the connections.
+        // Subtracting two runs cancels the cost of connecting.
         let few = measure(|| exchange(ROUNDS)).count_total;
         let many = measure(|| exchange(3 * ROUNDS)).count_total;
         many.saturating_sub(few) as f64 / (2 * ROUNDS * clients * pipeline) as f64
@@ -121,7 +122,7 @@ async fn exchange(server: SocketAddr, clients: usize, rounds: usize, request: &[
     }
 }
 
-/// Of up to three counts: on a busy machine fewer commands come together.
+/// The lowest of up to three measurements, because batches are smaller on a busy machine.
 fn least(most: f64, mut count: impl FnMut() -> f64) -> f64 {
     let mut least = f64::MAX;
     for _ in 0..3 {
@@ -133,7 +134,7 @@ fn least(most: f64, mut count: impl FnMut() -> f64) -> f64 {
     least
 }
 
-/// The bounds leave room for how commands happen to come together, and none for another allocation for each command.
+/// The bounds allow for variation in batching, but not for one more allocation per command.
 #[test]
 fn a_command_costs_few_allocations() {
     let cluster = Cluster::start();
@@ -145,17 +146,17 @@ fn a_command_costs_few_allocations() {
         [(1, 1, 72.0, 36.0), (64, 1, 4.3, 3.8), (16, 16, 2.6, 1.2)]
     {
         let case = format!("{clients} clients x {pipeline}");
-        // The values are equally long: the three nodes keep each in the memory of the one before.
+        // The values have equal lengths, so each node overwrites the previous value in place.
         let sets = least(most_sets, || cluster.allocations(clients, pipeline, set.as_bytes(), b"+OK\r\n"));
         let gets =
             least(most_gets, || cluster.allocations(clients, pipeline, get.as_bytes(), found.as_bytes()));
-        println!("{case}: {sets:.2} allocations for each SET, {gets:.2} for each GET");
-        assert!(sets <= most_sets, "{case}: {sets:.2} allocations for each SET");
-        assert!(gets <= most_gets, "{case}: {gets:.2} allocations for each GET");
+        println!("{case}: {sets:.2} allocations per SET, {gets:.2} per GET");
+        assert!(sets <= most_sets, "{case}: {sets:.2} allocations per SET");
+        assert!(gets <= most_gets, "{case}: {gets:.2} allocations per GET");
     }
 }
 
-/// Small reads first: they must not lead a server to expect small replies for ever.
+/// Small reads come first, to check that the server does not keep assuming small replies.
 #[test]
 fn many_large_replies_are_never_in_memory_at_once() {
     const VALUE_BYTES: usize = 4 << 20;
@@ -182,14 +183,14 @@ fn many_large_replies_are_never_in_memory_at_once() {
     assert!(most < 8 * VALUE_BYTES as u64, "{READS} replies took {most} bytes");
 }
 
-/// Sends commands whose replies have so many bytes, and forgets these.
+/// Sends `commands`, then reads and discards `reply_bytes` bytes of replies.
 async fn ask(stream: &mut TcpStream, commands: &[u8], reply_bytes: usize) {
     stream.write_all(commands).await.unwrap();
     let copied = tokio::io::copy(&mut stream.take(reply_bytes as u64), &mut tokio::io::sink()).await;
     assert_eq!(copied.unwrap(), reply_bytes as u64);
 }
 
-/// Those that move data: how often threads sleep and wake depends on the machine.
+/// Counts only the calls that move data: the number of sleeps and wake-ups depends on the machine.
 #[cfg(feature = "wal")]
 #[test]
 fn a_write_costs_few_system_calls() {
@@ -209,13 +210,16 @@ fn a_write_costs_few_system_calls() {
     let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
     let mut said = BufReader::new(strace.stderr.take().unwrap()).lines();
     if !said.any(|line| line.unwrap().contains("attached")) {
-        return kvstore_testkit::skip(format_args!("strace may not trace here: {}", strace.wait().unwrap()));
+        return kvstore_testkit::skip(format_args!(
+            "strace is not permitted to attach: {}",
+            strace.wait().unwrap()
+        ));
     }
     (0..WRITES).for_each(|value| redis::cmd("SET").arg("key").arg(value).exec(&mut client).unwrap());
     kvstore_testkit::signal(strace.id(), "-TERM");
     strace.wait().unwrap();
     let notes = std::fs::read_to_string(notes).unwrap();
-    // The log's frame is one write, the note of the last commit the other.
+    // One `pwrite64` is the log frame, and the other is the commit marker.
     for (call, each) in [("recvfrom", 1), ("pwrite64", 2), ("fdatasync", 1), ("sendto", 1)] {
         let calls = notes.matches(&format!(" {call}(")).count();
         println!("{calls} calls of {call} for {WRITES} writes");

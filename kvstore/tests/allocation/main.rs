@@ -1,4 +1,4 @@
-//! Allocation and system call budgets. A binary of its own, because it replaces the global allocator.
+//! Allocation and system call budgets. This is a separate binary because it replaces the global allocator.
 
 mod decoding;
 mod hot_path;

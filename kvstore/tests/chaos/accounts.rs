@@ -1,5 +1,5 @@
-//! What applications rely on beyond single commands: money that is moved in transactions is neither made nor lost, and a lock
-//! has one holder.
+//! The bank and lock workloads: transfers in transactions conserve the total balance, and a lock has at most
+//! one holder.
 
 use std::{
     sync::{
@@ -19,21 +19,22 @@ const MOVERS: usize = 3;
 const LOCKERS: usize = 3;
 /// The lock's TTL. Its holder relies on all of it, counted from when it sent the command.
 const LOCK_MILLIS: u64 = 400;
-/// How much earlier the lock may expire in a run with a wrong system clock: that node knows the time only from its peers.
+/// How much earlier the lock may expire when a system clock is wrong: that node learns the time only from its
+/// peers.
 const WRONG_CLOCK_MARGIN: Duration = Duration::from_millis(150);
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What the users of a run have seen.
+/// The observations of all users in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) transfers: usize,
     pub(crate) audits: usize,
-    /// Who held the lock, from when to when.
+    /// Each period in which the lock was held: the user, the start and the end.
     pub(crate) held: Vec<(usize, Instant, Instant)>,
     pub(crate) wrong: Vec<String>,
 }
 
-/// The users of the accounts and of the lock.
+/// The running bank and lock workloads.
 #[derive(Debug)]
 pub(crate) struct Users {
     nodes: Vec<String>,
@@ -89,14 +90,14 @@ impl Users {
         Self { nodes: nodes.to_vec(), stop, seen, tasks }
     }
 
-    /// Ends them, counts once more, and says what was wrong.
+    /// Stops the users, checks the total once more, and returns a summary or the first violation.
     pub(crate) async fn judge(self, clocks_were_correct: bool) -> Result<String, String> {
         self.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("users do not panic");
         }
         let until = Instant::now() + Duration::from_secs(30);
-        // Some of them may have left the cluster.
+        // Some nodes may have left the cluster.
         let mut nodes = self.nodes.iter().cycle();
         let last = loop {
             let node = nodes.next().expect("there are nodes");
@@ -113,13 +114,13 @@ impl Users {
         };
         let mut seen = std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner));
         if last.is_some_and(|sum| sum != ACCOUNTS * BALANCE) {
-            seen.wrong.push(format!("the accounts have {last:?} at the end, not {}", ACCOUNTS * BALANCE));
+            seen.wrong.push(format!("the final total is {last:?}, expected {}", ACCOUNTS * BALANCE));
         }
         let margin = if clocks_were_correct { Duration::ZERO } else { WRONG_CLOCK_MARGIN };
         seen.wrong.extend(overlap(&mut seen.held, margin));
         match seen.wrong.first() {
             Some(wrong) => Err(wrong.clone()),
-            // Not every run is long enough for both.
+            // A short run may complete only transfers or only locks.
             None if last.is_none() || (seen.transfers == 0 && seen.held.is_empty()) => {
                 Err(format!("nothing was tested: {} transfers, {} locks", seen.transfers, seen.held.len()))
             }
@@ -130,7 +131,7 @@ impl Users {
     }
 }
 
-/// Two users who both held the lock for longer than `margin`.
+/// Finds two users who held the lock at the same time for longer than `margin`.
 fn overlap(held: &mut [(usize, Instant, Instant)], margin: Duration) -> Option<String> {
     held.sort_by_key(|(_, from, _)| *from);
     held.windows(2).find_map(|pair| {
@@ -140,7 +141,7 @@ fn overlap(held: &mut [(usize, Instant, Instant)], margin: Duration) -> Option<S
     })
 }
 
-/// What all accounts have together, read at one moment; `None` before there are any.
+/// The total balance, read atomically. `None` if the accounts do not exist yet.
 async fn sum(client: &mut Client) -> Result<Option<i64>, ()> {
     let keys: Vec<String> = (0..ACCOUNTS).map(account).collect();
     let Value::Array(balances) = call(client, &format!("MGET {}", keys.join(" "))).await? else {
@@ -154,7 +155,7 @@ impl User {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Works until it is told to stop; after whatever failure at another node.
+    /// Repeats `job` until stopped. After any failure, reconnects to a random node.
     async fn work(mut self, job: Job) {
         let mut turn = 0;
         while !self.stop.load(Relaxed) {
@@ -177,7 +178,7 @@ impl User {
         }
     }
 
-    /// Opens the accounts, and counts again and again: all of them are read by one command.
+    /// Creates the accounts if they are missing, and otherwise checks their total.
     async fn audit(&mut self, client: &mut Client) -> Result<(), ()> {
         match sum(client).await? {
             None => {
@@ -191,14 +192,14 @@ impl User {
                 }
             }
             Some(sum) if sum != ACCOUNTS * BALANCE => {
-                self.seen().wrong.push(format!("the accounts had {sum}, not {}", ACCOUNTS * BALANCE));
+                self.seen().wrong.push(format!("the total was {sum}, expected {}", ACCOUNTS * BALANCE));
             }
             Some(_) => self.seen().audits += 1,
         }
         Ok(())
     }
 
-    /// Moves money, if it is there, and nobody else has touched the two accounts.
+    /// Transfers a random amount if the balance covers it and neither account changes concurrently.
     async fn transfer(&mut self, client: &mut Client) -> Result<(), ()> {
         let from = self.random.i64(0..ACCOUNTS);
         let (from, to) = (account(from), account((from + self.random.i64(1..ACCOUNTS)) % ACCOUNTS));
@@ -220,7 +221,7 @@ impl User {
         Ok(())
     }
 
-    /// Takes the lock, holds it for a while, and gives it back if it is still his.
+    /// Acquires the lock, holds it for a random time, and releases it if this user still owns it.
     async fn lock(&mut self, client: &mut Client, turn: usize) -> Result<(), ()> {
         let token = format!("{}-{turn}", self.id);
         let asked = Instant::now();
@@ -246,7 +247,7 @@ impl User {
 }
 
 #[test]
-fn two_holders_of_one_lock_are_found() {
+fn two_holders_of_one_lock_are_detected() {
     let start = Instant::now();
     let at = |millis| start + Duration::from_millis(millis);
     assert_eq!(overlap(&mut [(2, at(20), at(30)), (1, at(0), at(20))], Duration::ZERO), None);

@@ -1,4 +1,4 @@
-//! Clients that note what they asked for and what they were answered.
+//! The register workload: clients that record each request and its reply.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,26 +20,27 @@ use tokio::{task::JoinHandle, time::sleep};
 
 use crate::register::{Input, Output, Value};
 
-/// Most keys are used for so long only: operations of unknown outcome add up, and with them the work of judging.
+/// Most keys are used for only this long, because operations with unknown outcomes accumulate and make the
+/// linearizability check expensive.
 const KEY_LIFE: Duration = Duration::from_secs(4);
 const KEYS_AT_ONCE: usize = 4;
-/// These are used all the time, by so many of a hundred operations.
+/// These keys are used throughout the run, by `STEADY_PERCENT` of the operations.
 const STEADY_KEYS: usize = 2;
 const STEADY_PERCENT: u8 = 10;
-/// How long a client waits for a reply: sometimes longer than the server does, sometimes not.
+/// The range of client timeouts, which includes values above and below the server's timeout.
 const PATIENCE_MILLIS: std::ops::Range<u64> = 300..3_000;
-/// The longest pause of a client between two operations.
+/// The maximum pause between two operations of a client.
 const MAX_PAUSE_MILLIS: u64 = 4;
-/// After a refusal.
+/// The pause after a rejected command.
 const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 
-/// One operation of one client.
+/// A recorded operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Note {
     pub(crate) key: String,
     pub(crate) client: usize,
     pub(crate) node: usize,
-    /// Its times are nanoseconds since the start.
+    /// Times are in nanoseconds since the start of the run.
     pub(crate) operation: Operation<Input, Output>,
 }
 
@@ -64,14 +65,14 @@ impl std::fmt::Display for Note {
     }
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Answered(Output),
-    /// Certainly not done.
+    /// Definitely not executed.
     Refused,
     Unknown,
-    /// What no server should say.
+    /// A reply that a correct server never sends.
     Nonsense(String),
 }
 
@@ -86,12 +87,12 @@ fn outcome(reply: Result<Reply, ClientError>) -> Outcome {
     }
 }
 
-/// What a client learns of its command.
+/// What a client knows about the outcome of its command.
 #[derive(Debug)]
 pub(crate) enum Told {
-    /// The reply, which may be an error of the command itself.
+    /// The command's reply, which may be a command error.
     Answer(Reply),
-    /// It has certainly not been carried out.
+    /// Definitely not executed.
     Refused,
     Unknown,
 }
@@ -106,7 +107,7 @@ pub(crate) fn told(reply: Result<Reply, ClientError>) -> Told {
         match text.split(' ').next().unwrap_or_default() {
             "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Told::Refused,
             "UNKNOWN" => return Told::Unknown,
-            // A node was lost before it could say what it knows.
+            // A node went down before it could report its supported cluster version.
             "ERR" if text.contains("is refused until all nodes know it") => return Told::Refused,
             _ => {}
         }
@@ -114,7 +115,7 @@ pub(crate) fn told(reply: Result<Reply, ClientError>) -> Told {
     Told::Answer(reply)
 }
 
-/// What the clients of a run have in common.
+/// State shared by the clients of a run.
 #[derive(Debug)]
 pub(crate) struct Common {
     nodes: Vec<String>,
@@ -127,7 +128,7 @@ impl Common {
         self.start.elapsed().as_nanos() as u64
     }
 
-    /// A linearizable read of the key at a node, tried until it is answered or the time is over.
+    /// Performs a linearizable read of `key` on `node`, retrying for up to `limit`.
     pub(crate) async fn read(&self, key: &str, node: usize, limit: Duration) -> Result<Note, String> {
         let deadline = Instant::now() + limit;
         loop {
@@ -152,7 +153,7 @@ pub(crate) struct Clients {
     tasks: Vec<JoinHandle<Noted>>,
 }
 
-/// What clients have noted.
+/// The history that clients have recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Noted {
     pub(crate) notes: Vec<Note>,
@@ -183,7 +184,7 @@ impl Clients {
         Self { common, tasks }
     }
 
-    /// Lets every client finish what it is at.
+    /// Stops the clients after their current operations and merges their histories.
     pub(crate) async fn stop(self) -> Noted {
         self.common.stop.store(true, Relaxed);
         let mut all = Noted::default();
@@ -230,14 +231,14 @@ async fn work(client: usize, common: &Common, seed: u64) -> Noted {
     noted
 }
 
-/// One client: a connection at a time, at a node after its fancy.
+/// A client with one connection at a time, to a randomly chosen node.
 struct Caller<'a> {
     client: usize,
     common: &'a Common,
     random: Rng,
     node: usize,
     connection: Option<Client>,
-    /// What this client last knew of keys, for comparisons.
+    /// The last value that this client saw for each key, used as the expected value in `CAS`.
     known: HashMap<String, Value>,
     written: u64,
 }
@@ -282,7 +283,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// One that nobody else writes, with room for increments.
+    /// Returns a unique value. Values are 1,000 apart, so that increments do not collide.
     fn new_value(&mut self) -> Value {
         self.written += 1;
         let number = (self.client as u64 * 100_000 + self.written) * 1_000;
@@ -312,7 +313,7 @@ impl<'a> Caller<'a> {
                 self.connection = Some(connection);
                 Operation::answered(input, invoked, at, output)
             }
-            // What a read would have answered is no matter.
+            // A read with an unknown outcome has no effect and is not recorded.
             Outcome::Unknown if input != Input::Get => Operation::unknown(input, invoked),
             _ => return (outcome, None),
         };
@@ -335,7 +336,7 @@ impl<'a> Caller<'a> {
 }
 
 #[test]
-fn replies_are_told_apart() {
+fn replies_are_classified_by_outcome() {
     let error = |text: &str| outcome(Ok(Reply::Error(text.to_owned())));
     assert_eq!(error("LOADING no leader answered"), Outcome::Refused);
     assert_eq!(error("BUSY overloaded"), Outcome::Refused);

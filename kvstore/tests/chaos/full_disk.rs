@@ -1,5 +1,5 @@
-//! The disk of a node fills up: it goes on and answers reads, the others store, and with room again it catches up by
-//! itself, with everything that it ever said.
+//! One node's disk fills up. The node keeps serving reads while the others accept writes. When space is
+//! freed, it catches up without a restart and loses nothing that it acknowledged.
 
 use std::{
     fs::File,
@@ -18,19 +18,19 @@ use crate::{
 };
 
 const DISK_BYTES: usize = 64 << 20;
-/// How long clients write before the disk is full.
+/// How long clients write before the disk is filled.
 const BEFORE: Duration = Duration::from_millis(500);
-/// How long one try to store something may take.
+/// The timeout for one write attempt.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
-/// A small file system in memory.
+/// A small tmpfs.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one; fails where that is not permitted.
+    /// Fails if mounting is not permitted.
     pub(crate) fn mount(path: &Path) -> Result<Self, String> {
         std::fs::create_dir_all(path).map_err(|error| error.to_string())?;
         let size = format!("size={DISK_BYTES}");
@@ -49,7 +49,7 @@ impl SmallDisk {
         self.path.join("ballast")
     }
 
-    /// Leaves no room at all.
+    /// Uses up all free space.
     fn fill(&self) {
         let mut file = File::create(self.ballast()).expect("a file on the small disk");
         for piece in [vec![1_u8; 1 << 20], vec![1_u8; 4 << 10], vec![1_u8]] {
@@ -78,7 +78,7 @@ enum Victim {
 async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
     run.until_it_works().await?;
     sleep(BEFORE).await;
-    let leader = run.nodes.leader().await.ok_or("nobody leads")?;
+    let leader = run.nodes.leader().await.ok_or("there is no leader")?;
     let node = match victim {
         Victim::Leader => leader,
         Victim::Follower => leader % run.nodes.ids().count() + 1,
@@ -88,27 +88,27 @@ async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
     let other = node % run::NODES + 1;
     store_at(run, other).await?;
     until_it_works_without_room(run, node).await?;
-    run.nemesis.note(&format!("node {node} is started on its full disk"));
+    run.nemesis.note(&format!("node {node} restarts with a full disk"));
     run.nodes.kill(node);
     run.nodes.start_node(node);
     run.until_it_works().await?;
     store_at(run, other).await?;
     if run.nodes.has_ended(node) {
-        return Err(format!("node {node} has ended because its disk is full"));
+        return Err(format!("node {node} exited because its disk is full"));
     }
-    run.nemesis.note("there is room again");
+    run.nemesis.note("disk space is freed");
     run.disks[node - 1].free();
-    // It must catch up in this life.
+    // The node must catch up without a restart.
     run.until_it_works().await?;
     store_at(run, node).await?;
     if run.nodes.has_ended(node) {
-        return Err(format!("node {node} has ended"));
+        return Err(format!("node {node} exited"));
     }
     Ok(())
 }
 
-/// Waits until all nodes answer though this one has no room, or until it has ended: two engines look for room before they write, and
-/// end if it is taken between the two.
+/// Waits until all nodes respond while `node` has a full disk, or until `node` exits. LevelDB and SQLite
+/// check for free space before a write, and the node exits if the disk fills between the check and the write.
 async fn until_it_works_without_room(run: &mut Run, node: usize) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -117,12 +117,12 @@ async fn until_it_works_without_room(run: &mut Run, node: usize) -> Result<(), S
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!("node {node} does not answer without room"));
+            return Err(format!("node {node} does not respond with a full disk"));
         }
     }
 }
 
-/// Has a client store something through this node.
+/// Writes a key through `node`, retrying until it succeeds.
 async fn store_at(run: &Run, node: usize) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -135,7 +135,7 @@ async fn store_at(run: &Run, node: usize) -> Result<(), String> {
         };
         match stored.await {
             Err(why) if Instant::now() > deadline => {
-                return Err(format!("node {node} stores nothing: {why}"));
+                return Err(format!("cannot write through node {node}: {why}"));
             }
             Err(_) => sleep(Duration::from_millis(50)).await,
             Ok(()) => return Ok(()),
@@ -162,18 +162,18 @@ fn a_disk_fills_up(storage: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_goes_on_with_a_full_disk() {
+fn wal_survives_a_full_disk() {
     a_disk_fills_up("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_goes_on_with_a_full_disk() {
+fn leveldb_survives_a_full_disk() {
     a_disk_fills_up("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn sqlite_goes_on_with_a_full_disk() {
+fn sqlite_survives_a_full_disk() {
     a_disk_fills_up("sqlite");
 }

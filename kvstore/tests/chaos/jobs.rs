@@ -1,5 +1,6 @@
-//! A queue of jobs: producers put them in, workers move them to lists of their own, and remove them there when they are done.
-//! None may be lost, given to two workers, or given before one that the same producer had put in earlier.
+//! The job queue workload. Producers push jobs. Each worker moves a job to its own list and removes it when
+//! it is done. No job may be lost, delivered to two workers, or delivered before an earlier job of the same
+//! producer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +19,16 @@ use crate::clients::{Told, told};
 
 const PRODUCERS: usize = 2;
 const WORKERS: usize = 4;
-/// The longest pause of a producer between two jobs.
+/// The maximum pause between two jobs of a producer.
 const MAX_PAUSE_MILLIS: u64 = 30;
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long the healed cluster may take to show what is left.
+/// The timeout for the final read from the healed cluster.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The producer, and how many it had put in before.
+/// The producer and its sequence number.
 type Job = (usize, usize);
 
-/// A worker was given a job.
+/// The delivery of a job to a worker.
 #[derive(Clone, Debug)]
 struct Given {
     job: Job,
@@ -36,29 +37,29 @@ struct Given {
     answered: Instant,
 }
 
-/// What producers and workers have noted.
+/// The history that producers and workers have recorded.
 #[derive(Clone, Debug, Default)]
 struct Noted {
-    /// Jobs that are in the queue for certain, and those that may be.
+    /// The pushed jobs: `true` if the push was acknowledged, `false` if its outcome is unknown.
     pushed: BTreeMap<Job, bool>,
     given: Vec<Given>,
-    /// What workers have removed from their lists, or may have.
+    /// The jobs that workers have removed, or may have removed, from their lists.
     done: BTreeSet<Job>,
-    /// How often a worker has not learned whether it was given a job.
+    /// For each worker, the number of `BLMOVE` calls with an unknown outcome.
     unknown: BTreeMap<usize, usize>,
     nonsense: Vec<String>,
 }
 
-/// What is left at the end.
+/// The jobs that remain at the end of the run.
 #[derive(Clone, Debug, Default)]
 struct Left {
     queue: Vec<Job>,
-    /// By worker.
+    /// Indexed by worker.
     lists: Vec<Vec<Job>>,
 }
 
 impl Noted {
-    /// What should not have happened, if anything.
+    /// Returns the first violation, if any.
     fn fault(&self, left: &Left) -> Option<String> {
         if let Some(nonsense) = self.nonsense.first() {
             return Some(nonsense.clone());
@@ -75,7 +76,7 @@ impl Noted {
             let unexpected = list.iter().filter(|job| !holders.contains_key(job)).count();
             if unexpected > self.unknown.get(&worker).copied().unwrap_or_default() {
                 return Some(format!(
-                    "worker {worker} has {unexpected} jobs that it has not asked for: {list:?}"
+                    "worker {worker} has {unexpected} jobs that it never received: {list:?}"
                 ));
             }
         }
@@ -83,10 +84,10 @@ impl Noted {
         for (job, place) in places {
             let holder = holders.get(&job).copied();
             if !self.pushed.contains_key(&job) {
-                return Some(format!("nobody has put in {job:?}"));
+                return Some(format!("{job:?} was never pushed"));
             }
             if found.insert(job, place).is_some() || (holder.is_some() && place != holder) {
-                return Some(format!("{job:?}, given to {holder:?}, is there again at the end"));
+                return Some(format!("{job:?}, given to {holder:?}, is duplicated at the end"));
             }
         }
         let is_lost = |job: &&Job| !found.contains_key(job) && !self.done.contains(job);
@@ -97,7 +98,7 @@ impl Noted {
         self.disorder()
     }
 
-    /// A job that was asked for when a later one of its producer had been given already.
+    /// Finds a job that was requested after a later job of the same producer had been delivered.
     fn disorder(&self) -> Option<String> {
         let is_certain = |given: &&Given| self.pushed.get(&given.job) == Some(&true);
         let mut given: Vec<&Given> = self.given.iter().filter(is_certain).collect();
@@ -154,11 +155,11 @@ impl Jobs {
         Self { common, tasks }
     }
 
-    /// Ends them, looks at what is left, and says what was wrong.
+    /// Stops the workload, reads the remaining jobs, and returns a summary or the first violation.
     pub(crate) async fn judge(self) -> Result<String, String> {
         self.common.stop.store(true, Relaxed);
         for task in self.tasks {
-            task.await.expect("they do not panic");
+            task.await.expect("producers and workers do not panic");
         }
         let mut caller = Caller { common: Arc::clone(&self.common), random: Rng::with_seed(0), client: None };
         let until = Instant::now() + LIMIT;
@@ -167,7 +168,7 @@ impl Jobs {
                 break left;
             }
             if Instant::now() > until {
-                return Err("the jobs that are left cannot be read at the end".into());
+                return Err("the remaining jobs cannot be read at the end".into());
             }
         };
         let noted = self.common.noted();
@@ -188,7 +189,7 @@ fn job(name: &Value) -> Option<Job> {
     Some((producer.parse().ok()?, number.parse().ok()?))
 }
 
-/// A producer or a worker: a connection at a time, at any node.
+/// A producer or worker, with one connection at a time to a random node.
 struct Caller {
     common: Arc<Common>,
     random: Rng,
@@ -224,7 +225,7 @@ impl Caller {
             if self.common.stop.load(Relaxed) {
                 return;
             }
-            // Noted before, since a worker may be quicker than the answer.
+            // Record the job first: a worker may receive it before the reply arrives.
             self.common.noted().pushed.insert(job, false);
             match self.call(&format!("LPUSH jobs {}", named(job))).await {
                 Told::Answer(Value::Integer(1..)) => {
@@ -270,7 +271,7 @@ impl Caller {
         }
     }
 
-    /// All lists at one moment: what is unknown may still happen.
+    /// Reads all lists atomically, because commands with unknown outcomes may still execute.
     async fn left(&mut self) -> Option<Left> {
         self.call("MULTI").await;
         self.call("LRANGE jobs 0 -1").await;
@@ -287,7 +288,7 @@ impl Caller {
     }
 }
 
-/// Two jobs of one producer: a worker has done the first one, and the other one waits.
+/// Two jobs of one producer: a worker has finished the first, and the second is still queued.
 #[cfg(test)]
 fn example() -> (Noted, Left) {
     let at = Instant::now();
@@ -301,27 +302,27 @@ fn example() -> (Noted, Left) {
 }
 
 #[test]
-fn a_lost_job_is_found() {
+fn a_lost_job_is_detected() {
     let (mut noted, left) = example();
     assert_eq!(noted.fault(&left), None);
     let nothing = Left { queue: vec![], ..left.clone() };
     assert!(noted.fault(&nothing).is_some_and(|fault| fault.contains("(0, 1), given to None, is lost")));
     noted.pushed.insert((0, 1), false);
-    assert_eq!(noted.fault(&nothing), None, "perhaps it has never been there");
+    assert_eq!(noted.fault(&nothing), None, "the push may never have executed");
     noted.done.clear();
     assert!(noted.fault(&left).is_some_and(|fault| fault.contains("(0, 0), given to Some(1), is lost")));
 }
 
 #[test]
-fn a_job_that_is_given_twice_is_found() {
+fn a_job_that_is_delivered_twice_is_detected() {
     let (noted, left) = example();
     let again = |worker| Given { worker, ..noted.given[0].clone() };
     let twice = Noted { given: vec![again(1), again(2)], ..noted.clone() };
     assert!(twice.fault(&left).is_some_and(|fault| fault.contains("to workers 1 and 2")));
     let mut back = left.clone();
     back.queue.push((0, 0));
-    assert!(noted.fault(&back).is_some_and(|fault| fault.contains("is there again")));
-    // A worker that was not answered may have a job that it does not know of, and no more.
+    assert!(noted.fault(&back).is_some_and(|fault| fault.contains("is duplicated")));
+    // Each `BLMOVE` with an unknown outcome explains at most one unexpected job in the worker's list.
     let mut moved = Left { queue: vec![], ..left };
     moved.lists[2].push((0, 1));
     assert!(noted.fault(&moved).is_some_and(|fault| fault.contains("worker 2 has 1 jobs")));
@@ -329,7 +330,7 @@ fn a_job_that_is_given_twice_is_found() {
 }
 
 #[test]
-fn a_job_that_overtakes_an_earlier_one_is_found() {
+fn a_job_that_overtakes_an_earlier_one_is_detected() {
     let (mut noted, mut left) = example();
     let start = Instant::now() + Duration::from_secs(1);
     let given = |job, from, to| {

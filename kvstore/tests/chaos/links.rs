@@ -1,7 +1,7 @@
-//! The network between the nodes: a proxy for each direction of each pair, which can hold back, delay, throttle or cut.
+//! The network between the nodes: one proxy per direction and pair, which can stall, delay, throttle or cut
+//! traffic.
 //!
-//! Frames from one node to another go over connections that the sender dials, so a fault of one link is a fault of one
-//! direction.
+//! A node sends frames only over connections that it dials, so a fault on one link affects one direction.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-/// How many pieces of [`PIECE_BYTES`] may be under way on a connection.
+/// The maximum number of chunks of [`PIECE_BYTES`] in flight on a connection.
 const MAX_PIECES: usize = 64;
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -24,13 +24,14 @@ const PIECE_BYTES: usize = 16 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     Fine,
-    /// Connections break and none can be made.
+    /// Existing connections are closed and new ones fail.
     Cut,
-    /// Nothing arrives, and nobody is told; what was sent arrives once the link is better, if anyone still waits.
+    /// Traffic stalls silently. Buffered data is delivered when the link heals, if the connection is still
+    /// open.
     Held,
-    /// Everything arrives later.
+    /// Adds this latency.
     Delayed(Duration),
-    /// So many bytes in a second.
+    /// Limits throughput to this many bytes per second.
     Throttled(u32),
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Proxies to the nodes that listen at these addresses, node 1 first.
+    /// Starts proxies for the nodes that listen on these addresses, in order of node ID.
     pub(crate) async fn between(nodes: &[String]) -> Self {
         let mut links = BTreeMap::new();
         for from in 1..=nodes.len() {
@@ -56,7 +57,7 @@ impl Links {
         Self { links }
     }
 
-    /// Where `from` finds `to`.
+    /// The address that `from` dials to reach `to`.
     pub(crate) fn address(&self, from: usize, to: usize) -> SocketAddr {
         self.links[&(from, to)].0
     }
@@ -83,7 +84,7 @@ async fn accept(listener: TcpListener, target: String, condition: watch::Receive
     }
 }
 
-/// Carries one connection until either side closes it or the link is cut.
+/// Proxies one connection until either side closes it or the link is cut.
 async fn carry(from: TcpStream, target: String, mut condition: watch::Receiver<Condition>) {
     if *condition.borrow() == Condition::Cut {
         return;
@@ -100,7 +101,7 @@ async fn carry(from: TcpStream, target: String, mut condition: watch::Receiver<C
     }
 }
 
-/// Carries bytes one way.
+/// Copies bytes in one direction.
 async fn pump(mut from: OwnedReadHalf, to: OwnedWriteHalf, condition: watch::Receiver<Condition>) {
     let (pieces, waiting) = mpsc::channel::<(Instant, Bytes)>(MAX_PIECES);
     let read = async {

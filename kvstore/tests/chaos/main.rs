@@ -1,12 +1,13 @@
-//! Chaos: real nodes on real disks are killed, paused, partitioned and slowed down under five workloads. Registers must be
-//! linearizable, list transactions strictly serializable, transfers must conserve money, a lock has one holder, and each
-//! job goes to one worker. In the end every node must answer and hold the same state.
+//! Chaos tests: real nodes on real disks are killed, paused, partitioned and slowed down under five
+//! workloads. Registers must be linearizable, list transactions strictly serializable, transfers must
+//! conserve money, a lock must have one holder, and each job must go to one worker. At the end, every node
+//! must respond and hold the same state.
 //!
-//! | variable | default | |
+//! | variable | default | meaning |
 //! |---|---|---|
 //! | `KVSTORE_CHAOS_SECONDS` | 8 | how long faults are injected in each run |
-//! | `KVSTORE_CHAOS_SEED` | one for each storage | the first seed: which faults, and what clients ask for |
-//! | `KVSTORE_CHAOS_SEEDS` | 1 | how many seeds, one run after the other |
+//! | `KVSTORE_CHAOS_SEED` | one per storage engine | the first seed, which determines faults and requests |
+//! | `KVSTORE_CHAOS_SEEDS` | 1 | the number of consecutive seeds to run |
 
 mod accounts;
 mod clients;
@@ -28,12 +29,12 @@ use run::Run;
 
 fn number(variable: &str, default: u64) -> u64 {
     match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', a number is expected")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', expected a number")),
         Err(_) => default,
     }
 }
 
-/// Runs on threads that live as long as the nodes, which end with the thread that started them.
+/// The runtime's threads must outlive the nodes, because a node exits with the thread that spawned it.
 fn block_on(scenario: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(scenario);

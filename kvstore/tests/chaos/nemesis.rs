@@ -1,4 +1,4 @@
-//! What goes wrong, in an order that the seed decides.
+//! Fault injection, in an order determined by the seed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,28 +12,28 @@ pub(crate) enum Fault {
     KillOne,
     KillLeader,
     KillAll,
-    /// Killed and started at once.
+    /// Kills a node and restarts it immediately.
     Restart,
     PauseOne,
     PauseLeader,
     IsolateOne,
     IsolateLeader,
-    /// One direction of one pair.
+    /// Blocks one direction between two nodes.
     OneWay,
-    /// The leader hears nobody.
+    /// The leader receives no messages.
     LeaderDeaf,
-    /// Nobody hears the leader.
+    /// No messages from the leader arrive.
     LeaderMute,
-    /// Two nodes do not hear each other; the third hears both.
+    /// Two nodes cannot reach each other, but both reach the third.
     Bridge,
-    /// A follower is cut off until it lags; then it comes back and the leader is cut off in its stead, so that it may
-    /// well become leader itself.
+    /// Isolates a follower until it lags, then reconnects it and isolates the leader, so that the lagging
+    /// follower may be elected.
     Exchange,
-    /// The same, and the leader is killed.
+    /// Like `Exchange`, but kills the leader.
     Usurp,
     Delay,
     Throttle,
-    /// The wall clock of one node jumps by hours, forwards or back.
+    /// One node's wall clock jumps forward or backward by hours.
     Clock,
 }
 
@@ -57,22 +57,22 @@ const FAULTS: [Fault; 17] = [
     Fault::Clock,
 ];
 
-/// How long a fault stays, and how long the cluster is then left alone; milliseconds.
+/// The duration of a fault and of the quiet period after it, in milliseconds.
 const FAULT_MILLIS: std::ops::Range<u64> = 200..2_000;
 const CALM_MILLIS: std::ops::Range<u64> = 100..1_200;
-/// How long a follower is left behind.
+/// How long a follower is isolated to make it lag.
 const LAG_MILLIS: std::ops::Range<u64> = 100..1_000;
-/// In so many of a hundred cases the next fault comes on top.
+/// The probability that the next fault is injected without healing the current one.
 const ON_TOP_PERCENT: u8 = 25;
 
 #[derive(Debug)]
 pub(crate) struct Nemesis {
     random: Rng,
-    /// Every fault comes once before one comes again.
+    /// A shuffled deck, so that every fault occurs once before any repeats.
     deck: Vec<Fault>,
     pub(crate) counts: BTreeMap<Fault, usize>,
     start: Instant,
-    /// What was done when, a line each.
+    /// A timestamped log of the faults.
     pub(crate) diary: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ impl Nemesis {
         }
     }
 
-    /// Does harm for so long, then heals everything. Fails if a node ends by itself.
+    /// Injects faults for `length`, then heals everything. Fails if a node exits unexpectedly.
     pub(crate) async fn torment(&mut self, nodes: &mut Nodes, length: Duration) -> Result<(), String> {
         let end = Instant::now() + length;
         while Instant::now() < end {
@@ -114,7 +114,7 @@ impl Nemesis {
         self.note("heal");
     }
 
-    /// Writes into the diary.
+    /// Appends a line to the fault log.
     pub(crate) fn note(&mut self, what: &str) {
         let at = self.start.elapsed().as_secs_f64();
         self.diary.push(format!("{at:8.4} {what}"));
@@ -182,14 +182,14 @@ fn others(nodes: &Nodes, one: usize) -> impl Iterator<Item = usize> + use<> {
     nodes.ids().filter(move |node| *node != one)
 }
 
-/// Fails if a node has ended that nobody killed.
+/// Fails if a node has exited without being killed.
 pub(crate) fn none_has_ended(nodes: &mut Nodes) -> Result<(), String> {
     for node in nodes.ids() {
         if nodes.has_ended(node) {
             let log = std::fs::read_to_string(nodes.log(node)).unwrap_or_default();
             let tail: Vec<&str> = log.lines().rev().take(10).collect();
             let tail: Vec<&str> = tail.into_iter().rev().collect();
-            return Err(format!("node {node} has ended by itself:\n{}", tail.join("\n")));
+            return Err(format!("node {node} exited unexpectedly:\n{}", tail.join("\n")));
         }
     }
     Ok(())

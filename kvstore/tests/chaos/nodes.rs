@@ -1,4 +1,4 @@
-//! The nodes: processes with directories and links of their own.
+//! The node processes, each with its own data directory and network links.
 
 use std::{
     fs::File,
@@ -13,10 +13,10 @@ use kvstore_testkit::{free_ports, kvstore, missing, signal};
 
 use crate::links::Links;
 
-/// How long a node may take to say how it is before it counts as unable to.
+/// A node that does not report its status within this time counts as unavailable.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where systems keep what gives a program another time (Debian's package is `faketime`).
+/// The usual paths of libfaketime (Debian package `faketime`).
 const FAKE_TIME: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
@@ -32,15 +32,15 @@ pub(crate) struct Nodes {
     http: Vec<String>,
     running: Vec<Option<Child>>,
     paused: Vec<bool>,
-    /// Which nodes belong to the cluster.
+    /// The current cluster members.
     members: Vec<usize>,
-    /// The nodes are reached through their links; if any may join, they are reached as they are.
+    /// If spare nodes may join, nodes connect to each other directly instead of through the proxies.
     has_spares: bool,
     pub(crate) links: Links,
 }
 
 impl Nodes {
-    /// Starts `founders` nodes in this directory, with room for some more.
+    /// Starts `founders` initial members in `directory`, and reserves ports for `spares` more nodes.
     pub(crate) async fn start(founders: usize, spares: usize, directory: &Path, storage: &str) -> Self {
         let size = founders + spares;
         let ports = free_ports(size * 3);
@@ -69,17 +69,16 @@ impl Nodes {
         1..=self.resp.len()
     }
 
-    /// Those that belong to the cluster.
     pub(crate) fn members(&self) -> Vec<usize> {
         self.members.clone()
     }
 
-    /// Where a node talks to the others.
+    /// The peer address of `node`.
     pub(crate) fn peer(&self, node: usize) -> &str {
         &self.peers[node - 1]
     }
 
-    /// Starts a node that joins through the members.
+    /// Starts a node that joins through the current members.
     pub(crate) fn join(&mut self, node: usize) {
         let seeds: Vec<&str> = self.members.iter().map(|seed| self.peer(*seed)).collect();
         let (seeds, peer) = (seeds.join(","), self.peer(node).to_owned());
@@ -87,13 +86,13 @@ impl Nodes {
         self.members.push(node);
     }
 
-    /// Stops a node that belongs to the cluster no more.
+    /// Stops a node that has been removed from the cluster.
     pub(crate) fn retire(&mut self, node: usize) {
         self.members.retain(|member| *member != node);
         self.kill(node);
     }
 
-    /// Where clients find the nodes.
+    /// The client addresses of the nodes.
     pub(crate) fn resp(&self) -> &[String] {
         &self.resp
     }
@@ -113,7 +112,7 @@ impl Nodes {
     pub(crate) fn start_node_with(&mut self, node: usize, flags: &[&str]) {
         let members = self.members.iter().map(|member| {
             let member = *member;
-            // The others behind their links; itself where it listens.
+            // A node lists its own listen address, and the proxy addresses of the others.
             let address = if member == node || self.has_spares {
                 self.peers[member - 1].clone()
             } else {
@@ -156,8 +155,8 @@ impl Nodes {
         self.running[node - 1] = Some(command.spawn().expect("the node starts"));
     }
 
-    /// Has the wall clock of one node show another time than it is, by so many seconds, and that of all others the right one:
-    /// most clocks are always right. Without the library for that nothing happens.
+    /// Offsets the wall clock of `node` by `seconds` and resets all others, so that a majority of the clocks
+    /// is always correct. Has no effect without libfaketime.
     pub(crate) fn set_clock(&self, node: usize, seconds: i32) {
         for each in self.ids() {
             let seconds = if each == node { seconds } else { 0 };
@@ -173,7 +172,7 @@ impl Nodes {
         self.running[node - 1].is_some()
     }
 
-    /// Notes whether a node has ended by itself.
+    /// Whether the node has exited on its own. If so, marks it as not running.
     pub(crate) fn has_ended(&mut self, node: usize) -> bool {
         let Some(child) = &mut self.running[node - 1] else {
             return false;
@@ -189,7 +188,7 @@ impl Nodes {
     pub(crate) fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.running[node - 1].take() {
             child.kill().expect("the node is killed");
-            child.wait().expect("the node has ended");
+            child.wait().expect("the node has exited");
         }
         self.paused[node - 1] = false;
     }
@@ -202,7 +201,7 @@ impl Nodes {
         }
     }
 
-    /// Heals the links, and lets every node run that does not.
+    /// Heals the links, resumes paused members and restarts stopped ones.
     pub(crate) fn heal(&mut self) {
         self.links.heal();
         for node in self.members() {
@@ -229,7 +228,7 @@ impl Nodes {
         tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok().flatten()
     }
 
-    /// A node that says that it leads, the one with the highest ballot if there are several.
+    /// The node that claims leadership with the highest ballot.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut leader = None;
         for node in self.ids() {
@@ -246,12 +245,12 @@ impl Nodes {
 }
 
 impl Nodes {
-    /// The leader, as soon as there is one.
+    /// Waits for a leader until `deadline`.
     pub(crate) async fn leader_within(&self, deadline: Instant) -> Result<usize, String> {
         loop {
             match self.leader().await {
                 Some(leader) => return Ok(leader),
-                None if Instant::now() > deadline => return Err("nobody leads".to_owned()),
+                None if Instant::now() > deadline => return Err("there is no leader".to_owned()),
                 None => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -266,7 +265,6 @@ impl Drop for Nodes {
     }
 }
 
-/// Where a node keeps its data.
 pub(crate) fn data_dir(directory: &Path, node: usize) -> PathBuf {
     directory.join(format!("node-{node}"))
 }

@@ -1,4 +1,4 @@
-//! What one key should do, one command at a time.
+//! The sequential specification of a single key.
 
 use kvstore::resp::Value as Reply;
 use paxos::testing::linearizability::Model;
@@ -6,9 +6,9 @@ use paxos::testing::linearizability::Model;
 /// The values that clients write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Value {
-    /// Decimal digits: can be incremented.
+    /// A decimal integer, which `INCR` accepts.
     Number(i64),
-    /// `v` and a number: cannot.
+    /// `v` followed by a number, which `INCR` rejects.
     Text(u64),
 }
 
@@ -30,7 +30,7 @@ impl std::fmt::Display for Value {
     }
 }
 
-/// What clients ask for.
+/// A client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Input {
     Get,
@@ -56,7 +56,7 @@ impl Input {
     }
 }
 
-/// What they are answered.
+/// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Output {
     Value(Option<Value>),
@@ -66,7 +66,7 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// The reply as an answer; `None` for what is none, such as an error of the cluster.
+    /// Returns `None` if the reply is not the result of a command, for example a cluster error.
     pub(crate) fn parse(reply: &Reply) -> Option<Self> {
         match reply {
             Reply::Null => Some(Self::Value(None)),

@@ -1,4 +1,4 @@
-//! Three nodes are replaced by three others, one after the other, while clients write and note what they are answered.
+//! Three nodes are replaced one at a time while clients write and record their histories.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::{
     run::{NODES, PATIENCE, Run, directory},
 };
 
-/// Runs a verb at these nodes.
+/// Runs a CLI subcommand against `endpoints`.
 async fn verb(words: &[&str], endpoints: &[String]) -> Result<(), String> {
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     let endpoints = endpoints.join(",");
@@ -33,7 +33,7 @@ async fn replace_all(run: &mut Run, length: Duration) -> Result<(), String> {
         let endpoints = run.nodes.resp().to_vec();
         let words = ["member", "replace", &old.to_string(), &member, "--timeout", "20s"];
         verb(&words, &endpoints).await?;
-        // The node that has left still answers, and says that it cannot serve.
+        // The removed node still responds, with an error that it cannot serve.
         sleep(length / 6).await;
         run.nodes.retire(old);
         run.nemesis.note(&format!("{old} has left"));

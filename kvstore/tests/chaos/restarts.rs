@@ -1,5 +1,5 @@
-//! All nodes are killed, and one comes back well before the others, again and again. It rejects commands while it is
-//! alone, and starts to serve in the middle of its clients' pipelines.
+//! Repeatedly kills all nodes and restarts one well before the others. That node rejects commands while it is
+//! alone, and starts serving in the middle of its clients' pipelines.
 
 use std::time::Duration;
 

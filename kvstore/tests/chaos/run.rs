@@ -1,4 +1,4 @@
-//! One run: a cluster, its clients, and the judgement at the end.
+//! One chaos run: a cluster, its workloads, and the final checks.
 
 use std::{
     fmt::Write as _,
@@ -21,16 +21,16 @@ use crate::{
 
 pub(crate) const NODES: usize = 3;
 const CLIENTS: usize = 8;
-/// How long the healed cluster may take for each of: answering a read, agreeing. Far more than it takes.
+/// A generous timeout for the healed cluster to answer a read or to converge.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-/// How long clients go on after the last fault.
+/// How long clients keep running after the last fault.
 const CALM: Duration = Duration::from_millis(500);
-/// Bounds the search for one key; a run needs a small part of it.
+/// Bounds the linearizability search for one key. A normal run needs a small fraction of this.
 const MAX_VISITED: usize = 20_000_000;
 /// How many operations before a violation are shown.
 const SHOWN_OPERATIONS: usize = 40;
 
-/// Dropped in this order, so that nothing is in use when it goes.
+/// Fields are dropped in declaration order, so nothing is removed while it is in use.
 pub(crate) struct Run {
     seed: u64,
     pub(crate) storage: String,
@@ -39,7 +39,7 @@ pub(crate) struct Run {
     users: Users,
     jobs: Jobs,
     lists: ListAppend,
-    /// What the nodes' directories are mounted on, if on anything.
+    /// The file systems mounted on the data directories, if any.
     pub(crate) disks: Vec<SmallDisk>,
     /// Kept if the run fails.
     directory: tempfile::TempDir,
@@ -48,12 +48,13 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Starts a cluster and its clients in a directory of their own.
+    /// Starts a cluster in `directory`, and the workloads.
     pub(crate) async fn start(storage: &str, seed: u64, directory: tempfile::TempDir) -> Self {
         Self::start_with_spares(storage, seed, directory, 0).await
     }
 
-    /// As [`start`](Self::start), with room for nodes that join later; clients try them from the start.
+    /// Like [`start`](Self::start), with `spares` nodes that may join later. Clients try their addresses from
+    /// the beginning.
     pub(crate) async fn start_with_spares(
         storage: &str,
         seed: u64,
@@ -84,7 +85,7 @@ impl Run {
         self.nemesis.torment(&mut self.nodes, length).await
     }
 
-    /// Waits until clients have been answered by this node, so that the cluster is known to work.
+    /// Waits until every member has answered a read.
     pub(crate) async fn until_it_works(&self) -> Result<(), String> {
         for node in self.nodes.members() {
             self.read_at(node).await?;
@@ -97,8 +98,8 @@ impl Run {
         read.await.map(drop)
     }
 
-    /// Ends the run and judges it, together with what went wrong before; panics with all that is needed to find out
-    /// why.
+    /// Ends the run and checks the histories. If a check fails or `outcome` is an error, panics with the
+    /// details needed to reproduce the failure.
     pub(crate) async fn finish(self, outcome: Result<(), String>) {
         let Self {
             seed,
@@ -129,7 +130,7 @@ impl Run {
                 println!("{}; {users}", summary(&storage, seed, &nemesis, &noted, lasted, visited));
                 return;
             }
-            Ok(_) => failures.push("What clients were answered is linearizable.".to_owned()),
+            Ok(_) => failures.push("The register history is linearizable.".to_owned()),
             Err(text) => failures.push(text),
         }
         let text = failures.join("\n");
@@ -146,7 +147,7 @@ impl Run {
     }
 }
 
-/// Heals everything, stops the clients, reads every key at every node, and waits until the nodes agree.
+/// Heals all faults, stops the clients, reads every key on every node, and waits until the nodes agree.
 async fn settle(nodes: &mut Nodes, clients: Clients) -> (Noted, Result<(), String>) {
     nodes.heal();
     sleep(CALM).await;
@@ -168,7 +169,7 @@ async fn settle(nodes: &mut Nodes, clients: Clients) -> (Noted, Result<(), Strin
     (noted, settled)
 }
 
-/// Waits until all nodes have applied the same and have the same state.
+/// Waits until all members report the same applied slot and digest.
 async fn agree(nodes: &Nodes) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -190,10 +191,10 @@ async fn agree(nodes: &Nodes) -> Result<(), String> {
     }
 }
 
-/// Judges every key; returns how much the search visited.
+/// Checks every key for linearizability. Returns the number of configurations visited.
 fn judge(noted: &Noted) -> Result<usize, String> {
     if let Some(nonsense) = noted.nonsense.first() {
-        return Err(format!("a client was answered {nonsense}"));
+        return Err(format!("a client received an invalid reply: {nonsense}"));
     }
     let mut all = 0;
     for (key, notes) in noted.by_key() {
@@ -225,7 +226,7 @@ fn judge(noted: &Noted) -> Result<usize, String> {
         }
     }
     if all == 0 {
-        return Err("nothing was answered".to_owned());
+        return Err("no operation completed".to_owned());
     }
     Ok(all)
 }
@@ -267,13 +268,12 @@ fn summary(
     )
 }
 
-/// A new directory for a run.
 pub(crate) fn directory() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("kvstore-chaos-").tempdir().expect("a temporary directory")
 }
 
 #[test]
-fn the_judgement_names_the_key_and_the_operation() {
+fn a_violation_report_names_the_key_and_the_operation() {
     use crate::register::Value;
     let note = |key: &str, operation| Note { key: key.to_owned(), client: 1, node: 1, operation };
     let set = |value, at| Operation::answered(Input::Set(Value::Number(value)), at, at + 5, Output::Done);
@@ -293,7 +293,7 @@ fn the_judgement_names_the_key_and_the_operation() {
     };
     assert_eq!(judge(&noted).map(|visited| visited > 0), Ok(true));
     noted.notes.push(note("b", get(2, 50)));
-    let text = judge(&noted).expect_err("the increment is taken back");
+    let text = judge(&noted).expect_err("the increment was lost");
     assert!(text.contains("key b is not linearizable"), "{text}");
     assert!(text.contains("GET b -> Value(Some(Number(2)))"), "{text}");
     noted.notes.clear();

@@ -1,4 +1,4 @@
-//! What was acknowledged survives `kill -9`, and happened once.
+//! Acknowledged writes survive `kill -9` and are applied exactly once.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use redis::cmd;
 
 use crate::load::{Load, Tally, check};
 
-/// How often the leader is killed; `KVSTORE_TEST_KILLS` asks for more.
+/// How many times the leader is killed. `KVSTORE_TEST_KILLS` overrides the default.
 fn kills() -> usize {
     std::env::var("KVSTORE_TEST_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(2)
 }
 
 #[test]
-fn the_check_notices_lost_and_repeated_increments() {
+fn the_check_detects_lost_and_repeated_increments() {
     let tallies = |numbers: &[i64], unknown| [Tally { acknowledged: numbers.to_vec(), unknown }];
     assert_eq!(check(&tallies(&[1, 2, 3], 0), 3), Ok(()));
     assert_eq!(check(&tallies(&[1, 3], 1), 3), Ok(()));
@@ -32,9 +32,9 @@ fn leaders_are_killed_under_load(storage: &str) {
         let leader = cluster.leader();
         let before: i64 = cmd("GET").arg("n").query(&mut cluster.connect(leader)).unwrap();
         cluster.kill(leader);
-        // The load goes on without it.
+        // The workload continues on the surviving nodes.
         let survivor = leader % 3 + 1;
-        eventually("writes go on", || {
+        eventually("writes continue", || {
             let read =
                 cluster.client(survivor).and_then(|mut client| cmd("GET").arg("n").query::<i64>(&mut client));
             if read.as_ref().is_ok_and(|count| *count > before) { Ok(()) } else { Err(read) }
@@ -50,7 +50,7 @@ fn leaders_are_killed_under_load(storage: &str) {
     the_replicas_agree(&cluster);
 }
 
-/// The digests of replicas that have applied the same are the same.
+/// Waits until all replicas report the same applied slot and digest.
 fn the_replicas_agree(cluster: &Cluster) {
     eventually("the replicas agree", || {
         let states: Vec<_> = (1..=cluster.size())
@@ -98,43 +98,43 @@ fn all_nodes_are_killed_at_once(storage: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_leaders_killed_under_load() {
+fn wal_survives_leader_kills_under_load() {
     leaders_are_killed_under_load("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_leaders_killed_under_load() {
+fn leveldb_survives_leader_kills_under_load() {
     leaders_are_killed_under_load("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn sqlite_leaders_killed_under_load() {
+fn sqlite_survives_leader_kills_under_load() {
     leaders_are_killed_under_load("sqlite");
 }
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_all_nodes_killed_at_once() {
+fn wal_survives_killing_all_nodes_at_once() {
     all_nodes_are_killed_at_once("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_all_nodes_killed_at_once() {
+fn leveldb_survives_killing_all_nodes_at_once() {
     all_nodes_are_killed_at_once("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn sqlite_all_nodes_killed_at_once() {
+fn sqlite_survives_killing_all_nodes_at_once() {
     all_nodes_are_killed_at_once("sqlite");
 }
 
 #[cfg(feature = "memory")]
 #[test]
 #[should_panic(expected = "an acknowledged write is lost")]
-fn the_check_notices_a_store_that_forgets() {
+fn the_check_detects_a_store_that_loses_writes() {
     all_nodes_are_killed_at_once("memory");
 }

@@ -1,5 +1,4 @@
-//! A node whose log was damaged comes back in step by itself: what it lost it gets from the others, and writes go on
-//! meanwhile.
+//! A node with a damaged log repairs it from its peers automatically, while writes continue.
 
 use std::{
     collections::BTreeSet,
@@ -17,10 +16,10 @@ use kvstore_testkit::{Cluster, eventually};
 use redis::cmd;
 use serde_json::Value;
 
-/// How many keys are written before anything goes wrong.
+/// The number of keys written before the damage.
 const KEYS: usize = 120;
 
-/// Whose entries are hit: some in the middle of the log, decided long ago.
+/// The keys whose log entries are damaged. They were chosen long ago and lie in the middle of the log.
 const HIT: [usize; 3] = [30, 31, 70];
 
 fn value(key: usize) -> String {
@@ -38,7 +37,7 @@ fn write_keys(cluster: &Cluster) {
     }
 }
 
-/// Somebody who writes one key after the other, to one node, until he is told to stop.
+/// A thread that writes new keys to one node until it is stopped.
 struct Writer {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<usize>,
@@ -53,7 +52,7 @@ impl Writer {
             let mut written = 0;
             while !stopped.load(SeqCst) {
                 let key = format!("later-{written}");
-                eventually("writes go on", || set(&mut connection, &key, "there"));
+                eventually("writes continue", || set(&mut connection, &key, "there"));
                 written += 1;
             }
             written
@@ -61,10 +60,10 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// How many keys it has written.
+    /// Stops the writer and returns the number of keys written.
     fn finish(self) -> usize {
         self.stop.store(true, SeqCst);
-        self.thread.join().expect("nothing that was written has failed")
+        self.thread.join().expect("all writes succeeded")
     }
 }
 
@@ -81,14 +80,14 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Where in a file the bytes are.
+/// The offsets at which `wanted` occurs in `contents`.
 fn places(contents: &[u8], wanted: &[u8]) -> Vec<usize> {
     let windows = contents.windows(wanted.len()).enumerate();
     windows.filter(|(_, window)| *window == wanted).map(|(at, _)| at).collect()
 }
 
-/// Flips a bit of every copy of the entries that are hit; `byte` says which, of a file and where in it an entry is. Entries
-/// may share it.
+/// Flips one bit in every copy of the `HIT` entries. `byte` maps the file contents and an entry's offset to
+/// the byte to corrupt, which may be the same for several entries.
 fn flip_bits(directory: &Path, byte: impl Fn(&[u8], usize) -> usize) {
     let mut found = BTreeSet::new();
     for file in files(directory) {
@@ -100,20 +99,20 @@ fn flip_bits(directory: &Path, byte: impl Fn(&[u8], usize) -> usize) {
                 found.insert(key);
             }
         }
-        // In place: the node may be running, and writing to the same file.
+        // Write in place, because a running node may be writing to the same file.
         for byte in bytes {
             let file = fs::File::options().write(true).open(&file).expect("a file");
             file.write_all_at(&[contents[byte] ^ 4], byte as u64).expect("a write");
         }
     }
-    assert_eq!(found, BTreeSet::from(HIT), "the values that are in the log");
+    assert_eq!(found, BTreeSet::from(HIT), "every value to damage is in the log");
 }
 
 fn group(status: &Value) -> &Value {
     &status["groups"][0]
 }
 
-/// The digests of replicas that have applied the same are the same.
+/// Waits until all replicas report the same applied slot and digest.
 fn until_the_replicas_agree(cluster: &Cluster) {
     eventually("the replicas agree", || {
         let states: Vec<_> = (1..=cluster.size())
@@ -128,9 +127,10 @@ fn until_the_replicas_agree(cluster: &Cluster) {
     });
 }
 
-/// Waits until the node is in step and its log is whole; returns how many entries it has repaired in this life.
+/// Waits until the node is ready and has no damaged entries. Returns the number of entries repaired since it
+/// started.
 fn until_whole(cluster: &Cluster, node: usize) -> u64 {
-    let status = eventually("the log is whole", || {
+    let status = eventually("the log is intact", || {
         let status = cluster.status(node).map_err(|error| error.to_string())?;
         let is_whole = status["ready"] == true && group(&status)["damaged"] == 0;
         if is_whole { Ok(status) } else { Err(status.to_string()) }
@@ -144,12 +144,12 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     until_the_replicas_agree(&cluster);
     let leader = cluster.leader();
     let (victim, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // LevelDB cannot read its newest file beyond damage; when it is opened it makes a table of that.
+    // LevelDB cannot read its own log file past a corruption. Reopening converts that file to a table.
     cluster.kill(victim);
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
     write_keys_again(&cluster, other);
-    // The frames that are hit must not hold the node's newest vote, too.
+    // The damaged frames must not also contain the node's latest vote.
     until_the_replicas_agree(&cluster);
 
     let writer = Writer::start(&cluster, other);
@@ -172,7 +172,7 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     }
     until_the_replicas_agree(&cluster);
 
-    // What was repaired is on the disk.
+    // The repairs are durable.
     cluster.kill(victim);
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
@@ -180,7 +180,7 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     until_the_replicas_agree(&cluster);
 }
 
-/// Other keys, behind the ones that are hit.
+/// Writes more keys after the ones that will be damaged.
 fn write_keys_again(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
     for key in 0..KEYS / 4 {
@@ -190,14 +190,14 @@ fn write_keys_again(cluster: &Cluster, node: usize) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_entries() {
+fn damaged_wal_entries_are_repaired() {
     a_damaged_log_is_repaired("wal", |_, at| at + 5);
 }
 
-/// The head of the frame that an entry is in: the whole frame is unreadable then.
+/// Damaging the header of a frame makes all its entries unreadable.
 #[cfg(feature = "wal")]
 #[test]
-fn wal_frame_heads() {
+fn damaged_wal_frame_headers_are_repaired() {
     const BLOCK_BYTES: usize = 4_096;
     a_damaged_log_is_repaired("wal", |contents, at| {
         let blocks = (0..=at / BLOCK_BYTES).rev().map(|block| block * BLOCK_BYTES);
@@ -208,14 +208,14 @@ fn wal_frame_heads() {
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_entries() {
+fn damaged_leveldb_entries_are_repaired() {
     a_damaged_log_is_repaired("leveldb", |_, at| at + 5);
 }
 
-/// A running node notices by itself: nobody reads what is damaged.
+/// Nothing reads the damaged entries, so only the scrubber can find them.
 #[cfg(feature = "wal")]
 #[test]
-fn wal_entries_of_a_node_that_goes_on_running() {
+fn a_running_node_finds_and_repairs_damaged_wal_entries() {
     let flags = ["--storage", "wal", "--scrub-interval", "200ms"];
     let cluster = Cluster::start(3, &flags);
     write_keys(&cluster);
@@ -231,10 +231,10 @@ fn wal_entries_of_a_node_that_goes_on_running() {
     until_the_replicas_agree(&cluster);
 }
 
-/// All snapshots of a node whose log begins behind them.
+/// Damages every snapshot of a node whose log has been trimmed.
 #[cfg(feature = "wal")]
 #[test]
-fn wal_snapshots() {
+fn a_node_with_only_damaged_snapshots_recovers_from_its_peers() {
     let snapshots = "--snapshot-entries 40 --snapshot-tail 5 --snapshot-keep 2 --storage wal";
     let mut cluster = Cluster::start(3, &snapshots.split(' ').collect::<Vec<_>>());
     write_keys(&cluster);

@@ -1,4 +1,5 @@
-//! A node whose log was altered behind its back keeps out of the way, says so, and is healed with an empty disk.
+//! A node whose log was altered externally quarantines itself, reports it, and recovers when restarted with
+//! an empty disk.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use paxos::{Accepted, ClusterId, EntryKind, GroupId, NodeId, WriteBatch, WriteOp
 use paxos_backends::Backend;
 use serde_json::Value;
 
-/// Which cluster a data directory belongs to.
+/// Reads the cluster ID of a data directory.
 fn cluster_of(directory: &Path) -> ClusterId {
     let identity = std::fs::read_to_string(directory.join("identity")).expect("a store has an identity");
     let cluster = identity.lines().find_map(|line| line.strip_prefix("cluster "));
@@ -15,13 +16,14 @@ fn cluster_of(directory: &Path) -> ClusterId {
     ClusterId(cluster.expect("the identity names the cluster"))
 }
 
-/// Changes the last byte of the last commands in a group's log; the store seals the record as if it were right.
+/// Changes the last byte of the last command entry in a group's log. The store writes it with a valid
+/// checksum.
 async fn alter(directory: &Path, node: u64, group: GroupId) {
     let owner = Owner { cluster: cluster_of(directory), node: NodeId(node) };
     let mut store = paxos_backends::open(Backend::Wal, directory, owner).expect("the store opens");
-    let recovered = store.recover().await.expect("the store is whole");
+    let recovered = store.recover().await.expect("the store is intact");
     for slot in recovered.groups[&group].index.keys().rev() {
-        let mut held = store.read(group, *slot..slot.next(), 0).await.expect("the slot is whole");
+        let mut held = store.read(group, *slot..slot.next(), 0).await.expect("the slot is intact");
         let Some((slot, Accepted { ballot, mut entry })) = held.pop() else {
             continue;
         };
@@ -29,11 +31,11 @@ async fn alter(directory: &Path, node: u64, group: GroupId) {
             continue;
         }
         let mut payload = entry.payload.to_vec();
-        *payload.last_mut().expect("commands have bytes") ^= 1;
+        *payload.last_mut().expect("the payload is not empty") ^= 1;
         entry.payload = payload.into();
         let accept = WriteOp::Accept { group, slot, ballot, entry };
         let batch = WriteBatch { sync: true, ops: vec![accept] };
-        store.write(batch).await.expect("the store takes it");
+        store.write(batch).await.expect("the write succeeds");
         store.close().await.expect("the store closes");
         return;
     }
@@ -44,7 +46,7 @@ fn group_of(status: &Value, group: usize) -> &Value {
     &status["groups"][group]
 }
 
-/// Waits until a node's status is so.
+/// Waits until the node's status satisfies `holds`.
 fn until(cluster: &Cluster, node: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let status = cluster.status(node).map_err(|error| error.to_string())?;
@@ -67,8 +69,8 @@ fn applied(status: &Value) -> Vec<Value> {
     groups.map(|group| group["hash"].clone()).collect()
 }
 
-/// Waits until the first node and the third stand at the same hashes. Both may go on meanwhile: memberships change when
-/// disks have become known.
+/// Waits until nodes 1 and 3 report the same log hashes. Both may still advance, because recording a disk ID
+/// changes the membership.
 fn until_both_have_applied_the_same(cluster: &Cluster) {
     until(cluster, 3, "n3 has applied what n1 has", |status| {
         let first = cluster.status(1);
@@ -77,7 +79,7 @@ fn until_both_have_applied_the_same(cluster: &Cluster) {
 }
 
 #[test]
-fn a_node_with_an_altered_log_is_quarantined_until_it_has_an_empty_disk() {
+fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     let mut cluster = Cluster::start(3, &["--groups", "2", "--storage", "wal"]);
     write(&cluster, 1, 1);
     until_both_have_applied_the_same(&cluster);
@@ -92,20 +94,20 @@ fn a_node_with_an_altered_log_is_quarantined_until_it_has_an_empty_disk() {
     });
     assert_eq!(status["ready"], false);
     assert!(status["alarms"].to_string().contains("quarantined"), "{status}");
-    until(&cluster, 3, "its other group goes on", |status| group_of(status, 1)["in_sync"] == true);
+    until(&cluster, 3, "the other group stays in sync", |status| group_of(status, 1)["in_sync"] == true);
     write(&cluster, 1, 2);
 
     cluster.terminate(3);
     cluster.start_node(3);
-    until(&cluster, 3, "a restart does not forget it", |status| {
+    until(&cluster, 3, "the quarantine survives a restart", |status| {
         let why = group_of(status, 0)["out_of_sync"].as_str().unwrap_or_default();
         why.contains("quarantined")
     });
 
     cluster.terminate(3);
-    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the data directory goes");
+    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the data directory is removed");
     cluster.start_node(3);
-    until(&cluster, 3, "n3 is back", |status| status["ready"] == true);
+    until(&cluster, 3, "n3 is ready again", |status| status["ready"] == true);
     until_both_have_applied_the_same(&cluster);
 }
 

@@ -1,4 +1,4 @@
-//! Values of every type, and all that a node tells of them.
+//! Commands that write values of every type, and queries that dump them.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,8 @@ use redis::{Connection, Value};
 
 pub(crate) type Words = Vec<Vec<u8>>;
 
-/// What stands between single quotes is one word; `FAR` is a time that is years away, in milliseconds.
+/// Splits a command line into arguments. Single quotes group an argument, and `FAR` expands to a Unix time in
+/// milliseconds in the distant future.
 pub(crate) fn words(line: &str) -> Words {
     let mut words = Words::new();
     for (at, part) in line.split('\'').enumerate() {
@@ -21,7 +22,7 @@ pub(crate) fn words(line: &str) -> Words {
     words
 }
 
-/// One command for many elements, numbered from 0.
+/// Builds one command with `count` elements, numbered from 0.
 fn many(line: &str, count: usize, element: impl Fn(usize) -> String) -> Words {
     words(&[line.to_owned()].into_iter().chain((0..count).map(element)).collect::<Vec<_>>().join(" "))
 }
@@ -163,7 +164,7 @@ pub(crate) fn before() -> Vec<Words> {
     all
 }
 
-/// Commands that change them in every way.
+/// Commands that modify the values written by `before`.
 pub(crate) fn after() -> Vec<Words> {
     let mut all: Vec<Words> = commands(AFTER).collect();
     all.push(many("DEL", 100, |key| format!("key:{key}")));
@@ -186,7 +187,7 @@ fn line(words: &[Vec<u8>]) -> String {
     words.iter().map(|word| word.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// A reply in one line.
+/// Formats a reply on one line.
 pub(crate) fn text(reply: &Value) -> String {
     match reply {
         Value::Nil => "-".into(),
@@ -199,7 +200,7 @@ pub(crate) fn text(reply: &Value) -> String {
     }
 }
 
-/// What tells all of a value: `K` stands for the key, `F` for the fields of a hash, in order.
+/// The queries that read a whole value. `K` stands for the key, and `F` for the sorted fields of a hash.
 fn questions(kind: &str) -> &'static [&'static str] {
     match kind {
         "string" => &["GET K"],
@@ -208,11 +209,11 @@ fn questions(kind: &str) -> &'static [&'static str] {
         "zset" => &["ZRANGE K 0 -1 WITHSCORES"],
         "hash" => &["HMGET K F", "HPEXPIRETIME K FIELDS F"],
         "stream" => &["XRANGE K - +", "XINFO GROUPS K"],
-        other => panic!("a key of the type {other}"),
+        other => panic!("unexpected key type {other}"),
     }
 }
 
-/// What a backup keeps, too: a line for each value and deadline, and one for the users.
+/// Dumps everything that a backup preserves: one line per value and expiry time, and one for the ACL users.
 pub(crate) fn values(client: &mut Connection) -> String {
     let mut told = String::new();
     for database in 0..16 {
@@ -231,14 +232,14 @@ pub(crate) fn values(client: &mut Connection) -> String {
                     })
                     .collect();
                 writeln!(told, "{database} {}: {}", line(&words), text(&ask(client, &words)))
-                    .expect("memory");
+                    .expect("writing to a string cannot fail");
             }
         }
     }
     told + &text(&ask(client, &words("ACL LIST"))) + "\n"
 }
 
-/// The fields of a hash in order, after their number where that is wanted.
+/// The sorted fields of a hash, preceded by their number if `are_counted`.
 fn fields(client: &mut Connection, key: &[u8], are_counted: bool) -> Words {
     let mut fields: Words = redis::cmd("HKEYS").arg(key).query(client).expect("fields");
     fields.sort();

@@ -1,4 +1,4 @@
-//! How clients find another node when theirs loses the leadership, is cut off, or is removed.
+//! Client failover when a node loses leadership, is partitioned or is removed.
 
 use std::{
     collections::BTreeSet,
@@ -85,7 +85,7 @@ fn read_until_closed(mut stream: TcpStream) -> String {
     replies
 }
 
-/// An idle client, a blocked one and a subscriber, with all that each of them is to receive.
+/// An idle client, a blocked client and a subscriber, each with the complete output that it should receive.
 fn waiting_clients(port: u16) -> [(TcpStream, &'static str); 3] {
     let clients = [
         (send(port, "PING\r\n"), "+PONG\r\n"),
@@ -100,7 +100,8 @@ fn waiting_clients(port: u16) -> [(TcpStream, &'static str); 3] {
     clients
 }
 
-/// The node serves operators, names no master, and sends applications away.
+/// Asserts that the node serves administrative commands, reports no master, and disconnects application
+/// clients.
 fn assert_unavailable(port: u16, reason: &str) {
     let mut operator = Client::of_node(port);
     let mut ask = |line: &str| operator.ask(command(line));
@@ -152,7 +153,7 @@ fn every_node_publishes_a_failover_under_both_master_names() {
 }
 
 #[test]
-fn the_sentinel_port_is_a_sentinel_and_its_replicas_report_their_role() {
+fn the_sentinel_port_acts_as_a_sentinel_and_replicas_report_their_role() {
     let cluster = start(&["--sentinel", "127.0.0.1:0"]);
     let [own, second, third] = [1, 2, 3].map(|node| sentinel_port(&cluster, node));
     eventually("the Sentinels are listed", || expect(ports(own, "sentinels"), &[second, third].into()));
@@ -195,7 +196,7 @@ fn without_a_sentinel_port_a_follower_is_a_replica_only_to_ioredis() {
 }
 
 #[test]
-fn a_node_without_a_majority_sends_its_clients_away_until_the_majority_returns() {
+fn a_node_without_a_majority_disconnects_clients_until_the_majority_returns() {
     let cluster = start(&[]);
     let leader = cluster.leader();
     let port = cluster.resp[leader - 1];
@@ -210,13 +211,13 @@ fn a_node_without_a_majority_sends_its_clients_away_until_the_majority_returns()
 
     others().for_each(|node| signal(cluster.pid(node), "-CONT"));
     cluster.wait_until_it_reads(leader);
-    assert!(ask(port, "GET key").is_null(), "the refused write did not happen");
+    assert!(ask(port, "GET key").is_null(), "the rejected write was not applied");
     assert_eq!(text(&ask(port, "ROLE").items[0]), "master");
     assert!(master(port).is_some());
 }
 
 #[test]
-fn a_removed_node_sends_its_clients_away_without_a_redirect() {
+fn a_removed_node_disconnects_clients_without_a_redirect() {
     let cluster = start(&[]);
     let removed = cluster.leader();
     let port = cluster.resp[removed - 1];
@@ -227,7 +228,7 @@ fn a_removed_node_sends_its_clients_away_without_a_redirect() {
     for (client, expected) in [idle, subscriber] {
         assert_eq!(read_until_closed(client), expected);
     }
-    // It may be woken before the connection is closed.
+    // The blocked client may be woken before its connection is closed.
     let reply = read_until_closed(blocked);
     assert!(reply.is_empty() || reply.starts_with("-LOADING"), "{reply}");
     assert_unavailable(port, "removed");

@@ -1,4 +1,4 @@
-//! Copies of nodes' disks, nodes that have moved, nodes that have lost everything: who counts as whom.
+//! Node identity: cloned disks, changed addresses and wiped nodes.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +7,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, free_ports, kvstore, run, signal, wait_for_end};
 
-/// Runs a verb at one node; its exit code and what it printed on both outputs.
+/// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
     let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
@@ -19,7 +19,7 @@ fn write(cluster: &Cluster, node: usize, key: &str) {
     eventually("a write", || redis::cmd("SET").arg(key).arg(1).exec(&mut cluster.client(node)?));
 }
 
-/// Who leads, at which ballot, as each of these nodes knows.
+/// The leader and ballot that each of `nodes` reports.
 fn leaders(cluster: &Cluster, nodes: &[usize]) -> Vec<serde_json::Value> {
     let known = nodes.iter().map(|node| {
         let group = cluster.status(*node).expect("a status")["groups"][0].clone();
@@ -41,7 +41,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// A process on a copy of a node's disk, somewhere else.
+/// A process that runs on a clone of a node's disk, at a different address.
 struct Copy {
     process: Option<Child>,
     log: PathBuf,
@@ -83,9 +83,9 @@ impl Copy {
         std::fs::read_to_string(&self.log).expect("a log")
     }
 
-    /// Waits until it has ended by itself; what it said.
+    /// Waits for the process to exit with code 1 and returns its log.
     fn ended(&mut self) -> String {
-        let mut process = self.process.take().expect("it was not waited for");
+        let mut process = self.process.take().expect("the process has not been reaped yet");
         let status = wait_for_end(&mut process);
         assert_eq!(status.code(), Some(1), "{}", self.said());
         self.said()
@@ -102,13 +102,13 @@ impl Drop for Copy {
 }
 
 #[test]
-fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
+fn a_clone_of_a_node_is_rejected_and_the_original_keeps_running() {
     let cluster = Cluster::start(3, &[]);
     let copied = cluster.leader() % 3 + 1;
     let other = copied % 3 + 1;
     write(&cluster, other, "before");
     let known = leaders(&cluster, &[1, 2, 3]);
-    // As a snapshot of a disk is, the copy is of one moment.
+    // Pause the node so that the copy is a point-in-time image, like a disk snapshot.
     signal(cluster.pid(copied), "-STOP");
     let directory = Copy::of(&cluster, copied);
     signal(cluster.pid(copied), "-CONT");
@@ -117,7 +117,7 @@ fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
     let original = format!("a copy of the disk of node {copied}, which runs at {}", cluster.peer(copied));
     assert!(said.contains(&original) && !said.contains("member update"), "{said}");
     for node in 1..=3 {
-        eventually("the members say so too", || {
+        eventually("the members report the duplicate", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
             let told = format!("another process runs as node {copied}, on a copy of its disk");
             let log = cluster.log(node);
@@ -133,9 +133,10 @@ fn a_restored_copy_of_a_node_is_refused_and_the_node_goes_on() {
     assert_eq!(leaders(&cluster, &[1, 2, 3]), known);
 }
 
-/// The copies find nobody at first. When the originals are back, the copies are told from them.
+/// The clones cannot reach the originals at first. Once the originals restart, the clones are detected and
+/// exit.
 #[test]
-fn a_whole_copy_that_was_started_while_the_original_was_down_leaves_that_alone() {
+fn a_cloned_cluster_started_while_the_original_is_down_does_not_disturb_it() {
     let mut cluster = Cluster::start(3, &[]);
     write(&cluster, 1, "before");
     for node in 1..=3 {
@@ -171,7 +172,7 @@ fn a_whole_copy_that_was_started_while_the_original_was_down_leaves_that_alone()
 }
 
 #[test]
-fn no_member_gets_the_address_of_another_one() {
+fn a_member_cannot_take_the_address_of_another_member() {
     let cluster = Cluster::start(3, &[]);
     let taken = cluster.peers[1];
     for (words, address) in [
@@ -193,7 +194,7 @@ fn no_member_gets_the_address_of_another_one() {
 }
 
 #[test]
-fn nodes_that_are_told_where_all_are_now_find_each_other_and_stay_there() {
+fn nodes_restarted_with_new_addresses_reconnect_and_record_them() {
     let mut cluster = Cluster::start(3, &["--cluster-id", "moving"]);
     write(&cluster, 1, "kept");
     for node in 1..=3 {
@@ -205,7 +206,7 @@ fn nodes_that_are_told_where_all_are_now_find_each_other_and_stay_there() {
     for node in 1..=3 {
         cluster.start_node(node);
     }
-    eventually("the members know where all are", || {
+    eventually("the membership has the new addresses", || {
         let status = cluster.status(1).map_err(|error| error.to_string())?;
         let members = status["groups"][0]["members"].as_array().cloned().unwrap_or_default();
         let has_moved =
@@ -219,7 +220,7 @@ fn nodes_that_are_told_where_all_are_now_find_each_other_and_stay_there() {
     }
 }
 
-/// Waits until the log says, as this node knows it, which disks so many members have.
+/// Waits until the membership on `node` records disk IDs for `count` members.
 fn records_disks(cluster: &Cluster, node: usize, count: usize) {
     eventually("the disks are recorded", || {
         let status = cluster.status(node).map_err(|error| error.to_string())?;
@@ -230,7 +231,7 @@ fn records_disks(cluster: &Cluster, node: usize, count: usize) {
 }
 
 #[test]
-fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
+fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
     let mut cluster = Cluster::start(3, &[]);
     write(&cluster, 1, "before");
     records_disks(&cluster, 3, 3);
@@ -241,10 +242,10 @@ fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
         std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
         cluster.start_node(node);
     }
-    // Nobody can tell them from two nodes that are started for the first time, so they serve.
+    // They are indistinguishable from two nodes that start for the first time, so they serve.
     write(&cluster, 1, "after");
     for node in [1, 2] {
-        eventually("the danger is told", || {
+        eventually("the node warns about possible data loss", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
             let alarms = status["alarms"].to_string();
             let is_told =
@@ -253,13 +254,13 @@ fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
         });
     }
     records_disks(&cluster, 1, 2);
-    // They use all that they know, though nobody can ask the third one what it knows.
-    eventually("a command of a later level", || {
+    // They use their newest cluster version, although the third node cannot report which one it supports.
+    eventually("a command of a later cluster version works", || {
         redis::cmd("LPUSH").arg("list").arg(1).exec(&mut cluster.client(1)?)
     });
-    // What the third one holds is not mixed with that, and not lost.
+    // The third node's data is neither merged into the new cluster nor lost.
     cluster.start_node(3);
-    eventually("the third one knows", || {
+    eventually("the third node raises an alarm", || {
         let status = cluster.status(3).map_err(|error| error.to_string())?;
         let alarms = status["alarms"].to_string();
         if alarms.contains("founded anew") { Ok(()) } else { Err(format!("{status} {}", cluster.log(3))) }
@@ -267,12 +268,12 @@ fn two_new_nodes_of_three_serve_and_say_what_the_third_may_hold() {
     write(&cluster, 2, "later");
 }
 
-/// Passes on whatever comes to one port to another one, as a container's published port does.
+/// Forwards connections from `port` to `to`, like a container's published port.
 fn publish(port: u16, to: u16) {
     let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
     std::thread::spawn(move || {
         for outer in listener.incoming().map_while(Result::ok) {
-            // Whoever comes while nobody listens behind is turned away.
+            // Drop the connection if nothing listens on the target port.
             let Ok(inner) = std::net::TcpStream::connect(("127.0.0.1", to)) else { continue };
             let (mut from, mut back) = (outer.try_clone().unwrap(), inner.try_clone().unwrap());
             let (mut into, mut out) = (inner, outer);
@@ -288,7 +289,7 @@ fn publish(port: u16, to: u16) {
     });
 }
 
-/// Ended with the test.
+/// Child processes that are killed on drop.
 struct Ended(Vec<Child>);
 
 impl Drop for Ended {
@@ -301,7 +302,7 @@ impl Drop for Ended {
 }
 
 #[test]
-fn nodes_behind_published_ports_reach_each_other_and_are_known_by_them() {
+fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
     let ports = free_ports(12);
     let (inside, outside) = ports.split_at(6);
     for (from, to) in outside.iter().zip(inside) {
@@ -327,7 +328,7 @@ fn nodes_behind_published_ports_reach_each_other_and_are_known_by_them() {
         nodes.0.push(command.stderr(Stdio::null()).spawn().unwrap());
     }
     let client = |port: u16| redis::Client::open(format!("redis://127.0.0.1:{port}/"))?.get_connection();
-    // Any node tells clients where the others are published, and never where they listen.
+    // Nodes give clients the advertised addresses, never the listen addresses.
     let told: String = eventually("the nodes know each other", || {
         let told: String = redis::cmd("CLUSTER").arg("NODES").query(&mut client(inside[3])?)?;
         let is_known = |port: &u16| told.contains(&format!(" 127.0.0.1:{port}@"));
@@ -344,11 +345,11 @@ fn nodes_behind_published_ports_reach_each_other_and_are_known_by_them() {
     let written = outside[3..]
         .iter()
         .find_map(|port| redis::cmd("SET").arg("a").arg(1).query::<String>(&mut client(*port).ok()?).ok());
-    assert_eq!(written.as_deref(), Some("OK"), "one of them leads");
+    assert_eq!(written.as_deref(), Some("OK"), "one of the nodes is the leader");
 }
 
 #[test]
-fn an_address_that_stands_for_all_is_never_told() {
+fn a_wildcard_address_is_never_advertised() {
     for (flags, advice) in [
         (&["--join", "127.0.0.1:1", "--peer", "0.0.0.0:7101"][..], "--advertise-peer host:port"),
         (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2"], "name its host"),

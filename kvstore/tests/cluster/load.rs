@@ -1,4 +1,4 @@
-//! Clients that count, and whether what they were told is true.
+//! A counter workload and a check of its results.
 
 #![allow(clippy::cast_possible_wrap, reason = "counts are far below 2^63")]
 
@@ -13,14 +13,14 @@ use std::{
 
 use redis::cmd;
 
-/// What one client knows of its increments.
+/// The results of one client's increments.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) acknowledged: Vec<i64>,
     pub(crate) unknown: usize,
 }
 
-/// Whether the counter can be what these clients made of it: every acknowledged increment counted once, and those of
+/// Checks the final `count`: every acknowledged increment counts exactly once, and every increment with an
 /// unknown outcome at most once.
 pub(crate) fn check(tallies: &[Tally], count: i64) -> Result<(), String> {
     let mut acknowledged: Vec<i64> = tallies.iter().flat_map(|tally| tally.acknowledged.clone()).collect();
@@ -28,12 +28,12 @@ pub(crate) fn check(tallies: &[Tally], count: i64) -> Result<(), String> {
     let all = acknowledged.len();
     let possible = all as i64..=(all + unknown) as i64;
     if !possible.contains(&count) {
-        return Err(format!("{count} increments counted, {possible:?} are possible"));
+        return Err(format!("the counter is {count}, expected {possible:?}"));
     }
     acknowledged.sort_unstable();
     acknowledged.dedup();
     if acknowledged.len() < all || acknowledged.iter().any(|number| !(1..=count).contains(number)) {
-        return Err("two increments were given the same number, or one that was lost".to_owned());
+        return Err("an increment returned a duplicate or out-of-range value".to_owned());
     }
     if all == 0 { Err("nothing was acknowledged".to_owned()) } else { Ok(()) }
 }
@@ -45,7 +45,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts so many clients, who go to these ports in turn; each rests for `pause` between two increments.
+    /// Starts `clients` clients that cycle through `ports` and sleep for `pause` between increments.
     pub(crate) fn start(clients: usize, ports: &[u16], pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let client = |index| {
@@ -56,14 +56,14 @@ impl Load {
         Self { stop, clients }
     }
 
-    /// What the clients have been told.
+    /// Stops the clients and returns their results.
     pub(crate) fn stop(self) -> Vec<Tally> {
         self.stop.store(true, SeqCst);
         self.clients.into_iter().map(|client| client.join().unwrap()).collect()
     }
 }
 
-/// Increments until told to stop. Only what certainly did not happen is tried again.
+/// Increments until stopped. Every error that does not rule out execution counts as an unknown outcome.
 fn increment(ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) -> Tally {
     let mut tally = Tally::default();
     let mut turn = first;

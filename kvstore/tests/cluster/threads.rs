@@ -9,7 +9,7 @@ const CLIENTS: usize = 8;
 const ROUNDS: u64 = 200;
 
 #[test]
-fn clients_on_several_threads_are_answered_in_order_and_nothing_is_done_twice() {
+fn clients_on_several_threads_get_ordered_replies_and_no_command_runs_twice() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--threads", "4", "--groups", "4"]);
     thread::scope(|scope| {
         for client in 0..CLIENTS {

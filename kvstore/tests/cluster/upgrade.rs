@@ -1,7 +1,6 @@
-//! Nodes of an earlier release and of this one in a cluster: it is upgraded and rolled back one node after the other, under
-//! load.
+//! Rolling upgrades and rollbacks between an earlier release and this one, under load.
 //!
-//! `KVSTORE_RELEASED` names the directory with the releases' programs; `.ci/releases` builds them.
+//! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/releases` builds.
 
 use std::{
     fs::File,
@@ -19,12 +18,12 @@ use crate::{
     load::{Load, check},
 };
 
-/// Knows strings without deadlines.
+/// Release 0.1.0, which supports only strings without TTLs.
 const FIRST: &str = "bf358fe";
 /// Release 0.2.0, which has all types and cluster version 3.
 const SECOND: &str = "debf896";
 
-/// The program of a release; says so if there is none.
+/// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
         missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/releases)");
@@ -35,11 +34,11 @@ fn released(release: &str) -> Option<PathBuf> {
     Some(program)
 }
 
-/// Three nodes, each of which may run another program whenever it is started.
+/// Three nodes and a spare. Each can be restarted with a different binary.
 struct Mixed {
     directory: tempfile::TempDir,
     storage: String,
-    /// For peers, for clients, for HTTP: three of each.
+    /// The peer ports, then the client ports, then the HTTP ports: four of each.
     ports: Vec<u16>,
     nodes: Vec<Option<Child>>,
 }
@@ -63,7 +62,7 @@ impl Mixed {
         format!("127.0.0.1:{}", self.ports[4 * kind + node - 1])
     }
 
-    /// Starts a node with this program. The fourth one joins.
+    /// Starts `node` with `program`. Node 4 joins the existing cluster.
     fn run(&mut self, node: usize, program: &Path, flags: &[&str]) {
         let log = self.log_path(node);
         let log = File::options().create(true).append(true).open(log).expect("a log file");
@@ -72,7 +71,7 @@ impl Mixed {
         let mut command = Command::new(program);
         command.args(["serve", "--id", &node.to_string(), "--storage", &self.storage]);
         command.args(["--resp", &self.address(1, node), "--http", &self.address(2, node)]);
-        // So that snapshots are written by one program and read by the other.
+        // Snapshot often, so that each binary reads snapshots that the other one wrote.
         command.args(["--snapshot-entries", "500", "--snapshot-tail", "50"]);
         command.arg("--data-dir").arg(&data_dir).args(flags);
         if node > 3 {
@@ -89,14 +88,14 @@ impl Mixed {
         self.nodes[node - 1] = Some(child.expect("the node starts"));
     }
 
-    /// Stops a node in order.
+    /// Shuts a node down gracefully.
     fn stop(&mut self, node: usize) {
         let mut child = self.nodes[node - 1].take().expect("the node is running");
         kvstore_testkit::signal(child.id(), "-TERM");
         assert!(kvstore_testkit::wait_for_end(&mut child).success(), "{}", self.log(node));
     }
 
-    /// Ends a node, whatever it does.
+    /// Kills a node, if it is running.
     fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.nodes[node - 1].take() {
             let _ = child.kill();
@@ -104,7 +103,7 @@ impl Mixed {
         }
     }
 
-    /// Goes on with another program on the same data.
+    /// Restarts a node on the same data with a different binary.
     fn replace(&mut self, node: usize, program: &Path, flags: &[&str]) {
         self.stop(node);
         self.run(node, program, flags);
@@ -126,13 +125,14 @@ impl Mixed {
         Ok(connection)
     }
 
-    /// Sends one command to a node until it has an answer that is no excuse.
+    /// Retries a command on `node` until it succeeds.
     fn ask<T: redis::FromRedisValue>(&self, node: usize, command: &Cmd) -> T {
         let asked = || command.query(&mut self.client(node)?);
         eventually(&format!("node {node} answers"), asked)
     }
 
-    /// A command has an error that says this, as soon as the nodes have heard of each other.
+    /// Waits until the command fails with an error that contains `why`. Nodes first have to exchange their
+    /// supported versions.
     fn refuses(&self, node: usize, command: &Cmd, why: &str) {
         eventually("the command is refused", || {
             let mut client = self.client(node).map_err(|error| error.to_string())?;
@@ -154,7 +154,7 @@ impl Mixed {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     }
 
-    /// Nobody has halted, or has anything else that an operator should look at.
+    /// Waits until the three initial members are ready and have no alarms.
     fn all_are_ready(&self) {
         for node in 1..=3 {
             let ready = || {
@@ -167,7 +167,7 @@ impl Mixed {
         }
     }
 
-    /// The replicas that have applied the same hold the same.
+    /// Waits until all replicas report the same applied slot and digest.
     fn replicas_agree(&self) {
         eventually("the replicas agree", || {
             let states: Vec<_> = (1..=3)
@@ -180,7 +180,7 @@ impl Mixed {
         });
     }
 
-    /// What a node has dropped of its peers' frames because it does not understand them.
+    /// The node's nonzero counters of malformed peer frames.
     fn misunderstood(&self, node: usize) -> String {
         let metrics = http::metrics(self.ports[4 * 2 + node - 1]).expect("the node serves HTTP");
         let dropped = metrics.lines().filter(|line| line.contains("malformed"));
@@ -200,7 +200,7 @@ fn value(key: usize) -> String {
     format!("value {key} ").repeat(key % 7)
 }
 
-/// Some keys, and a load that goes on.
+/// Writes some keys and starts the counter workload.
 fn begin(cluster: &Mixed) -> Load {
     let mut client = eventually("connecting", || cluster.client(1));
     for key in 0..KEYS {
@@ -209,7 +209,7 @@ fn begin(cluster: &Mixed) -> Load {
     Load::start(3, &cluster.ports[4..7], Duration::from_millis(2))
 }
 
-/// Nothing that was acknowledged is lost, on any node.
+/// Stops the workload and checks that no node has lost an acknowledged write.
 fn end(cluster: &Mixed, load: Load) {
     let tallies = load.stop();
     for node in 1..=3 {
@@ -241,9 +241,9 @@ fn upgraded_under_load(storage: &str) {
             cluster.refuses(asked, &getdel("key1"), "older version");
         }
         cluster.refuses(3, &getdel("key1"), "unknown command");
-        // What clients publish means nothing to the old node.
+        // The old node does not support Pub/Sub, and must not see it as malformed frames.
         assert_eq!(cluster.ask::<i64>(node, cmd("PUBLISH").arg("news").arg("x")), 0);
-        assert_eq!(cluster.misunderstood(3), "", "the old node drops nothing of the others");
+        assert_eq!(cluster.misunderstood(3), "", "the old node understands all frames");
     }
     cluster.replace(3, new, &[]);
     for node in 1..=3 {
@@ -252,10 +252,10 @@ fn upgraded_under_load(storage: &str) {
     }
     end(&cluster, load);
 
-    // The way back is closed: who goes it all the same halts, alone, and loses nothing.
+    // Rollback is no longer possible: a downgraded node halts without affecting the others or losing data.
     cluster.stop(3);
     cluster.run(3, &released, &[]);
-    // At the log's entry that raises the level, or at a snapshot of that level.
+    // It halts at the log entry that raises the cluster version, or at a snapshot of that version.
     let halted = |status: &Value| {
         let alarms = status["alarms"].to_string();
         alarms.contains("has halted") && alarms.contains("version")
@@ -264,11 +264,11 @@ fn upgraded_under_load(storage: &str) {
         if node == 4 {
             cluster.run(4, &released, &[]);
         }
-        eventually("the old node says why it does nothing", || {
+        eventually("the old node reports why it halted", || {
             let log = cluster.log(node);
             match cluster.status(node) {
                 Ok(status) if halted(&status) => Ok(()),
-                // It does not even start if its own snapshot is of that level.
+                // It fails to start if its own snapshot has the newer version.
                 Err(_) if log.contains("not a snapshot of this store, or one of another version") => Ok(()),
                 other => Err(format!("{other:?}\n{log}")),
             }
@@ -291,7 +291,7 @@ fn rolled_back_under_load(storage: &str) {
     let new = Path::new(program());
     let mut cluster = Mixed::start(&released, storage);
     let load = begin(&cluster);
-    // One node of the old release is enough to keep the way back open, and so is one that holds the level.
+    // Rollback stays possible while one node runs the old release or has `--hold-level`.
     for node in 1..=3 {
         cluster.replace(node, new, if node == 3 { &["--hold-level"] } else { &[] });
     }
@@ -303,7 +303,7 @@ fn rolled_back_under_load(storage: &str) {
     end(&cluster, load);
 }
 
-/// Nodes of both releases write values of every type, and hold the same.
+/// Nodes of both releases write values of every type and end up with the same state.
 fn types_in_both_releases(storage: &str) {
     let Some(released) = released(SECOND) else {
         return;
@@ -312,12 +312,12 @@ fn types_in_both_releases(storage: &str) {
     let mut cluster = Mixed::start(&released, storage);
     let load = begin(&cluster);
     let send = |cluster: &Mixed, node: usize, commands: &[Words]| {
-        // As soon as the nodes know that all of them know the types.
+        // Wait until the cluster version supports all types.
         cluster.ask::<i64>(node, cmd("PEXPIRETIME").arg("n"));
         let mut client = eventually("connecting", || cluster.client(node));
         commands.iter().for_each(|command| _ = everything::ask(&mut client, command));
     };
-    // What only this release knows would close the way back.
+    // Hold the cluster version, since raising it would prevent the rollback.
     cluster.replace(1, new, &["--hold-level"]);
     send(&cluster, 1, &everything::before());
     cluster.replace(2, new, &["--hold-level"]);
@@ -330,7 +330,7 @@ fn types_in_both_releases(storage: &str) {
     for node in 1..=3 {
         cluster.replace(node, new, &[]);
     }
-    eventually("the level rises", || match cluster.status(1)? {
+    eventually("the cluster version is raised", || match cluster.status(1)? {
         status if status["level"] == kvstore::machine::Level::NEWEST.0 => Ok(()),
         status => Err(status.to_string()),
     });

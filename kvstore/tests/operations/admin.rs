@@ -1,4 +1,4 @@
-//! What operators do to a running cluster, with the command line.
+//! Administration of a running cluster through the CLI.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, run};
 
-/// Runs a verb at one node; its exit code and what it printed on both outputs.
+/// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
     let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
@@ -20,7 +20,7 @@ fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&told).into_owned())
 }
 
-/// A verb that must do well; its JSON.
+/// Runs a subcommand that must succeed, and parses its JSON output.
 fn json(cluster: &Cluster, node: usize, words: &[&str]) -> serde_json::Value {
     let (code, told) = verb(cluster, node, &[words, &["-o", "json"]].concat());
     assert_eq!(code, 0, "{words:?}: {told}");
@@ -28,7 +28,7 @@ fn json(cluster: &Cluster, node: usize, words: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn any_node_is_asked_to_make_another_one_lead() {
+fn leadership_can_be_transferred_through_any_node() {
     let cluster = Cluster::start(3, &["--groups", "2", "--balance-leaders", "false"]);
     let leader = cluster.leader();
     let next = leader % 3 + 1;
@@ -47,7 +47,7 @@ fn any_node_is_asked_to_make_another_one_lead() {
 }
 
 #[test]
-fn the_leaders_of_several_groups_are_dealt_out() {
+fn group_leaders_are_balanced_across_nodes() {
     let cluster = Cluster::start(3, &["--groups", "6", "--lease-reads"]);
     eventually("each node leads two groups", || {
         let (code, told) = verb(&cluster, 1, &["leader", "-o", "json"]);
@@ -66,7 +66,7 @@ fn the_leaders_of_several_groups_are_dealt_out() {
 }
 
 #[test]
-fn a_transfer_that_cannot_be_says_why() {
+fn an_impossible_transfer_reports_the_reason() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let down = leader % 3 + 1;
@@ -74,7 +74,7 @@ fn a_transfer_that_cannot_be_says_why() {
     let (code, told) = verb(&cluster, leader, &["leader", "transfer", "9", "--timeout", "1s"]);
     assert_eq!(code, 3, "{told}");
     assert!(told.contains("node 9 is no voter of the group"), "{told}");
-    eventually("the leader misses the node", || {
+    eventually("the leader notices that the node is down", || {
         let to = down.to_string();
         let (code, told) = verb(&cluster, leader, &["leader", "transfer", &to, "--timeout", "3s"]);
         if code == 1 && told.contains("does not answer the leader") { Ok(()) } else { Err(told) }
@@ -92,9 +92,9 @@ fn group(cluster: &Cluster, node: usize) -> serde_json::Value {
     status.map_or(serde_json::Value::Null, |status| status["groups"][0].clone())
 }
 
-/// Waits until a node has this standing, is in step, and holds the same as the leader.
+/// Waits until `node` has this standing, is in sync, and has the same state as the leader.
 fn in_step(cluster: &Cluster, node: usize, standing: &str) -> serde_json::Value {
-    eventually(&format!("node {node} is in step as {standing}"), || {
+    eventually(&format!("node {node} is in sync as {standing}"), || {
         let (own, leaders) = (group(cluster, node), group(cluster, cluster.leader()));
         let same = ["applied", "digest"].iter().all(|field| own[field] == leaders[field]);
         let well = own["in_sync"] == true && own["standing"] == standing;
@@ -102,8 +102,8 @@ fn in_step(cluster: &Cluster, node: usize, standing: &str) -> serde_json::Value 
     })
 }
 
-/// Waits until a node has this standing, is in step, and has applied what the leader had a moment before: under load no
-/// two nodes are asked at the same slot.
+/// Waits until `node` has this standing, is in sync, and has applied what the leader had applied a moment
+/// earlier. Under load, two nodes cannot be observed at the same slot.
 fn keeps_up(cluster: &Cluster, node: usize, standing: &str) {
     eventually(&format!("node {node} keeps up as {standing}"), || {
         let leaders = group(cluster, cluster.leader())["applied"].as_u64();
@@ -117,7 +117,7 @@ fn keeps_up(cluster: &Cluster, node: usize, standing: &str) {
     });
 }
 
-/// The voters, as any node tells.
+/// The voters according to `node`.
 fn voters(cluster: &Cluster, node: usize) -> Vec<u64> {
     let listed = json(cluster, node, &["member", "list"]);
     let members = listed[0]["members"].as_array().expect("members").clone();
@@ -125,14 +125,14 @@ fn voters(cluster: &Cluster, node: usize) -> Vec<u64> {
     voters.map(|member| member["id"].as_u64().expect("an id")).collect()
 }
 
-/// A client that writes one key after the other, and notes what it is told.
+/// A client that writes consecutive keys and records the errors.
 struct Load {
     stop: Arc<AtomicBool>,
     writer: JoinHandle<(u64, Vec<String>)>,
 }
 
 impl Load {
-    /// Writes at a node.
+    /// Starts writing through `node`.
     fn at(cluster: &Cluster, node: usize) -> Self {
         let mut client = cluster.connect(node);
         let address = ("127.0.0.1", cluster.resp[node - 1]);
@@ -159,7 +159,7 @@ impl Load {
         Self { stop, writer }
     }
 
-    /// Every key is there at this node, and nothing failed but what certainly did not happen.
+    /// Stops the client. Checks that `node` has every key and that no write had an unknown outcome.
     fn finish(self, cluster: &Cluster, node: usize) {
         self.stop.store(true, Relaxed);
         let (written, errors) = self.writer.join().expect("the writer does not panic");
@@ -211,9 +211,9 @@ fn a_node_joins_votes_and_leaves_under_load() {
     assert!(told.contains("node 9 is not a member"), "{told}");
 }
 
-/// The clients go on at the nodes that leave, until those are shut down.
+/// Clients keep writing to the nodes being replaced until those are shut down.
 #[test]
-fn no_client_is_left_in_doubt_while_three_nodes_are_replaced() {
+fn no_write_has_an_unknown_outcome_while_three_nodes_are_replaced() {
     let mut cluster = Cluster::start(3, &["--groups", "3"]);
     let mut loads: VecDeque<[Load; 2]> =
         (1..=3).map(|node| [Load::at(&cluster, node), Load::at(&cluster, node)]).collect();
@@ -226,7 +226,7 @@ fn no_client_is_left_in_doubt_while_three_nodes_are_replaced() {
             load.finish(&cluster, new);
         }
         assert!(cluster.terminate(old).success());
-        // There must be time for a write.
+        // Clients started after the last replacement would have no time to write.
         if old < 3 {
             loads.push_back([Load::at(&cluster, new), Load::at(&cluster, new)]);
         }
@@ -241,9 +241,9 @@ fn no_client_is_left_in_doubt_while_three_nodes_are_replaced() {
 }
 
 #[test]
-fn a_node_goes_on_joining_when_it_is_started_again() {
+fn a_joining_node_resumes_after_a_restart() {
     let mut cluster = Cluster::start(3, &[]);
-    // One node says which cluster it is, and nobody can add another one.
+    // The remaining node can report the cluster ID, but cannot add a member without a majority.
     cluster.kill(2);
     cluster.kill(3);
     let four = cluster.join_node();
@@ -258,7 +258,7 @@ fn a_node_goes_on_joining_when_it_is_started_again() {
 }
 
 #[test]
-fn a_node_that_joins_adds_itself_to_no_other_cluster() {
+fn a_joining_node_does_not_join_a_different_cluster() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kill(2);
     cluster.kill(3);
@@ -271,7 +271,7 @@ fn a_node_that_joins_adds_itself_to_no_other_cluster() {
     let other = Cluster::start(1, &["--cluster-id", "other"]);
     cluster.flags = vec!["--join".into(), other.peer(1)];
     cluster.start_node(four);
-    eventually("the node finds strangers", || {
+    eventually("the node detects the wrong cluster", || {
         let log = cluster.log(four);
         if log.contains("belongs to cluster") { Ok(()) } else { Err(log) }
     });
@@ -279,14 +279,14 @@ fn a_node_that_joins_adds_itself_to_no_other_cluster() {
     let members = listed[0]["members"].as_array().expect("members");
     assert_eq!(members.len(), 1, "{listed}");
 
-    // A node that speaks for itself is told the same.
+    // A direct enrollment request gets the same error.
     let mut client = other.connect(1);
     let enrol = redis::cmd("KV.MEMBER").arg(&["ENROL", "4", &cluster.peer(four), "1"]).exec(&mut client);
     assert!(enrol.unwrap_err().to_string().contains("this node belongs to cluster"));
 }
 
 #[test]
-fn a_node_that_was_removed_does_not_add_itself_again() {
+fn a_removed_node_does_not_rejoin_automatically() {
     let mut cluster = Cluster::start(3, &[]);
     let four = cluster.join_node();
     in_step(&cluster, four, "learner");
@@ -295,7 +295,7 @@ fn a_node_that_was_removed_does_not_add_itself_again() {
     cluster.kill(four);
     std::fs::remove_dir_all(cluster.data_dir(four)).expect("the directory is removed");
     cluster.start_node(four);
-    eventually("the node is told", || {
+    eventually("the node learns that it was removed", || {
         let log = cluster.log(four);
         if log.contains("node 4 was removed") { Ok(()) } else { Err(log) }
     });
@@ -310,13 +310,13 @@ fn a_node_that_was_removed_does_not_add_itself_again() {
 }
 
 #[test]
-fn a_change_that_would_stop_the_cluster_is_refused_unless_forced() {
+fn a_change_that_would_lose_the_quorum_is_rejected_unless_forced() {
     let mut cluster = Cluster::start(3, &[]);
     let down = cluster.leader() % 3 + 1;
     let (here, other) = (cluster.leader(), 6 - down - cluster.leader());
     cluster.kill(down);
-    // The voters that would be left are one that lives and one that does not.
-    eventually("the leader misses the node", || {
+    // Removing a live node would leave one live and one dead voter.
+    eventually("the leader notices that the node is down", || {
         let listed = json(&cluster, here, &["member", "list"]);
         let members = listed[0]["members"].as_array().expect("members");
         let missed = members.iter().any(|member| member["id"] == down && member["alive"] == false);
@@ -332,7 +332,7 @@ fn a_change_that_would_stop_the_cluster_is_refused_unless_forced() {
 }
 
 #[test]
-fn a_node_that_lost_its_disk_comes_back_by_itself() {
+fn a_node_that_lost_its_disk_rejoins_automatically() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::at(&cluster, cluster.leader());
     let lost = cluster.leader() % 3 + 1;
@@ -349,14 +349,14 @@ fn a_node_that_lost_its_disk_comes_back_by_itself() {
 }
 
 #[test]
-fn a_node_that_missed_more_than_the_log_holds_comes_back_by_a_snapshot() {
+fn a_node_behind_the_trimmed_log_catches_up_from_a_snapshot() {
     let flags = ["--snapshot-entries", "200", "--snapshot-tail", "20"];
     let mut cluster = Cluster::start(3, &flags);
     let away = cluster.leader() % 3 + 1;
     let missed = group(&cluster, away)["chosen"].as_u64().expect("a slot");
     cluster.kill(away);
     let load = Load::at(&cluster, cluster.leader());
-    eventually("the log is trimmed beyond what the node has", || {
+    eventually("the log is trimmed past the node's last slot", || {
         let group = group(&cluster, cluster.leader());
         if group["first_slot"].as_u64() > Some(missed + 100) { Ok(()) } else { Err(group) }
     });
@@ -374,7 +374,7 @@ fn a_node_that_missed_more_than_the_log_holds_comes_back_by_a_snapshot() {
 }
 
 #[test]
-fn a_node_that_has_moved_is_found_again() {
+fn a_node_reconnects_after_its_address_is_updated() {
     let mut cluster = Cluster::start(3, &[]);
     let moved = cluster.leader() % 3 + 1;
     cluster.terminate(moved);
@@ -389,7 +389,7 @@ fn a_node_that_has_moved_is_found_again() {
 }
 
 #[test]
-fn a_removed_node_is_told_by_members_that_know_it_no_more() {
+fn a_removed_node_learns_of_its_removal_after_all_members_restart() {
     let mut cluster = Cluster::start(3, &[]);
     let four = cluster.join_node();
     in_step(&cluster, four, "learner");
@@ -409,13 +409,13 @@ fn a_removed_node_is_told_by_members_that_know_it_no_more() {
 }
 
 #[test]
-fn a_node_finds_the_others_that_have_all_moved() {
+fn a_node_reconnects_after_all_others_have_changed_address() {
     let mut cluster = Cluster::start(3, &["--cluster-id", "moving"]);
     cluster.kill(3);
     for node in [1, 2] {
         cluster.terminate(node);
     }
-    // The two come back elsewhere, and one of them tells the cluster.
+    // Both restart at new addresses, which are then recorded in the membership.
     let ports = kvstore_testkit::free_ports(2);
     for (node, port) in [(1, ports[0]), (2, ports[1])] {
         cluster.peers[node - 1] = port;
@@ -439,7 +439,7 @@ fn a_node_finds_the_others_that_have_all_moved() {
 }
 
 #[test]
-fn a_client_stops_the_leader_and_writes_go_on() {
+fn writes_continue_after_a_client_shuts_down_the_leader() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let other = leader % 3 + 1;
@@ -449,17 +449,17 @@ fn a_client_stops_the_leader_and_writes_go_on() {
         assert!(refused.unwrap_err().to_string().contains(refusal));
     }
     let stopped = redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut client);
-    assert!(stopped.is_err(), "the connection is closed without an answer");
+    assert!(stopped.is_err(), "the connection is closed without a reply");
     assert!(cluster.ends_well(leader));
     assert!(cluster.log(leader).contains("a client stops this node"));
     let mut client = cluster.connect(other);
     redis::cmd("SET").arg("a").arg(1).exec(&mut client).expect("a write");
-    // Who was handed over to does not wait for an election timeout: nobody had to notice anything.
+    // The leader shut down gracefully, so its successor did not have to wait for an election timeout.
     assert!(cluster.log(leader).contains("node stopped"));
 }
 
 #[test]
-fn who_may_not_stop_a_node_is_told_so() {
+fn a_disabled_shutdown_command_names_the_flag_that_enables_it() {
     let cluster = Cluster::start(1, &["--shutdown-command", "no"]);
     let refused = redis::cmd("SHUTDOWN").exec(&mut cluster.connect(1)).unwrap_err();
     assert!(refused.to_string().contains("--shutdown-command"), "{refused}");

@@ -1,4 +1,4 @@
-//! Backups of running clusters and of what is left of them, and the clusters that are founded from them.
+//! Online and offline backups, and bootstrapping new clusters from them.
 
 use std::{
     collections::BTreeMap,
@@ -11,13 +11,13 @@ use std::{
 use kvstore::{backup::file::Reader, machine::Kind};
 use kvstore_testkit::{Cluster, eventually, run};
 
-/// The value and the deadline of each string, by its database.
+/// The value and expiry time of each string, by database and key.
 type Contents = BTreeMap<(u8, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
 fn contents(file: &Path) -> Contents {
     let mut backup = Reader::open(fs::File::open(file).expect("a file")).expect("a backup");
     let mut contents = Contents::new();
-    while let Some(record) = backup.record().expect("a whole backup") {
+    while let Some(record) = backup.record().expect("a complete backup") {
         if record.kind == Kind::String {
             contents.insert((record.database, record.key.to_vec()), (record.value.to_vec(), record.deadline));
         }
@@ -25,7 +25,7 @@ fn contents(file: &Path) -> Contents {
     contents
 }
 
-/// Runs the program, which must do well; what it prints.
+/// Runs `kvstore`, which must succeed, and returns its stdout.
 fn kvstore(words: &[&str]) -> String {
     let output = run(words);
     let told = String::from_utf8_lossy(&output.stderr);
@@ -33,7 +33,7 @@ fn kvstore(words: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs the program, which must refuse; why.
+/// Runs `kvstore`, which must fail, and returns its stderr.
 fn refused(words: &[&str]) -> String {
     let output = run(words);
     assert!(!output.status.success(), "{words:?}");
@@ -45,10 +45,10 @@ fn save(cluster: &Cluster, node: usize, file: &Path) {
     kvstore(&["backup", "save", &file.display().to_string(), "--endpoints", &endpoint]);
 }
 
-/// Deadlines are years away.
+/// An expiry time in the distant future.
 const DEADLINE: u64 = 4_000_000_000_000;
 
-/// The elements of a list that is too large for one record of a backup.
+/// The elements of a list that is too large for one backup record.
 fn jobs() -> Vec<String> {
     (0..2_000).map(|number| format!("{number:0100}")).collect()
 }
@@ -57,8 +57,8 @@ fn write_collections(client: &mut redis::Connection) {
     redis::cmd("RPUSH").arg("jobs").arg(jobs()).exec(client).expect("a list");
     redis::cmd("HSET").arg("fields").arg(&["f", "1", "g", "2"]).exec(client).expect("a hash");
     let until = redis::cmd("HPEXPIREAT").arg("fields").arg(DEADLINE).arg(&["FIELDS", "1", "g"]).exec(client);
-    until.expect("a field with a deadline");
-    redis::cmd("PEXPIREAT").arg("jobs").arg(DEADLINE).exec(client).expect("a list with a deadline");
+    until.expect("a field with a TTL");
+    redis::cmd("PEXPIREAT").arg("jobs").arg(DEADLINE).exec(client).expect("a list with a TTL");
 }
 
 fn assert_has_collections(client: &mut redis::Connection) {
@@ -69,13 +69,13 @@ fn assert_has_collections(client: &mut redis::Connection) {
     let deadlines: Vec<i64> = redis::cmd("HPEXPIRETIME")
         .arg(&["fields", "FIELDS", "2", "f", "g"])
         .query(client)
-        .expect("deadlines");
+        .expect("expiry times");
     assert_eq!(deadlines, [-1, DEADLINE.cast_signed()]);
-    let deadline: u64 = redis::cmd("PEXPIRETIME").arg("jobs").query(client).expect("a deadline");
+    let deadline: u64 = redis::cmd("PEXPIRETIME").arg("jobs").query(client).expect("an expiry time");
     assert_eq!(deadline, DEADLINE);
 }
 
-/// Writes keys of all kinds; returns those with strings.
+/// Writes strings and collections, and returns the strings.
 fn fill(cluster: &Cluster) -> Contents {
     let mut client = cluster.connect(1);
     let mut contents = Contents::new();
@@ -84,10 +84,10 @@ fn fill(cluster: &Cluster) -> Contents {
         redis::cmd("SET").arg(&key).arg(&value).exec(&mut client).expect("a write");
         contents.insert((0, key), (value, None));
     }
-    // Deadlines and databases are in use as soon as the nodes know that all of them know these, in each group.
+    // TTLs and databases become available once each group has raised its cluster version.
     for key in ["a", "b", "c", "d"] {
         let set = || redis::cmd("SET").arg(key).arg("").arg("PXAT").arg(DEADLINE).exec(&mut client);
-        eventually("a key with a deadline", set);
+        eventually("a key with a TTL", set);
         contents.insert((0, key.into()), (Vec::new(), Some(DEADLINE)));
     }
     write_collections(&mut client);
@@ -101,7 +101,7 @@ fn fill(cluster: &Cluster) -> Contents {
 }
 
 fn wait_until_short_is_gone(client: &mut redis::Connection) {
-    eventually("the time of a key is over", || {
+    eventually("the key expires", || {
         let short: Option<String> = redis::cmd("GET").arg("short").query(client).expect("a read");
         short.map_or(Ok(()), Err)
     });
@@ -125,7 +125,7 @@ fn assert_serves(cluster: &Cluster, node: usize, expected: &Contents) {
 }
 
 #[test]
-fn a_backup_under_load_has_every_write_that_was_acknowledged_before_and_founds_clusters_of_any_size() {
+fn a_backup_under_load_has_all_acknowledged_writes_and_restores_to_any_cluster_size() {
     let engines = [
         ("wal", cfg!(feature = "wal")),
         ("leveldb", cfg!(feature = "leveldb")),
@@ -170,11 +170,11 @@ fn backed_up_under_load(storage: &str) {
     });
     let mut found = contents(&file);
     let mut counted = |key: &[u8]| {
-        let (value, _) = found.remove(&(0, key.to_vec())).expect("it was written before");
+        let (value, _) = found.remove(&(0, key.to_vec())).expect("the key was written before the backup");
         String::from_utf8_lossy(&value).parse::<u64>().expect("a number")
     };
     let (one, two) = (counted(b"{c}one"), counted(b"{c}two"));
-    assert_eq!(one, two, "written together");
+    assert_eq!(one, two, "the keys were written atomically");
     assert!((before..=after).contains(&one), "{before} <= {one} <= {after}");
     assert_eq!(found, expected);
     let file = file_that_stays(&file);
@@ -194,14 +194,14 @@ fn backed_up_under_load(storage: &str) {
         };
         if groups.len() == 2 && groups.iter().all(has_three) { Ok(()) } else { Err(status) }
     };
-    eventually("all of them vote in both groups", votes);
-    // As with any other cluster, one may go, and the flags may stay where they are.
+    eventually("all nodes are voters in both groups", votes);
+    // The restored cluster tolerates a node failure, and a node can restart with `--restore` still set.
     three.kill(1);
     assert_serves(&three, 2, &expected);
     three.start_node(1);
     three.wait_until_it_reads(1);
     assert_serves(&three, 1, &expected);
-    // A founder that has lost its disk founds no second cluster from the old backup.
+    // An initial member that lost its disk must not bootstrap a second cluster from the same backup.
     three.kill(1);
     let founders = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
     let (resp, http) = (format!("127.0.0.1:{}", three.resp[0]), format!("127.0.0.1:{}", three.http[0]));
@@ -213,14 +213,14 @@ fn backed_up_under_load(storage: &str) {
     assert!(told.contains("founded from this backup already"), "{told}");
 }
 
-/// The directory of a cluster is gone with it.
+/// Copies a file out of a cluster's directory, which is deleted with the cluster.
 fn file_that_stays(file: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     fs::copy(file, directory.path().join("backup")).expect("a copy");
     directory
 }
 
-/// Every file below, with what is in it.
+/// The contents of every file under `directory`.
 fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(directory).expect("a directory") {
@@ -234,14 +234,14 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// An acknowledged write may be on two of three nodes only.
+/// Waits until all nodes have applied the same slots: an acknowledged write may be on only two of them.
 fn wait_until_all_have_all(cluster: &Cluster) {
     let applied = |node| -> Vec<u64> {
         let status = cluster.status(node).expect("a status");
         let groups = status["groups"].as_array().expect("groups");
         groups.iter().filter_map(|group| group["applied"].as_u64()).collect()
     };
-    eventually("all nodes have applied the same", || {
+    eventually("all nodes have applied the same slots", || {
         let all = [1, 2, 3].map(applied);
         if all.iter().all(|one| *one == all[0]) { Ok(()) } else { Err(all) }
     });
@@ -263,7 +263,7 @@ fn a_lost_majority(storage: &str) {
     (1..=3).for_each(|node| cluster.kill(node));
     let before = files(&directory);
     kvstore(&words);
-    assert!(files(&directory) == before, "the directory is as it was");
+    assert!(files(&directory) == before, "the directory is unchanged");
     let mut found = contents(&file);
     assert_eq!(found.remove(&(0, b"behind".to_vec())), Some((b"the snapshot".to_vec(), None)));
     assert_eq!(found, expected);
@@ -276,25 +276,25 @@ fn a_lost_majority(storage: &str) {
 }
 
 #[test]
-fn what_is_left_of_a_cluster_on_a_log_founds_a_new_one() {
+fn a_new_cluster_is_restored_from_one_surviving_wal_directory() {
     a_lost_majority("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn what_is_left_of_a_cluster_on_leveldb_founds_a_new_one() {
+fn a_new_cluster_is_restored_from_one_surviving_leveldb_directory() {
     a_lost_majority("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn what_is_left_of_a_cluster_on_sqlite_founds_a_new_one() {
+fn a_new_cluster_is_restored_from_one_surviving_sqlite_directory() {
     a_lost_majority("sqlite");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn what_the_first_release_has_stored_can_be_saved() {
+fn a_data_directory_of_the_first_release_can_be_backed_up() {
     for storage in ["wal", "leveldb"] {
         let directory = tempfile::tempdir().expect("a directory");
         let archive =
@@ -309,13 +309,13 @@ fn what_the_first_release_has_stored_can_be_saved() {
         let found = contents(&file);
         assert_eq!(found[&(0, b"key:1999".to_vec())].0, b"later 1999");
         assert_eq!(found[&(0, b"counter".to_vec())].0, b"180");
-        // 1,800 numbered ones, `up`, `counter`, `log`, `big`, `empty` and one with a binary name.
+        // 1,800 numbered keys, `up`, `counter`, `log`, `big`, `empty`, and one with a binary name.
         assert_eq!(found.len(), 1_806, "{storage}");
     }
 }
 
 #[test]
-fn what_cannot_be_restored_is_refused_by_name_and_changes_nothing() {
+fn an_invalid_restore_names_the_file_and_changes_nothing() {
     let mut cluster = Cluster::start(1, &[]);
     fill(&cluster);
     let directory = cluster.directory.path().to_owned();
@@ -352,7 +352,7 @@ fn what_cannot_be_restored_is_refused_by_name_and_changes_nothing() {
     assert!(shown.contains("GROUP  SLOT") && shown.contains("taken at node 1"), "{shown}");
     assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is whole: 307 keys"));
 
-    // Nothing is restored over data that is there.
+    // A restore never overwrites existing data.
     let mut restored = Cluster::start(1, &["--restore", &at("good").display().to_string()]);
     restored.kill(1);
     let told = serve("other", &restored.data_dir(1).display().to_string());
@@ -362,9 +362,9 @@ fn what_cannot_be_restored_is_refused_by_name_and_changes_nothing() {
 }
 
 #[test]
-fn a_node_writes_few_backups_at_once() {
+fn concurrent_backups_are_limited() {
     let cluster = Cluster::start(1, &[]);
-    // More than waits for a client that does not read.
+    // Store more than a backup buffers for a client that does not read.
     for key in 0..5 {
         redis::cmd("SET").arg(key).arg(vec![0_u8; 1 << 20]).exec(&mut cluster.connect(1)).expect("a write");
     }
@@ -372,8 +372,8 @@ fn a_node_writes_few_backups_at_once() {
     let mut clients: Vec<_> = (0..4).map(|_| cluster.connect(1)).collect();
     clients.iter_mut().for_each(|client| assert!(begin(client).expect("a backup").contains("taken_at")));
     let mut next = cluster.connect(1);
-    let refused = begin(&mut next).expect_err("one too many").to_string();
+    let refused = begin(&mut next).expect_err("the limit is exceeded").to_string();
     assert!(refused.contains("4 backups are being taken"), "{refused}");
     clients.pop();
-    eventually("a backup ends with its client", || begin(&mut next));
+    eventually("disconnecting the client ends its backup", || begin(&mut next));
 }

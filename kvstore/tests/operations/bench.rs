@@ -23,7 +23,7 @@ fn with<'a>(args: &[&'a str]) -> Vec<&'a str> {
 }
 
 #[test]
-fn loads_are_measured_compared_and_drawn() {
+fn benchmarks_are_run_compared_and_plotted() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
 
     let closed = bench(&cluster, &with(&["--clients", "8", "--pipeline", "4", "--read-ratio", "0.5"]));
@@ -62,23 +62,23 @@ fn loads_are_measured_compared_and_drawn() {
 }
 
 #[test]
-fn commands_go_to_the_leaders_of_their_slots_if_that_is_asked_for() {
-    // A node that does not lead a key's group answers with an error.
+fn in_cluster_mode_commands_go_to_the_leader_of_their_slot() {
+    // A node that does not lead a key's group replies with a redirect.
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);
     let load = with(&["--clients", "6", "--pipeline", "2", "--cluster"]);
-    let result = kvstore_testkit::eventually("the leaders are dealt out and known everywhere", || {
+    let result = kvstore_testkit::eventually("the leaders are balanced and known to all nodes", || {
         let result = bench(&cluster, &load);
         if result["errors"] == 0 { Ok(result) } else { Err(result) }
     });
     assert!(result["commands"].as_u64() > Some(6), "{result}");
     assert_eq!(result["load"]["cluster"], true);
     let errors = &bench(&cluster, &with(&["--clients", "6"]))["errors"];
-    assert!(errors.as_u64() > Some(0), "without it some commands are redirected");
+    assert!(errors.as_u64() > Some(0), "without --cluster some commands are redirected");
 }
 
 #[test]
-fn what_fails_is_counted_by_kind() {
-    // Two of three nodes are gone: nothing is carried out.
+fn errors_are_counted_by_kind() {
+    // With two of three nodes down, no command can execute.
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     cluster.kill(2);
     cluster.kill(3);
@@ -99,7 +99,7 @@ fn what_fails_is_counted_by_kind() {
     assert_eq!(output.status.code(), Some(1));
     let result: Value = serde_json::from_slice(&output.stdout).expect("the result is JSON");
     assert_eq!(result["commands"], 0);
-    assert_eq!(result["errors"], result["due"], "every command ended: {result}");
+    assert_eq!(result["errors"], result["due"], "every command failed: {result}");
     let kinds: Vec<_> = result["errors_by_kind"].as_object().expect("kinds").keys().collect();
     assert!(
         kinds.iter().all(|kind| ["LOADING", "UNAVAILABLE", "UNKNOWN"].contains(&kind.as_str())),
@@ -107,6 +107,6 @@ fn what_fails_is_counted_by_kind() {
     );
     assert!(
         result["error_latency_us"]["p50"].as_u64() > Some(1_000_000),
-        "they waited for a leader: {result}"
+        "the commands waited for a leader: {result}"
     );
 }

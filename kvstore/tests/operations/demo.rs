@@ -1,4 +1,4 @@
-//! `kvstore demo`: a cluster within seconds, and nothing left behind.
+//! `kvstore demo` starts a cluster within seconds and leaves nothing behind.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -9,9 +9,9 @@ use std::{
 
 use kvstore_testkit::{eventually, free_ports, is_alive, kvstore, signal, wait_for_end};
 
-/// A port from which on the demo's ports are free.
+/// A base port for which all of the demo's ports are free.
 fn base_port() -> u16 {
-    // Two tests that look at the same time would be given every other port each, and never three in a row.
+    // Two tests that searched concurrently would get alternating ports, and never three in a row.
     static LOOKING: Mutex<()> = Mutex::new(());
     let _alone = LOOKING.lock().unwrap_or_else(PoisonError::into_inner);
     let others_are_free = |base: &u16| {
@@ -19,7 +19,7 @@ fn base_port() -> u16 {
             .iter()
             .all(|offset| std::net::TcpListener::bind(("127.0.0.1", base + offset)).is_ok())
     };
-    // Three at a time: those of another test begin behind them.
+    // Reserve three at a time, so that the range of another test starts after them.
     (0..100)
         .map(|_| free_ports(3))
         .filter(|ports| ports[2] == ports[0] + 2)
@@ -28,7 +28,7 @@ fn base_port() -> u16 {
         .expect("free ports")
 }
 
-/// A demo that has a leader.
+/// Starts the demo and waits until it has a leader.
 fn start(base: u16) -> (Child, BufReader<std::process::ChildStdout>) {
     let mut demo = kvstore(&["demo", "--base-port", &base.to_string()])
         .stdin(Stdio::piped())
@@ -61,9 +61,9 @@ fn children(demo: &Child) -> Vec<u32> {
 }
 
 fn all_end(pids: &[u32]) {
-    eventually("the nodes end", || {
+    eventually("the nodes exit", || {
         let left: Vec<_> = pids.iter().filter(|pid| is_alive(**pid)).collect();
-        if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are left")) }
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are still running")) }
     });
 }
 
@@ -74,7 +74,7 @@ fn get(port: u16) -> redis::RedisResult<String> {
 }
 
 #[test]
-fn keys_kill_and_start_nodes_and_quit() {
+fn keyboard_commands_kill_and_start_nodes_and_quit() {
     let base = base_port();
     let (mut demo, mut lines) = start(base);
     let pids = children(&demo);
@@ -107,7 +107,7 @@ fn no_node_outlives_the_demo_however_it_ends() {
     for (how, pause) in [("-INT", false), ("-TERM", false), ("-KILL", false), ("-KILL", true)] {
         let (mut demo, mut lines) = start(base_port());
         let pids = children(&demo);
-        // With standard input closed the demo just runs.
+        // The demo keeps running when stdin is closed.
         let mut keyboard = demo.stdin.take().expect("its input");
         if pause {
             writeln!(keyboard, "p 1").unwrap();
@@ -124,7 +124,7 @@ fn no_node_outlives_the_demo_however_it_ends() {
 }
 
 #[test]
-fn a_taken_port_is_named() {
+fn a_port_in_use_is_named_in_the_error() {
     let base = base_port();
     let _taken = std::net::TcpListener::bind(("127.0.0.1", base + 101)).unwrap();
     let output = kvstore_testkit::run(&["demo", "--base-port", &base.to_string()]);
@@ -134,7 +134,7 @@ fn a_taken_port_is_named() {
 }
 
 #[test]
-fn a_storage_engine_that_does_not_exist_is_refused_once() {
+fn an_unknown_storage_engine_is_reported_once() {
     let output = kvstore_testkit::run(&["demo", "--storage", "floppy"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!((output.status.code(), text.lines().count()), (Some(2), 1), "{text}");

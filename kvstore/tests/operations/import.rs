@@ -1,4 +1,4 @@
-//! Keys come from Redis and go to other programs.
+//! `kvstore import` and `kvstore export`.
 
 mod from_redis;
 
@@ -12,7 +12,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, run};
 
-/// Written by Redis 7.0, with a value of each kind.
+/// Written by Redis 7.0, with a value of each type.
 const SNAPSHOT: &[u8] = include_bytes!("../../crates/rdb/fixtures/redis-7.rdb");
 
 fn kvstore(cluster: &Cluster, words: &[&str]) -> Output {
@@ -24,10 +24,10 @@ fn told(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// The type, the value and the deadline of each key, by its database.
+/// The type, value and expiry time of each key, by database and name.
 type Contents = BTreeMap<(u8, Vec<u8>), (String, Vec<u8>, i64)>;
 
-/// The strings and numbers of a reply, with blanks between them.
+/// The strings and numbers in a reply, separated by spaces.
 fn words(reply: &redis::Value) -> Vec<u8> {
     match reply {
         redis::Value::BulkString(bytes) => bytes.clone(),
@@ -37,7 +37,7 @@ fn words(reply: &redis::Value) -> Vec<u8> {
     }
 }
 
-/// The commands that tell all of a value of some type.
+/// The commands that read a whole value of type `kind`.
 fn questions(kind: &str) -> &'static [&'static str] {
     match kind {
         "string" => &["GET k"],
@@ -46,7 +46,7 @@ fn questions(kind: &str) -> &'static [&'static str] {
         "zset" => &["ZRANGE k 0 -1 WITHSCORES"],
         "hash" => &["HGETALL k"],
         "stream" => &["XRANGE k - +", "XINFO GROUPS k", "XPENDING k g"],
-        other => panic!("a key of the type {other}"),
+        other => panic!("unexpected key type {other}"),
     }
 }
 
@@ -70,14 +70,14 @@ fn contents_of(mut client: redis::Connection, databases: u8) -> Contents {
                 words(&command.query(&mut client).expect("a value"))
             });
             let value = answers.collect::<Vec<_>>().join(&b'\n');
-            let deadline = redis::cmd("PEXPIRETIME").arg(&key).query(&mut client).expect("a deadline");
+            let deadline = redis::cmd("PEXPIRETIME").arg(&key).query(&mut client).expect("an expiry time");
             contents.insert((database, key), (kind, value, deadline));
         }
     }
     contents
 }
 
-/// What the snapshot holds.
+/// The contents of `SNAPSHOT`.
 fn expected() -> Contents {
     let stream = "1797738320761-0 f v 1797738320779-0 f v\n\
         name g consumers 1 pending 1 last-delivered-id 1797738320761-0 entries-read 1 lag 1\n\
@@ -111,11 +111,11 @@ fn expected() -> Contents {
 }
 
 fn flush(cluster: &Cluster) {
-    redis::cmd("FLUSHALL").exec(&mut cluster.connect(1)).expect("it is empty");
+    redis::cmd("FLUSHALL").exec(&mut cluster.connect(1)).expect("FLUSHALL succeeds");
     assert_eq!(contents(cluster), Contents::new());
 }
 
-/// Databases and deadlines are in use as soon as the nodes know that all of them know these.
+/// Starts a cluster and waits until its cluster version supports databases and TTLs.
 fn cluster() -> Cluster {
     let cluster = Cluster::start(1, &["--groups", "2"]);
     for key in ["a", "b", "c", "d"] {
@@ -127,22 +127,22 @@ fn cluster() -> Cluster {
                 .arg(4_000_000_000_000_u64)
                 .exec(&mut cluster.client(1)?)
         };
-        eventually("a key with a deadline", set);
+        eventually("a key with a TTL", set);
     }
     flush(&cluster);
     cluster
 }
 
 #[test]
-fn keys_come_from_redis_and_what_cannot_is_listed() {
+fn keys_are_imported_from_redis_and_skipped_items_are_listed() {
     let cluster = cluster();
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
     let check = |output: Output| {
         let told = told(&output);
-        assert_eq!(output.status.code(), Some(1), "something was left out: {told}");
+        assert_eq!(output.status.code(), Some(1), "an item was skipped: {told}");
         assert!(told.contains("imported 18 keys; 0 had expired"), "{told}");
-        assert!(told.contains("1 x library of functions"), "{told}");
+        assert!(told.contains("1 x function library"), "{told}");
         assert_eq!(contents(&cluster), expected());
     };
     check(kvstore(&cluster, &["import", &file]));
@@ -181,7 +181,7 @@ fn keys_come_from_redis_and_what_cannot_is_listed() {
 }
 
 #[test]
-fn what_is_exported_comes_back() {
+fn exported_data_can_be_imported_again() {
     let cluster = cluster();
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
@@ -202,11 +202,11 @@ fn what_is_exported_comes_back() {
         assert_eq!(contents(&cluster), expected(), "{from}");
     }
 
-    // What redis-cli --pipe does.
+    // Send the export as `redis-cli --pipe` does.
     flush(&cluster);
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.resp[0])).expect("a connection");
-    stream.write_all(&commands).expect("it reads");
-    stream.write_all(b"QUIT\r\n").expect("it reads");
+    stream.write_all(&commands).expect("the node reads");
+    stream.write_all(b"QUIT\r\n").expect("the node reads");
     let mut replies = String::new();
     stream.read_to_string(&mut replies).expect("replies");
     assert!(replies.lines().all(|reply| !reply.starts_with('-')), "{replies}");
@@ -220,7 +220,7 @@ fn import(cluster: &Cluster, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_collection_may_be_larger_than_a_command_and_one_with_a_larger_element_is_named() {
+fn a_large_collection_is_imported_and_an_oversized_element_is_reported() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let list = |name: u8, elements: u8, bytes: u32| {
         let element = [&[0x80][..], &bytes.to_be_bytes(), &vec![b'x'; bytes as usize]].concat();
@@ -233,13 +233,13 @@ fn a_collection_may_be_larger_than_a_command_and_one_with_a_larger_element_is_na
 }
 
 #[test]
-fn keys_go_to_the_nodes_that_a_cluster_names() {
+fn import_follows_redirects() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);
     let lines: Vec<_> = (0..100).map(|key| format!(r#"{{"key":"{key}","value":"v"}}"#)).collect();
-    // As an editor of Windows saves them.
+    // With a byte order mark and CRLF, as Windows editors write them.
     let told = import(&cluster, format!("\u{feff}{}", lines.join("\r\n")).as_bytes());
     assert!(told.contains("imported 100 keys"), "{told}");
-    eventually("the leaders have them all", || {
+    eventually("the leaders have all keys", || {
         let count = |node| redis::cmd("DBSIZE").query::<u64>(&mut cluster.client(node)?);
         match (1..=3).map(count).sum::<Result<u64, _>>() {
             Ok(100) => Ok(()),
@@ -248,9 +248,9 @@ fn keys_go_to_the_nodes_that_a_cluster_names() {
     });
 }
 
-/// Each was written by the server of its name.
+/// Each fixture was written by the server version in its name.
 #[test]
-fn snapshots_of_later_versions_are_imported() {
+fn rdb_files_of_newer_versions_are_imported() {
     let cluster = cluster();
     let stream = |pending: &str| format!("1-1 f v 2-1 f {}\n{pending}", "v".repeat(16_378));
     let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";

@@ -1,10 +1,10 @@
-//! The command line logs in, by a file, a variable or the address, and never shows the password.
+//! The CLI authenticates with a password from a file, a variable or the URL, and never prints it.
 
 use kvstore_testkit::{Cluster, kvstore};
 
 const PASSWORD: &str = "s3cret@";
 
-/// Writes a key; whether that went well, and what was said.
+/// Runs `kvstore put`. Returns whether it succeeded, and its output.
 fn put(endpoint: &str, flags: &[&str], variables: &[(&str, &str)]) -> (bool, String) {
     let mut command = kvstore(&["put", "key", "value", "--endpoints", endpoint]);
     let output = command.args(flags).envs(variables.iter().copied()).output().expect("the program runs");
@@ -14,7 +14,7 @@ fn put(endpoint: &str, flags: &[&str], variables: &[(&str, &str)]) -> (bool, Str
 }
 
 #[test]
-fn the_command_line_logs_in_and_shows_no_password() {
+fn the_cli_authenticates_and_never_prints_the_password() {
     let cluster = Cluster::start(1, &[]);
     let mut admin = cluster.connect(1);
     redis::cmd("CONFIG").arg(&["SET", "requirepass", PASSWORD]).exec(&mut admin).expect("a password is set");

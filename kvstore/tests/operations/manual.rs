@@ -1,4 +1,4 @@
-//! The manual's way from nothing to a secured cluster, command by command, as it is printed.
+//! Runs the commands of the deployment guide, verbatim, from an empty directory to a secured cluster.
 
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
@@ -6,10 +6,10 @@ use kvstore_testkit::has_tool;
 
 const PAGE: &str = include_str!("../../src/docs/deploying.md");
 
-/// The shell's side of the page: what fails ends it, and nothing stays behind.
+/// The script's prelude: exit on the first failure, and stop all background jobs.
 const FRAME: &str = "set -euo pipefail; set -m; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";
 
-/// All blocks of the page for the shell, one after the other.
+/// Concatenates the page's `sh` code blocks.
 fn commands() -> String {
     let mut commands = String::from(FRAME);
     let mut is_inside = false;
@@ -17,17 +17,17 @@ fn commands() -> String {
         match line {
             "```sh" => is_inside = true,
             "```" => is_inside = false,
-            _ if is_inside => writeln!(commands, "{line}").expect("strings take everything"),
+            _ if is_inside => writeln!(commands, "{line}").expect("writing to a string cannot fail"),
             _ => {}
         }
     }
-    // The page's ports are free on addresses that nobody else uses.
+    // Use loopback addresses unique to this process, on which the page's fixed ports are free.
     let [high, low] = [std::process::id() / 250, std::process::id()].map(|n| n % 250 + 1);
     commands.replace("127.0.0.", &format!("127.{high}.{low}."))
 }
 
 #[test]
-fn the_way_to_a_secured_cluster_works_as_it_is_printed() {
+fn the_deployment_guide_works_as_written() {
     if !["redis-cli", "curl"].into_iter().all(has_tool) {
         return;
     }

@@ -1,4 +1,4 @@
-//! The alert rules and the dashboard that come with the program: they do what they are for, and name metrics that it has.
+//! The shipped alert rules and dashboard work, and refer only to metrics that exist.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, has_tool, http};
 
-/// The beginnings of the program's own metrics' names.
+/// The prefixes of the metrics that `kvstore` exports.
 const OURS: [&str; 3] = ["paxos_", "kvstore_", "process_"];
 
 fn path(file: &str) -> PathBuf {
@@ -20,14 +20,14 @@ fn shipped(file: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Every metric of the program's own that a text names.
+/// The `kvstore` metrics that `text` refers to.
 fn names(text: &str) -> BTreeSet<&str> {
     text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
         .filter(|word| OURS.iter().any(|prefix| word.starts_with(prefix)))
         .collect()
 }
 
-/// Those of `names` that a page of metrics does not have.
+/// The `names` that are absent from the metrics `page`.
 fn missing<'a>(names: &BTreeSet<&'a str>, page: &str) -> Vec<&'a str> {
     let samples: BTreeSet<&str> = page
         .lines()
@@ -42,7 +42,7 @@ fn missing<'a>(names: &BTreeSet<&'a str>, page: &str) -> Vec<&'a str> {
     names.iter().filter(|name| !exists(name)).copied().collect()
 }
 
-/// Runs Prometheus' own tool on a file; says so if it is not installed.
+/// Runs `promtool` on a rules file, or reports that it is not installed.
 fn promtool(verb: &str, file: &Path) {
     if !has_tool("promtool") {
         return;
@@ -52,7 +52,7 @@ fn promtool(verb: &str, file: &Path) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
 }
 
-/// What the dashboard asks for.
+/// The dashboard's queries.
 fn panels() -> Vec<String> {
     let dashboard: serde_json::Value =
         serde_json::from_str(&shipped("dashboard.json")).expect("the dashboard is JSON");
@@ -68,7 +68,7 @@ fn alerts_fire_when_they_should() {
 }
 
 #[test]
-fn panels_are_valid_show_one_job_and_reach_over_a_long_scrape_interval() {
+fn panels_are_valid_select_one_job_and_tolerate_a_long_scrape_interval() {
     let panels = panels();
     for panel in &panels {
         let selectors = panel.matches(r#"{job="$job", instance=~"$instance"}"#).count();
@@ -78,16 +78,16 @@ fn panels_are_valid_show_one_job_and_reach_over_a_long_scrape_interval() {
     let rule = |(index, panel)| serde_json::json!({"record": format!("panel_{index}"), "expr": panel});
     let rules: Vec<_> = panels.iter().enumerate().map(rule).collect();
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    // JSON is YAML too.
+    // JSON is valid YAML.
     let all = serde_json::json!({"groups": [{"name": "panels", "rules": rules}]});
     std::fs::write(file.path(), all.to_string()).expect("a file");
     promtool("check", file.path());
 }
 
 #[test]
-fn every_metric_that_the_rules_and_the_dashboard_name_exists() {
+fn every_metric_in_the_rules_and_the_dashboard_exists() {
     let cluster = Cluster::start(1, &[]);
-    let page = eventually("the page of metrics", || http::metrics(cluster.http[0]));
+    let page = eventually("the metrics page", || http::metrics(cluster.http[0]));
     let dashboard = shipped("dashboard.json");
     for text in [shipped("alerts.yml"), dashboard] {
         let names = names(&text);
@@ -98,14 +98,14 @@ fn every_metric_that_the_rules_and_the_dashboard_name_exists() {
     assert_eq!(missing(&misspelt, &page), ["paxos_peer_rtt_second"]);
 }
 
-/// The page as a browser shows it, with what scripts have put in; `None` without a browser.
+/// The DOM of the status page after its scripts have run. `None` if no browser is installed.
 fn browsed(port: u16) -> Option<String> {
     let browser = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|browser| {
         let flags = [
             "--headless",
             "--no-sandbox",
             "--disable-gpu",
-            // It looks for nothing but the page.
+            // Keep the browser from fetching anything but the page.
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
@@ -121,8 +121,8 @@ fn browsed(port: u16) -> Option<String> {
 }
 
 #[test]
-fn the_page_shows_the_whole_cluster_from_any_node_and_puts_nothing_in_as_markup() {
-    // A name that would be a picture if it were taken for markup.
+fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
+    // This name would render as an image if it were not escaped.
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--cluster-id", "<img src=x>"]);
     let Some(page) = browsed(cluster.http[1]) else { return };
     assert!(
@@ -137,6 +137,6 @@ fn the_page_shows_the_whole_cluster_from_any_node_and_puts_nothing_in_as_markup(
     for text in [">The cluster works, no other may fail.<", ">Start node 3.<", "does not answer: "] {
         assert!(page.contains(text), "{text}: {page}");
     }
-    // What stands before each fact on a phone.
+    // The label shown before each cell on narrow screens.
     assert!(page.contains("data-title=\"Client address\""), "{page}");
 }

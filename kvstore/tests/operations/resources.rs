@@ -1,4 +1,4 @@
-//! What a node needs of its surroundings runs out, or goes away: the smallest thing suffers, and the node goes on.
+//! When a resource runs out or disappears, the node degrades as little as possible and keeps running.
 
 use std::{
     ffi::OsStr,
@@ -10,14 +10,14 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, http, kvstore, program, signal, wait_for_end};
 
-/// The only node of a cluster, started in a way of its own.
+/// A single-node cluster whose process is started with custom limits.
 struct Node {
     cluster: Cluster,
     process: Child,
 }
 
 impl Node {
-    /// Starts it again with this standard error, and so many open files at the most.
+    /// Restarts the node with a limit on open files and with `log` as its stderr.
     fn start(open_files: u32, log: impl Into<Stdio>) -> Self {
         let mut cluster = Cluster::start(1, &[]);
         cluster.terminate(1);
@@ -35,7 +35,7 @@ impl Node {
     }
 
     fn metric(&self, name: &str) -> f64 {
-        let page = http::metrics(self.cluster.http[0]).expect("the page of metrics");
+        let page = http::metrics(self.cluster.http[0]).expect("the metrics page");
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         value.unwrap_or_else(|| panic!("{name} is missing: {page}"))
     }
@@ -49,14 +49,14 @@ impl Drop for Node {
 }
 
 #[test]
-fn a_log_that_nobody_reads_costs_lines_and_nothing_else() {
+fn a_blocked_or_closed_stderr_only_drops_log_lines() {
     let (reader, mut writer) = io::pipe().expect("a pipe");
-    // As much as a pipe holds: not even the first line finds room.
+    // Fill the pipe, so that even the first log line would block.
     writer.write_all(&vec![b'\n'; 64 << 10]).expect("the pipe is filled");
     let mut node = Node::start(1_000, writer);
     node.set("its reader is stuck").expect("a write");
     drop(reader);
-    eventually("the lines are counted", || {
+    eventually("the dropped lines are counted", || {
         node.set("its reader is gone").expect("a write");
         let dropped = node.metric("kvstore_log_dropped_lines_total");
         if dropped > 0.0 { Ok(()) } else { Err(dropped) }
@@ -68,14 +68,14 @@ fn a_log_that_nobody_reads_costs_lines_and_nothing_else() {
 }
 
 #[test]
-fn idle_connections_take_no_file_that_the_node_needs() {
+fn idle_connections_cannot_exhaust_file_descriptors() {
     let node = Node::start(600, Stdio::null());
     let places = node.metric("kvstore_max_clients");
     assert!((1.0..600.0).contains(&places), "{places}");
     let connect = |port| TcpStream::connect(("127.0.0.1", port)).expect("a connection");
     let _idle: Vec<_> = (0..800).map(|_| connect(node.cluster.http[0])).collect();
     let clients: Vec<_> = (0..900).map(|_| connect(node.cluster.resp[0])).collect();
-    eventually("all places are taken", || {
+    eventually("the client limit is reached", || {
         let connected = node.metric("kvstore_connected_clients");
         if connected.to_bits() == places.to_bits() { Ok(()) } else { Err(connected) }
     });
@@ -84,11 +84,11 @@ fn idle_connections_take_no_file_that_the_node_needs() {
     let code = http::get(node.cluster.http[0], "/livez").expect("HTTP is served").status;
     assert_eq!(code, 200);
     drop(clients);
-    eventually("there is room again", || node.set("a place"));
+    eventually("a client is accepted again", || node.set("a place"));
 }
 
 #[test]
-fn keys_and_values_of_any_bytes_are_arguments_and_results() {
+fn the_cli_handles_binary_keys_and_values() {
     let cluster = Cluster::start(1, &[]);
     let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
     let run = |words: &[&[u8]]| {
@@ -112,7 +112,7 @@ fn keys_and_values_of_any_bytes_are_arguments_and_results() {
 }
 
 #[test]
-fn a_node_that_stops_says_so_and_answers_what_it_has_read() {
+fn a_stopping_node_reports_it_and_answers_the_commands_it_has_read() {
     let mut cluster = Cluster::start(3, &["--election-timeout", "2s", "--heartbeat-interval", "200ms"]);
     cluster.kill(2);
     cluster.kill(3);
@@ -123,23 +123,23 @@ fn a_node_that_stops_says_so_and_answers_what_it_has_read() {
         })
     };
     until("/metrics", "\npaxos_has_leader{group=\"0\"} 0\n");
-    // Without a leader a command waits, and the stop with it.
+    // Without a leader the command waits, which delays the shutdown.
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).expect("a connection");
     client.write_all(b"SET key value\r\n").expect("a command");
     until("/metrics", "\nkvstore_parked_requests 1\n");
-    // It may have no reply: the connection ends.
+    // The connection may close without a reply.
     let _ = redis::cmd("SHUTDOWN").exec(&mut cluster.connect(1));
     assert_eq!(until("/readyz?verbose", "told to stop"), 503);
     assert_eq!(until("/livez", "ok"), 200);
     let mut reply = String::new();
-    client.read_to_string(&mut reply).expect("a reply, and the end");
+    client.read_to_string(&mut reply).expect("a reply followed by EOF");
     assert!(reply.starts_with("-LOADING") && reply.ends_with("\r\n"), "{reply}");
     assert!(cluster.ends_well(1));
 }
 
-/// As systemd does with a unit of the type `notify`.
+/// Acts like systemd with a `Type=notify` unit.
 #[test]
-fn a_supervisor_is_told_when_the_node_is_ready_lives_and_stops() {
+fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let supervisor = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
@@ -164,7 +164,7 @@ fn a_supervisor_is_told_when_the_node_is_ready_lives_and_stops() {
     let mut node = command.spawn().unwrap();
     let told = || {
         let mut buffer = [0; 256];
-        let length = supervisor.recv(&mut buffer).expect("a word from the node");
+        let length = supervisor.recv(&mut buffer).expect("a notification from the node");
         String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
     };
     assert_eq!([told(), told(), told()], ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
@@ -174,7 +174,7 @@ fn a_supervisor_is_told_when_the_node_is_ready_lives_and_stops() {
 }
 
 #[test]
-fn log_collectors_get_a_json_object_in_each_line() {
+fn json_logs_have_one_object_per_line() {
     let mut cluster = Cluster::start(1, &["--storage", "memory", "--log-format", "json"]);
     cluster.terminate(1);
     let log = cluster.log(1);
@@ -186,7 +186,7 @@ fn log_collectors_get_a_json_object_in_each_line() {
 }
 
 #[test]
-fn shells_get_completions_and_man_gets_pages() {
+fn shell_completions_and_man_pages_are_generated() {
     let script = r#"source <("$0" completions bash); COMP_WORDS=(kvstore bac) COMP_CWORD=1
         _kvstore kvstore bac kvstore; echo "${COMPREPLY[@]}""#;
     assert_eq!(Command::new("bash").args(["-c", script, program()]).output().unwrap().stdout, b"backup\n");

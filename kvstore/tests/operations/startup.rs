@@ -1,10 +1,10 @@
-//! Starts that cannot go well end at once, with one line that says what to do.
+//! A node that cannot start exits immediately, with one line that says what to do.
 
 use std::net::TcpListener;
 
 use kvstore_testkit::{free_ports, kvstore, wait_for_end};
 
-/// The end of a start that is refused: its exit code and the lines it left on standard error.
+/// Runs a command that must fail. Returns its exit code and the error lines on stderr.
 fn refused(args: &[&str]) -> (i32, Vec<String>) {
     let mut child = kvstore(args)
         .stdout(std::process::Stdio::null())
@@ -14,12 +14,12 @@ fn refused(args: &[&str]) -> (i32, Vec<String>) {
     let status = wait_for_end(&mut child);
     let output = child.wait_with_output().expect("its output");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    // Log lines are not what tells the reason.
+    // Ignore log lines: the reason must be in the error message.
     let lines = text.lines().filter(|line| line.starts_with("kvstore: ")).map(str::to_owned).collect();
     (status.code().unwrap_or(-1), lines)
 }
 
-/// The flags of a node that would start, alone in its cluster.
+/// Valid flags for a single-node cluster.
 struct Flags {
     values: Vec<(&'static str, String)>,
     _directory: tempfile::TempDir,
@@ -56,13 +56,13 @@ impl Flags {
         let (found, lines) = refused(&self.args());
         assert_eq!((found, lines.len()), (code, 1), "{:?}: {lines:?}", self.args());
         for part in parts {
-            assert!(lines[0].contains(part), "'{part}' is missing in: {}", lines[0]);
+            assert!(lines[0].contains(part), "'{part}' is missing from: {}", lines[0]);
         }
     }
 }
 
 #[test]
-fn bad_flags_are_named() {
+fn invalid_flags_are_named_in_the_error() {
     for (flag, value, code, parts) in [
         ("--frobnicate", "1", 2, &["unexpected argument '--frobnicate'", "--help"][..]),
         ("--id", "7", 2, &["--id 7 is not in --cluster, which has 1"]),
@@ -109,7 +109,7 @@ fn a_storage_engine_that_is_not_built_in_names_its_feature() {
 }
 
 #[test]
-fn taken_ports_are_named() {
+fn ports_in_use_are_named_in_the_error() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     for (flag, value) in
@@ -135,7 +135,7 @@ mod directories {
             .refused(1, &["creating the data directory", &below, "--data-dir"]);
     }
 
-    /// Runs a node on a directory and stops it in order.
+    /// Shuts the node down gracefully and returns its data directory.
     fn used(cluster: &mut Cluster) -> String {
         assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
         cluster.data_dir(1).display().to_string()

@@ -1,4 +1,4 @@
-//! TLS as operators and clients meet it: real nodes, real certificates, and a cluster that is changed over under load.
+//! TLS with real nodes and certificates, including a cluster's migration to TLS under load.
 
 use std::{
     io::{Read as _, Write as _},
@@ -12,7 +12,7 @@ use kvstore::{client::Client, tls::CertificateOptions};
 use kvstore_testkit::{Cluster, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
 use paxos_transports::tcp::introduction;
 
-/// Certificates for nodes on this machine.
+/// Generates certificates for nodes on 127.0.0.1.
 fn certificates(directory: &Path) {
     let made = run(&["certs", &directory.display().to_string(), "--nodes", "127.0.0.1"]);
     assert!(made.status.success(), "{}", said(&made));
@@ -22,7 +22,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// The flags for a certificate in this directory.
+/// The TLS flags for the certificate `name` in `directory`.
 fn flags(directory: &Path, name: &str) -> Vec<String> {
     let file = |name: String| directory.join(name).display().to_string();
     let files = [
@@ -33,7 +33,7 @@ fn flags(directory: &Path, name: &str) -> Vec<String> {
     files.into_iter().flat_map(|(flag, name)| [flag.to_owned(), file(name)]).collect()
 }
 
-/// One node that serves clients with TLS, too, and the certificates.
+/// A node with both plaintext and TLS listeners, and its certificates.
 struct Served {
     cluster: Cluster,
     certificates: tempfile::TempDir,
@@ -68,7 +68,7 @@ impl Served {
     }
 }
 
-/// Runs a verb of the command line against this port with TLS.
+/// Runs a CLI subcommand against `port` over TLS.
 fn over_tls(port: u16, verb: &[&str], trust: &[String]) -> Output {
     let endpoint = format!("rediss://127.0.0.1:{port}");
     let trust = trust.iter().map(String::as_str);
@@ -76,13 +76,13 @@ fn over_tls(port: u16, verb: &[&str], trust: &[String]) -> Output {
     run(&args)
 }
 
-/// Runs a program that may not be installed.
+/// Runs an external tool. Returns `None` if it is not installed.
 fn tool(name: &str, args: &[&str]) -> Option<Output> {
-    has_tool(name).then(|| Command::new(name).args(args).output().expect("it runs"))
+    has_tool(name).then(|| Command::new(name).args(args).output().expect("the tool runs"))
 }
 
 #[test]
-fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
+fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error() {
     let served = Served::start(&[]);
     let (trust, ca) = (served.authority(), served.authority()[1].clone());
     let put = over_tls(served.resp, &["put", "key", "value"], &trust);
@@ -105,22 +105,22 @@ fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
     );
     assert!(load.status.success(), "{}", said(&load));
 
-    // TLS at the door without.
+    // A TLS client on the plaintext port.
     let refused = said(&over_tls(served.cluster.resp[0], &["get", "key"], &trust));
     assert!(refused.contains("does not speak TLS"), "{refused}");
-    // The other way round.
+    // Plaintext clients on the TLS ports.
     for (port, words, expected) in [
         (served.resp, &b"*1\r\n$4\r\nPING\r\n"[..], "-ERR this port speaks TLS only: connect with rediss://"),
         (served.http, b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n", "use https://"),
     ] {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-        stream.write_all(words).expect("words");
+        stream.write_all(words).expect("the request is sent");
         let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer, and the end");
+        stream.read_to_string(&mut answer).expect("a reply followed by EOF");
         assert!(answer.contains(expected), "{answer}");
     }
-    // Nobody to trust, and the wrong ones.
+    // No CA, then the wrong CA.
     let refused = said(&over_tls(served.resp, &["get", "key"], &[]));
     assert!(refused.contains("--tls-ca"), "{refused}");
     let other = served.certificates.path().join("other");
@@ -131,7 +131,7 @@ fn clients_come_with_tls_and_without_and_who_takes_the_wrong_door_is_told() {
 }
 
 #[test]
-fn clients_show_a_certificate_where_that_is_wanted() {
+fn client_certificates_can_be_required() {
     let served = Served::start(&["--tls-client-auth"]);
     let put = over_tls(served.resp, &["put", "key", "value"], &flags(&served.set(), "client"));
     assert!(put.status.success(), "{}", said(&put));
@@ -140,7 +140,7 @@ fn clients_show_a_certificate_where_that_is_wanted() {
 }
 
 #[test]
-fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
+fn valid_certificates_are_reloaded_without_a_restart_and_invalid_ones_are_rejected() {
     let served = Served::start(&[]);
     let (set, new) = (served.set(), served.certificates.path().join("new"));
     let old_ca = served.certificates.path().join("old.crt");
@@ -155,10 +155,10 @@ fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
     };
     certificates(&new);
 
-    // The certificate without its key.
+    // Replace the certificate but not its key.
     std::fs::copy(new.join("node-1.crt"), set.join("node-1.crt")).expect("a copy");
     reload();
-    eventually("the node says so", || {
+    eventually("the node raises an alarm", || {
         let status = served.cluster.status(1).map_err(|error| error.to_string())?;
         let alarms = status["alarms"].to_string();
         if alarms.contains("the key does not match the certificate") { Ok(()) } else { Err(alarms) }
@@ -167,11 +167,13 @@ fn new_certificates_are_taken_without_a_restart_and_bad_ones_are_not() {
 
     std::fs::copy(new.join("node-1.key"), set.join("node-1.key")).expect("a copy");
     reload();
-    eventually("the new one is in use", || if trusts(&new.join("ca.crt")) { Ok(()) } else { Err("not yet") });
+    eventually("the new certificate is in use", || {
+        if trusts(&new.join("ca.crt")) { Ok(()) } else { Err("not yet") }
+    });
     assert!(!trusts(&old_ca));
 }
 
-/// The answer to a command, as a client with or without TLS has it.
+/// Sends a command to a plaintext or TLS endpoint and formats the reply.
 fn answer(endpoint: &str, words: &str) -> Result<String, String> {
     let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -183,7 +185,7 @@ fn answer(endpoint: &str, words: &str) -> Result<String, String> {
 }
 
 #[test]
-fn clients_are_sent_where_they_can_come_in_the_same_way() {
+fn clients_are_redirected_to_a_port_with_the_same_scheme() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");
     certificates(&set);
@@ -200,7 +202,7 @@ fn clients_are_sent_where_they_can_come_in_the_same_way() {
         cluster.start_node(node);
         cluster.wait_until_it_reads(node);
         if node == 1 {
-            // Whoever leads has no way in with TLS yet, so this node serves its keys.
+            // The leader has no TLS listener yet, so this node serves its keys instead of redirecting.
             let endpoint = format!("rediss://127.0.0.1:{}", with_tls[0]);
             for (words, right) in
                 [("SET key value", "OK"), ("DBSIZE", "(1)"), ("KEYS *", "key"), ("ROLE", "master")]
@@ -238,7 +240,7 @@ fn clients_are_sent_where_they_can_come_in_the_same_way() {
 }
 
 #[test]
-fn a_password_that_a_browser_gives_goes_to_the_other_nodes_over_tls() {
+fn a_browsers_password_is_forwarded_to_other_nodes_over_tls() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");
     certificates(&set);
@@ -250,13 +252,13 @@ fn a_password_that_a_browser_gives_goes_to_the_other_nodes_over_tls() {
     for node in 1..=2 {
         cluster.kill(node);
         cluster.flags = flags(&set, "node-1");
-        // Nobody listens where the nodes say that they serve clients in the clear.
+        // Nothing listens on the advertised plaintext address.
         let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("127.0.0.1:{port}"));
         cluster.flags.extend(["--tls-resp".into(), with_tls, "--advertise-resp".into(), nobody]);
         cluster.start_node(node);
     }
     eventually("the other node's report", || {
-        // default:secret
+        // Base64 of `default:secret`.
         let login = ["Authorization: Basic ZGVmYXVsdDpzZWNyZXQ="];
         let page = http::get_with(cluster.http[0], "/cluster", &login)?.body;
         if page.contains(r#"{"id":2,"report":"#) { Ok(()) } else { Err(std::io::Error::other(page)) }
@@ -264,7 +266,7 @@ fn a_password_that_a_browser_gives_goes_to_the_other_nodes_over_tls() {
 }
 
 #[test]
-fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
+fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_password() {
     if !has_tool("redis-server") {
         return;
     }
@@ -287,7 +289,7 @@ fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
         let put = run(&[&["put", "moved", "here", "--endpoints", &from], &client[..]].concat());
         if put.status.success() { Ok(()) } else { Err(said(&put)) }
     });
-    // This password is for the cluster; a Redis that has none would refuse it.
+    // This password is for the cluster. Redis has none, and would reject it.
     let to = format!("redis://127.0.0.1:{}", served.cluster.resp[0]);
     redis::cmd("ACL")
         .arg(&["SETUSER", "default", ">secret"])
@@ -300,14 +302,14 @@ fn keys_come_from_a_redis_with_tls_and_no_password_goes_there() {
     let imported = with_password(&["import", &from]);
     let got = with_password(&["get", "moved"]);
     let beside = with_password(&["bench", "--beside", &from, "--duration", "4s"]);
-    redis.kill().and_then(|()| redis.wait()).expect("Redis ends");
+    redis.kill().and_then(|()| redis.wait()).expect("Redis exits");
     assert!(imported.status.success(), "{}", said(&imported));
     assert_eq!(said(&got).trim(), "here");
     assert!(beside.status.success(), "{}", said(&beside));
 }
 
 #[test]
-fn a_cluster_goes_over_to_tls_under_load_node_by_node() {
+fn a_cluster_migrates_to_tls_node_by_node_under_load() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");
     certificates(&set);
@@ -340,7 +342,7 @@ fn a_cluster_goes_over_to_tls_under_load_node_by_node() {
             for node in 1..=3 {
                 assert!(cluster.terminate(node).success());
                 let before = counted.load(Relaxed);
-                eventually("the others go on", || {
+                eventually("the other nodes keep serving", || {
                     if counted.load(Relaxed) > before + 10 { Ok(()) } else { Err("no") }
                 });
                 cluster.flags = flags(&set, "node-1");
@@ -349,14 +351,14 @@ fn a_cluster_goes_over_to_tls_under_load_node_by_node() {
                     .extend(["--tls-peers", mode, "--tls-peer-name", "kvstore-node"].map(str::to_owned));
                 cluster.start_node(node);
                 cluster.wait_until_it_reads(node);
-                eventually("it keeps up", || {
+                eventually("the node is ready", || {
                     let status = cluster.status(node).map_err(|error| error.to_string())?;
                     if status["ready"] == true { Ok(()) } else { Err(status.to_string()) }
                 });
             }
             if mode == "prefer" {
                 for node in 1..=3 {
-                    eventually("nothing is in the clear", || in_the_clear(&cluster, node));
+                    eventually("no peer connection is plaintext", || in_the_clear(&cluster, node));
                 }
             }
         }
@@ -370,13 +372,13 @@ fn a_cluster_goes_over_to_tls_under_load_node_by_node() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let asked = runtime.block_on(introduction(&cluster.peer(1), TIMEOUT));
-    let refused = asked.expect_err("strangers learn nothing").to_string();
+    let refused = asked.expect_err("a plaintext peer is rejected").to_string();
     assert!(refused.contains("does not speak TLS, which this node requires"), "{refused}");
     let four = cluster.join_node();
     cluster.wait_until_it_reads(four);
 }
 
-/// Ends the load, whatever becomes of the test.
+/// Stops the load on drop, even if the test panics.
 struct End<'a>(&'a AtomicBool);
 
 impl Drop for End<'_> {
@@ -385,7 +387,7 @@ impl Drop for End<'_> {
     }
 }
 
-/// Whether a node has no connection with another one in the clear.
+/// Succeeds if the node has no plaintext peer connections.
 fn in_the_clear(cluster: &Cluster, node: usize) -> Result<(), String> {
     let page = http::metrics(cluster.http[node - 1]).map_err(|error| error.to_string())?;
     let line = page.lines().find(|line| line.starts_with("kvstore_tls_peers_in_the_clear "));

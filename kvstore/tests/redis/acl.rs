@@ -1,10 +1,10 @@
-//! Who gets in, and what they may do there.
+//! Authentication and ACL permissions.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kvstore_testkit::{Cluster, eventually, http, run};
 use redis::{Connection, RedisResult, cmd};
 
-/// A connection as a user of a URL.
+/// Connects with `user` as the credentials in the URL, for example `name:password@`.
 fn client(cluster: &Cluster, node: usize, user: &str) -> RedisResult<Connection> {
     redis::Client::open(format!("redis://{user}127.0.0.1:{}/", cluster.resp[node - 1]))?.get_connection()
 }
@@ -14,20 +14,20 @@ fn ask(client: &mut Connection, line: &str) -> Result<redis::Value, String> {
     cmd(words[0]).arg(&words[1..]).query(client).map_err(|error| error.to_string())
 }
 
-/// The status of a page for a client that gives `user:password`, or nothing.
+/// The HTTP status of `path`, with optional `user:password` credentials.
 fn http_status(port: u16, path: &str, login: Option<&str>) -> u16 {
     let header = login.map(|login| format!("Authorization: Basic {}", BASE64_STANDARD.encode(login)));
     http::get_with(port, path, header.as_deref().as_slice()).expect("HTTP is served").status
 }
 
 #[test]
-fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
+fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
     let cluster = Cluster::start(3, &["--storage", "wal", "--groups", "2"]);
     let mut admin = cluster.connect(1);
     ask(&mut admin, "ACL SETUSER app on >s3cret ~app:* +@all -@dangerous -@admin").unwrap();
     ask(&mut admin, "SET other 1").unwrap();
 
-    // Another node knows it within a moment, and every node after its restart.
+    // The user reaches the other nodes asynchronously.
     let mut app = eventually("the user is known", || client(&cluster, 3, "app:s3cret@"));
     ask(&mut app, "SET app:1 x").unwrap();
     for (line, expected) in [
@@ -41,7 +41,7 @@ fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
         let told = ask(&mut app, line).unwrap_err();
         assert!(told.contains(expected), "{line}: {told}");
     }
-    // What is queued is judged too, and spoils the transaction.
+    // Queued commands are checked too, and a denied one aborts the transaction.
     ask(&mut app, "MULTI").unwrap();
     ask(&mut app, "SET other 2").unwrap_err();
     assert!(ask(&mut app, "EXEC").unwrap_err().contains("previous errors"));
@@ -49,11 +49,11 @@ fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
     let told = client(&cluster, 3, "app:wrong@").err().expect("a refusal").to_string();
     assert!(told.contains("uthentication") || told.contains("WRONGPASS"), "{told}");
 
-    // So is what was queued before the rights changed.
+    // Commands queued before the permissions changed are checked again.
     ask(&mut app, "MULTI").unwrap();
     ask(&mut app, "SET app:1 y").unwrap();
     ask(&mut admin, "ACL SETUSER app -set").unwrap();
-    eventually("the other node knows the rights", || {
+    eventually("the other node has the new permissions", || {
         let mut other = client(&cluster, 3, "app:s3cret@").map_err(|error| error.to_string())?;
         ask(&mut other, "SET app:2 x").map_or_else(|_| Ok(()), |set| Err(format!("{set:?}")))
     });
@@ -61,13 +61,13 @@ fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
     ask(&mut admin, "ACL SETUSER app +set").unwrap();
     let killed = ask(&mut admin, "CLIENT KILL USER nobody").unwrap();
     assert_eq!(killed, redis::Value::Int(0));
-    // A password may have a space and a parenthesis.
+    // A password may contain a space and a parenthesis.
     cmd("CONFIG").arg(&["SET", "requirepass", "my (secret"]).exec(&mut admin).unwrap();
     cmd("AUTH").arg("my (secret").exec(&mut client(&cluster, 2, "default:my%20(secret@").unwrap()).unwrap();
 
-    // From now on everybody says who he is.
+    // From now on, every client must authenticate.
     ask(&mut admin, "CONFIG SET requirepass hunter2").unwrap();
-    let mut stranger = eventually("the others know it", || {
+    let mut stranger = eventually("the other nodes require the password", || {
         let mut stranger = client(&cluster, 2, "")?;
         match ask(&mut stranger, "GET other") {
             Err(told) if told.contains("Authentication required") => Ok(stranger),
@@ -82,34 +82,35 @@ fn a_user_is_made_once_for_all_nodes_and_does_what_it_may() {
     let list = format!("{:?}", ask(&mut stranger, "ACL LIST").unwrap());
     assert!(list.contains("user app on #") && !list.contains("s3cret"), "{list}");
 
-    // HTTP asks too, but for what a supervisor needs.
+    // HTTP requires authentication too, except for health probes.
     let get = |path: &str, login| http_status(cluster.http[1], path, login);
     assert_eq!(get("/livez", None), 200);
     assert_eq!((get("/metrics", None), get("/status", Some("default:no"))), (401, 401));
     assert_eq!((get("/metrics", Some("default:hunter2")), get("/status", Some("app:s3cret"))), (200, 401));
 
     ask(&mut stranger, "ACL DELUSER app").unwrap();
-    eventually("the user's connection ends", || match ask(&mut app, "GET app:1") {
+    eventually("the user's connection is closed", || match ask(&mut app, "GET app:1") {
         Err(_) => Ok(()),
         Ok(found) => Err(found),
     });
 }
 
 #[test]
-fn a_new_cluster_may_have_a_password_from_its_first_moment() {
+fn a_new_cluster_can_require_a_password_from_the_start() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("password");
     std::fs::write(&file, "\u{feff}first line\r\nsecond\r\n").unwrap();
     let flags = ["--storage", "memory", "--password-file", file.to_str().unwrap()];
     let cluster = Cluster::start_without_waiting(3, &flags);
-    let told = eventually("it listens", || {
+    let told = eventually("the node listens", || {
         let mut client = client(&cluster, 1, "")?;
-        ask(&mut client, "SET a 1")
-            .map_or_else(Ok::<_, redis::RedisError>, |set| panic!("anybody may write: {set:?}"))
+        ask(&mut client, "SET a 1").map_or_else(Ok::<_, redis::RedisError>, |set| {
+            panic!("an unauthenticated write succeeded: {set:?}")
+        })
     });
     assert!(told.contains("Authentication required"), "{told}");
     for node in 1..=3 {
-        eventually("the password is right everywhere", || {
+        eventually("every node accepts the password", || {
             let mut client = client(&cluster, node, "default:first%20line@")?;
             cmd("SET").arg("a").arg(1).exec(&mut client)
         });
@@ -122,10 +123,10 @@ fn a_new_cluster_may_have_a_password_from_its_first_moment() {
 }
 
 #[test]
-fn a_script_has_its_user_s_rights_to_subcommands() {
+fn a_script_has_its_users_subcommand_permissions() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut admin = cluster.connect(1);
-    eventually("streams are in use", || ask(&mut admin, "XGROUP CREATE s g 0 MKSTREAM"));
+    eventually("streams are available", || ask(&mut admin, "XGROUP CREATE s g 0 MKSTREAM"));
     for (rules, may) in
         [("+@all -@write", false), ("+@all -xgroup|destroy", false), ("+@write +@scripting", true)]
     {
@@ -137,23 +138,23 @@ fn a_script_has_its_user_s_rights_to_subcommands() {
 }
 
 #[test]
-fn a_removed_user_s_silent_connections_end_on_all_nodes() {
+fn deleting_a_user_closes_its_idle_connections_on_all_nodes() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let (mut admin, mut other) = (cluster.connect(1), cluster.connect(2));
-    eventually("users are in use", || ask(&mut admin, "ACL SETUSER app on >word ~* +@all"));
+    eventually("users are available", || ask(&mut admin, "ACL SETUSER app on >word ~* +@all"));
     let mut app = eventually("the user is known", || client(&cluster, 2, "app:word@"));
     ask(&mut app, "MONITOR").unwrap();
     let mut is_there = || format!("{:?}", ask(&mut other, "CLIENT LIST").unwrap()).contains("user=app");
     assert!(is_there());
     ask(&mut admin, "ACL DELUSER app").unwrap();
-    eventually("the connection ends", || if is_there() { Err(()) } else { Ok(()) });
+    eventually("the connection is closed", || if is_there() { Err(()) } else { Ok(()) });
 }
 
 #[test]
-fn a_node_that_starts_without_a_majority_asks_for_the_password_and_tells_what_to_do() {
+fn a_node_without_a_majority_still_requires_the_password_and_suggests_a_remedy() {
     let mut cluster = Cluster::start(3, &["--storage", "wal"]);
     let mut admin = cluster.connect(1);
-    eventually("users are in use", || ask(&mut admin, "ACL SETUSER default >word"));
+    eventually("users are available", || ask(&mut admin, "ACL SETUSER default >word"));
     eventually("the user is on disk", || ask(&mut admin, "KV.SNAPSHOT SAVE"));
     (2..=3).for_each(|node| cluster.kill(node));
     eventually("the error says what to do", || match ask(&mut admin, "GET a") {
@@ -162,19 +163,19 @@ fn a_node_that_starts_without_a_majority_asks_for_the_password_and_tells_what_to
     });
     cluster.kill(1);
     cluster.start_node(1);
-    eventually("it listens", || http::get(cluster.http[0], "/livez"));
+    eventually("the node listens", || http::get(cluster.http[0], "/livez"));
     let get = |login| http_status(cluster.http[0], "/status", login);
-    eventually("it serves HTTP", || if get(Some("default:word")) == 200 { Ok(()) } else { Err(()) });
+    eventually("the node serves HTTP", || if get(Some("default:word")) == 200 { Ok(()) } else { Err(()) });
     assert_eq!([get(None), get(Some("nobody:word"))], [401, 401]);
     let endpoint = format!("redis://default:word@127.0.0.1:{}", cluster.resp[0]);
-    eventually("status has a verdict", || {
+    eventually("status reports the cluster's health", || {
         let told = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
         if told.contains("1 of 3 voters") { Ok(()) } else { Err(told) }
     });
 }
 
 #[test]
-fn the_command_line_shows_no_password() {
+fn the_cli_never_prints_a_password() {
     let mut help = kvstore_testkit::kvstore(&["status", "--help"]);
     let help = help.env("KVSTORE_ENDPOINTS", "redis://app:hunter2@127.0.0.1:1").output().unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
@@ -232,7 +233,7 @@ fn a_blocked_client_gets_nothing_after_its_permission_is_revoked() {
     assert!(blocked.join().unwrap().unwrap_err().contains("No permissions to access a key"));
 }
 
-/// `kvstore` with the environment of the container image, and a configuration file.
+/// Runs `kvstore` with the environment of the container image and a configuration file.
 fn in_image(arguments: &[&str], file: &str, variables: &[(&str, &str)]) -> String {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("file"), file).unwrap();
@@ -262,7 +263,8 @@ fn the_defaults_of_the_image_rank_below_the_configuration_file() {
 
 #[test]
 fn overrides_of_the_configuration_file_are_logged_without_their_values() {
-    // The node exits before it listens, because its ID is not in the cluster. `--user` precedes the subcommand.
+    // The node exits before it listens, because its ID is not in the cluster. `--user` precedes the
+    // subcommand.
     let file = "id = 2\ncluster = '1=127.0.0.1:1'\nresp = 'off'\ncluster-id = 'a'";
     let arguments = ["--user", "app", "serve", "--config", "file", "--cluster-id", "hunter2"];
     let variables = [("KVSTORE_RESP", "127.0.0.1:1"), ("KVSTORE_PASSWORD", "hunter2")];

@@ -1,4 +1,4 @@
-//! Commands that wait until there is something for them, as clients of several nodes use them.
+//! Blocking commands, with clients on several nodes.
 
 use std::{
     io::{Read, Write},
@@ -20,17 +20,19 @@ fn ask<T: FromRedisValue>(client: &mut Connection, command: &str) -> RedisResult
     asked.query(client)
 }
 
-/// A client that has sent a command and waits for the answer.
+/// Sends a command from a new client and waits until that client is blocked.
 fn waits(cluster: &Cluster, node: usize, command: &str) -> JoinHandle<RedisResult<Value>> {
     let before = blocked(cluster, node);
     let (mut client, command) = (cluster.connect(node), command.to_owned());
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let answer = thread::spawn(move || ask(&mut client, &command));
-    eventually("the client waits", || if blocked(cluster, node) > before { Ok(()) } else { Err("not yet") });
+    eventually("the client is blocked", || {
+        if blocked(cluster, node) > before { Ok(()) } else { Err("not yet") }
+    });
     answer
 }
 
-/// How many clients of a node wait.
+/// The number of blocked clients on `node`.
 fn blocked(cluster: &Cluster, node: usize) -> usize {
     let info: String = ask(&mut cluster.connect(node), "INFO clients").unwrap();
     let line = info.lines().find_map(|line| line.strip_prefix("blocked_clients:")).unwrap();
@@ -42,7 +44,7 @@ fn strings(value: RedisResult<Value>) -> Vec<String> {
 }
 
 #[test]
-fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which_they_came() {
+fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
     for node in [1, 2, 3] {
@@ -51,7 +53,7 @@ fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which
         let third = waits(&cluster, node, "BLMOVE queue moved left right 0");
         ask::<()>(&mut client, "RPUSH queue a").unwrap();
         assert_eq!(strings(first.join().unwrap()), ["queue", "a"]);
-        // One write may have something for several.
+        // One write can serve several clients.
         ask::<()>(&mut client, "RPUSH queue b c").unwrap();
         assert_eq!(strings(second.join().unwrap()), ["queue", "c"]);
         assert_eq!(third.join().unwrap().unwrap(), Value::BulkString(b"b".into()));
@@ -59,7 +61,7 @@ fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which
         assert_eq!(ask::<i64>(&mut client, "DEL moved queue").unwrap(), 1);
     }
 
-    // Who waits for several keys gets what those before it leave.
+    // A client blocked on several keys gets what earlier clients leave.
     let [first, second, third] =
         ["BLPOP x 0", "BLPOP x 0", "BLPOP x y 0"].map(|command| waits(&cluster, 2, command));
     redis::pipe().atomic().rpush("x", "1").rpush("y", "2").exec(&mut client).unwrap();
@@ -68,16 +70,16 @@ fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which
     ask::<()>(&mut client, "RPUSH x 3").unwrap();
     assert_eq!(strings(second.join().unwrap()), ["x", "3"]);
 
-    // A list may come there in other ways.
+    // `RENAME` can also create the list.
     let waiting = waits(&cluster, 2, "BLMPOP 0 1 queue left count 9");
     for command in ["RPUSH {queue}new 1 2", "RENAME {queue}new queue"] {
         ask::<()>(&mut client, command).unwrap();
     }
     let expected = "array([bulk-string('\"queue\"'), array([bulk-string('\"1\"'), bulk-string('\"2\"')])])";
     assert_eq!(format!("{:?}", waiting.join().unwrap().unwrap()), expected);
-    // A string is nothing to wait for.
+    // A string under the key does not wake the client.
     let waiting = waits(&cluster, 2, "BLPOP queue 0");
-    // The client counts as blocked before it has looked at the key; this read queues behind that look.
+    // The client counts as blocked before it has checked the key. This read is ordered after that check.
     ask::<i64>(&mut cluster.connect(2), "EXISTS queue").unwrap();
     for command in ["SET queue text", "DEL queue", "RPUSH queue a"] {
         ask::<()>(&mut client, command).unwrap();
@@ -86,7 +88,7 @@ fn what_is_pushed_at_one_node_wakes_the_clients_of_another_in_the_order_in_which
 }
 
 #[test]
-fn members_of_sorted_sets_and_entries_of_streams_are_waited_for_too() {
+fn clients_can_block_on_sorted_sets_and_streams() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
     let told = |waiting: JoinHandle<RedisResult<Value>>| match waiting.join().unwrap() {
@@ -101,7 +103,8 @@ fn members_of_sorted_sets_and_entries_of_streams_are_waited_for_too() {
     assert_eq!(told(second), "array[set, d, 4]");
     assert_eq!(told(third), "array[set, array[array[b, 2], array[c, 3]]]");
 
-    // All who read get an entry, from where the stream ended when they came; of a group one does.
+    // Every `XREAD` client gets the entries added after it blocked. In a consumer group, only one client gets
+    // each entry.
     ask::<()>(&mut client, "XADD stream 1-1 f old").unwrap();
     ask::<()>(&mut client, "XGROUP CREATE stream group $").unwrap();
     let readers = [1, 2, 3].map(|node| waits(&cluster, node, "XREAD BLOCK 0 STREAMS none stream 0 $"));
@@ -121,9 +124,9 @@ fn members_of_sorted_sets_and_entries_of_streams_are_waited_for_too() {
     assert!(error.contains("NOGROUP") || error.contains("No such key"), "{error}");
 }
 
-/// Of a push and a client that comes at the same time.
+/// Races a push against a client that is about to block.
 #[test]
-fn no_push_is_missed_however_close_it_is_to_the_wait() {
+fn a_push_that_races_with_a_blocking_pop_is_never_missed() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut producer = cluster.connect(1);
     for node in [1, 2] {
@@ -146,7 +149,7 @@ fn no_push_is_missed_however_close_it_is_to_the_wait() {
     }
 }
 
-/// Sends a command and reads so much of the answer.
+/// Sends a command and reads `bytes` bytes of the reply.
 fn answer(client: &mut TcpStream, command: &str, bytes: usize) -> String {
     client.write_all(format!("{command}\r\n").as_bytes()).unwrap();
     let mut answer = vec![0; bytes];
@@ -155,7 +158,7 @@ fn answer(client: &mut TcpStream, command: &str, bytes: usize) -> String {
 }
 
 #[test]
-fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
+fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut other = cluster.connect(1);
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
@@ -171,7 +174,7 @@ fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
     check("RPUSH q a b; BLPOP q 0; BLPOP q 0; LLEN q", ":2 *2 $1 q $1 a *2 $1 q $1 b :0");
     check("SET k 1; BLMOVE q r left right 0.01; INCR k", "+OK *-1 :2");
 
-    // What is before it is answered, what is behind it waits.
+    // Earlier commands in the pipeline are answered, and later ones wait.
     check("SET k 1; BLPOP q 0; INCR k", "+OK");
     assert_eq!(ask(&mut other, "GET k"), Ok(1));
     ask::<()>(&mut other, "RPUSH q c").unwrap();
@@ -183,13 +186,13 @@ fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
     ask::<()>(&mut other, "RPUSH q e").unwrap();
     check("PING", "*2 $1 q $1 e :3 +PONG");
 
-    // Nothing more is done for a client that leaves while it waits.
+    // The rest of the pipeline is dropped if the client disconnects while blocked.
     check("SET k 1; BLPOP q 0; INCR k", "+OK");
     client.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(client.read(&mut [0]).unwrap(), 0);
     assert_eq!(ask(&mut other, "GET k"), Ok(1));
 
-    // Nor is anything taken for one that has left before its turn.
+    // Nothing is popped for a client that disconnected before its command ran.
     ask::<()>(&mut other, "RPUSH q f").unwrap();
     ask::<()>(&mut other, "CLIENT PAUSE 600000 WRITE").unwrap();
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
@@ -202,7 +205,7 @@ fn a_pop_behind_writes_takes_at_once_or_waits_and_overtakes_nobody() {
 }
 
 #[test]
-fn a_wait_ends_when_its_time_is_over_or_somebody_ends_it() {
+fn a_blocked_command_ends_on_timeout_or_client_unblock() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -217,7 +220,7 @@ fn a_wait_ends_when_its_time_is_over_or_somebody_ends_it() {
         ("BLPOP a x", "-ERR timeout is not a float or out of range\r\n"),
         ("BLPOP a -1", "-ERR timeout is negative\r\n"),
         ("BLMPOP 0 0 a left", "-ERR numkeys should be greater than 0\r\n"),
-        // Nothing waits in a transaction.
+        // Commands do not block inside a transaction.
         ("MULTI\r\nBLPOP a 0\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n*-1\r\n"),
         ("EVAL \"return redis.call('blpop', 'a', 0)\" 1 a", "$-1\r\n"),
         ("BZPOPMIN a 0.01", "*-1\r\n"),
@@ -244,7 +247,7 @@ fn a_wait_ends_when_its_time_is_over_or_somebody_ends_it() {
 }
 
 #[test]
-fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
+fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
     let connect = || TcpStream::connect(("127.0.0.1", cluster.resp[1])).unwrap();
@@ -257,13 +260,18 @@ fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
     for client in &mut waiting {
         client.write_all(b"BLPOP queue 0\r\n").unwrap();
     }
-    // What comes behind it waits too.
+    // Later commands in the pipeline wait too.
     waiting[0].write_all(b"PING\r\n").unwrap();
-    eventually("all wait", || if blocked(&cluster, 2) == 300 { Ok(()) } else { Err("not yet") });
+    eventually(
+        "all clients are blocked",
+        || if blocked(&cluster, 2) == 300 { Ok(()) } else { Err("not yet") },
+    );
     let during = revision(&mut client) - before;
-    assert!(during < 20, "{during} entries, a clock's and such among them");
+    assert!(during < 20, "{during} entries were added, including clock ticks");
     drop(waiting);
-    eventually("all have left", || if blocked(&cluster, 2) == 0 { Ok(()) } else { Err("not yet") });
+    eventually("all clients have disconnected", || {
+        if blocked(&cluster, 2) == 0 { Ok(()) } else { Err("not yet") }
+    });
     assert_eq!(ask::<i64>(&mut client, "RPUSH queue 1").unwrap(), 1);
     assert_eq!(ask::<i64>(&mut client, "LLEN queue").unwrap(), 1);
 
@@ -276,19 +284,19 @@ fn a_client_that_leaves_takes_nothing_and_one_that_waits_costs_no_entries() {
         assert!(error.is_connection_dropped() || error.code() == Some("LOADING"), "{error}");
     }
 
-    // A node that stops does not wait for those who wait.
+    // Shutdown does not wait for blocked clients.
     let waiting = waits(&cluster, 3, "BLPOP nothing 0");
     assert!(cluster.terminate(3).success());
     assert!(waiting.join().unwrap().is_err());
 }
 
-/// It would wait for what others are given elsewhere.
+/// Otherwise the client would stay blocked while clients of other nodes get the elements.
 #[test]
-fn a_client_of_a_node_that_is_cut_off_is_told() {
+fn blocking_on_a_partitioned_node_returns_an_error() {
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--quorum-loss-timeout", "0"]);
     let mut client = cluster.connect(1);
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // So all nodes know the commands.
+    // Make sure that the cluster version supports lists.
     ask::<i64>(&mut client, "RPUSH other a").unwrap();
     for node in [2, 3] {
         cluster.kill(node);
@@ -300,7 +308,7 @@ fn a_client_of_a_node_that_is_cut_off_is_told() {
 }
 
 #[test]
-fn a_wait_goes_on_when_the_leader_is_lost() {
+fn a_client_stays_blocked_across_a_leader_failure() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|node| *node != leader).collect();

@@ -1,4 +1,4 @@
-//! Keys with a deadline, as the state machine of a group has them.
+//! Key expiration in the state machine.
 
 use bytes::{Bytes, BytesMut};
 use kvstore::machine::{
@@ -14,7 +14,7 @@ fn machine() -> Machine {
     machine
 }
 
-/// Carries out a command that says what time it is, unless that is 0.
+/// Applies a command with the timestamp `time`, or without a timestamp if `time` is 0.
 fn at(machine: &mut Machine, time: u64, operation: Operation, args: &[&str]) -> String {
     let mut payload = BytesMut::new();
     let facts = Facts { time: Some(time).filter(|time| *time > 0), ..Facts::default() };
@@ -35,7 +35,7 @@ fn restored(machine: &Machine) -> Machine {
 }
 
 #[test]
-fn a_key_is_gone_when_the_groups_clock_reaches_its_deadline() {
+fn a_key_expires_when_the_groups_clock_reaches_its_expiry_time() {
     let mut machine = machine();
     for (time, operation, args, expected) in [
         (1_000, op::SET, &["a", "1", "PX", "500"][..], "+OK\r\n"),
@@ -75,7 +75,7 @@ fn a_key_is_gone_when_the_groups_clock_reaches_its_deadline() {
 }
 
 #[test]
-fn what_is_gone_is_removed_alike_by_replicas_that_were_restored_meanwhile() {
+fn restored_replicas_remove_expired_keys_in_the_same_order() {
     let mut machine = machine();
     for key in 0..2_500 {
         let (key, millis) = (format!("key{key}"), (key % 700 + 1).to_string());
@@ -96,7 +96,7 @@ fn what_is_gone_is_removed_alike_by_replicas_that_were_restored_meanwhile() {
 }
 
 #[test]
-fn a_hash_whose_fields_are_too_many_for_one_tick_goes_on_with_the_next_before_what_is_due_later() {
+fn field_expiry_spans_several_ticks_and_precedes_keys_that_expire_later() {
     let mut machine = machine();
     for (at, count) in [(1_050, 300), (1_200, 300)] {
         for key in 0..count {
@@ -124,14 +124,14 @@ fn a_hash_whose_fields_are_too_many_for_one_tick_goes_on_with_the_next_before_wh
     assert_eq!(at(&mut machine, 0, op::DUE, &[]), "*3\r\n:0\r\n:2000\r\n:0\r\n");
 }
 
-/// At time 1000.
+/// Applies a command at time 1000 and asserts that it succeeds.
 fn at_once(machine: &mut Machine, operation: Operation, args: &[String]) {
     let reply = at(machine, 1_000, operation, &args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(!reply.starts_with('-'), "{reply}");
 }
 
 #[test]
-fn the_first_level_knows_no_deadlines() {
+fn cluster_version_1_rejects_ttls() {
     let mut machine = Machine::default();
     let refused = at(&mut machine, 0, op::SET, &["a", "1", "EX", "10"]);
     assert_eq!(refused, "-ERR keys that expire are not supported by this version\r\n");

@@ -1,4 +1,5 @@
-//! What Redis clients see: commands, transactions, scripts, push messages and ACLs, compared with Redis where possible.
+//! What Redis clients see: commands, transactions, scripts, push messages and ACLs, compared with Redis where
+//! possible.
 
 mod acl;
 mod blocking;

@@ -22,7 +22,7 @@ fn told(client: &mut Connection, command: &str) -> String {
 }
 
 #[test]
-fn a_transaction_happens_as_a_whole_or_not_at_all() {
+fn a_transaction_is_atomic() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
 
@@ -40,7 +40,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
         .unwrap();
     assert_eq!((count, missing, pong.as_str(), set.as_str()), (1, None, "PONG", "OK"));
 
-    // What cannot be queued spoils all of it; what fails when it is carried out nothing else.
+    // An error while queueing aborts the transaction. An error during execution affects only that command.
     for command in ["MULTI", "INCR n"] {
         ask(&mut client, command);
     }
@@ -54,7 +54,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     assert!(outcome.contains("not an integer") || outcome.contains("ServerError"), "{outcome}");
     assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"2".into()));
 
-    // Another client's write in between, and none.
+    // With and without a conflicting write by another client.
     for (between, expected) in [(true, "2"), (false, "7")] {
         ask(&mut client, "WATCH n");
         if between {
@@ -71,7 +71,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     }
     assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"8".into()));
 
-    // An EXEC too many keeps what is watched.
+    // `EXEC` without `MULTI` does not unwatch keys.
     ask(&mut client, "WATCH n");
     assert!(told(&mut client, "EXEC").contains("EXEC without MULTI"));
     ask(&mut other, "SET n 1");
@@ -82,7 +82,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_connection_works_in_the_database_that_it_has_selected() {
+fn a_connection_uses_its_selected_database() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "2"]);
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
     let bulk = |text: &str| Value::BulkString(text.into());
@@ -96,7 +96,7 @@ fn a_connection_works_in_the_database_that_it_has_selected() {
     ] {
         assert_eq!(ask(&mut client, command), expected, "{command}");
     }
-    // What it watches is the key of database 2, and what it selects counts for what is queued behind.
+    // The watched key is in database 2, and a queued `SELECT` applies to the commands queued after it.
     ask(&mut other, "SET k else");
     for command in ["GET k", "SELECT 0", "GET k", "SET n 1"] {
         ask(&mut client, command);
@@ -119,7 +119,7 @@ fn a_connection_works_in_the_database_that_it_has_selected() {
         assert_eq!(ask(&mut client, command), expected, "{command}");
     }
     assert_eq!(ask(&mut other, "DBSIZE"), Value::Int(0));
-    // A URL names a database too.
+    // A URL can also select a database.
     let url = format!("redis://127.0.0.1:{}/7", cluster.resp[0]);
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
@@ -127,7 +127,7 @@ fn a_connection_works_in_the_database_that_it_has_selected() {
 }
 
 #[test]
-fn a_connection_may_watch_and_unwatch_for_ever() {
+fn unwatch_releases_the_watch_limit() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
     let watch = format!("WATCH {}", "k".repeat(1 << 20));
@@ -145,14 +145,14 @@ fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) ->
     BufReader::new(&stream).read_line(&mut reply).unwrap();
     cluster.start_node(2);
     cluster.wait_until_it_reads(1);
-    // Either may fail, because the connection is closed.
+    // Both calls may fail, because the node may have closed the connection.
     _ = write!(stream, "{}\r\nQUIT\r\n", later.join("\r\n"));
     _ = stream.read_to_end(&mut Vec::new());
     reply
 }
 
 #[test]
-fn commands_never_run_without_the_context_that_a_rejected_command_was_to_set() {
+fn commands_never_run_after_a_rejected_multi_select_auth_or_watch() {
     let mut cluster = Cluster::start(
         2,
         &["--storage", "wal", "--election-timeout", "200ms", "--heartbeat-interval", "40ms"],

@@ -1,7 +1,8 @@
-//! The snapshots of Redis (from 6 on) and Valkey, read as a stream.
+//! A streaming reader for the RDB files of Redis (6 and later) and Valkey.
 //!
-//! A snapshot is its kind and version, then keys with their values and, between them, what holds for those that follow:
-//! the database, a deadline. Its end is a checksum over all of it.
+//! An RDB file starts with a magic string and a version. Keys and their values follow, interleaved with
+//! opcodes that apply to the keys after them, such as the database number or an expiry time. The file ends
+//! with a checksum of everything before it.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
@@ -21,91 +22,92 @@ use self::{
     part::Part,
 };
 
-/// Why a snapshot cannot be read.
+/// An error from reading an RDB file or a `DUMP` payload.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RdbError {
-    /// It is something else.
-    #[error("it is not a snapshot of Redis or Valkey")]
+    /// The input does not start with an RDB header.
+    #[error("it is not an RDB file of Redis or Valkey")]
     Foreign,
-    /// It ends too early.
-    #[error("it is cut off after {at} bytes")]
+    /// The input is truncated.
+    #[error("it is truncated after {at} bytes")]
     Cut {
-        /// So many there are.
+        /// The number of bytes read.
         at: u64,
     },
-    /// It makes no sense.
+    /// The input is corrupt.
     #[error("it is damaged at byte {at}: {detail}")]
     Damaged {
-        /// Where that was noticed.
+        /// The byte offset at which the corruption was detected.
         at: u64,
-        /// What is wrong.
+        /// What was invalid.
         detail: String,
     },
-    /// A later version has written it.
-    #[error("it has something of a later version at byte {at}: {what}")]
+    /// The input uses an opcode, type or encoding from a newer RDB version.
+    #[error("it uses an unsupported feature of a newer RDB version at byte {at}: {what}")]
     Newer {
-        /// Where.
+        /// The byte offset at which it was found.
         at: u64,
-        /// What.
+        /// A description of the unsupported item.
         what: String,
     },
-    /// A value would take more memory than it may.
+    /// A value would exceed the memory limit.
     #[error("a value is too large")]
     TooLarge,
-    /// The system refused something.
+    /// Reading from the source failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 type Result<T> = std::result::Result<T, RdbError>;
 
-/// A key of a snapshot.
+/// A key and its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Key {
-    /// The number of its database.
+    /// The database number.
     pub database: u64,
-    /// Its name.
+    /// The key name.
     pub name: Vec<u8>,
-    /// When it is gone, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub deadline: Option<u64>,
-    /// What is stored under it.
+    /// The value.
     pub value: Value,
 }
 
-/// What is stored under a key.
+/// The value of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// A string.
     String(Vec<u8>),
-    /// A collection.
+    /// A list, set, sorted set, hash or stream.
     Parts(Vec<Part>),
-    /// Something else, which has been passed over: what it is.
+    /// A value of an unsupported type, which was skipped. Holds a description of the type.
     Other(&'static str),
 }
 
-/// The longest string that Redis stores.
+/// Redis' maximum string length.
 const MAX_STRING_BYTES: u64 = 512 << 20;
 
-/// How the payloads of `DUMP` and `RESTORE` are written and read: all replicas of a group must do it alike.
+/// The listpack encoding in `DUMP` and `RESTORE` payloads. All replicas of a group must use the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Dialect {
-    /// As Redis does.
+    /// The encoding that Redis uses.
     Redis,
-    /// Lengths in listpacks take as few bytes as possible; Redis spends one more on 16 383, 2 097 151 and 268 435 455.
+    /// Back-lengths use as few bytes as possible. Redis uses one more byte for the lengths 16,383, 2,097,151
+    /// and 268,435,455.
     Shortest,
 }
 
 impl Dialect {
-    /// How many bytes it takes to say behind an element of a listpack that it has this length.
+    /// The size of the back-length that follows a listpack element of `length` bytes.
     fn back_length_bytes(self, length: usize) -> usize {
         let length = length + usize::from(self == Self::Redis && length > 127);
         1 + [127, 16_383, 2_097_151, 268_435_455].iter().filter(|most| length > **most).count()
     }
 }
 
-/// Reads a snapshot.
+/// A streaming RDB reader.
 #[derive(Debug)]
 pub struct Snapshot<R> {
     from: R,
@@ -117,23 +119,23 @@ pub struct Snapshot<R> {
     is_aof_preamble: bool,
     is_cluster_shard: bool,
     database: u64,
-    /// What is not a key, and has been passed over.
+    /// Descriptions of skipped items that are not keys.
     passed_over: Vec<&'static str>,
     is_at_end: bool,
     dialect: Dialect,
     max_string_bytes: u64,
-    /// How much more memory what is read may take.
+    /// The remaining memory budget, in bytes.
     room: usize,
 }
 
-/// How long something is, or in which form it follows.
+/// A decoded length field: either a length or the number of a special string encoding.
 enum Length {
     Is(u64),
     Form(u8),
 }
 
 impl<R: Read> Snapshot<R> {
-    /// Reads the middle of a snapshot: a value.
+    /// Creates a reader for a bare value, without an RDB header.
     #[doc(hidden)]
     pub fn within(from: R, dialect: Dialect) -> Self {
         Self {
@@ -154,27 +156,28 @@ impl<R: Read> Snapshot<R> {
         }
     }
 
-    /// Refuses longer strings, and what takes more memory as a whole: a few packed bytes can stand for very many.
+    /// Limits the length of a decompressed string and the total memory use, since a small input can expand to
+    /// a very large value.
     #[doc(hidden)]
     pub fn limit(&mut self, max_string_bytes: usize, room: usize) {
         (self.max_string_bytes, self.room) = (max_string_bytes as u64, room);
     }
 
-    /// How much of that memory is left.
+    /// The remaining memory budget, in bytes.
     #[doc(hidden)]
     pub const fn room(&self) -> usize {
         self.room
     }
 
-    /// Accounts for so many strings with so many bytes in all.
+    /// Charges the memory budget for `strings` strings with a total length of `bytes`.
     fn reserve(&mut self, strings: usize, bytes: usize) -> Result<()> {
-        /// What a string takes in memory beside its bytes.
+        /// The memory overhead of each string.
         const OVERHEAD_BYTES: usize = 32;
         self.room = self.room.saturating_sub(strings.saturating_mul(OVERHEAD_BYTES).saturating_add(bytes));
         if self.room == 0 { Err(RdbError::TooLarge) } else { Ok(()) }
     }
 
-    /// Begins to read.
+    /// Reads and validates the RDB header.
     pub fn open(from: R) -> Result<Self> {
         let mut snapshot = Self::within(from, Dialect::Redis);
         let head: [u8; 9] = snapshot.take().map_err(|error| match error {
@@ -205,7 +208,7 @@ impl<R: Read> Snapshot<R> {
         self.is_cluster_shard
     }
 
-    /// How much has been read.
+    /// The number of bytes read so far.
     pub const fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
@@ -221,12 +224,12 @@ impl<R: Read> Snapshot<R> {
         self.passed_over.pop()
     }
 
-    /// The next key; none at the end, when the checksum was right.
+    /// Reads the next key. Returns `None` at the end of the file, after verifying the checksum.
     pub fn key(&mut self) -> Result<Option<Key>> {
         let mut deadline = None;
         while !self.is_at_end {
             match self.byte()? {
-                // How long ago the next key was used, and how often.
+                // The LRU idle time and the LFU frequency of the next key.
                 248 => _ = self.length()?,
                 249 => _ = self.byte()?,
                 // Auxiliary fields.
@@ -236,7 +239,7 @@ impl<R: Read> Snapshot<R> {
                     (b"slot-info", _) => self.is_cluster_shard = true,
                     _ => {}
                 },
-                // How much there is of a database, and of a hash slot.
+                // Size hints for a database and for a hash slot.
                 251 => self.skip_lengths(2)?,
                 244 => {
                     self.skip_lengths(3)?;
@@ -253,14 +256,14 @@ impl<R: Read> Snapshot<R> {
                 247 => {
                     self.skip_lengths(3)?;
                     self.skip_module()?;
-                    self.passed_over.push("module's own data");
+                    self.passed_over.push("module's auxiliary data");
                 }
                 kind if kind < 200 => {
                     let name = self.string()?;
                     let value = self.value(kind)?;
                     return Ok(Some(Key { database: self.database, name, deadline, value }));
                 }
-                code => return Err(self.newer(format!("code {code}"))),
+                code => return Err(self.newer(format!("opcode {code}"))),
             }
         }
         Ok(None)
@@ -269,7 +272,7 @@ impl<R: Read> Snapshot<R> {
     fn end(&mut self) -> Result<()> {
         let expected = self.checksum;
         let found = if self.has_checksum { u64::from_le_bytes(self.take()?) } else { 0 };
-        // Redis can be told to compute none.
+        // With `rdbchecksum no`, Redis writes a zero checksum.
         if found != 0 && found != expected {
             return Err(self.damaged("the checksum does not match"));
         }
@@ -302,9 +305,9 @@ impl<R: Read> Snapshot<R> {
 
     fn bytes(&mut self, length: u64) -> Result<Vec<u8>> {
         if length > MAX_STRING_BYTES {
-            return Err(self.damaged("a string is too long"));
+            return Err(self.damaged("a string exceeds 512 MiB"));
         }
-        // What is not there is not allocated.
+        // The length is untrusted, so allocate only as data arrives.
         let mut bytes = Vec::with_capacity(length.min(4 << 10) as usize);
         let read = (&mut self.from).take(length).read_to_end(&mut bytes)? as u64;
         self.checksum = crc64(self.checksum, &bytes);
@@ -320,14 +323,14 @@ impl<R: Read> Snapshot<R> {
             3 => Length::Form(first & 0x3f),
             _ if first == 0x80 => Length::Is(u32::from_be_bytes(self.take()?).into()),
             _ if first == 0x81 => Length::Is(u64::from_be_bytes(self.take()?)),
-            _ => return Err(self.damaged("a length is none")),
+            _ => return Err(self.damaged("invalid length encoding")),
         })
     }
 
     fn length(&mut self) -> Result<u64> {
         match self.length_or_form()? {
             Length::Is(length) => Ok(length),
-            Length::Form(_) => Err(self.damaged("a length is none")),
+            Length::Form(_) => Err(self.damaged("expected a length, found a string encoding")),
         }
     }
 
@@ -341,7 +344,7 @@ impl<R: Read> Snapshot<R> {
             Length::Form(3) => {
                 let (packed, length) = (self.length()?, self.length()?);
                 if length > MAX_STRING_BYTES {
-                    return Err(self.damaged("a string is too long"));
+                    return Err(self.damaged("a compressed string expands to more than 512 MiB"));
                 }
                 if length > self.max_string_bytes {
                     return Err(RdbError::TooLarge);
@@ -349,16 +352,16 @@ impl<R: Read> Snapshot<R> {
                 self.reserve(0, length as usize)?;
                 let packed = self.bytes(packed)?;
                 return unpack(&packed, length as usize)
-                    .ok_or_else(|| self.damaged("a packed string is none"));
+                    .ok_or_else(|| self.damaged("invalid LZF-compressed string"));
             }
-            Length::Form(form) => return Err(self.newer(format!("a string of form {form}"))),
+            Length::Form(form) => return Err(self.newer(format!("a string with encoding {form}"))),
         };
         Ok(integer.to_string().into_bytes())
     }
 }
 
 /// How [`Snapshot::take_skipped`] describes a function library.
-pub const FUNCTION_LIBRARY: &str = "library of functions";
+pub const FUNCTION_LIBRARY: &str = "function library";
 
 /// Decodes the reply to `DUMP`: a type, a value, the RDB version and a checksum.
 pub fn read_dump(payload: &[u8]) -> Result<Value> {

@@ -1,10 +1,10 @@
-//! Packed strings and checksums, as Redis makes them.
+//! LZF decompression and CRC-64, compatible with Redis.
 
-/// Unpacks what LZF has packed: runs of bytes as they are, and places before where the next ones stand already. `None` if it
-/// does not become as long as this.
+/// Decompresses LZF data, a sequence of literal runs and back-references. Returns `None` if the data is
+/// malformed or does not expand to exactly `length` bytes.
 pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut packed = packed.iter();
-    // A byte becomes 264 at the most.
+    // An input byte expands to at most 264 bytes.
     let mut out = Vec::with_capacity(length.min(packed.len().saturating_mul(264)));
     while let Some(control) = packed.next() {
         let mut take = || packed.next().copied().map(usize::from);
@@ -18,7 +18,7 @@ pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
                 let count = if count == 7 { count + take()? } else { count } + 2;
                 let back = (usize::from(control & 0x1f) << 8 | take()?) + 1;
                 let from = out.len().checked_sub(back)?;
-                // What is copied may be part of what it makes.
+                // Copy byte by byte: the source may overlap the output.
                 for at in from..from + count {
                     out.push(*out.get(at)?);
                 }
@@ -31,7 +31,7 @@ pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     (out.len() == length).then_some(out)
 }
 
-/// The checksums of each byte with none to seven zeros behind it.
+/// Slicing-by-8 tables: the checksum of each byte followed by zero to seven zero bytes.
 static CRC64: [[u64; 256]; 8] = tables();
 
 /// CRC-64/REDIS: reflected, initial value 0.
@@ -54,7 +54,7 @@ const fn tables() -> [[u64; 256]; 8] {
     tables
 }
 
-/// The checksum of what had this checksum and of these bytes behind it.
+/// Extends the checksum `before` with `bytes`.
 pub fn crc64(before: u64, bytes: &[u8]) -> u64 {
     let (eights, rest) = bytes.as_chunks::<8>();
     let crc = eights.iter().fold(before, |crc, eight| {
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_is_that_of_redis_however_it_is_cut() {
+    fn the_checksum_matches_redis_however_the_input_is_split() {
         assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         for at in 0..9 {
             assert_eq!(crc64(crc64(0, &b"123456789"[..at]), &b"123456789"[at..]), 0xe9c6_d914_c4b8_d9ca);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_bytes_are_unpacked_or_refused() {
+    fn lzf_data_is_decompressed_or_rejected() {
         assert_eq!(unpack(b"\x00a\xe0\x10\x00", 26), Some(vec![b'a'; 26]));
         assert_eq!(unpack(b"\x02abc\x20\x02", 6), Some(b"abcabc".to_vec()));
         for (packed, length) in

@@ -1,20 +1,20 @@
-//! The forms in which Redis packs small collections into one string.
+//! Decoders for Redis' compact encodings of small collections: listpack, ziplist, intset and zipmap.
 
 use std::iter;
 
 use super::Dialect;
 
-/// An element of a pack.
+/// A decoded element. Integers are converted to decimal strings.
 type Element = Vec<u8>;
 
-/// Takes so many bytes off the front.
+/// Removes and returns the first `bytes` bytes.
 fn take<'a>(from: &mut &'a [u8], bytes: usize) -> Option<&'a [u8]> {
     let (taken, rest) = from.split_at_checked(bytes)?;
     *from = rest;
     Some(taken)
 }
 
-/// An integer of these bytes, the lowest one first.
+/// Decodes a signed little-endian integer.
 fn integer(bytes: &[u8]) -> i64 {
     let mut wide = [if bytes.last().is_some_and(|last| *last >= 0x80) { 0xff } else { 0 }; 8];
     wide.iter_mut().zip(bytes).for_each(|(wide, byte)| *wide = *byte);
@@ -25,7 +25,7 @@ fn digits(integer: i64) -> Element {
     integer.to_string().into_bytes()
 }
 
-/// The elements of a listpack; `None` if it is none.
+/// Decodes a listpack. Returns `None` if it is malformed.
 pub(super) fn listpack(pack: &[u8], dialect: Dialect) -> Option<Vec<Element>> {
     let mut rest = pack.get(6..)?;
     iter::from_fn(|| (rest != [0xff]).then(|| listpack_element(&mut rest, dialect))).collect()
@@ -65,22 +65,22 @@ fn listpack_element(from: &mut &[u8], dialect: Dialect) -> Option<Element> {
         }
         _ => return None,
     };
-    // Behind it stands how long it was, for who reads backwards.
+    // Each element is followed by its length, which allows reverse traversal.
     let length = before - from.len();
-    // Redis' longer form begins with a zero; Valkey 9.1 writes the shorter one.
+    // Redis' longer back-length starts with a zero byte. Valkey 9.1 writes the shorter one.
     let dialect = if from.first() == Some(&0) { dialect } else { Dialect::Shortest };
     take(from, dialect.back_length_bytes(length))?;
     Some(element)
 }
 
-/// The elements of a ziplist; `None` if it is none.
+/// Decodes a ziplist. Returns `None` if it is malformed.
 pub(super) fn ziplist(pack: &[u8]) -> Option<Vec<Element>> {
     let mut rest = pack.get(10..)?;
     iter::from_fn(|| (rest != [0xff]).then(|| ziplist_element(&mut rest))).collect()
 }
 
 fn ziplist_element(from: &mut &[u8]) -> Option<Element> {
-    // In front of it stands how long the one before it is.
+    // Each element starts with the length of the previous one.
     take(from, if *from.first()? == 0xfe { 5 } else { 1 })?;
     let first = *take(from, 1)?.first()?;
     let bytes = match first {
@@ -104,14 +104,15 @@ fn ziplist_element(from: &mut &[u8]) -> Option<Element> {
     take(from, bytes).map(|bytes| digits(integer(bytes)))
 }
 
-/// The members of a set of integers; `None` if it is none.
+/// Decodes an intset. Returns `None` if it is malformed.
 pub(super) fn intset(pack: &[u8]) -> Option<Vec<Element>> {
     let (width, members) = pack.split_at_checked(8)?;
     let width = width.first().copied().filter(|width| [2, 4, 8].contains(width))?;
     Some(members.chunks_exact(width.into()).map(|member| digits(integer(member))).collect())
 }
 
-/// Fields and values by turns, as old versions packed them; `None` if it is no such thing.
+/// Decodes a zipmap, the legacy hash encoding, into alternating fields and values. Returns `None` if it is
+/// malformed.
 pub(super) fn zipmap(pack: &[u8]) -> Option<Vec<Element>> {
     let mut rest = pack.get(1..)?;
     let mut is_value = false;
@@ -139,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_pack_or_none(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_bytes_never_cause_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = listpack(&bytes, Dialect::Redis);
             for read in [ziplist, intset, zipmap] {
                 let _ = read(&bytes);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_of_old_versions_are_read() {
+    fn legacy_zipmaps_are_decoded() {
         let pack = b"\x02\x03foo\x03\x00bar\x05hello\x05\x01world!\xff";
         let expected = ["foo", "bar", "hello", "world"].map(|text| text.as_bytes().to_vec());
         assert_eq!(zipmap(pack).as_deref(), Some(&expected[..]));

@@ -1,4 +1,4 @@
-//! What collections are made of, apart from how anybody stores them: each part is what one command puts there.
+//! An encoding-independent representation of collections, as parts that each translate to Redis commands.
 
 use std::iter;
 
@@ -6,10 +6,10 @@ use bytes::BytesMut;
 
 use kvstore_resp::write::command;
 
-/// A part of a collection. Together, in their order, all parts make it.
+/// A part of a collection. Applying all parts in order rebuilds the collection.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Part {
-    /// Elements of a list, behind those that are there.
+    /// Elements to append to a list.
     Elements(Vec<Vec<u8>>),
     /// Members of a set.
     Members(Vec<Vec<u8>>),
@@ -17,46 +17,46 @@ pub enum Part {
     Scores(Vec<(Vec<u8>, f64)>),
     /// Fields of a hash.
     Fields(Vec<Field>),
-    /// A stream without entries; other parts follow.
+    /// Creates a stream without entries. Other parts follow.
     EmptyStream,
-    /// An entry of a stream: fields and values by turns.
+    /// A stream entry: its ID, and alternating fields and values.
     Entry(StreamId, Vec<Vec<u8>>),
-    /// What a stream remembers of entries that are gone.
+    /// Stream metadata that outlives deleted entries.
     Stream {
-        /// The id of the last entry that ever was.
+        /// The last generated ID.
         last: StreamId,
-        /// How many entries there ever were.
+        /// The number of entries ever added.
         added: u64,
-        /// The highest id of those that were deleted.
+        /// The highest deleted ID.
         deleted: StreamId,
     },
-    /// A group of a stream's consumers.
+    /// A consumer group.
     Group {
-        /// Its name.
+        /// The group name.
         name: Vec<u8>,
-        /// What it was given last.
+        /// The last delivered ID.
         last: StreamId,
-        /// How many entries it was given, if that is known.
+        /// The number of entries that the group has read, if known.
         read: Option<u64>,
     },
-    /// A consumer of a group.
+    /// A consumer in a group.
     Consumer {
-        /// The group.
+        /// The group name.
         group: Vec<u8>,
-        /// Its name.
+        /// The consumer name.
         name: Vec<u8>,
     },
-    /// An entry that was given to a consumer and not acknowledged.
+    /// A pending entry: delivered to a consumer but not acknowledged.
     Pending {
-        /// The group.
+        /// The group name.
         group: Vec<u8>,
-        /// The consumer.
+        /// The consumer name.
         consumer: Vec<u8>,
-        /// The entry.
+        /// The entry ID.
         id: StreamId,
-        /// When it was given to him last, in milliseconds since 1970.
+        /// The last delivery time, in milliseconds since the Unix epoch.
         given_at: u64,
-        /// How often it was given to somebody.
+        /// The delivery count.
         count: u64,
     },
 }
@@ -64,15 +64,15 @@ pub enum Part {
 /// A field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its name.
+    /// The field name.
     pub name: Vec<u8>,
-    /// What it holds.
+    /// The field value.
     pub value: Vec<u8>,
-    /// When it is gone, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub deadline: Option<u64>,
 }
 
-/// The id of a stream's entry: milliseconds, and a number among those of the same.
+/// A stream entry ID: a time in milliseconds and a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64, pub u64);
 
@@ -82,23 +82,23 @@ impl std::fmt::Display for StreamId {
     }
 }
 
-/// A command's words, its name first.
+/// A command name followed by its arguments.
 pub type Words = Vec<Vec<u8>>;
 
 fn words<const N: usize>(words: [&[u8]; N]) -> Words {
     words.map(<[u8]>::to_vec).into()
 }
 
-/// A part has at most so many bytes, unless it is a single element.
+/// The maximum size of a part, unless it has only one element.
 const PART_BYTES: usize = 64 << 10;
-/// What stands round an element in a command.
+/// The estimated RESP framing overhead of each argument.
 const FRAME_BYTES: usize = 16;
 
-/// Parts, one after the other.
+/// An iterator over parts.
 #[doc(hidden)]
 pub type Parts<'a> = Box<dyn Iterator<Item = Part> + 'a>;
 
-/// Elements, so many at once that they make a part.
+/// Groups `elements` into parts of at most `PART_BYTES`.
 fn divided<'a, T: 'a>(
     elements: impl Iterator<Item = T> + 'a,
     bytes: fn(&T) -> usize,
@@ -116,31 +116,31 @@ fn divided<'a, T: 'a>(
 }
 
 impl Part {
-    /// The parts of a list.
+    /// Splits a list into parts.
     #[doc(hidden)]
     pub fn of_elements<'a>(elements: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
         divided(elements, Vec::len, Self::Elements)
     }
 
-    /// The parts of a set.
+    /// Splits a set into parts.
     #[doc(hidden)]
     pub fn of_members<'a>(members: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
         divided(members, Vec::len, Self::Members)
     }
 
-    /// The parts of a sorted set.
+    /// Splits a sorted set into parts.
     #[doc(hidden)]
     pub fn of_scores<'a>(scores: impl Iterator<Item = (Vec<u8>, f64)> + 'a) -> Parts<'a> {
         divided(scores, |(member, _)| member.len(), Self::Scores)
     }
 
-    /// The parts of a hash.
+    /// Splits a hash into parts.
     #[doc(hidden)]
     pub fn of_fields<'a>(fields: impl Iterator<Item = Field> + 'a) -> Parts<'a> {
         divided(fields, |field| field.name.len() + field.value.len(), Self::Fields)
     }
 
-    /// The same in parts that are small enough for one command each, as far as it can be divided.
+    /// Splits this part into parts that each fit in one command. Stream parts are not split.
     #[doc(hidden)]
     pub fn split(self) -> Parts<'static> {
         match self {
@@ -152,7 +152,7 @@ impl Part {
         }
     }
 
-    /// About how many bytes its [commands](Self::commands) have.
+    /// The approximate size of this part's [commands](Self::commands), in bytes.
     #[doc(hidden)]
     pub fn bytes(&self, key: &[u8]) -> usize {
         let word = |word: &Vec<u8>| word.len() + FRAME_BYTES;
@@ -173,7 +173,7 @@ impl Part {
         key.len() + own
     }
 
-    /// The commands that put this part under a key.
+    /// The commands that add this part to `key`.
     pub fn commands(&self, key: &[u8]) -> Vec<Words> {
         let all = |name: &[u8], rest: &mut dyn Iterator<Item = Vec<u8>>| {
             let mut words = words([name, key]);
@@ -200,7 +200,7 @@ impl Part {
                 commands
             }
             Self::EmptyStream => vec![
-                // It begins with a group, which goes again.
+                // Create the stream by way of a temporary consumer group.
                 words([b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]),
                 words([b"XGROUP", b"DESTROY", key, b""]),
             ],
@@ -252,14 +252,14 @@ impl Part {
     }
 }
 
-/// The commands that make these parts, in Redis' protocol; how many there are.
+/// Appends the commands for `parts` to `out` in RESP and returns the number of commands.
 pub fn encode<'a>(parts: impl IntoIterator<Item = &'a Part>, key: &[u8], out: &mut BytesMut) -> usize {
     let commands = parts.into_iter().flat_map(|part| part.commands(key));
     let write = |words: Words| command(out, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
     commands.map(write).count()
 }
 
-/// A score as commands take it.
+/// Formats a score as a command argument.
 fn score_text(score: f64) -> String {
     if score.is_infinite() { if score > 0.0 { "inf" } else { "-inf" }.into() } else { format!("{score:e}") }
 }
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_part_is_what_its_commands_say() {
+    fn each_part_translates_to_the_expected_commands() {
         let bytes = |text: &str| text.as_bytes().to_vec();
         let field = |name, deadline| Field { name: bytes(name), value: bytes("v"), deadline };
         let id = StreamId(5, 1);

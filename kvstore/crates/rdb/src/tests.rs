@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-/// Written by Redis 7.0, with a value of each kind.
+/// Written by Redis 7.0, with a value of each type.
 const REDIS_7: &[u8] = include_bytes!("../fixtures/redis-7.rdb");
 
 fn read(mut snapshot: Snapshot<&[u8]>) -> Result<(Vec<Key>, Option<&'static str>)> {
@@ -17,14 +17,14 @@ fn read(mut snapshot: Snapshot<&[u8]>) -> Result<(Vec<Key>, Option<&'static str>
 }
 
 #[test]
-fn values_are_read_in_all_their_forms() {
+fn values_are_read_in_all_their_encodings() {
     let (keys, passed_over) = read(Snapshot::open(REDIS_7).unwrap()).unwrap();
     let strings = keys.iter().filter_map(|key| match &key.value {
         Value::String(value) => Some(((key.database, &key.name[..]), (&value[..], key.deadline))),
         Value::Parts(_) | Value::Other(_) => None,
     });
     let wordy = b"abc".repeat(150);
-    /// Database and key, value and deadline.
+    /// The database and key, and the value and expiry time.
     type Stored<'a> = ((u64, &'a [u8]), (&'a [u8], Option<u64>));
     let expected: [Stored<'_>; 8] = [
         ((0, b"small"), (b"abc", None)),
@@ -68,11 +68,11 @@ fn values_are_read_in_all_their_forms() {
         ("z", "ZADD k 1e0 a 2.5e0 b"),
     ];
     assert_eq!(told, expected.map(|(name, commands)| (name.to_owned(), commands.to_owned())).into());
-    assert_eq!(passed_over, Some("library of functions"));
+    assert_eq!(passed_over, Some("function library"));
 }
 
 #[test]
-fn a_snapshot_that_is_cut_off_or_changed_is_refused() {
+fn a_truncated_or_corrupt_file_is_rejected() {
     for length in 0..REDIS_7.len() {
         let refused = Snapshot::open(&REDIS_7[..length]).and_then(read).unwrap_err();
         assert!(matches!(refused, RdbError::Cut { .. } | RdbError::Foreign), "{length}: {refused}");
@@ -85,7 +85,7 @@ fn a_snapshot_that_is_cut_off_or_changed_is_refused() {
     assert!(matches!(Snapshot::open(&b"kvbackup and so on"[..]), Err(RdbError::Foreign)));
 }
 
-/// What later versions write: hashes whose fields have deadlines, facts of hash slots, streams that know their producers.
+/// Covers newer features: hash field TTLs, hash slot metadata, and streams with idempotent producers.
 #[test]
 fn values_of_redis_8_and_valkey_are_read() {
     let of = |magic: &[u8], value: &[u8]| {

@@ -1,4 +1,4 @@
-//! Reading collections.
+//! Decoding of values by RDB type.
 
 use std::io::Read;
 
@@ -8,11 +8,11 @@ use super::{
 };
 use crate::part::{Field, Part, StreamId};
 
-/// So many elements are one part.
+/// The maximum number of elements in a part.
 const ELEMENTS_OF_A_PART: u64 = 256;
 
 impl<R: Read> Snapshot<R> {
-    /// Reads a value of this type.
+    /// Reads a value of the RDB type `kind`.
     #[doc(hidden)]
     pub fn value(&mut self, kind: u8) -> Result<Value> {
         let parts = match kind {
@@ -43,7 +43,7 @@ impl<R: Read> Snapshot<R> {
             17 => self.listpack().and_then(|all| self.scores(all))?,
             14 => self.each(|snapshot| snapshot.packed(ziplist).map(Part::Elements))?,
             18 => self.each(|snapshot| match snapshot.length()? {
-                // A large element stands for itself.
+                // A plain quicklist node, which holds one large element.
                 1 => Ok(Part::Elements(vec![snapshot.string()?])),
                 _ => snapshot.listpack().map(Part::Elements),
             })?,
@@ -61,7 +61,7 @@ impl<R: Read> Snapshot<R> {
                 Part::Fields,
             )?,
             24 if !self.is_valkey => {
-                // Deadlines are counted from the earliest one; 0 is none.
+                // Expiry times are offsets from the earliest one, plus 1. Zero means no TTL.
                 let earliest = u64::from_le_bytes(self.take()?);
                 self.parts(
                     |snapshot| {
@@ -81,7 +81,7 @@ impl<R: Read> Snapshot<R> {
                     Some(Field { name: field[0].clone(), value: field[1].clone(), deadline })
                 });
                 let fields = fields.collect::<Option<_>>();
-                vec![Part::Fields(fields.ok_or_else(|| self.damaged("a field's deadline is none"))?)]
+                vec![Part::Fields(fields.ok_or_else(|| self.damaged("invalid expiry time of a hash field"))?)]
             }
             _ => return Err(self.newer(format!("a value of type {kind}"))),
         };
@@ -97,7 +97,7 @@ impl<R: Read> Snapshot<R> {
         (0..count).map(|_| read(self)).collect()
     }
 
-    /// So many elements as the next number says.
+    /// Reads an element count followed by the elements, and groups them into parts.
     fn parts<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T>,
@@ -112,10 +112,11 @@ impl<R: Read> Snapshot<R> {
         Ok(parts)
     }
 
-    /// The elements of a string that is a pack.
+    /// Reads a string and decodes it with `read` as a compact collection.
     fn packed(&mut self, read: impl Fn(&[u8]) -> Option<Vec<Vec<u8>>>) -> Result<Vec<Vec<u8>>> {
         let pack = self.string()?;
-        let elements = read(&pack).ok_or_else(|| self.damaged("a packed value is none"))?;
+        let elements =
+            read(&pack).ok_or_else(|| self.damaged("malformed listpack, ziplist, intset or zipmap"))?;
         self.reserve(elements.len(), 0)?;
         Ok(elements)
     }
@@ -129,7 +130,7 @@ impl<R: Read> Snapshot<R> {
         let mut all = all.into_iter();
         let mut fields = Vec::new();
         while let Some(name) = all.next() {
-            let value = all.next().ok_or_else(|| self.damaged("a field has no value"))?;
+            let value = all.next().ok_or_else(|| self.damaged("a hash field has no value"))?;
             fields.push(Field { name, value, deadline: None });
         }
         Ok(vec![Part::Fields(fields)])
@@ -140,12 +141,14 @@ impl<R: Read> Snapshot<R> {
         let mut scores = Vec::new();
         while let Some(member) = all.next() {
             let score = all.next().and_then(|score| std::str::from_utf8(&score).ok()?.parse().ok());
-            scores.push((member, score.ok_or_else(|| self.damaged("a member has no score"))?));
+            scores
+                .push((member, score.ok_or_else(|| self.damaged("a sorted set member has no valid score"))?));
         }
         Ok(vec![Part::Scores(scores)])
     }
 
-    /// A score in digits, behind their number, or one byte for what has none.
+    /// Reads a score stored as a length-prefixed decimal string. The lengths 253 to 255 mean NaN and the
+    /// infinities.
     fn digits(&mut self) -> Result<f64> {
         match self.byte()? {
             253 => Ok(f64::NAN),
@@ -154,7 +157,7 @@ impl<R: Read> Snapshot<R> {
             length => {
                 let digits = self.bytes(length.into())?;
                 let score = std::str::from_utf8(&digits).ok().and_then(|digits| digits.parse().ok());
-                score.ok_or_else(|| self.damaged("a score is none"))
+                score.ok_or_else(|| self.damaged("invalid sorted set score"))
             }
         }
     }
@@ -162,12 +165,13 @@ impl<R: Read> Snapshot<R> {
     fn stream(&mut self, kind: u8) -> Result<Vec<Part>> {
         let mut parts = Vec::new();
         for _ in 0..self.length()? {
-            let first = self.string()?.try_into().map_err(|_| self.damaged("a stream's id is none"))?;
+            let first =
+                self.string()?.try_into().map_err(|_| self.damaged("a stream ID is not 16 bytes long"))?;
             let block = self.listpack()?;
             let entries = entries(id(first), &block, |name| self.reserve(1, name.len()).ok());
-            // If it has ended for want of room, that is the error.
+            // If decoding stopped because the memory budget ran out, report that instead of corruption.
             self.reserve(0, 0)?;
-            parts.extend(entries.ok_or_else(|| self.damaged("a stream's block is none"))?);
+            parts.extend(entries.ok_or_else(|| self.damaged("malformed stream listpack"))?);
         }
         let there = self.length()?;
         let last = StreamId(self.length()?, self.length()?);
@@ -192,7 +196,7 @@ impl<R: Read> Snapshot<R> {
     fn group(&mut self, kind: u8) -> Result<Vec<Part>> {
         let group = self.string()?;
         let last = StreamId(self.length()?, self.length()?);
-        // -1 says that nobody knows.
+        // -1 means unknown.
         let read =
             if kind > 15 { Some(self.length()?).filter(|read| i64::try_from(*read).is_ok()) } else { None };
         let given = self.each(|snapshot| {
@@ -203,11 +207,12 @@ impl<R: Read> Snapshot<R> {
         let ids = |snapshot: &mut Self| snapshot.each(|snapshot| snapshot.take().map(id));
         let mut consumers = self.each(|snapshot| {
             let name = snapshot.string()?;
-            // When he was last seen, and later also when he last got something.
+            // Skip the consumer's seen time and, from type 21 on, its active time.
             snapshot.bytes(if kind < 21 { 8 } else { 16 })?;
             Ok((name, ids(snapshot)?))
         })?;
-        // What was handed back with `XNACK` waits to be claimed; Redis too shows it under an empty name.
+        // Entries released with `XNACK` wait to be claimed. Like Redis, list them under an empty consumer
+        // name.
         let returned = if kind >= 27 { ids(self)? } else { Vec::new() };
         if !returned.is_empty() {
             consumers.push((Vec::new(), returned));
@@ -217,7 +222,8 @@ impl<R: Read> Snapshot<R> {
             parts.push(Part::Consumer { group: group.clone(), name: name.clone() });
             for id in ids {
                 let given = given.binary_search_by_key(&id, |(id, ..)| *id).ok().and_then(|at| given.get(at));
-                let (_, given_at, count) = *given.ok_or_else(|| self.damaged("nobody was given an entry"))?;
+                let (_, given_at, count) =
+                    *given.ok_or_else(|| self.damaged("a consumer's entry is not pending in its group"))?;
                 self.reserve(2, group.len() + name.len())?;
                 parts.push(Part::Pending {
                     group: group.clone(),
@@ -231,7 +237,7 @@ impl<R: Read> Snapshot<R> {
         Ok(parts)
     }
 
-    /// What producers have said already, so that nothing is taken twice.
+    /// Skips the deduplication state of a stream's idempotent producers.
     fn skip_producers(&mut self) -> Result<()> {
         self.skip_lengths(2)?;
         self.each(|snapshot| {
@@ -244,7 +250,8 @@ impl<R: Read> Snapshot<R> {
         self.skip_lengths(2)
     }
 
-    /// The number of elements, perhaps where the next one goes, and each element behind its index and its form.
+    /// Skips a sparse array: the element count, an optional insert position, then the index, encoding and
+    /// value of each element.
     fn skip_array(&mut self) -> Result<()> {
         let count = self.length()?;
         if self.length()? > 0 {
@@ -253,7 +260,7 @@ impl<R: Read> Snapshot<R> {
         (0..count).try_for_each(|_| match (self.length()?, self.length()?) {
             (_, 0 | 3) => self.skip_string(),
             (_, 1 | 2) => self.take::<8>().map(drop),
-            (_, form) => Err(self.newer(format!("an array's element of form {form}"))),
+            (_, form) => Err(self.newer(format!("an array element with encoding {form}"))),
         })
     }
 
@@ -272,7 +279,7 @@ impl<R: Read> Snapshot<R> {
                 self.length()?;
                 packed
             }
-            Length::Form(form) => return Err(self.newer(format!("a string of form {form}"))),
+            Length::Form(form) => return Err(self.newer(format!("a string with encoding {form}"))),
         };
         const PIECE: u64 = 64 << 10;
         let mut rest = length;
@@ -282,7 +289,7 @@ impl<R: Read> Snapshot<R> {
         Ok(())
     }
 
-    /// Values of modules say of each part what it is.
+    /// Skips a module value, in which each field is preceded by its type.
     pub(super) fn skip_module(&mut self) -> Result<()> {
         loop {
             match self.length()? {
@@ -291,7 +298,7 @@ impl<R: Read> Snapshot<R> {
                 3 => _ = self.take::<4>()?,
                 4 => _ = self.take::<8>()?,
                 5 => self.skip_string()?,
-                part => return Err(self.newer(format!("a module's value with a part of type {part}"))),
+                part => return Err(self.newer(format!("a module field of type {part}"))),
             }
         }
     }
@@ -302,8 +309,8 @@ fn id(bytes: [u8; 16]) -> StreamId {
     StreamId(millis as u64, number as u64)
 }
 
-/// The entries of a block. Its first id and field names stand in front; an entry may have the same fields, and `reserve` is asked
-/// before each name is copied for it.
+/// Decodes the entries of a stream listpack whose master ID is `first`. An entry may reuse the field names of
+/// the master entry, so `reserve` is called before each name is copied.
 fn entries(
     first: StreamId,
     block: &[Vec<u8>],
@@ -318,7 +325,7 @@ fn entries(
     let all = number(rest.next())?.checked_add(number(rest.next())?)?;
     let names = number(rest.next())?;
     let names: Vec<_> = (0..names).map(|_| rest.next().cloned()).collect::<Option<_>>()?;
-    // Behind them stands a zero.
+    // A zero terminates the master entry.
     rest.next()?;
     let mut entries = Vec::new();
     for _ in 0..all {
@@ -336,7 +343,7 @@ fn entries(
                 fields.push(rest.next()?.clone());
             }
         }
-        // How many elements it has, for who reads backwards.
+        // The entry's element count, which allows reverse traversal.
         rest.next()?;
         if flags & IS_DELETED == 0 {
             entries.push(Part::Entry(id, fields));

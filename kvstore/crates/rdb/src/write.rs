@@ -1,4 +1,4 @@
-//! Writing values as Redis' snapshots have them: in the plainest form of each, which every later version reads.
+//! RDB encoding of values. Each type uses its simplest encoding, which all later Redis versions can read.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use super::{
     part::{Field, Part, StreamId},
 };
 
-/// Redis takes nothing of a later version of its snapshots than its own: 9 is that of 5 and 6, 10 that of 7.0, 12 that of 7.4.
+/// Redis rejects RDB versions newer than its own: 9 in Redis 5 and 6, 10 in Redis 7.0, 12 in Redis 7.4.
 const PLAIN: u16 = 9;
 const STREAMS_WITH_COUNTS: u16 = 10;
 const FIELDS_WITH_DEADLINES: u16 = 12;
 
-/// A string, with its type in front; and the version in which it is written.
+/// Encodes a string, preceded by its type byte. Also returns the RDB version used.
 pub fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
     let mut out = vec![0];
     string(&mut out, value);
     (out, PLAIN)
 }
 
-/// A collection, with its type in front; and the version in which it is written.
+/// Encodes a collection, preceded by its type byte. Also returns the RDB version used.
 pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
     let (mut kind, mut version, mut count, mut out) = (0, PLAIN, 0, Vec::new());
     let mut fields = Vec::new();
@@ -67,7 +67,7 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
         return (whole, version);
     }
     if kind == 24 {
-        // The earliest deadline stands in front of the count.
+        // The earliest expiry time precedes the field count.
         let (earliest, rest) = out.split_at(8);
         whole.extend_from_slice(earliest);
         length(&mut whole, count as u64);
@@ -92,7 +92,7 @@ fn write_fields(out: &mut Vec<u8>, fields: &[Field], earliest: Option<u64>) {
     }
 }
 
-/// A length, the highest byte first.
+/// Writes a variable-size, big-endian length.
 fn length(out: &mut Vec<u8>, length: u64) {
     match length {
         0..0x40 => out.put_u8(length as u8),
@@ -113,7 +113,7 @@ fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// So many entries are one block.
+/// The maximum number of stream entries per listpack.
 const ENTRIES_OF_A_BLOCK: usize = 100;
 
 #[derive(Default)]
@@ -130,9 +130,9 @@ struct Group {
     name: Vec<u8>,
     last: StreamId,
     read: Option<u64>,
-    /// What each consumer has not acknowledged.
+    /// The pending IDs of each consumer.
     consumers: BTreeMap<Vec<u8>, Vec<StreamId>>,
-    /// All of that: when it was given to him, and how often.
+    /// The delivery time and delivery count of each pending entry.
     pending: BTreeMap<StreamId, (u64, u64)>,
 }
 
@@ -208,10 +208,10 @@ fn raw(id: StreamId) -> [u8; 16] {
     (u128::from(id.0) << 64 | u128::from(id.1)).to_be_bytes()
 }
 
-/// The entries of a block, each with its fields' names.
+/// Encodes stream entries as a listpack. Every entry carries its own field names.
 fn listpack(first: StreamId, entries: &[(StreamId, Vec<Vec<u8>>)], dialect: Dialect) -> Vec<u8> {
     let mut pack = Pack { dialect, elements: Vec::new(), count: 0 };
-    // How many there are, how many are deleted, and no names that they share.
+    // The master entry: entry count, deleted count, number of shared field names, terminator.
     [entries.len() as u64, 0, 0, 0].into_iter().for_each(|number| pack.integer(number));
     for (id, fields) in entries {
         let ahead = [0, id.0.wrapping_sub(first.0), id.1.wrapping_sub(first.1), fields.len() as u64 / 2];
@@ -242,7 +242,7 @@ impl Pack {
         self.push(&element);
     }
 
-    /// Behind an element stands its length, seven bits a byte, to be read backwards.
+    /// Appends an element and its back-length, which has seven bits per byte and is read backwards.
     fn push(&mut self, element: &[u8]) {
         self.elements.extend_from_slice(element);
         let bytes = self.dialect.back_length_bytes(element.len()) - 1;
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn encoded_values_round_trip() {
         let field = |name, deadline| Field { name: bytes(name), value: bytes("v"), deadline };
         let entry = |millis, name: &str| Part::Entry(StreamId(millis, 3), vec![bytes(name), vec![b'v'; 300]]);
         let (group, consumer) = (bytes("g"), bytes("c"));

@@ -1,8 +1,8 @@
 //! Checks a history of list transactions for strict serializability.
 //!
-//! The longest read of a list gives the order of its appends. Transaction A must precede B if B's append follows A's, if B
-//! read A's append, if A did not read B's append, or if A completed before B was invoked. The history is strictly
-//! serializable if and only if these dependencies have no cycle.
+//! The longest read of a list gives the order of its appends. Transaction A must precede B if B's append
+//! follows A's, if B read A's append, if A did not read B's append, or if A completed before B was invoked.
+//! The history is strictly serializable if and only if these dependencies have no cycle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +60,8 @@ impl Transaction {
         })
     }
 
-    /// Whether each read contains exactly those of the transaction's own appends that precede it, in their order.
+    /// Whether each read contains exactly those of the transaction's own appends that precede it, in their
+    /// order.
     fn reads_its_own_writes(&self) -> bool {
         let own: BTreeSet<_> = self.appends().collect();
         let mut appended: BTreeMap<Key, Vec<u64>> = BTreeMap::new();
@@ -155,8 +156,8 @@ fn writers(
     }
 }
 
-/// Orders transactions by real time with a linear number of edges: nodes from `history.len()` on are the completions,
-/// chained in their order.
+/// Orders transactions by real time with a linear number of edges: nodes from `history.len()` on are the
+/// completions, chained in their order.
 fn real_time_edges(history: &[Transaction]) -> Vec<(usize, usize)> {
     let completions = history.iter().enumerate().filter_map(|(index, each)| Some((each.completed()?, index)));
     let mut completions: Vec<(Instant, usize)> = completions.collect();
@@ -226,7 +227,10 @@ mod tests {
         let with = |from, steps: &[Step]| verdict(&[(0, 5, &write), (from, 8, steps), (9, 10, &last)], &[]);
         assert_eq!(with(1, &[Read(1, vec![]), Read(2, vec![])]), "ok");
         assert!(with(6, &[Read(1, vec![])]).starts_with("dependency cycle"), "a stale read");
-        assert!(with(1, &[Read(1, vec![10]), Read(2, vec![])]).starts_with("dependency cycle"), "half of it");
+        assert!(
+            with(1, &[Read(1, vec![10]), Read(2, vec![])]).starts_with("dependency cycle"),
+            "a fractured read"
+        );
         let skew = [[Read(2, vec![]), Append(1, 10)], [Read(1, vec![]), Append(2, 20)]];
         let found = verdict(&[(0, 5, &skew[0]), (0, 5, &skew[1]), (9, 10, &last)], &[]);
         assert!(found.starts_with("dependency cycle"), "write skew");

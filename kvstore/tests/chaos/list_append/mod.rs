@@ -1,5 +1,6 @@
-//! The list-append workload: transactions append unique values to lists and read whole lists. Every read reveals the order
-//! of the appends before it, so [`history`] can check strict serializability without a search.
+//! The list-append workload: transactions append unique values to lists and read whole lists. Every read
+//! reveals the order of the appends before it, so [`history`] can check strict serializability without a
+//! search.
 //!
 //! Clients use `MULTI` and scripts, and send `SELECT` and `MULTI` without waiting for their replies.
 
@@ -47,7 +48,8 @@ enum Form {
     Script,
 }
 
-/// Half of the lists are in database 1. The others need no `SELECT`, whose failure would mask that of `MULTI`.
+/// Half of the lists are in database 1. The others need no `SELECT`, whose failure would mask that of
+/// `MULTI`.
 fn database_of(key: Key) -> u64 {
     key % 2
 }
@@ -120,7 +122,8 @@ struct Worker {
     random: Rng,
     started: Instant,
     database: u64,
-    /// Whether it pauses within the first transaction of each connection, so that a starting node may become ready meanwhile.
+    /// Whether it pauses within the first transaction of each connection, so that a starting node may become
+    /// ready meanwhile.
     is_slow: bool,
     next_value: u64,
     history: Vec<Transaction>,

@@ -1,6 +1,7 @@
-//! What earlier releases have stored is opened whole: every key, value and revision, and to the same digest as there.
+//! Data stored by earlier releases opens with every key, value and revision, and with the same digest.
 //!
-//! The archives in `tests/fixtures/` are data directories of their nodes, ended by `kill -9`.
+//! The archives in `tests/fixtures/` are data directories of nodes that ran those releases and were stopped
+//! with `kill -9`.
 
 mod types;
 
@@ -25,7 +26,7 @@ use paxos_transports::tcp::{Tcp, TcpConfig};
 /// A key's value and revision.
 type Contents = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
-/// Carries out what was sent to the node that wrote the archives `bf358fe-{leveldb,sqlite,wal}`.
+/// Replays the commands that were sent to the node that wrote the archives `bf358fe-{leveldb,sqlite,wal}`.
 fn expected() -> Contents {
     let (mut contents, mut revision) = (Contents::new(), 0);
     let mut set = |key: String, value: Vec<u8>| {
@@ -33,14 +34,14 @@ fn expected() -> Contents {
         contents.insert(key.into_bytes(), (value, revision));
     };
     set("up".into(), b"1".into());
-    // The node said where it is reached.
+    // The node's announcement of its addresses used one revision.
     set("gone".into(), Vec::new());
     (0..1_500).for_each(|key| set(format!("key:{key}"), format!("value {key} ").repeat(key % 7).into()));
     (1..=250).for_each(|count: i32| set("counter".into(), count.to_string().into()));
     set("bin".into(), (0..=u8::MAX).collect());
     set("big".into(), b"0123456789".repeat(8_000));
     set("empty".into(), Vec::new());
-    // Here a snapshot was taken.
+    // A snapshot was taken here.
     (1_400..2_000).for_each(|key| set(format!("key:{key}"), format!("later {key}").into()));
     (0..200).for_each(|_| set("gone".into(), Vec::new()));
     (1..=10).for_each(|turn| set("counter".into(), (250 - 7 * turn).to_string().into()));
@@ -59,7 +60,7 @@ fn expected() -> Contents {
 async fn ask(group: &Group, operation: Operation, args: &[&[u8]]) -> Value {
     let query = codec::encoded(0, operation.code, args.iter().copied()).freeze();
     let reply = group.query(Read::Linearizable, query).await.expect("an answer");
-    Value::take(&mut BytesMut::from(&reply[..])).expect("a reply").expect("a whole one")
+    Value::take(&mut BytesMut::from(&reply[..])).expect("a reply").expect("a complete reply")
 }
 
 async fn contents(group: &Group) -> Contents {
@@ -80,7 +81,7 @@ async fn contents(group: &Group) -> Contents {
     found
 }
 
-/// Opens the data directory in an archive, twice, and returns what is in it, with the digest.
+/// Opens the archived data directory twice, and returns its contents and digest.
 fn opened(archive: &str, backend: Backend) -> (Contents, String) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(archive);
@@ -93,16 +94,19 @@ fn opened(archive: &str, backend: Backend) -> (Contents, String) {
     let data = directory.path().join("data");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let found: Vec<_> = (0..2).map(|_| runtime.block_on(open(&data, backend))).collect();
-    assert!(found[0] == found[1], "the second time it is opened it holds something else");
+    assert!(found[0] == found[1], "the contents changed on reopening");
     found.into_iter().next().expect("it was opened")
 }
 
 async fn open(data: &Path, backend: Backend) -> (Contents, String) {
     let identity = std::fs::read_to_string(data.join("identity")).expect("a store has an identity");
-    let cluster =
-        identity.lines().find_map(|line| line.strip_prefix("cluster ")).expect("it names the cluster");
+    let cluster = identity
+        .lines()
+        .find_map(|line| line.strip_prefix("cluster "))
+        .expect("the identity names the cluster");
     let cluster = ClusterId(u64::from_str_radix(cluster, 16).expect("a number"));
-    let storage = paxos_backends::open(backend, data, Owner { cluster, node: NodeId(1) }).expect("it opens");
+    let storage =
+        paxos_backends::open(backend, data, Owner { cluster, node: NodeId(1) }).expect("the store opens");
     let transport = Tcp::bind(TcpConfig::new("127.0.0.1:0")).expect("a port");
     let snapshots = FileSnapshots::open(data.join("snapshots")).expect("the snapshots open");
     let node = Node::builder(storage, transport).snapshots(snapshots).spawn().await.expect("the node starts");
@@ -110,10 +114,11 @@ async fn open(data: &Path, backend: Backend) -> (Contents, String) {
     let members = Membership::new([Member::voter(NodeId(1), "127.0.0.1:17611")]);
     let machine = Sessions::with_limits(Machine::default(), session_limits());
     let group = node.add_group(GroupId(0), members, machine).await.expect("the group starts");
-    let found = tokio::time::timeout(Duration::from_secs(30), contents(&group)).await.expect("it answers");
+    let found =
+        tokio::time::timeout(Duration::from_secs(30), contents(&group)).await.expect("the group responds");
     let status = group.status().await;
     assert!(status.halted.is_none() && status.replica.damaged == 0, "{status:?}");
-    node.shutdown().await.expect("it closes");
+    node.shutdown().await.expect("the node shuts down");
     (found, format!("{:016x}", status.digest.expect("a digest")))
 }
 
@@ -124,31 +129,32 @@ fn opens_whole(backend: Backend, digest: &str) {
         assert_eq!(found.get(key), Some(contents), "{}", key.escape_ascii());
     }
     assert_eq!(found.len(), expected.len());
-    assert_eq!(found_digest, digest, "the replicas of a cluster that is upgraded would not agree");
+    assert_eq!(found_digest, digest, "replicas would disagree during a rolling upgrade");
 }
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_of_the_first_release_opens_whole() {
+fn wal_data_of_the_first_release_opens_intact() {
     opens_whole(Backend::Wal, "870fc2496883793d");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_of_the_first_release_opens_whole() {
+fn leveldb_data_of_the_first_release_opens_intact() {
     opens_whole(Backend::LevelDb, "9f2f060ccbcd87ad");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn sqlite_of_the_first_release_opens_whole() {
+fn sqlite_data_of_the_first_release_opens_intact() {
     opens_whole(Backend::Sqlite, "60904904cdad693e");
 }
 
-/// A log that holds every operation of level 1, some of them refused, and no snapshot.
+/// The archive has no snapshot. Its log contains every operation of cluster version 1, including some that
+/// failed.
 #[cfg(feature = "wal")]
 #[test]
-fn every_operation_of_the_first_release_does_what_it_did() {
+fn every_operation_of_the_first_release_replays_with_the_same_result() {
     let (found, digest) = opened("bf358fe-operations.tar.xz", Backend::Wal);
     let found: Vec<(String, String, i64)> = found
         .into_iter()

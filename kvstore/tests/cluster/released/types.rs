@@ -1,8 +1,8 @@
-//! Release f5dd332: values of every type, users and scripts, on each engine and in a backup.
+//! Data of release f5dd332: values of every type, users and scripts, on each storage engine and in a backup.
 //!
-//! An archive holds what that release left behind, the `data` of a node that was ended by `kill -9` or a `backup`, and in
-//! `told` what it answered when it was asked for everything. `write_archives` has made them, with that release's program:
-//! `KVSTORE_RELEASED=DIRECTORY cargo test -p kvstore --all-features --test released -- --ignored`, where `.ci/upgrade` builds it.
+//! Each archive holds either `data`, the directory of a node that was stopped with `kill -9`, or a `backup`.
+//! The file `told` holds that release's replies to a full dump. The ignored test `write_archives` creates the
+//! archives. It needs the release's binary, `kvstore-f5dd332`, in the directory named by `KVSTORE_RELEASED`.
 
 use std::{
     fmt::Write as _,
@@ -16,10 +16,10 @@ use redis::Connection;
 
 use crate::everything::{after, ask, before, text, values, words};
 
-/// The archives' names begin with it.
+/// The prefix of the archive names.
 const RELEASE: &str = "f5dd332";
 
-/// What the data directory alone has: a script, revisions, and the digest of all that there is.
+/// Dumps the state that only a data directory preserves: a cached script, revisions, and the digest.
 fn rest(client: &mut Connection) -> String {
     let mut told = String::new();
     for question in [
@@ -27,17 +27,19 @@ fn rest(client: &mut Connection) -> String {
         "SELECT 0",
         "KV.REV text",
         "KV.REV large-set",
-        // A backup does not keep when a reader was last seen.
+        // A backup does not preserve a consumer's seen time.
         "XINFO STREAM stream FULL COUNT 0",
     ] {
-        writeln!(told, "{question}: {}", text(&ask(client, &words(question)))).expect("memory");
+        writeln!(told, "{question}: {}", text(&ask(client, &words(question))))
+            .expect("writing to a string cannot fail");
     }
     let status: String = redis::cmd("KV.STATUS").query(client).expect("a status");
     let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
     told + &format!("digest {}\n", status["groups"][0]["digest"])
 }
 
-/// A node that is a whole cluster, killed at the end. It is always said to be in the same place, which the digest covers.
+/// A single-node cluster, killed on drop. It always advertises the same addresses, because the digest covers
+/// them.
 struct Node {
     process: Child,
     port: u16,
@@ -50,7 +52,7 @@ impl Node {
         let mut command = Command::new(program);
         command.args(["serve", "--id", "1", "--storage", storage, "--data-dir"]).arg(data).args(more);
         if data.exists() {
-            // A higher level would be part of the digest.
+            // Raising the cluster version would change the digest.
             command.args(["--peer", &peer, "--hold-level"]);
         } else {
             command.args(["--cluster", &format!("1={peer}")]);
@@ -69,7 +71,7 @@ impl Node {
         Self { process: command.spawn().expect("the node starts"), port: ports[1] }
     }
 
-    /// A connection, as soon as keys may have deadlines.
+    /// Connects and waits until the cluster version supports TTLs.
     fn client(&self) -> Connection {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).expect("an address");
         eventually("the node serves", || {
@@ -95,11 +97,11 @@ fn tar(words: &[&str], directory: &Path, archive: &Path, names: &[&str]) {
     assert!(done.is_ok_and(|status| status.success()), "tar and xz are needed for {}", archive.display());
 }
 
-/// Unpacks an archive; what the release told of it.
+/// Unpacks an archive. Also returns the dump that the release produced.
 fn unpacked(of: &str) -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().expect("a directory");
     tar(&["-xJf"], directory.path(), &archive(of), &[]);
-    let told = fs::read_to_string(directory.path().join("told")).expect("what the release told");
+    let told = fs::read_to_string(directory.path().join("told")).expect("the archive has a dump");
     (directory, told)
 }
 
@@ -121,25 +123,25 @@ fn opens_whole(storage: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn wal_with_all_types_opens_whole() {
+fn wal_data_with_all_types_opens_intact() {
     opens_whole("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
-fn leveldb_with_all_types_opens_whole() {
+fn leveldb_data_with_all_types_opens_intact() {
     opens_whole("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
-fn sqlite_with_all_types_opens_whole() {
+fn sqlite_data_with_all_types_opens_intact() {
     opens_whole("sqlite");
 }
 
 #[cfg(feature = "wal")]
 #[test]
-fn a_backup_with_all_types_is_restored_whole() {
+fn a_backup_with_all_types_is_restored_intact() {
     let (directory, told) = unpacked("backup");
     let backup = directory.path().join("backup").display().to_string();
     let verified = kvstore_testkit::run(&["backup", "verify", &backup]);
@@ -150,7 +152,7 @@ fn a_backup_with_all_types_is_restored_whole() {
 }
 
 #[test]
-#[ignore = "writes the archives, with the program of the release"]
+#[ignore = "regenerates the archives with the release's binary"]
 fn write_archives() {
     let directory =
         std::env::var_os("KVSTORE_RELEASED").expect("KVSTORE_RELEASED names the program's directory");

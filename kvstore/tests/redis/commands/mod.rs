@@ -1,4 +1,4 @@
-//! What a Redis client sees of a cluster, whichever node it talks to.
+//! What a Redis client sees of a cluster, whichever node it connects to.
 
 #![allow(clippy::cast_possible_wrap, reason = "counts are far below 2^63")]
 
@@ -17,7 +17,7 @@ fn error_of<T: redis::FromRedisValue + std::fmt::Debug>(outcome: RedisResult<T>)
     outcome.expect_err("an error is expected").to_string()
 }
 
-/// Sends raw bytes and reads until the server closes the connection or `until` has come.
+/// Sends raw bytes, then reads until the server closes the connection or the reply contains `until`.
 fn raw(port: u16, bytes: &[u8], until: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -66,7 +66,7 @@ fn a_node_answers_as_one_of_several(cluster: &Cluster) {
     assert_eq!(master.0, "127.0.0.1");
     let mut client = cluster.connect(leader);
     let _: () = cmd("SET").arg("a").arg(1).query(&mut client).unwrap();
-    // All have it soon, and a majority at once, whoever is asked.
+    // On any node, a majority has the write immediately, and all replicas have it soon after.
     let replicas: usize = cmd("WAIT").arg(2).arg(0).query(&mut client).unwrap();
     assert_eq!(replicas, 2);
     let replicas: usize = cmd("WAIT").arg(1).arg(0).query(&mut cluster.connect(leader % 3 + 1)).unwrap();
@@ -102,7 +102,7 @@ fn settings_and_pauses_are_those_of_a_node(cluster: &Cluster) {
     assert!(set(&mut client, "maxmemory", "much").unwrap_err().contains("argument 'maxmemory'"));
     assert!(set(&mut client, "appendonly", "no").unwrap_err().contains("kvstore serve"));
 
-    // What takes long is remembered, without its secrets.
+    // The slow log records commands with their secrets redacted.
     set(&mut client, "slowlog-log-slower-than", "0").unwrap();
     let _: redis::Value = cmd("GET").arg("slow").query(&mut client).unwrap();
     let _: RedisResult<()> = cmd("AUTH").arg("nobody").arg("hunter2").query(&mut client);
@@ -210,7 +210,7 @@ fn broken_clients_disturb_nobody(cluster: &Cluster, other: &mut Connection) {
         too_large.starts_with("-ERR Protocol error: invalid bulk length; a command may have"),
         "{too_large}"
     );
-    // What a web page makes a browser send.
+    // Cross-protocol scripting: HTTP requests that a web page can make a browser send.
     for request in ["POST / HTTP/1.1\r\nHost: x\r\n\r\nSET stolen 1\r\n", "host: x\r\n\r\nSET stolen 1\r\n"] {
         assert_eq!(raw(port, request.as_bytes(), ""), "");
     }
@@ -239,7 +239,7 @@ fn http_tells_of_the_node(cluster: &Cluster) {
         "kvstore_expires 0",
         "build_info{version=",
     ] {
-        assert!(metrics.contains(name), "{name} is missing in {metrics}");
+        assert!(metrics.contains(name), "{name} is missing from {metrics}");
     }
     let leader = cluster.leader();
     let metrics = http::metrics(cluster.http[leader - 1]).expect("HTTP is served");
@@ -274,7 +274,7 @@ fn http_tells_of_the_node(cluster: &Cluster) {
 }
 
 #[test]
-fn verbs_work_against_any_node_and_end_as_documented() {
+fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let endpoints = format!("127.0.0.1:1,127.0.0.1:{}", cluster.resp[2]);
     let verb = |args: &[&str]| {
@@ -315,7 +315,8 @@ fn verbs_work_against_any_node_and_end_as_documented() {
     assert_eq!(verb(&["get"]).0, 2);
     assert_eq!(verb(&["frobnicate"]).0, 2);
 
-    // An endpoint that takes connections and never answers: a read goes on to the next one, a write may have happened.
+    // With an endpoint that accepts connections but never replies, a read fails over to the next endpoint,
+    // and a write reports an unknown outcome.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("{},127.0.0.1:{}", listener.local_addr().unwrap(), cluster.resp[2]);
     let asked =
@@ -335,7 +336,7 @@ fn verbs_work_against_any_node_and_end_as_documented() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_the_program_quietly() {
+fn a_closed_stdout_ends_the_program_quietly() {
     let mut child = kvstore_testkit::kvstore(&["status", "--watch", "--endpoints", "127.0.0.1:1"])
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())

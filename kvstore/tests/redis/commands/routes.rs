@@ -1,8 +1,8 @@
-//! Which node answers: several groups, redirected clients, cluster clients, a node that was removed.
+//! Routing: multiple groups, redirects, Redis Cluster clients, and removed nodes.
 
 use super::*;
 
-/// All keys of a cluster, by a walk that goes to another node for each page.
+/// Scans all keys, requesting each page from a different node.
 fn scan(cluster: &Cluster, count: usize) -> Vec<String> {
     let mut clients: Vec<Connection> = (1..=3).map(|node| cluster.connect(node)).collect();
     let (mut cursor, mut found, mut turn) = (0_u64, Vec::new(), 0);
@@ -20,7 +20,7 @@ fn scan(cluster: &Cluster, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn several_groups_share_the_keys() {
+fn keys_are_sharded_across_groups() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4"]);
     let mut client = cluster.connect(2);
     let mut keys: Vec<String> = (0..200).map(|index| format!("key{index}")).collect();
@@ -32,7 +32,7 @@ fn several_groups_share_the_keys() {
     keys.sort();
     assert_eq!(scan(&cluster, 20), keys);
     let behind: (u64, Vec<String>) = cmd("SCAN").arg(u64::MAX).query(&mut client).unwrap();
-    assert_eq!(behind.0, 0, "any number is a cursor");
+    assert_eq!(behind.0, 0, "any number is a valid cursor");
     let mut found: Vec<String> = cmd("KEYS").arg("key*").query(&mut client).unwrap();
     found.sort();
     assert_eq!(found, keys);
@@ -44,7 +44,7 @@ fn several_groups_share_the_keys() {
     }
     assert_eq!(burst.query::<Vec<String>>(&mut client).unwrap(), keys);
 
-    // These hash slots lie in different quarters; tags keep keys together.
+    // These keys hash to different groups. A hash tag keeps keys in one slot.
     let apart = error_of(cmd("MSET").arg(&["a", "1", "foo", "2"]).query::<()>(&mut client));
     assert!(apart.to_uppercase().contains("CROSSSLOT"), "{apart}");
     let _: () = cmd("MSET").arg(&["{t}a", "1", "{t}b", "2"]).query(&mut client).unwrap();
@@ -54,7 +54,7 @@ fn several_groups_share_the_keys() {
     assert!(scan(&cluster, 20).is_empty());
 }
 
-/// First slot, last slot and the master's port of each range, as a node tells it.
+/// The first slot, last slot and master port of each range in `CLUSTER SLOTS`.
 fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
     let ranges: Vec<Vec<redis::Value>> = cmd("CLUSTER").arg("SLOTS").query(client).unwrap();
     let number = |value: &redis::Value| redis::from_redis_value_ref::<u16>(value).unwrap();
@@ -65,7 +65,7 @@ fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
     };
     let masters: BTreeSet<u16> = ranges.iter().map(|range| port(&range[2])).collect();
     let replicas: BTreeSet<u16> = ranges.iter().flat_map(|range| range[3..].iter().map(port)).collect();
-    assert!(masters.is_disjoint(&replicas), "a node has one part: {masters:?}, {replicas:?}");
+    assert!(masters.is_disjoint(&replicas), "no node is both master and replica: {masters:?}, {replicas:?}");
     ranges.iter().map(|range| (number(&range[0]), number(&range[1]), port(&range[2]))).collect()
 }
 
@@ -73,8 +73,9 @@ fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
 fn cluster_clients_find_the_leader_of_each_slot() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4", "--route", "redirect"]);
     let mut client = cluster.connect(1);
-    // One leads two of the four groups, once all have their leaders and the nodes each other's addresses.
-    let ranges = kvstore_testkit::eventually("the leaders are dealt out", || {
+    // Wait until every group has a leader and all addresses are known. One node then leads two of the four
+    // groups.
+    let ranges = kvstore_testkit::eventually("the leaders are balanced", || {
         let info: String = cmd("CLUSTER").arg("INFO").query(&mut client).unwrap();
         let is_known = info.contains("cluster_known_nodes:3");
         if !is_known || !info.contains("cluster_state:ok") || !info.contains("cluster_size:3") {
@@ -87,9 +88,9 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     });
     let mut next = 0;
     for (first, last, port) in ranges {
-        assert_eq!(first, next, "the ranges leave nothing out");
+        assert_eq!(first, next, "the ranges have no gaps");
         next = last + 1;
-        // Whoever does not lead the slot's group redirects.
+        // Any node other than the group's leader would redirect.
         let key = (0..100_000)
             .map(|number| format!("key{number}"))
             .find(|key| (first..=last).contains(&kvstore::shards::hash_slot(key.as_bytes())))
@@ -110,7 +111,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     let led: u32 = ranges.map(|(first, last)| slot(last) + 1 - slot(first)).sum();
     assert_eq!(led, 16_384, "{nodes}");
 
-    // What every master is asked for is told once.
+    // Clients send `DBSIZE` and `SCAN` to every master, so each key must be reported only once.
     let keys: Vec<String> = (0..100).map(|number| format!("key{number}")).collect();
     for key in &keys {
         let port = cluster.resp[0];
@@ -128,7 +129,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
         let mut cursor = 0_u64;
         loop {
             let page: (u64, Vec<String>) = cmd("SCAN").arg(cursor).query(&mut master).unwrap();
-            assert!(page.1.into_iter().all(|key| found.insert(key)), "a key is told once");
+            assert!(page.1.into_iter().all(|key| found.insert(key)), "each key is returned once");
             cursor = page.0;
             if cursor == 0 {
                 break;
@@ -143,7 +144,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
 }
 
 #[test]
-fn all_answers_agree_on_what_the_server_is() {
+fn all_commands_agree_on_the_server_mode() {
     for (mode, route, is_cluster) in [
         ("auto", "forward", false),
         ("auto", "redirect", true),
@@ -186,7 +187,7 @@ fn a_removed_node_that_redirects_sends_clients_to_the_leader() {
     assert!(output.status.success(), "{output:?}");
     let expected = format!("-MOVED 12182 {endpoints}\r\n");
     for asked in [&b"SET foo 1\r\nQUIT\r\n"[..], b"GET foo\r\nQUIT\r\n"] {
-        kvstore_testkit::eventually("the client is sent on", || {
+        kvstore_testkit::eventually("the client is redirected", || {
             let told = raw(cluster.resp[removed - 1], asked, "");
             if told.starts_with(&expected) { Ok(()) } else { Err(told) }
         });
@@ -194,19 +195,19 @@ fn a_removed_node_that_redirects_sends_clients_to_the_leader() {
 }
 
 #[test]
-fn redirected_clients_are_told_the_leaders_address() {
+fn redirects_contain_the_leaders_address() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--route", "redirect"]);
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
     let asked = b"SET foo 1\r\nQUIT\r\n";
     let expected = format!("-MOVED 12182 127.0.0.1:{}\r\n+OK\r\n", cluster.resp[leader - 1]);
-    // The nodes tell each other their addresses soon after the start.
+    // Nodes announce their addresses shortly after they start.
     kvstore_testkit::eventually("the leader's address is known", || {
         let told = raw(cluster.resp[follower - 1], asked, "");
         if told == expected { Ok(()) } else { Err(told) }
     });
     assert_eq!(raw(cluster.resp[leader - 1], asked, ""), "+OK\r\n+OK\r\n");
-    // A client that says so reads from any node; it writes through the leader all the same.
+    // After `READONLY`, a client can read from any node, but writes are still redirected.
     let asked = b"READONLY\r\nGET foo\r\nSET foo 2\r\nREADWRITE\r\nGET foo\r\nQUIT\r\n";
     let moved = expected.trim_end_matches("+OK\r\n");
     let told = format!("+OK\r\n$1\r\n1\r\n{moved}+OK\r\n{moved}+OK\r\n");

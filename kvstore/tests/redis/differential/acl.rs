@@ -1,5 +1,5 @@
-//! ACL rules mean what they mean in Redis: `ACL SETUSER`, `ACL DRYRUN` and the key specs are compared for every
-//! command that both servers have.
+//! ACL rules mean what they mean in Redis: `ACL SETUSER`, `ACL DRYRUN` and the key specs are compared for
+//! every command that both servers have.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
         if has_movable_keys && !name.starts_with("sort") {
             assert!(calls.iter().any(|call| call.starts_with(&format!("{name} "))), "add {name} to CALLS");
         } else if name == "pfmerge" {
-            // Redis checks no key of `PFMERGE` without a source key, which is a bug. `CALLS` has the other form.
+            // Redis checks no key of `PFMERGE` without a source key, which is a bug. `CALLS` has the other
+            // form.
         } else if is_7_4 || !CHANGED_SINCE_7_0.contains(&name.as_str()) {
             calls.extend(shortest_calls(name, entry));
         }

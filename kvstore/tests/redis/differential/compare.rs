@@ -1,4 +1,4 @@
-//! Sends the same commands to two servers and notes where their answers differ.
+//! Sends the same commands to two servers and records the replies that differ.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -6,28 +6,28 @@ use kvstore_testkit::wire::{Client, Command, Reply, command, shown};
 
 use super::{commands, random::Random, same};
 
-/// Commands are sent in pipelines of up to so many.
+/// The maximum pipeline length.
 const MAX_PIPELINE: usize = 40;
 
-/// How commands get to the servers.
+/// How commands are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// As they are.
+    /// As plain commands.
     Direct,
-    /// Each is called by a script, which sees the reply in the client's version of the protocol and returns it.
+    /// Wrapped in a script, which receives the reply in the client's protocol version and returns it.
     Scripted,
 }
 
-/// An answer that differs.
+/// A reply that differs between the servers.
 struct Difference {
     command: Command,
-    /// What was done to the same keys before, the last first.
+    /// Earlier commands on the same keys, most recent first.
     before: Vec<Command>,
     theirs: Reply,
     ours: Reply,
 }
 
-/// The differences by kind, with how many there are and the shortest example.
+/// Differences grouped by kind, each with a count and the shortest example.
 #[derive(Default)]
 pub(crate) struct Differences(BTreeMap<String, (usize, Difference)>);
 
@@ -75,22 +75,23 @@ impl fmt::Display for Differences {
     }
 }
 
-/// Both servers, and what is known of the connections to them.
+/// The connections to both servers, and their state.
 struct Comparison {
     theirs: Client,
     ours: Client,
     version: &'static str,
     way: Way,
-    /// Whether Redis has version 7.4 or later: then fields have deadlines, and the lag of a group leaves out trimmed entries.
+    /// Whether Redis is 7.4 or later, where hash fields have TTLs and a group's lag excludes trimmed entries.
     is_recent: bool,
-    /// What waits for `EXEC`.
+    /// The commands queued since `MULTI`.
     queued: Vec<Command>,
-    /// Whether a key was watched that was not there. If it comes and goes, that is no change here.
+    /// Whether a missing key is watched. Unlike Redis, `kvstore` sees no change if that key is created and
+    /// deleted again.
     watches_missing: bool,
     found: Differences,
 }
 
-/// Compares the answers to so many commands.
+/// Sends about `count` random commands and compares the replies.
 pub(crate) fn run(
     [mut theirs, ours]: [Client; 2],
     version: &'static str,
@@ -153,7 +154,8 @@ impl Comparison {
         }
     }
 
-    /// Whether all replies are alike. What comes behind the first difference may follow from it, and does not count.
+    /// Returns whether all replies match. Only the first difference is recorded, since it may cause the later
+    /// ones.
     fn send(&mut self, pipeline: &[Command]) -> bool {
         let sent: Vec<_> = pipeline.iter().map(|command| self.as_sent(command)).collect();
         self.theirs.send(&sent);
@@ -183,7 +185,7 @@ impl Comparison {
                 }
                 b"EXEC" | b"DISCARD" => {
                     self.queued.clear();
-                    // Outside of a transaction they are errors, and keys stay watched.
+                    // Outside a transaction these commands fail, and keys stay watched.
                     self.watches_missing &= theirs.is_error();
                 }
                 _ => {}
@@ -192,7 +194,7 @@ impl Comparison {
         are_equal
     }
 
-    /// Whether both have the same keys, values and deadlines, in every database that the commands name.
+    /// Whether both servers have the same keys, values and TTLs in every database that the commands use.
     fn hold_the_same(&mut self, pipeline: &[Command]) -> bool {
         ["7", "2", "1", "0"].iter().all(|database| {
             let select = command(&format!("SELECT {database}"));

@@ -1,17 +1,17 @@
-//! `COMMAND` tells of the commands that both servers have what Redis tells.
+//! `COMMAND` describes the commands that both servers have in the same way as Redis.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore_testkit::wire::{Client, Reply, command};
 
-/// What may differ, and why: a command or all (`*`), and what is said of it.
+/// The allowed differences: the command (`*` for all), the attribute, and the reason.
 const ALLOWED: &[(&str, &str, &str)] = &[
-    ("*", "allow_busy", "no script keeps a node busy"),
+    ("*", "allow_busy", "a script never keeps a node busy"),
     ("*", "no_async_loading", "nodes do not load data while they serve it"),
-    ("*", "no_mandatory_keys", "a detail of Redis' own checks"),
-    ("*", "skip_monitor", "a detail of Redis' own"),
-    ("*", "skip_slowlog", "a detail of Redis' own"),
-    ("blmove", "noscript", "as in Redis 7.2, scripts may call what can wait"),
+    ("*", "no_mandatory_keys", "internal to Redis"),
+    ("*", "skip_monitor", "internal to Redis"),
+    ("*", "skip_slowlog", "internal to Redis"),
+    ("blmove", "noscript", "as in Redis 7.2, scripts may call blocking commands"),
     ("blmpop", "noscript", "the same"),
     ("blpop", "noscript", "the same"),
     ("brpop", "noscript", "the same"),
@@ -19,20 +19,20 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("bzmpop", "noscript", "the same"),
     ("bzpopmax", "noscript", "the same"),
     ("bzpopmin", "noscript", "the same"),
-    ("client|pause", "since", "Redis 7.4 names the first stable version with it, 7.0 an earlier one"),
+    ("client|pause", "since", "Redis 7.4 reports the first stable version, 7.0 an earlier one"),
     ("cluster|shards", "loading", "nodes do not load data while they serve it"),
     ("cluster|slots", "loading", "the same"),
-    ("command|getkeys", "arity", "as in Redis 7.2, the command may be without arguments"),
+    ("command|getkeys", "arity", "as in Redis 7.2, the command need not have arguments"),
     ("command|getkeysandflags", "arity", "the same"),
     ("eval", "stale", "a script needs a leader"),
     ("eval_ro", "stale", "the same"),
     ("evalsha", "stale", "the same"),
     ("evalsha_ro", "stale", "the same"),
-    ("eval", "write", "it may write"),
+    ("eval", "write", "a script may write"),
     ("evalsha", "write", "the same"),
-    ("ping", "loading", "it is always answered"),
+    ("ping", "loading", "PING always gets a reply"),
     ("ping", "stale", "the same"),
-    ("script|load", "stale", "it needs a leader"),
+    ("script|load", "stale", "loading a script needs a leader"),
     ("wait", "@blocking", "as in Redis 7.4"),
     ("wait", "blocking", "the same"),
     ("wait", "noscript", "scripts cannot wait for replicas"),
@@ -43,12 +43,13 @@ const ALLOWED: &[(&str, &str, &str)] = &[
 
 /// Subcommands that only Redis has, and why.
 const MISSING: &[(&str, &str)] = &[
-    ("cluster|", "what changes a cluster is for KV.MEMBER"),
-    ("function|", "there are no functions"),
-    ("module|", "there are no modules"),
+    ("cluster|", "KV.MEMBER reconfigures the cluster"),
+    ("function|", "functions are not supported"),
+    ("module|", "modules are not supported"),
 ];
 
-/// What is said of each command and subcommand: flags, categories, and numbers with what they are.
+/// The attributes of each command and subcommand: flags, ACL categories, and labeled values such as
+/// `arity 2`.
 type Described = BTreeMap<String, BTreeSet<String>>;
 
 fn text(reply: &Reply) -> String {
@@ -67,7 +68,7 @@ fn describe(all: &[Reply], described: &mut Described) {
     }
 }
 
-/// Adds the group that a command belongs to, and the version that it came with.
+/// Adds each command's `group` and `since` from `COMMAND DOCS`.
 fn document(all: &[Reply], described: &mut Described) {
     for pair in all.chunks(2) {
         for fact in pair[1].items.chunks(2) {
@@ -91,12 +92,12 @@ fn of(client: &mut Client) -> Described {
     described
 }
 
-/// What the servers tell differently of commands that both have, a line for each.
+/// One line for each attribute that differs between the servers.
 pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
     let mut found = Vec::new();
-    // In version 2 of the protocol there are two nulls.
+    // RESP2 has two kinds of null.
     if theirs.ask(command("COMMAND INFO nope")) != ours.ask(command("COMMAND INFO nope")) {
-        found.push("an unknown command has another null".to_owned());
+        found.push("COMMAND INFO returns a different null for an unknown command".to_owned());
     }
     let (theirs, ours) = (of(theirs), of(ours));
     for (name, said) in &theirs {

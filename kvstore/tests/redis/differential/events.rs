@@ -6,7 +6,7 @@ use kvstore_testkit::wire::{Client, Command, Reply, command, shown};
 
 use super::{commands, random::Random, same};
 
-/// Published after each command: its events have been delivered before.
+/// A marker published after each command. When it arrives, all events of the command have been delivered.
 const END: &str = "__keyevent@0__:end";
 
 /// A server with a subscriber to all of its events.
@@ -34,7 +34,7 @@ impl Watched {
             if channel == END {
                 return (reply, events);
             }
-            // Each server removes expired keys when it likes.
+            // The time at which a server removes an expired key is unspecified.
             if !channel.ends_with(":expired") {
                 let event = channel.replace("__keyevent@", "").replace("__", "");
                 events.push(format!("{event} {}", shown(&message.items[3].text)));
@@ -54,14 +54,15 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
             _ => commands::ordinary(&mut random),
         };
         let [(their_reply, theirs), (our_reply, ours)] = servers.each_mut().map(|server| server.ask(&sent));
-        // Before version 7.2 a consumer that got nothing was not created.
+        // Before Redis 7.2, a consumer that received nothing was not created.
         let [theirs, ours] = [theirs, ours].map(|mut events| {
             events.retain(|event| is_recent || !event.contains("consumer "));
             events
         });
         // Replies are compared elsewhere.
         let are_in_step = same::are(&sent, &[], &their_reply, &our_reply);
-        // A write that overflows may still create or lengthen the string. Redis sends no `setbit` then.
+        // A write that overflows may still create or extend the string, but Redis sends no `setbit` event for
+        // it.
         let has_overflowed =
             sent[0].eq_ignore_ascii_case(b"BITFIELD") && our_reply.items.iter().any(Reply::is_null);
         if are_in_step && !has_overflowed && theirs != ours {

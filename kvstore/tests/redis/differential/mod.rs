@@ -1,9 +1,9 @@
-//! The store answers as Redis does: random commands go to a `redis-server` and to a node, and the replies are compared byte
-//! for byte, then all keys, values and deadlines.
+//! Differential tests against Redis. Random commands go to both `redis-server` and a node. The replies are
+//! compared byte for byte, followed by all keys, values and TTLs.
 //!
-//! What the commands look like is in [`commands`], what may differ in [`same`]. Three settings choose other runs than the
-//! usual one: `AS_REDIS_COMMANDS` (how many, for each version of the protocol), `AS_REDIS_SEED`, and `REDIS_SERVER` (the
-//! program that is compared with).
+//! [`commands`] has the command templates, and [`same`] the allowed differences. Three environment variables
+//! change the run: `AS_REDIS_COMMANDS` (the number of commands per protocol version), `AS_REDIS_SEED`, and
+//! `REDIS_SERVER` (the binary to compare with).
 
 mod acl;
 mod commands;
@@ -19,7 +19,7 @@ use kvstore_testkit::{Cluster, RedisServer, wire::Client};
 
 use self::{compare::Way, events::Watched};
 
-/// A setting from the environment.
+/// Reads a numeric environment variable.
 fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("the setting is a number"))
 }
@@ -31,22 +31,22 @@ fn compare_replies(way: Way) {
     for version in ["2", "3"] {
         let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
         let found = compare::run(clients, version, way, setting("AS_REDIS_SEED", 1), commands);
-        assert!(found.is_empty(), "version {version} of the protocol, {} differences:\n{found}", found.len());
+        assert!(found.is_empty(), "RESP{version}, {} differences:\n{found}", found.len());
     }
 }
 
 #[test]
-fn random_commands_are_answered_as_redis_answers_them() {
+fn random_commands_get_the_same_replies_as_in_redis() {
     compare_replies(Way::Direct);
 }
 
 #[test]
-fn scripts_see_the_replies_that_they_see_in_redis() {
+fn scripts_see_the_same_replies_as_in_redis() {
     compare_replies(Way::Scripted);
 }
 
 #[test]
-fn random_commands_cause_the_events_that_they_cause_in_redis() {
+fn random_commands_cause_the_same_keyspace_events_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let theirs = Watched::new(|| Client::of_redis(redis.connect()));
@@ -60,7 +60,7 @@ fn random_commands_cause_the_events_that_they_cause_in_redis() {
 }
 
 #[test]
-fn clients_are_told_of_every_change_of_what_they_keep() {
+fn every_change_invalidates_tracked_keys() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let connect = || Client::of_node(cluster.resp[0]);
     let untold = tracked::find_untold(connect, setting("AS_REDIS_SEED", 1), 600);

@@ -1,4 +1,4 @@
-//! What `DUMP` returns here is restored by Redis, and the other way round.
+//! Redis can `RESTORE` the output of `DUMP`, and vice versa.
 
 use kvstore_testkit::{
     Cluster, RedisServer,
@@ -11,7 +11,7 @@ fn call(name: &str, arguments: &[&[u8]]) -> Command {
     std::iter::once(name.as_bytes()).chain(arguments.iter().copied()).map(<[u8]>::to_vec).collect()
 }
 
-/// A command with a few arguments of some form, and one with many.
+/// Two commands that start with `begin`: one with 3 generated arguments and one with 1,000.
 fn few_and_many(begin: &str, argument: fn(u32) -> String) -> [Command; 2] {
     [3, 1_000].map(|count| {
         let arguments = (0..count).map(argument).collect::<Vec<_>>().join(" ");
@@ -19,14 +19,14 @@ fn few_and_many(begin: &str, argument: fn(u32) -> String) -> [Command; 2] {
     })
 }
 
-/// Values of all kinds, each with what it is read by.
+/// Commands that create values of every type, each with the command that reads the value.
 fn values() -> Vec<(Command, &'static str)> {
     let integers =
         ["0", "-1", "127", "-128", "128", "32767", "-32769", "2147483647", "-2147483649", "007", "+1"];
     let mut strings: Vec<Vec<u8>> = integers.iter().map(|text| text.as_bytes().to_vec()).collect();
     let mut random = fastrand::Rng::with_seed(1);
     for length in [0, 1, 20, 21, 63, 64, 300, 16_383, 16_384, 70_000, 1_000_000] {
-        // Redis packs the last three of them.
+        // Redis compresses the last three.
         strings.push((0..length).map(|_| random.u8(..)).collect());
         strings.push((0..length).map(|_| random.u8(b'a'..b'c')).collect());
         strings.push(vec![b'x'; length]);
@@ -46,14 +46,14 @@ fn values() -> Vec<(Command, &'static str)> {
     let collections = collections.into_iter().flat_map(|(begin, argument, question)| {
         few_and_many(begin, argument).map(|command| (command, question))
     });
-    // Around the lengths from which a listpack spends another byte on saying how long an element was.
+    // Test around the lengths at which a listpack's back-length grows by a byte.
     let lengths = [122, 125, 16_378, 2_097_146].into_iter().flat_map(|length| length - 1..=length + 1);
     let entries =
         lengths.map(|length| (call("XADD", &[b"key", b"1", b"f", &vec![b'v'; length]]), "XRANGE key - +"));
     strings.chain(collections).chain(entries).collect()
 }
 
-/// Copies what one server has to the other.
+/// Copies `key` from one server to the other with `DUMP` and `RESTORE`.
 fn carry(from: &mut Client, to: &mut Client, key: &[u8]) {
     let payload = from.ask(call("DUMP", &[key])).text;
     let restored = to.ask(call("RESTORE", &[key, b"0", &payload, b"REPLACE"]));
@@ -61,7 +61,7 @@ fn carry(from: &mut Client, to: &mut Client, key: &[u8]) {
 }
 
 #[test]
-fn values_are_carried_to_redis_and_back() {
+fn dump_payloads_round_trip_with_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));

@@ -1,13 +1,13 @@
-//! Commands from templates.
+//! Generates random commands from templates.
 //!
-//! | in a template | stands for |
+//! | template | expands to |
 //! |---|---|
-//! | `SET` | the word, in random spelling |
-//! | `key` | an argument of a kind, see [`Random::argument`] |
-//! | `[ NX \| XX ]` | one of these, or nothing |
-//! | `[ NX \| XX ]*` | none of these to three |
-//! | `[ key ]+` | one of these to four |
-//! | `[ key ]++` | one of these to two hundred |
+//! | `SET` | the word, in random case |
+//! | `key` | an argument of that kind, see [`Random::argument`] |
+//! | `[ NX \| XX ]` | zero or one of these |
+//! | `[ NX \| XX ]*` | zero to three of these |
+//! | `[ key ]+` | one to four of these |
+//! | `[ key ]++` | one to 200 of these |
 
 use std::time::SystemTime;
 
@@ -140,7 +140,7 @@ const PATTERNS: &[&[u8]] = &[
     b"{t}*",
 ];
 
-/// Where commands come from: the same ones from the same seed.
+/// A deterministic command generator.
 pub(crate) struct Random(Rng);
 
 impl Random {
@@ -148,7 +148,7 @@ impl Random {
         Self(Rng::with_seed(seed))
     }
 
-    /// Once in so many times.
+    /// Returns `true` with probability `1 / times`.
     pub(crate) fn one_in(&mut self, times: u32) -> bool {
         self.0.u32(..times) == 0
     }
@@ -161,8 +161,8 @@ impl Random {
         from[self.0.usize(..from.len())]
     }
 
-    /// A command of this form. Now and then it has another argument, one more or one less; but all members of an index keep one
-    /// score.
+    /// Expands `template`, and occasionally inserts, replaces or removes an argument. `ZADD index` is never
+    /// mutated, so that all members of an index keep the same score.
     pub(crate) fn command(&mut self, template: &str) -> Command {
         let mut command = self.whole_command(template);
         if self.one_in(25) && !template.starts_with("ZADD index") {
@@ -178,7 +178,7 @@ impl Random {
         command
     }
 
-    /// A command of this form, and of no other.
+    /// Expands `template` without mutations.
     pub(crate) fn whole_command(&mut self, template: &str) -> Command {
         let mut command = Vec::new();
         let parts: Vec<&str> = template.split_whitespace().collect();
@@ -195,7 +195,7 @@ impl Random {
                 continue;
             }
             let rest = &parts[at + 1..];
-            let end = rest.iter().position(|part| part.starts_with(']')).expect("a bracket is closed");
+            let end = rest.iter().position(|part| part.starts_with(']')).expect("every bracket is closed");
             let times = match rest[end] {
                 "]+" => 1 + self.below(4),
                 "]++" => 1 + self.below(200),
@@ -214,12 +214,12 @@ impl Random {
     fn argument(&mut self, kind: &str) -> Vec<u8> {
         match kind {
             "key" => self.pick(KEYS).to_vec(),
-            // Of a sorted set whose members have one score.
+            // A sorted set whose members all have the same score.
             "index" => self.pick(&["{t}i", "{t}j"]).into(),
-            // Of a field or a member.
+            // A field or member name.
             "name" if self.one_in(4) => self.argument("key"),
             "name" => self.0.u32(..300).to_string().into(),
-            // Few, so that most are there.
+            // Few list keys, so that most of them exist.
             "list" if self.one_in(20) => self.argument("key"),
             "list" => self.pick(&["l1", "l2", "l3"]).into(),
             "element" if self.one_in(3) => self.argument("value"),
@@ -235,7 +235,7 @@ impl Random {
             "score" if self.one_in(2) => self.0.i8(-9..10).to_string().into(),
             "score" => format!("{}.{}", self.0.i8(..), self.0.u8(..)).into(),
             "weight" => self.pick(&["1", "2", "0.5", "-1", "0", "inf", "x", "1e300"]).into(),
-            // Of a range of scores, or of names.
+            // `end` bounds a score range, and `edge` a lexicographical range.
             "end" if self.one_in(3) => {
                 self.pick(&["-inf", "+inf", "(1", "(-2.5", "(x", "", "(", " 1", "x"]).into()
             }
@@ -250,7 +250,7 @@ impl Random {
             "unit" if self.one_in(20) => self.pick(&["", "M", "Km", "yd"]).into(),
             "unit" => self.pick(&["m", "km", "km", "km", "ft", "mi"]).into(),
             "pattern" => self.pick(PATTERNS).to_vec(),
-            // What belongs to the members of a collection.
+            // A `BY` or `GET` pattern of `SORT`.
             "about" if self.one_in(6) => self.argument("pattern"),
             "about" => self.pick(&["user:*", "k*", "*", "#", "*->1", "user:*->7", "*->", "nosort"]).into(),
             "type" => self.pick(&["string", "STRING", "hash", "set", "zset", "nonsense", ""]).into(),
@@ -262,19 +262,19 @@ impl Random {
             "field" => format!("{}{}", self.pick(&["u", "i"]), self.0.u32(1..64)).into(),
             "place" if self.one_in(3) => format!("#{}", self.0.u32(..9)).into(),
             "place" => self.argument("bit"),
-            // Times are far from each other, so that it does not matter when exactly a server gets a command.
+            // Times are far apart, so that it does not matter exactly when a server receives a command.
             "seconds" => self.time(1, 0),
             "millis" => self.time(1_000, 0),
             "moment" => self.time(1, now()),
             "moment-ms" => self.time(1_000, now()),
-            // Keys of their own, or nearly every command would find another kind of value.
+            // Streams use separate keys, or nearly every command would fail with `WRONGTYPE`.
             "stream" => self.pick(&["s1", "s2", "s3"]).into(),
-            // From which nothing is deleted.
+            // Streams on which `XDEL` is never called.
             "whole" => self.pick(&["w1", "w2"]).into(),
             "group" => self.pick(&["g1", "g1", "g2", ""]).into(),
             "consumer" => self.pick(&["alice", "bob", "carol", ""]).into(),
             "sketch" => self.pick(&["p1", "p2", "p3", "p4"]).into(),
-            // Rarely greater than those before, so that there are entries.
+            // The millisecond part rarely increases, so that most `XADD` calls succeed.
             "next" => {
                 self.pick(&["3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "3-*", "4-*", "id"]).into()
             }
@@ -301,12 +301,12 @@ impl Random {
             "bound" if self.one_in(3) => self.pick(&["-", "+", "(", "(-", "(0", "(3-2", "(3-9"]).into(),
             "bound" => self.argument("id"),
             "any" => {
-                // No small numbers: a key that is to stay for seven seconds would be gone at some time in between.
+                // No small numbers: a TTL of a few seconds would expire in the middle of the test.
                 let kind = self.pick(&["key", "pattern", "seconds", "NX", "GET", "DB"]);
                 self.argument(kind)
             }
             word if word.starts_with(|first: char| first.is_ascii_lowercase()) => {
-                panic!("no kind is called {word}")
+                panic!("unknown argument kind {word}")
             }
             word if self.one_in(5) => {
                 let mut in_any_case = |byte: u8| if self.0.bool() { byte.to_ascii_lowercase() } else { byte };
@@ -316,7 +316,7 @@ impl Random {
         }
     }
 
-    /// Most places are near each other.
+    /// Most coordinates are close together.
     fn coordinate(&mut self, end: f64) -> Vec<u8> {
         if self.one_in(40) {
             return self.argument("float");
@@ -329,7 +329,7 @@ impl Random {
         if self.one_in(6) {
             let others =
                 ["0", "-1", "1", "x", "", "9223372036854775807", "9223372036854775", "-9223372036854775808"];
-            // A second or a millisecond from now would be over at some time in between.
+            // A TTL of one second or millisecond would expire in the middle of the test.
             return self
                 .pick(if from == 0 { &["0", "-1", "x", "", "9223372036854775807"][..] } else { &others[..] })
                 .into();
@@ -338,7 +338,7 @@ impl Random {
     }
 }
 
-/// Seconds since 1970.
+/// The Unix time in seconds.
 fn now() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock behind 1970").as_secs()
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock is after 1970").as_secs()
 }

@@ -1,14 +1,16 @@
-//! Which replies count as equal, though their bytes are not.
+//! Decides which replies count as equal although their bytes differ.
 
 use kvstore_testkit::wire::{Command, Reply};
 
-/// A command takes far less time than this to get to both servers; deadlines are further from each other.
+/// The tolerance for TTLs: far above the time that a command takes to reach both servers, and below the
+/// spacing of the generated TTLs.
 const MOST_SECONDS: u64 = 500;
 
-/// Errors that tell what the client has named, here in UTF-8.
+/// Errors that echo a client's argument, which `kvstore` converts to UTF-8.
 const NAMING: [&[u8]; 3] = [b"-NOGROUP", b"-ERR Unsupported option", b"-ERR unknown subcommand"];
 
-/// Whether both servers have answered a command alike; `queued` are those that an `EXEC` has carried out.
+/// Whether the two replies to `command` are equivalent. For `EXEC`, `queued` holds the commands that it
+/// executed.
 pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &Reply) -> bool {
     if theirs == ours {
         return true;
@@ -19,11 +21,11 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
     let subcommand = command.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let are_both = |error: &[u8]| [theirs, ours].iter().all(|reply| reply.line.starts_with(error));
     match &name[..] {
-        // The texts are this project's own.
+        // The help texts are this project's own.
         b"XGROUP" | b"XINFO" | b"OBJECT" if subcommand == b"HELP" && kinds == (b'*', b'*') => true,
-        // A script is told of a wrong subcommand what a client is told.
+        // `kvstore` gives a script the same error for an unknown subcommand as it gives a client.
         b"XGROUP" | b"XINFO" if are_errors && theirs.line.ends_with(b" from script\r\n") => true,
-        // Version 7.0 tells more digits than it needs.
+        // Redis 7.0 prints more digits than necessary.
         name if (name.starts_with(b"Z") || name.starts_with(b"BZ")) && are_alike(theirs, ours) => true,
         b"EXEC" => {
             !queued.is_empty()
@@ -33,21 +35,21 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                     are(command, &[], theirs, ours) || are_with_any_null(theirs, ours)
                 })
         }
-        // In any order.
+        // The order is unspecified.
         b"KEYS" | b"HGETALL" | b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SDIFF" | b"SINTER" | b"SUNION" => {
             sorted(theirs) == sorted(ours)
         }
-        // Before version 7.4 a cursor ended at a zero byte, and could be negative.
+        // Before Redis 7.4, a cursor ended at a zero byte and could be negative.
         b"HSCAN" | b"SSCAN" | b"ZSCAN" if ours.line == b"-ERR invalid cursor\r\n" => {
             command.get(2).is_some_and(|cursor| cursor.contains(&0) || cursor.starts_with(b"-"))
         }
-        // And it could be empty, as here.
+        // It could also be empty, which `kvstore` still accepts.
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" if theirs.line == b"-ERR invalid cursor\r\n" => {
             command.get(if name == b"SCAN" { 1 } else { 2 }).is_some_and(Vec::is_empty)
         }
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
             let (theirs, ours) = (&theirs.items, &ours.items);
-            // A cursor means nothing to another server.
+            // Cursors are specific to a server.
             let cursor = command.get(if name == b"SCAN" { 1 } else { 2 });
             let is_first = cursor.is_some_and(|cursor| matches!(&cursor[..], b"0" | b""));
             theirs.len() == 2
@@ -57,7 +59,7 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                         && (sorted(&theirs[1]) == sorted(&ours[1])
                             || name == b"ZSCAN" && are_alike(&by_member(&theirs[1]), &by_member(&ours[1]))))
         }
-        // Sets have no order that could stay, and equal texts come in any: to Redis a text ends at a zero byte.
+        // Sets have no stable order, and ties are unordered. Redis compares strings only up to a zero byte.
         b"SORT" | b"SORT_RO" => {
             let has = |option: &[u8]| command[1..].iter().any(|word| word.eq_ignore_ascii_case(option));
             let may_be_equal = theirs.items.iter().any(|item| item.text.contains(&0));
@@ -65,32 +67,33 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                 && kinds == (b'*', b'*')
                 && (sorted(theirs) == sorted(ours) || has(b"LIMIT") && theirs.items.len() == ours.items.len())
         }
-        // A key whose time is over counts until it is removed; `KEYS` tells whether it is gone.
+        // An expired key counts until it is removed. `KEYS` checks that it is no longer visible.
         b"DBSIZE" => kinds == (b':', b':'),
         b"TTL" | b"EXPIRETIME" => are_near(theirs, ours, MOST_SECONDS),
         b"PTTL" | b"PEXPIRETIME" => are_near(theirs, ours, MOST_SECONDS * 1_000),
         b"HTTL" | b"HEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS),
         b"HPTTL" | b"HPEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS * 1_000),
-        // One of many; the version of the format and the checksum, and strings that are packed: see `payloads`.
+        // `RANDOMKEY` is random. `DUMP` differs in RDB version, checksum and compression, and is tested in
+        // `payloads`.
         b"RANDOMKEY" | b"DUMP" => are_strings,
         b"HRANDFIELD" | b"SRANDMEMBER" | b"SPOP" | b"ZRANDMEMBER" => {
             are_strings || kinds.0 == kinds.1 && !are_errors && theirs.items.len() == ours.items.len()
         }
         b"OBJECT" => match &subcommand[..] {
-            // Redis remembers how a value was made.
+            // Redis' encoding depends on the history of a value.
             b"ENCODING" => are_strings,
             b"REFCOUNT" | b"IDLETIME" => kinds == (b':', b':'),
             b"FREQ" => are_errors && theirs.line.starts_with(ours.line.trim_ascii_end()),
-            // The name is told in UTF-8.
+            // The subcommand name is echoed as UTF-8.
             _ => are_errors,
         },
-        // It tells the name as the client has spelt it.
+        // Redis echoes the command name in the client's case.
         b"GEOSEARCH" | b"GEOSEARCHSTORE" if are_errors => theirs.line.eq_ignore_ascii_case(&ours.line),
-        // In any order, unless the client wants one; some places are as far as others.
+        // The order is unspecified unless the client requests one, and distances can tie.
         name if name.starts_with(b"GEO") => sorted(theirs) == sorted(ours),
-        // Errors are in UTF-8.
+        // The error echoes the arguments as UTF-8.
         b"NOPE" => are_errors,
-        // Redis writes down what it has counted.
+        // Redis caches the cardinality in the HyperLogLog header.
         b"GET" | b"SET" | b"GETSET" | b"GETDEL" | b"GETEX" => {
             let count = 8..16;
             let rest = |reply: &Reply| [&reply.text[..count.start], &reply.text[count.end..]].concat();
@@ -105,9 +108,9 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
             let is_whole = command.get(2).is_some_and(|key| key.starts_with(b"w"));
             lasting(theirs, is_whole) == lasting(ours, is_whole)
         }
-        // Since version 7.2 those are consumers too who wanted to claim something and got nothing.
+        // Since Redis 7.2, a claim that returns nothing still creates the consumer.
         b"XGROUP" => subcommand == b"CREATECONSUMER" && kinds == (b':', b':'),
-        // Behind each id and consumer it is told how long ago that was.
+        // Ignore the idle time that follows each ID and consumer.
         b"XPENDING" => {
             let lasting = |reply: &Reply| {
                 let mut reply = reply.clone();
@@ -120,14 +123,15 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
             };
             lasting(theirs) == lasting(ours)
         }
-        // Version 7.2 has other quotes, version 7.4 the id `+`.
+        // Redis 7.2 changed the quotes in the error, and 7.4 added the ID `+`.
         b"XREAD" | b"XREADGROUP" => {
             are_errors && theirs.line.starts_with(b"-ERR Unbalanced")
                 || theirs.line.starts_with(b"-ERR Invalid stream ID") && command.contains(&b"+".to_vec())
         }
-        // Redis takes more memory for it.
+        // Redis needs more memory for `LCS`.
         b"LCS" => theirs.line.starts_with(b"-ERR Insufficient memory"),
-        // Before version 7.2 they looked at the key first, and at the other arguments only if there was something to count.
+        // Before Redis 7.2, these checked the key first, and validated the other arguments only if it
+        // existed.
         b"BITCOUNT" | b"BITPOS" => {
             kinds == (b':', b'-')
                 || are_errors && [theirs, ours].iter().any(|reply| reply.line.starts_with(b"-WRONGTYPE"))
@@ -136,35 +140,36 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
     }
 }
 
-/// Whether they differ on purpose, so that what is stored differs from there on.
+/// Whether the replies differ by design, in which case the stored data diverges from here on.
 pub(crate) fn must_differ(command: &Command, queued: &[Command], theirs: &Reply, ours: &Reply) -> bool {
     match &command[0].to_ascii_uppercase()[..] {
         b"EXEC" => queued
             .iter()
             .zip(theirs.items.iter().zip(&ours.items))
             .any(|(command, (theirs, ours))| must_differ(command, &[], theirs, ours)),
-        // Numbers from 2^128 on are infinite.
+        // `kvstore` treats numbers from 2^128 on as infinite.
         b"INCRBYFLOAT" | b"HINCRBYFLOAT" => theirs.text.len() > 38 && ours.is_error(),
-        // After some other number that was too large, Redis refuses all.
+        // After one score has overflowed, Redis rejects all later ones.
         b"SORT" | b"SORT_RO" => theirs.line.starts_with(b"-ERR One or more scores") && !ours.is_error(),
-        // Clocks never agree.
+        // The generated IDs depend on each server's clock.
         b"XADD" if command.iter().any(|word| word == b"*") => !theirs.is_error() && !ours.is_error(),
-        // Redis reads ids up to a zero byte.
+        // Redis parses an ID only up to a zero byte.
         name if name.starts_with(b"X") && ours.line.starts_with(b"-ERR Invalid stream ID") => {
             command.iter().any(|word| word.contains(&0))
         }
-        // Later versions refuse the one number that cannot be negated.
+        // Later Redis versions also reject `i64::MIN`, which cannot be negated.
         b"LREM" | b"LPOS" => ours.line.starts_with(b"-ERR value is out of range"),
-        // Redis 7.4 cuts the position down to 32 bits.
+        // Redis 7.4 truncates the index to 32 bits.
         b"LSET" => ours.is_error() && !theirs.is_error() && command[2].len() > 10,
-        // Since version 7.2 there may be an option.
+        // Redis 7.2 added the `WITHSCORE` option.
         b"ZRANK" | b"ZREVRANK" => command.len() > 3 && theirs.is_error(),
         _ => false,
     }
 }
 
-/// What does not depend on when it was asked, on how Redis keeps streams, and on its version: the later ones count otherwise what
-/// was deleted from a stream, if it is not whole.
+/// Removes the parts of an `XINFO` reply that depend on the time, on Redis' internal representation, or on
+/// its version. Versions account for deleted entries differently, so those fields are kept only if
+/// `is_whole`.
 fn lasting(reply: &Reply, is_whole: bool) -> Reply {
     const OTHERS: [&[u8]; 9] = [
         b"radix-tree-keys",
@@ -177,7 +182,7 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
         b"entries-read",
         b"lag",
     ];
-    /// No other number is as large.
+    /// Only timestamps are this large.
     const A_TIME: i64 = 1 << 40;
     let mut lasting = Reply { text: reply.text.clone(), ..Reply::default() };
     if !matches!(reply.kind(), b'*' | b'%') && reply.number().is_none_or(|number| number < A_TIME) {
@@ -195,7 +200,7 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
     lasting
 }
 
-/// Puts the entries of all maps in order: those that come from a script have none.
+/// Sorts the entries of all maps, because maps returned by a script are unordered.
 pub(crate) fn sort_maps(reply: &mut Reply) {
     if reply.kind() == b'%' {
         *reply = by_member(reply);
@@ -203,7 +208,7 @@ pub(crate) fn sort_maps(reply: &mut Reply) {
     reply.items.iter_mut().for_each(sort_maps);
 }
 
-/// Blanks the lag of each group of consumers that a reply tells of, and the count of entries that it follows from.
+/// Masks the `lag` of each consumer group, and the `entries-read` that it is derived from.
 pub(crate) fn forget_lag(reply: &mut Reply) {
     for name in ["lag", "entries-read"] {
         if let Some(at) = reply.items.iter().position(|item| item.text == name.as_bytes()) {
@@ -213,7 +218,7 @@ pub(crate) fn forget_lag(reply: &mut Reply) {
     reply.items.iter_mut().for_each(forget_lag);
 }
 
-/// One that may be missing in older versions.
+/// A consumer without pending entries, which older Redis versions may not have created.
 fn is_idle_consumer(reply: &Reply) -> bool {
     let value = |name: &[u8]| {
         let at = reply.items.iter().position(|item| item.text == name)?;
@@ -224,7 +229,7 @@ fn is_idle_consumer(reply: &Reply) -> bool {
     is_consumer && (value(b"pending") == Some(0) || value(b"pel-count") == Some(0))
 }
 
-/// Whether two replies differ in no more than how numbers are written.
+/// Whether two replies differ only in number formatting.
 fn are_alike(theirs: &Reply, ours: &Reply) -> bool {
     let number = |reply: &Reply| {
         let text = if reply.kind() == b',' { reply.line[1..].trim_ascii_end() } else { &reply.text };
@@ -238,7 +243,8 @@ fn are_alike(theirs: &Reply, ours: &Reply) -> bool {
         && theirs.items.iter().zip(&ours.items).all(|(theirs, ours)| are_alike(theirs, ours))
 }
 
-/// Whether two arrays differ in no more than their nulls: in version 2 there are two, in a transaction that writes one.
+/// Whether two arrays differ only in their kind of null. RESP2 has two kinds, but a write transaction returns
+/// only one.
 fn are_with_any_null(theirs: &Reply, ours: &Reply) -> bool {
     let are_alike = |(theirs, ours): (&Reply, &Reply)| theirs == ours || theirs.is_null() && ours.is_null();
     theirs.kind() == b'*' && theirs.line == ours.line && theirs.items.iter().zip(&ours.items).all(are_alike)
@@ -256,7 +262,7 @@ fn are_all_near(theirs: &Reply, ours: &Reply, most: u64) -> bool {
     theirs.line == ours.line && pairs.all(|(theirs, ours)| theirs == ours || are_near(theirs, ours, most))
 }
 
-/// Members and their scores, in the order of the members.
+/// Sorts member and score pairs by member.
 fn by_member(reply: &Reply) -> Reply {
     let mut pairs: Vec<&[Reply]> = reply.items.chunks(2).collect();
     pairs.sort();

@@ -1,4 +1,4 @@
-//! Whatever a command changes, clients that keep copies of it are told.
+//! Client-side caching: every change that a command makes sends an invalidation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,16 +6,17 @@ use kvstore_testkit::wire::{Client, Command, Reply, command, shown};
 
 use super::{commands, random::Random};
 
-/// The bytes of each key's value, and its deadline.
+/// The `DUMP` payload and expiry time of each key.
 type Contents = BTreeMap<Vec<u8>, [Vec<u8>; 2]>;
 
-/// A key that is written behind each command: what it changes has been told before.
+/// A marker key written after each command. When its invalidation arrives, those of the command have been
+/// delivered.
 const END: &[u8] = b"the end";
 
-/// As in Redis, what consumers have read and acknowledged is no change of a stream.
+/// As in Redis, reading and acknowledging entries does not count as a change to a stream.
 const SILENT: [&str; 4] = ["XACK", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"];
 
-/// Sends random commands to a node; the first change of which another client is not told, if any.
+/// Sends random commands to a node. Returns the first change for which a tracking client got no invalidation.
 pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize) -> Option<String> {
     let (mut client, mut listener, mut random) = (connect(), connect(), Random::new(seed));
     for line in ["HELLO 3", "CLIENT TRACKING ON BCAST"] {
@@ -26,7 +27,7 @@ pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize)
         let sent = commands::ordinary(&mut random);
         client.ask(sent.clone());
         let (after, told) = (contents(&mut client), told(&mut client, &mut listener));
-        // A key's time may have been over since the last look.
+        // A key may have expired since the previous check, so the previous invalidations count too.
         let heard = earlier.as_ref().zip(told.as_ref());
         let is_untold = |key: &&Vec<u8>| {
             before.get(*key) != after.get(*key)
@@ -54,7 +55,7 @@ fn contents(client: &mut Client) -> Contents {
     keys.into_iter().map(|key| (key.text, [text(), text()])).collect()
 }
 
-/// The keys of which the listener was told; `None`: of all.
+/// The keys that the listener got invalidations for. `None` means all keys.
 fn told(client: &mut Client, listener: &mut Client) -> Option<BTreeSet<Vec<u8>>> {
     client.ask(vec![b"SET".into(), END.into(), b"1".into()]);
     let mut told = Some(BTreeSet::new());

@@ -1,4 +1,4 @@
-//! What happens to keys.
+//! Keyspace notifications.
 
 use kvstore_testkit::{
     Cluster, RedisServer, eventually,
@@ -7,7 +7,7 @@ use kvstore_testkit::{
 
 use super::{listening, metric};
 
-/// A subscriber, and what it is told while another client sends these lines.
+/// The messages that a subscriber to `listen` receives while another client sends `lines`.
 fn told(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply> {
     let (mut listener, mut client) = (connect(), connect());
     client.say("CONFIG SET notify-keyspace-events KEAn");
@@ -24,7 +24,7 @@ fn told(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply
 }
 
 #[test]
-fn events_are_those_of_redis() {
+fn keyspace_events_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let lines = [
@@ -153,7 +153,7 @@ fn events_are_those_of_redis() {
     ];
     let theirs = told(|| Client::of_redis(redis.connect()), "PSUBSCRIBE __key*", &lines);
     let ours = told(|| Client::of_node(cluster.resp[0]), "PSUBSCRIBE __key*", &lines);
-    // When a key is gone depends on clocks.
+    // Expiry events depend on timing.
     let without_time = |told: &[Reply]| -> Vec<String> {
         let told = told.iter().map(ToString::to_string);
         told.filter(|push| !push.contains("expired")).collect()
@@ -166,7 +166,7 @@ fn events_are_those_of_redis() {
 }
 
 #[test]
-fn each_node_tells_what_happens_anywhere_and_nothing_twice_after_its_restart() {
+fn every_node_publishes_all_events_and_repeats_none_after_a_restart() {
     let (mut cluster, _listeners) = listening(&["--notify-keyspace-events", "KEA"]);
     let mut writer = Client::of_node(cluster.resp[0]);
     let mut listener = Client::of_node(cluster.resp[2]);
@@ -185,9 +185,9 @@ fn each_node_tells_what_happens_anywhere_and_nothing_twice_after_its_restart() {
     cluster.wait_until_it_reads(3);
     let mut listener = Client::of_node(cluster.resp[2]);
     listener.say("SUBSCRIBE __keyevent@0__:set");
-    // The node tells of new writes as soon as it knows that it has caught up.
+    // The node publishes events again once it knows that it has caught up.
     let mut writes = 0;
-    eventually("the node tells of new writes", || {
+    eventually("the node publishes events for new writes", || {
         writer.say(&format!("SET after {writes}"));
         writes += 1;
         let metrics = metric(&cluster, cluster.resp[2], "kvstore_messages_delivered_total");

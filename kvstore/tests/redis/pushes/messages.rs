@@ -1,4 +1,4 @@
-//! What clients publish.
+//! Pub/Sub.
 
 use kvstore_testkit::{
     Cluster, RedisServer, eventually,
@@ -24,7 +24,7 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
 }
 
 #[test]
-fn who_hears_of_a_write_on_another_node_reads_it() {
+fn a_subscriber_can_read_a_write_that_preceded_the_message() {
     let (cluster, listeners) = listening(&["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
     for (mut listener, port) in listeners.into_iter().zip(&cluster.resp) {
@@ -39,14 +39,14 @@ fn who_hears_of_a_write_on_another_node_reads_it() {
 }
 
 #[test]
-fn a_subscriber_that_stops_reading_is_cut_off_and_nobody_else_waits() {
+fn a_slow_subscriber_is_disconnected_without_delaying_others() {
     let (cluster, mut listeners) = listening(&["--storage", "memory"]);
     let mut stopped = Client::of_node(cluster.resp[2]);
     stopped.say("SUBSCRIBE news");
     let mut publisher = Client::of_node(cluster.resp[0]);
     let text = "x".repeat(1 << 20);
     let message = command(&format!("PUBLISH news {text}"));
-    // More than may wait for a subscriber, and than the sockets take.
+    // Send more than the subscriber's output buffer and the socket buffers can hold.
     for _ in 0..60 {
         publisher.ask(message.clone());
         for listener in &mut listeners {
@@ -54,7 +54,7 @@ fn a_subscriber_that_stops_reading_is_cut_off_and_nobody_else_waits() {
         }
     }
     let mut operator = Client::of_node(cluster.resp[2]);
-    eventually("the connection ends", || {
+    eventually("the slow subscriber is disconnected", || {
         let left = operator.ask(command("CLIENT LIST TYPE PUBSUB"));
         let left = String::from_utf8_lossy(&left.text).lines().count();
         if left == 1 { Ok(()) } else { Err(left) }
@@ -63,14 +63,14 @@ fn a_subscriber_that_stops_reading_is_cut_off_and_nobody_else_waits() {
 }
 
 #[test]
-fn who_waits_for_an_element_gets_messages_meanwhile() {
+fn a_blocked_client_still_receives_messages() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let (mut waiting, mut other) = (Client::of_node(cluster.resp[0]), Client::of_node(cluster.resp[0]));
     waiting.say("HELLO 3");
     waiting.say("SUBSCRIBE news");
     waiting.send(&[command("BLPOP list 0")]);
     for message in ["one", "two"] {
-        eventually("it is heard", || {
+        eventually("the message has a subscriber", || {
             let heard = other.say(&format!("PUBLISH news {message}"));
             if heard == ":1" { Ok(()) } else { Err(heard) }
         });
@@ -81,7 +81,7 @@ fn who_waits_for_an_element_gets_messages_meanwhile() {
 }
 
 #[test]
-fn replies_are_those_of_redis() {
+fn pubsub_replies_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let scripts: &[&[&str]] = &[
@@ -132,7 +132,7 @@ fn replies_are_those_of_redis() {
 }
 
 #[test]
-fn users_listen_and_publish_where_they_may() {
+fn channel_permissions_are_enforced() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut root = Client::of_node(cluster.resp[0]);
     for rules in ["app on >pw ~* +@all &app:*", "mute on >pw ~* +@all"] {
@@ -157,11 +157,11 @@ fn users_listen_and_publish_where_they_may() {
         app.say("EVAL return(redis.call('publish','other','x')) 0")
             .contains("No permissions to access a channel")
     );
-    assert!(app.say("PSUBSCRIBE app:*").starts_with("*3"), "that very pattern is allowed");
+    assert!(app.say("PSUBSCRIBE app:*").starts_with("*3"), "the exact pattern is allowed");
     let mut mute = Client::of_node(cluster.resp[0]);
     mute.say("AUTH mute pw");
     assert_eq!((mute.say("SET k 1"), mute.say("PUBLISH app:1 x")), ("+OK".into(), refused.into()));
-    // Who may not listen any more does not.
+    // Revoking the permission disconnects the subscriber.
     assert_eq!(root.say("ACL SETUSER app resetchannels"), "+OK");
     eventually("the subscriber is gone", || {
         let left = root.ask(command("CLIENT LIST TYPE PUBSUB")).text.len();

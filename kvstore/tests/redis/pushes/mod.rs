@@ -1,5 +1,5 @@
-//! What clients are sent without having asked for it: messages, events, what others do, and which keys have changed. It gets
-//! to the clients of all nodes, as Redis sends it.
+//! Push messages: Pub/Sub, keyspace notifications, `MONITOR` and cache invalidations. They reach clients on
+//! all nodes, in the same format as in Redis.
 
 mod events;
 mod messages;
@@ -11,7 +11,8 @@ use kvstore_testkit::{
     wire::{Client, command},
 };
 
-/// Nodes, and a subscriber to `news` at each: all nodes are connected with each other.
+/// Starts three nodes with a subscriber to `news` on each, and waits until all nodes are connected to each
+/// other.
 fn listening(flags: &[&str]) -> (Cluster, Vec<Client>) {
     let cluster = Cluster::start(3, flags);
     let mut listeners: Vec<_> = cluster.resp.iter().map(|port| Client::of_node(*port)).collect();
@@ -20,7 +21,7 @@ fn listening(flags: &[&str]) -> (Cluster, Vec<Client>) {
     }
     for from in &cluster.resp {
         let mut publisher = Client::of_node(*from);
-        // Until a node is connected to another one it can send it nothing.
+        // A node drops messages for a peer that it is not connected to yet.
         eventually("all nodes are connected", || {
             let unsent = || metric(&cluster, *from, "kvstore_messages_unsent_total");
             let before = unsent();
@@ -39,7 +40,7 @@ fn metric(cluster: &Cluster, node: u16, name: &str) -> u64 {
     value.unwrap_or_else(|| panic!("no {name} in {metrics}"))
 }
 
-/// What both servers send for these lines, in both versions of the protocol.
+/// Asserts that both servers reply identically to `lines`, in RESP2 and RESP3.
 fn compare(redis: &RedisServer, cluster: &Cluster, lines: &[&str]) {
     for version in ["HELLO 2", "HELLO 3"] {
         let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
@@ -51,7 +52,11 @@ fn compare(redis: &RedisServer, cluster: &Cluster, lines: &[&str]) {
         }
         loop {
             let replies = (theirs.reply(), ours.reply());
-            assert_eq!(replies.1, replies.0, "{version}: we say {}, Redis {}", replies.1, replies.0);
+            assert_eq!(
+                replies.1, replies.0,
+                "{version}: we reply {}, Redis replies {}",
+                replies.1, replies.0
+            );
             if replies.0.line == b"+RESET\r\n" {
                 break;
             }

@@ -1,9 +1,9 @@
-//! What the clients of a node send.
+//! `MONITOR`.
 
 use kvstore_testkit::{Cluster, RedisServer, wire::Client};
 
 #[test]
-fn a_monitor_is_shown_what_redis_shows() {
+fn monitor_output_matches_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let lines = [
@@ -23,20 +23,20 @@ fn a_monitor_is_shown_what_redis_shows() {
         lines.iter().for_each(|line| _ = client.say(line));
         let mut shown = Vec::new();
         while shown.last().is_none_or(|line: &String| !line.contains("PING")) {
-            let line = String::from_utf8(monitor.reply().line).expect("it is in ASCII");
-            // When, and who.
+            let line = String::from_utf8(monitor.reply().line).expect("the line is ASCII");
+            // Strip the timestamp and the client address.
             let (_, command) = line.split_once("] ").expect("a client");
             let database = line.split(['[', ' ']).nth(2).expect("a database");
             shown.push(format!("{database} {command}"));
         }
         assert_eq!(monitor.say("RESET"), "+RESET");
         client.say("GET k");
-        assert_eq!(monitor.say("PING"), "+PONG", "it is shown nothing any more");
+        assert_eq!(monitor.say("PING"), "+PONG", "monitoring has stopped");
         shown
     };
     let theirs = shown(&|| Client::of_redis(redis.connect()));
     let ours = shown(&|| Client::of_node(cluster.resp[0]));
-    // Redis hides passwords only.
+    // Redis redacts only passwords, so skip the redacted lines.
     let without_secrets = |shown: Vec<String>| -> Vec<String> {
         shown.into_iter().filter(|line| !line.contains("(redacted)")).collect()
     };

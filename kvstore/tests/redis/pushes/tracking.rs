@@ -1,4 +1,4 @@
-//! Which keys have changed that a client keeps copies of.
+//! Client-side caching with `CLIENT TRACKING`.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use kvstore_testkit::{
 
 use super::compare;
 
-/// A client that keeps what it has read until it hears that this has changed.
+/// A client that caches values until they are invalidated.
 struct Caching {
     client: Client,
     values: BTreeMap<String, String>,
@@ -27,7 +27,7 @@ impl Caching {
         Self { client, values: BTreeMap::new() }
     }
 
-    /// The reply to a command; what comes before it is heeded.
+    /// Sends a command and returns its reply, processing any invalidations that arrive first.
     fn say(&mut self, line: &str) -> Reply {
         self.client.send(&[command(line)]);
         loop {
@@ -49,7 +49,7 @@ impl Caching {
         }
     }
 
-    /// Waits until it is told of a change; of which keys, or of all.
+    /// Waits for the next invalidation. Returns its keys, or `all`.
     fn told(&mut self) -> String {
         let push = self.client.reply();
         self.heed(&push);
@@ -57,15 +57,15 @@ impl Caching {
         if push.items[1].is_null() { "all".into() } else { keys.collect::<Vec<_>>().join(" ") }
     }
 
-    /// Waits until it has been told that a key has changed. It may hear of earlier writes first, which its copy has.
+    /// Waits until `key` is evicted from the cache. Invalidations for earlier writes may arrive first.
     fn forgets(&mut self, key: &str) {
-        eventually("it hears of the write", || {
+        eventually("the key is invalidated", || {
             self.say("PING");
-            if self.values.contains_key(key) { Err("it keeps its copy") } else { Ok(()) }
+            if self.values.contains_key(key) { Err("the key is still cached") } else { Ok(()) }
         });
     }
 
-    /// A key's value, from its own copy if it has one.
+    /// Returns the value of `key`, from the cache if possible.
     fn get(&mut self, key: &str) -> String {
         if !self.values.contains_key(key) {
             let value = self.say(&format!("GET {key}"));
@@ -76,7 +76,7 @@ impl Caching {
 }
 
 #[test]
-fn replies_are_those_of_redis() {
+fn tracking_replies_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let scripts: &[&[&str]] = &[
@@ -133,7 +133,7 @@ fn replies_are_those_of_redis() {
 }
 
 #[test]
-fn a_client_hears_at_any_node_of_what_is_written_at_another() {
+fn a_write_on_one_node_invalidates_caches_on_the_others() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
     writer.say("MSET {k}a 1 {k}b 1");
@@ -143,10 +143,10 @@ fn a_client_hears_at_any_node_of_what_is_written_at_another() {
     reader.forgets("{k}a");
     assert_eq!(reader.get("{k}a"), "2");
     reader.say("SET {k}a 3");
-    // Its own writes count.
+    // The client's own writes also invalidate.
     reader.forgets("{k}a");
     writer.say("PEXPIRE {k}b 10");
-    // First it hears of the deadline, then of the end.
+    // Setting the TTL invalidates the key, and so does its expiry.
     while !reader.get("{k}b").is_empty() {
         reader.forgets("{k}b");
     }
@@ -163,10 +163,10 @@ fn a_client_hears_at_any_node_of_what_is_written_at_another() {
 }
 
 #[test]
-fn a_client_need_not_hear_of_its_own_writes() {
+fn noloop_suppresses_invalidations_for_own_writes() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
-    // This waits until no node of the first release can be there, which would not know whose command it carries out.
+    // `HSET` waits for cluster version 2. The first release did not record which client sent a command.
     writer.say("HSET hash field 1");
     for tracking in [" NOLOOP", " BCAST NOLOOP"] {
         let mut reader = Caching::connect(cluster.resp[0], tracking);
@@ -181,7 +181,7 @@ fn a_client_need_not_hear_of_its_own_writes() {
 }
 
 #[test]
-fn what_a_transaction_or_a_script_reads_is_tracked() {
+fn keys_read_by_a_transaction_or_script_are_tracked() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
     let mut reader = Caching::connect(cluster.resp[0], " OPTIN");
@@ -201,7 +201,7 @@ fn what_a_transaction_or_a_script_reads_is_tracked() {
 }
 
 #[test]
-fn a_client_of_version_2_is_told_through_another_connection() {
+fn a_resp2_client_gets_invalidations_through_a_redirect() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let connect = || Client::of_node(cluster.resp[0]);
     let (mut listener, mut reader, mut writer) = (connect(), connect(), connect());
@@ -230,7 +230,7 @@ fn a_client_of_version_2_is_told_through_another_connection() {
 }
 
 #[test]
-fn no_copy_stays_old_while_others_write_and_the_leader_is_killed() {
+fn no_cached_value_stays_stale_across_concurrent_writes_and_a_leader_failure() {
     const KEYS: usize = 20;
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let leader = cluster.leader();
@@ -252,7 +252,7 @@ fn no_copy_stays_old_while_others_write_and_the_leader_is_killed() {
         for round in 0..2_000 {
             for (key, last) in last.iter_mut().enumerate() {
                 let value = reader.get(&format!("key:{key}")).parse().unwrap_or(*last);
-                assert!(value >= *last, "an older value has come back");
+                assert!(value >= *last, "the value went backwards");
                 *last = value;
             }
             reader.say("PING");
@@ -265,7 +265,7 @@ fn no_copy_stays_old_while_others_write_and_the_leader_is_killed() {
     let mut checker = Client::of_node(others[1]);
     for key in (0..KEYS).map(|key| format!("key:{key}")) {
         let value = checker.ask(command(&format!("GET {key}"))).text;
-        eventually("the copy is the newest value or gone", || {
+        eventually("the cached value is current or evicted", || {
             reader.say("PING");
             let copy = reader.get(&key);
             if copy.as_bytes() == value { Ok(()) } else { Err(copy) }
@@ -274,7 +274,7 @@ fn no_copy_stays_old_while_others_write_and_the_leader_is_killed() {
 }
 
 #[test]
-fn a_node_that_hears_of_no_writes_has_its_clients_forget_everything() {
+fn a_node_without_a_majority_invalidates_all_cached_keys() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut reader = Caching::connect(cluster.resp[0], "");
     reader.get("a");

@@ -1,11 +1,11 @@
-//! What clients rely on.
+//! The behavior of `EVAL` and `SCRIPT` that clients rely on.
 
 use kvstore_testkit::{Cluster, oracle::Reference};
 use redis::{Value, cmd, pipe};
 
 use super::wire::{ask, connect};
 
-/// Commands, each on a line, that must be answered as Redis does, byte by byte.
+/// Commands, one per line, whose replies must match Redis byte for byte.
 const SAME_AS_REDIS: &str = r##"
 EVAL "return redis.call('set', KEYS[1], ARGV[1])" 1 a 1
 EVAL "return {redis.call('get', KEYS[1]), 1.9, false, true, {ok='fine'}, {1, {2}}}" 1 a
@@ -88,7 +88,7 @@ GET a
 EXEC
 "##;
 
-/// The same for a client who may not do everything.
+/// Like `SAME_AS_REDIS`, for a user with restricted permissions.
 const SAME_FOR_BOB: &str = r#"
 ACL SETUSER bob on >pw ~app:* %R~shared:* +@all -@dangerous -incr
 SET shared:1 5
@@ -108,7 +108,7 @@ EVAL "return redis.call('mget', 'app:1', 'shared:1')" 0
 EXEC
 "#;
 
-/// One command for each line; a line that does not begin with a command belongs to the one before.
+/// Splits `text` into one command per line. A line with an unclosed quote continues on the next line.
 fn commands(text: &str) -> Vec<String> {
     let mut commands: Vec<String> = Vec::new();
     for line in text.trim().lines() {
@@ -120,7 +120,8 @@ fn commands(text: &str) -> Vec<String> {
     commands
 }
 
-/// Rewords the ACL errors of Redis 7.0 for bob's `script`, whose first quoted word is the command that it calls.
+/// Rewords the ACL errors of Redis 7.0 for bob's `script`, whose first quoted word is the command that it
+/// calls.
 fn with_acl_errors_of_7_4(reply: &str, script: &str) -> String {
     let called = script.split('\'').nth(1).unwrap_or_default();
     let command = format!("User bob has no permissions to run the '{called}' command");
@@ -132,7 +133,7 @@ fn with_acl_errors_of_7_4(reply: &str, script: &str) -> String {
 }
 
 #[test]
-fn scripts_are_answered_as_redis_answers_them() {
+fn script_replies_match_redis() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     for version in ["2", "3"] {
         let Some(mut redis) = Reference::start() else { return };
@@ -141,13 +142,13 @@ fn scripts_are_answered_as_redis_answers_them() {
         ask(&mut ours, "FLUSHALL");
         for command in [commands(SAME_AS_REDIS), commands(SAME_FOR_BOB)].concat() {
             let expected = with_acl_errors_of_7_4(&ask(&mut redis.line, &command), &command);
-            assert_eq!(ask(&mut ours, &command), expected, "{command} in version {version}");
+            assert_eq!(ask(&mut ours, &command), expected, "{command} in RESP{version}");
         }
     }
 }
 
 #[test]
-fn a_script_works_on_the_keys_of_its_group() {
+fn a_script_accesses_only_the_keys_of_its_group() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4"]);
     let mut client = cluster.connect(2);
     let both = "redis.call('set', KEYS[1], ARGV[1]) redis.call('set', KEYS[1] .. ':copy', ARGV[1])
@@ -157,7 +158,7 @@ fn a_script_works_on_the_keys_of_its_group() {
             cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query(&mut client).expect("keys with one tag");
         assert_eq!(values, [7, 7]);
     }
-    // Without the tag some of the copies belong to others.
+    // Without a hash tag, some of the copies belong to other groups.
     let told: Vec<_> = (0..20)
         .filter_map(|key| cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query::<Value>(&mut client).err())
         .collect();
@@ -169,7 +170,7 @@ fn a_script_works_on_the_keys_of_its_group() {
         assert!(told.to_string().contains("about all keys"), "{told}");
     }
 
-    // What is loaded is there for all keys, and on all nodes.
+    // A loaded script is available in all groups and on all nodes.
     let script = "return redis.call('incrby', KEYS[1], ARGV[1])";
     let sha: String = cmd("SCRIPT").arg("LOAD").arg(script).query(&mut client).unwrap();
     for key in 0..20 {
@@ -182,7 +183,7 @@ fn a_script_works_on_the_keys_of_its_group() {
     let exists: Vec<bool> = cmd("SCRIPT").arg("EXISTS").arg(&sha).arg("no").query(&mut client).unwrap();
     assert_eq!(exists, [true, false]);
 
-    // In pipelines and transactions too, and read without an entry.
+    // Scripts also work in pipelines and transactions, including `EVAL_RO`.
     let mut pipeline = pipe();
     for _ in 0..100 {
         pipeline.cmd("EVALSHA").arg(&sha).arg(1).arg("n0").arg(1);

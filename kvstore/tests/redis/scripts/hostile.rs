@@ -1,11 +1,12 @@
-//! Scripts that would hang, crash or fill a node: each is answered, nothing of it happens, and the node goes on.
+//! Scripts that would hang a node, crash it or exhaust its memory. Each gets an error and has no effect, and
+//! the node keeps running.
 
 use std::time::Duration;
 
 use kvstore_testkit::Cluster;
 use redis::{ErrorKind, Value, cmd};
 
-/// What each is refused for.
+/// Each script, with a fragment of its expected error.
 const HOSTILE: &[(&str, &str)] = &[
     ("while true do end", "too many steps"),
     ("while true do pcall(error) end", "too many steps"),
@@ -37,10 +38,10 @@ const HOSTILE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn hostile_scripts_are_refused_and_the_node_goes_on() {
+fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
-    // Far more than any takes: a script that hangs takes for ever.
+    // This timeout is only meant to catch a hang.
     client.set_read_timeout(Some(Duration::from_mins(2))).expect("a timeout");
     let mut other = cluster.connect(1);
     let _: () = cmd("SET").arg("k").arg("kept").query(&mut client).unwrap();
@@ -51,11 +52,11 @@ fn hostile_scripts_are_refused_and_the_node_goes_on() {
             told => panic!("{script}: {told:?}"),
         };
         assert!(told.contains(why), "{script}: {told}");
-        let value: String = cmd("GET").arg("k").query(&mut other).expect("the node goes on");
+        let value: String = cmd("GET").arg("k").query(&mut other).expect("the node keeps running");
         assert_eq!(value, "kept", "{script}");
     }
 
-    // All scripts of a transaction share what one may take.
+    // All scripts in a transaction share one cost budget.
     let loops = "for i = 1, 3e5 do local x = i end return redis.call('incr', KEYS[1])";
     cmd("MULTI").exec(&mut client).unwrap();
     for _ in 0..50 {
@@ -65,5 +66,5 @@ fn hostile_scripts_are_refused_and_the_node_goes_on() {
     let told = told.map_err(|error| error.to_string());
     assert!(told.as_ref().is_err_and(|error| error.contains("takes too long")), "{told:?}");
     let count: Option<i64> = cmd("GET").arg("n").query(&mut other).unwrap();
-    assert_eq!(count, None, "nothing of it has happened");
+    assert_eq!(count, None, "the transaction was rolled back");
 }

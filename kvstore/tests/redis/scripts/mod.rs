@@ -1,4 +1,4 @@
-//! Scripts as clients send them to a cluster, with Redis itself as the reference.
+//! Lua scripting in a cluster, with Redis as the reference.
 
 mod clients;
 mod hostile;

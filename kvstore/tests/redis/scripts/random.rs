@@ -1,5 +1,6 @@
-//! Random scripts that call commands, from a seed: Redis must answer the same, and hold the same afterwards.
-//! `SCRIPTS_SEED=n` and `SCRIPTS=n` choose others than the usual ones, and more of them.
+//! Seeded random scripts that call commands. The replies and the resulting data must match Redis.
+//!
+//! `SCRIPTS_SEED` sets the seed, and `SCRIPTS` the number of scripts.
 
 use fastrand::Rng;
 use kvstore_testkit::{Cluster, oracle::Reference};
@@ -8,7 +9,7 @@ use super::wire::connect;
 
 const KEYS: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 
-/// Commands, `k` for a key, `v` for a value, `n` for a number.
+/// Command templates: `k` is a key, `v` a value, `n` a number.
 const CALLS: &[&str] = &[
     "'get', k",
     "'set', k, v",
@@ -62,7 +63,7 @@ fn call(random: &mut Rng) -> String {
     format!("redis.{function}({words})")
 }
 
-/// What a call returned joins the reply, or decides what comes next.
+/// The result of each call is either added to the reply or used by later statements.
 fn statement(random: &mut Rng, depth: usize) -> String {
     match random.u8(..if depth < 2 { 8 } else { 5 }) {
         5 => format!(
@@ -86,7 +87,7 @@ fn number(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn random_scripts_do_what_they_do_on_redis() {
+fn random_scripts_behave_as_in_redis() {
     let Some(mut redis) = Reference::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut ours = connect(&cluster, 1, "3");

@@ -1,9 +1,9 @@
-//! Every replica runs every script, and all have the same in the end.
+//! Every replica runs every script and ends up with the same state.
 
 use kvstore_testkit::{Cluster, eventually};
 use redis::cmd;
 
-/// Writes what depends on the time, on chance, on the order of tables, and on what was there.
+/// Writes values that depend on the time, random numbers, table iteration order and existing data.
 const WRITES: &str = "
     local now = redis.call('time')
     local fields = {}
@@ -18,7 +18,7 @@ fn run(cluster: &Cluster, node: usize, from: usize, count: usize) {
     let mut client = cluster.connect(node);
     for number in from..from + count {
         let (text, hash) = (format!("text{}", number % 7), format!("hash{number}"));
-        // A text of its own, so that old ones have to go.
+        // Each script is unique and large, so that older ones are evicted from the cache.
         let script = format!("{WRITES} -- {number} {}", "x".repeat(100_000));
         let run = || {
             let mut eval = cmd("EVAL");
@@ -55,7 +55,7 @@ fn replicas_agree_after_scripts_kills_and_snapshots() {
             .collect::<Result<_, String>>()?;
         if states.windows(2).all(|pair| pair[0] == pair[1]) { Ok(()) } else { Err(format!("{states:?}")) }
     });
-    // What was sent last is kept, and what was sent first is gone, wherever it is asked for.
+    // Every node has cached the last script and evicted the first.
     for node in 1..=3 {
         let mut exists = cmd("SCRIPT");
         exists.arg("EXISTS");

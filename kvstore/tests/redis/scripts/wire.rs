@@ -1,10 +1,10 @@
-//! A client that shows replies as they come over the wire.
+//! A client that returns replies as raw RESP.
 
 use std::{net::TcpStream, time::Duration};
 
 use kvstore_testkit::{Cluster, oracle::Line};
 
-/// A connection to a node that is known to run, in this version of the protocol.
+/// Connects to a running node with the given protocol version.
 pub(crate) fn connect(cluster: &Cluster, node: usize, version: &str) -> Line<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", cluster.resp[node - 1])).expect("the node accepts clients");
     stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket");
@@ -13,7 +13,7 @@ pub(crate) fn connect(cluster: &Cluster, node: usize, version: &str) -> Line<Tcp
     line
 }
 
-/// The reply to a command whose arguments are apart by blanks, or in quotes, as text.
+/// Sends a command whose arguments are separated by spaces or quoted, and returns the raw reply.
 pub(crate) fn ask<S: std::io::Read + std::io::Write>(line: &mut Line<S>, command: &str) -> String {
     let mut parts = command.split('"');
     let mut words: Vec<&[u8]> = Vec::new();

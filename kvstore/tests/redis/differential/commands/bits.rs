@@ -1,4 +1,4 @@
-//! Values as rows of bits.
+//! Bitmaps.
 
 pub(super) const COMMANDS: &[&str] = &[
     "BITCOUNT key",

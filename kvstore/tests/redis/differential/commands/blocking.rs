@@ -1,10 +1,10 @@
-//! Commands that wait.
+//! Blocking commands.
 
 use kvstore_testkit::wire::Command;
 
 use crate::differential::random::Random;
 
-/// Where `TIMEOUT` stands goes a time in seconds.
+/// `TIMEOUT` is replaced by a timeout in seconds.
 const COMMANDS: &[&str] = &[
     "BLMOVE list list [ LEFT | RIGHT ] [ LEFT | RIGHT ] TIMEOUT",
     "BLMOVE list list LEFT RIGHT TIMEOUT",
@@ -24,7 +24,7 @@ const COMMANDS: &[&str] = &[
     "XREADGROUP GROUP group consumer BLOCK 1 COUNT small STREAMS stream id",
 ];
 
-/// One that does not wait long, whatever it is: nobody else is there to end it.
+/// A blocking command with a short or invalid timeout, because no other client would unblock it.
 pub(crate) fn next(random: &mut Random) -> Command {
     let template = random.pick(COMMANDS);
     let mut command = random.whole_command(template);

@@ -1,4 +1,4 @@
-//! What has no keys, and what is never part of a transaction here.
+//! Commands without keys, and commands that these tests never put in a transaction.
 
 pub(super) const COMMANDS: &[&str] = &[
     "CLIENT GETNAME",
@@ -7,7 +7,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "FLUSHALL [ ASYNC | SYNC | NOPE ]*",
     "FLUSHDB [ ASYNC | SYNC | NOPE ]*",
     "NOPE [ integer ]+",
-    // Redis looks for the subcommand before it queues the command.
+    // Redis validates the subcommand before it queues the command.
     "OBJECT [ ENCODING | REFCOUNT | IDLETIME | FREQ | HELP | NOPE ] [ key ]",
     "PING [ value ]",
     "SELECT integer",

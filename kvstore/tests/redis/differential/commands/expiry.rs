@@ -1,4 +1,4 @@
-//! Deadlines of keys.
+//! Key expiration.
 
 pub(super) const COMMANDS: &[&str] = &[
     "EXPIRE key seconds [ NX | XX | GT | LT ]*",

@@ -1,4 +1,4 @@
-//! Places on earth.
+//! Geospatial indexes.
 
 pub(super) const COMMANDS: &[&str] = &[
     "GEOADD key [ longitude latitude town ]+",

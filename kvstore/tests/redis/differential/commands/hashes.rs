@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "HVALS key",
 ];
 
-/// Redis has these since version 7.4.
+/// Hash field expiration, available since Redis 7.4.
 pub(super) const DEADLINES: &[&str] = &[
     "HEXPIRE key seconds [ NX | XX | GT | LT ] FIELDS 2 name name",
     "HEXPIREAT key moment [ NX | XX | GT | LT ] FIELDS 1 name",

@@ -1,4 +1,4 @@
-//! Counts of different elements.
+//! `HyperLogLog`.
 
 pub(super) const COMMANDS: &[&str] = &[
     "PFADD sketch [ value ]*",

@@ -1,4 +1,4 @@
-//! Keys, whatever is stored under them.
+//! Generic key commands.
 
 pub(super) const COMMANDS: &[&str] = &[
     "COPY key key",

@@ -1,4 +1,4 @@
-//! What the commands look like, in the form that [`crate::differential::random`] describes.
+//! Command templates, in the syntax that [`crate::differential::random`] describes.
 
 mod bits;
 pub(crate) mod blocking;
@@ -19,7 +19,7 @@ use kvstore_testkit::wire::Command;
 
 use crate::differential::random::Random;
 
-/// The templates of each file; a command comes from each as often as from any other.
+/// The template lists, one of which is picked uniformly. A list that appears twice has double weight.
 const FILES: &[&[&str]] = &[
     strings::COMMANDS,
     strings::COMMANDS,
@@ -41,7 +41,7 @@ const FILES: &[&[&str]] = &[
     geo::COMMANDS,
 ];
 
-/// One command, or some that belong together.
+/// One command, or a sequence of related commands.
 pub(crate) fn next(random: &mut Random) -> Vec<Command> {
     match random.below(40) {
         0 => {
@@ -55,14 +55,14 @@ pub(crate) fn next(random: &mut Random) -> Vec<Command> {
     }
 }
 
-/// One that may be part of a transaction.
+/// A command that is allowed in a transaction.
 pub(crate) fn ordinary(random: &mut Random) -> Command {
     let templates = random.pick(FILES);
     let template = random.pick(templates);
     random.command(template)
 }
 
-/// One that sets or asks for deadlines of fields.
+/// A command that sets or reads hash field TTLs.
 pub(crate) fn field_deadline(random: &mut Random) -> Command {
     let template = random.pick(hashes::DEADLINES);
     random.command(template)

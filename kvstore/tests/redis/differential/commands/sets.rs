@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "SUNIONSTORE key [ key ]+",
 ];
 
-/// Each server removes other members, so nothing may follow from those that are left.
+/// Each server pops different members, so the key is deleted afterwards.
 pub(super) fn pop(random: &mut Random) -> Vec<Command> {
     let template = random.pick(&["SPOP key", "SPOP key small", "SPOP key integer", "SPOP key small small"]);
     let pop = random.command(template);

@@ -1,5 +1,7 @@
-//! Streams and their groups. Ids are told: the clocks of two servers never agree. Values are short: `~` trims by whole nodes, and in
-//! Redis a long one has a node of its own.
+//! Streams and consumer groups.
+//!
+//! IDs are explicit, because the clocks of two servers never agree. Values are short, because `~` trims whole
+//! nodes and Redis gives a long value its own node.
 
 pub(super) const COMMANDS: &[&str] = &[
     "XADD stream next [ short short ]+",

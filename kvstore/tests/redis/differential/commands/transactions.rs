@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and what is carried out between them.
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and the commands queued between them.
 
 use kvstore_testkit::wire::Command;
 
@@ -18,7 +18,7 @@ pub(super) fn next(random: &mut Random) -> Vec<Command> {
     };
     for _ in 0..random.below(3) {
         let command = one_of(random, BEFORE);
-        // Whether the watched keys are there makes a difference.
+        // The comparison needs to know whether the watched keys exist.
         let looks = command[0].eq_ignore_ascii_case(b"WATCH").then(|| {
             let keys = command[1..].iter().cloned();
             std::iter::once(b"EXISTS".to_vec()).chain(keys).collect()
@@ -26,7 +26,7 @@ pub(super) fn next(random: &mut Random) -> Vec<Command> {
         commands.push(command);
         commands.extend(looks);
     }
-    // What changes nothing is no reason to abort.
+    // A command that changes nothing must not abort the transaction.
     for _ in 0..random.below(3) {
         commands.push(ordinary(random));
     }
