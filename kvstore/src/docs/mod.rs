@@ -1,4 +1,4 @@
-//! The manual: pages on one subject each.
+//! The manual, one topic per page.
 
 #[doc = include_str!("deploying.md")]
 pub mod deploying {}
@@ -14,3 +14,9 @@ pub mod redis {}
 
 #[doc = include_str!("performance.md")]
 pub mod performance {}
+
+#[doc = include_str!("comparison.md")]
+pub mod comparison {}
+
+#[doc = include_str!("faq.md")]
+pub mod faq {}
