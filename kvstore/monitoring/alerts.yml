@@ -1,9 +1,9 @@
-# Alert rules for Prometheus; each says what it means and what to do. Load with `rule_files`, and scrape every node's /metrics
-# under a job whose name begins with "kvstore". Several clusters may share a job or have one each: every node tells which
-# cluster it belongs to. Made for scrape intervals up to a minute. `promtool test rules alerts_test.yml` tries them.
+# Prometheus alert rules for kvstore. Load them with `rule_files`, and scrape every node's /metrics at least once
+# a minute, in a job whose name starts with "kvstore". Several clusters can share a job, because each node reports
+# its cluster. Test the rules with `promtool test rules alerts_test.yml`.
 #
-# A counter that is not 0 when a node is scraped for the first time has not increased as far as Prometheus knows. Where that
-# matters a rule looks at young processes too.
+# increase() misses events that happen before a node's first scrape. Where that matters, a rule also fires for a
+# nonzero counter in a recently started process.
 groups:
   - name: kvstore
     rules:
@@ -12,73 +12,73 @@ groups:
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Start it again. The cluster goes on as long as a majority of the nodes lives."
+          summary: "{{ $labels.instance }} is down"
+          action: "Restart the node. The cluster keeps working while a majority of its nodes is up."
       - alert: KvstoreClusterDown
         expr: sum by (job, cluster) (last_over_time(kvstore_cluster{job=~"kvstore.*"}[1d]) * on (job, instance) group_left () up) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No node of cluster {{ $labels.cluster }} answers"
-          action: "Start them again: what was acknowledged is on their disks."
+          summary: "All nodes of cluster {{ $labels.cluster }} are down"
+          action: "Restart the nodes. All acknowledged writes are on their disks."
       - alert: KvstoreAllNodesDown
         expr: sum by (job) (up{job=~"kvstore.*"}) == 0 or absent(up{job=~"kvstore.*"})
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No node {{ if $labels.job }}of job {{ $labels.job }} {{ end }}answers Prometheus"
-          action: "Look whether the nodes run, and whether Prometheus reaches their HTTP addresses. If it knows none, its job for them has another name or finds no targets."
+          summary: "Prometheus cannot scrape any node{{ if $labels.job }} of job {{ $labels.job }}{{ end }}"
+          action: "Check that the nodes are running and that Prometheus can reach their HTTP addresses. If it lists no nodes, check that the job has targets and that its name starts with 'kvstore'."
       - alert: KvstoreGroupWithoutLeader
         expr: max by (job, cluster, group) (paxos_has_leader{job=~"kvstore.*"} * on (job, instance) group_left (cluster) kvstore_cluster) == 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} of cluster {{ $labels.cluster }} has no leader: its keys cannot be written or read"
-          action: "Look whether a majority of the nodes lives and its members reach each other (paxos_peer_alive)."
+          summary: "Group {{ $labels.group }} of cluster {{ $labels.cluster }} has no leader, so its keys cannot be read or written"
+          action: "Check that a majority of the nodes is up and that they can reach each other (paxos_peer_alive)."
       - alert: KvstoreNodeSeesNoLeader
         expr: paxos_has_leader{job=~"kvstore.*"} == 0
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader of group {{ $labels.group }}"
-          action: "If others do, this node is cut off from them."
+          summary: "{{ $labels.instance }} sees no leader for group {{ $labels.group }}"
+          action: "If the other nodes have a leader, check this node's network connection to them."
       - alert: KvstoreLeaderChangesOften
         expr: increase(paxos_leader_changes_total{job=~"kvstore.*"}[15m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} changes its leader often"
-          action: "Look for slow disks, an overloaded machine or a flapping link; else raise the election timeout."
+          summary: "The leader of group {{ $labels.group }} changes frequently"
+          action: "Check for slow disks, an overloaded machine or a flapping link. If there are none, raise --election-timeout."
       - alert: KvstoreNodeHalted
         expr: paxos_node_halted{job=~"kvstore.*"} == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has halted"
-          action: "Its log and `kvstore status` say why: a failed disk, as a rule. Mend it, then restart the node."
+          action: "The log and `kvstore status` give the reason, usually a failed disk. Fix it, then restart the node."
       - alert: KvstoreGroupHalted
         expr: paxos_group_halted{job=~"kvstore.*"} == 1
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} has halted on {{ $labels.instance }}"
-          action: "`kvstore status` and /livez say why. The group's other replicas go on. Mend the cause, then restart the node."
+          action: "`kvstore status` and /livez give the reason. Fix it, then restart the node. The group's other replicas keep working."
       - alert: KvstoreQuarantined
         expr: paxos_group_quarantined{job=~"kvstore.*"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} on {{ $labels.instance }} holds something else than the other nodes"
-          action: "Check its disk and memory. If the manual's list of when a disk may be wiped allows it (the other voters in sync and more than half, a disk known for each member, no change under way), stop the node, move its data directory away and start it again: it catches up and is admitted anew."
+          summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }} because it differs from the other replicas"
+          action: "Check the machine's disk and memory. Then follow 'Rebuild a node' in the recovery manual, and check its conditions first: the other voters are in sync and form a majority, every member has a disk ID, and no membership change is in progress or was forced."
       - alert: KvstoreReplicasDiffer
         expr: paxos_digest_mismatches{job=~"kvstore.*"} > 0
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
-          action: "Search the log for 'state digest'. Rebuild the node that is quarantined. If none is, no majority agrees: stop writes and compare the nodes' data before wiping any."
+          action: "Search the log for 'state digest'. Rebuild the quarantined node. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data before wiping any of them."
       - alert: KvstoreAlarm
         expr: >
           increase(paxos_alarms_total{job=~"kvstore.*"}[15m]) > 0
           or (paxos_alarms_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 900)
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} on {{ $labels.instance }} saw something that must never happen"
+          summary: "Group {{ $labels.group }} on {{ $labels.instance }} detected an invariant violation"
           action: "Search the log for 'alarm'."
       - alert: KvstoreDamagedReads
         expr: >
@@ -88,30 +88,30 @@ groups:
           or (paxos_damaged_reads_total{job=~"kvstore.*"} + paxos_repaired_slots_total > 0 and on (job, instance) process_uptime_seconds < 3600)
         labels: { severity: critical }
         annotations:
-          summary: "The log of group {{ $labels.group }} on {{ $labels.instance }} is damaged, or was until the other nodes repaired it"
-          action: "Check the disk. Replace it if it goes bad, and let the node join anew."
+          summary: "Corruption was found in the log of group {{ $labels.group }} on {{ $labels.instance }}"
+          action: "The node repairs its log from its peers. Check the disk; if it is failing, replace it and rebuild the node."
       - alert: KvstoreSnapshotsFail
         expr: >
           increase(paxos_snapshot_failures_total{job=~"kvstore.*"}[1h]) > 0
           or (paxos_snapshot_failures_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 3600)
         labels: { severity: warning }
         annotations:
-          summary: "A snapshot of group {{ $labels.group }} on {{ $labels.instance }} was damaged, or could not be stored"
-          action: "Look for a full or failing disk. Without snapshots the log grows."
+          summary: "A snapshot of group {{ $labels.group }} on {{ $labels.instance }} was corrupt or could not be saved"
+          action: "Check for a full or failing disk. The log cannot be trimmed until a snapshot succeeds."
       - alert: KvstoreLogWaitsForRoom
         expr: paxos_log_waits_for_room{job=~"kvstore.*"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has no room for its log and waits"
-          action: "Free space on the disk of its data directory: it goes on by itself. The cluster goes on as long as a majority has room."
+          summary: "{{ $labels.instance }} cannot write its log because the disk is full"
+          action: "Free space on the data directory's disk; the node then resumes by itself. The cluster keeps working while a majority of its nodes has space."
       - alert: KvstoreNoRoom
         expr: kvstore_short_of_room{job=~"kvstore.*"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses to store more: short of {{ $labels.what }}"
-          action: "Reads and deletes go on. Free space on the disk of the data directory, or raise --max-memory. 'cluster': another node is short; its own alert says of what."
+          summary: "{{ $labels.instance }} rejects commands that add data (limit reached: {{ $labels.what }})"
+          action: "Reads and deletes still work. For 'disk', free space on the data directory's disk. For 'memory', delete keys or raise --max-memory. For 'cluster', see the alerts of the other nodes."
       - alert: KvstoreRoomRunsOut
         expr: >
           kvstore_disk_free_bytes{job=~"kvstore.*"} < 2 * kvstore_disk_floor_bytes
@@ -119,56 +119,56 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} will soon have no room for more data"
-          action: "Compare kvstore_disk_free_bytes with kvstore_disk_floor_bytes, and kvstore_memory_charged_bytes with --max-memory: below the one, above the other, commands that store are refused."
+          summary: "{{ $labels.instance }} is low on disk space or memory"
+          action: "Free disk space or raise --max-memory. Commands that add data are rejected once kvstore_disk_free_bytes falls below kvstore_disk_floor_bytes, or kvstore_memory_charged_bytes exceeds --max-memory."
       - alert: KvstoreApplyLags
         expr: paxos_apply_lag{job=~"kvstore.*"} > 10000
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} applies group {{ $labels.group }} late: {{ $value }} slots"
-          action: "Reads on this node wait for it. Look at its CPU."
+          summary: "{{ $labels.instance }} has {{ $value }} unapplied log slots in group {{ $labels.group }}"
+          action: "Check the node's CPU usage. Reads on this node are delayed until it catches up."
       - alert: KvstorePeerSilent
         expr: paxos_peer_alive{job=~"kvstore.*"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not hear node {{ $labels.peer }}"
-          action: "If nobody hears it, it is down; if only some do, the network between them is cut."
+          summary: "{{ $labels.instance }} receives no messages from node {{ $labels.peer }}"
+          action: "If all nodes report this, that node is down. If only some do, check the network between them."
       - alert: KvstorePeerSlow
         expr: paxos_peer_rtt_seconds{job=~"kvstore.*"} > 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} and node {{ $labels.peer }} take {{ $value }} s for a round trip"
-          action: "Every write waits for a majority: look at the network and at the CPU of both."
+          summary: "The round-trip time from {{ $labels.instance }} to node {{ $labels.peer }} is {{ $value }} s"
+          action: "Check the network and the CPU usage of both nodes. Every write waits for a round trip to a majority."
       - alert: KvstoreSlowDisk
         expr: histogram_quantile(0.99, rate(paxos_log_sync_duration_seconds_bucket{job=~"kvstore.*"}[5m])) > 0.25
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One in a hundred syncs on {{ $labels.instance }} takes more than {{ $value }} s"
-          action: "Every write waits for a sync on a majority of the nodes."
+          summary: "The p99 log sync latency on {{ $labels.instance }} is {{ $value }} s"
+          action: "Check the disk and what else uses it. Every write waits for a sync on a majority of the nodes."
       - alert: KvstoreSlowWrites
         expr: histogram_quantile(0.99, sum by (job, instance, group, le) (rate(paxos_commit_duration_seconds_bucket{job=~"kvstore.*"}[5m]))) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Writes of group {{ $labels.group }} take more than {{ $value }} s"
-          action: "Compare sync durations, round trips and CPU."
+          summary: "The p99 write latency of group {{ $labels.group }} is {{ $value }} s"
+          action: "Check log sync latency, round-trip times between the nodes, and CPU usage."
       - alert: KvstoreOverloaded
         expr: sum by (job, instance, group) (rate(paxos_proposals_rejected_total{job=~"kvstore.*", reason=~"queue_full|bytes|delay|deadline"}[5m])) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses commands because it has too many"
-          action: "More is asked than the cluster can do."
+          summary: "{{ $labels.instance }} is overloaded and rejects commands"
+          action: "Reduce the load, or check whether CPU, disk or network is the bottleneck."
       - alert: KvstoreRequestsParked
         expr: kvstore_parked_requests{job=~"kvstore.*"} > 0
         for: 30s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} commands wait for a leader on {{ $labels.instance }}"
+          summary: "{{ $value }} commands on {{ $labels.instance }} are waiting for a leader"
           action: "See KvstoreGroupWithoutLeader."
       - alert: KvstoreClientsRefused
         expr: >
@@ -177,54 +177,54 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has no places for clients left, or hardly any"
-          action: "Look who holds so many connections (CLIENT LIST). Raise --max-clients, and the limit of open files if the node's log says so."
+          summary: "{{ $labels.instance }} is at or near its limit of client connections"
+          action: "Use CLIENT LIST to find the source of the connections. Raise --max-clients, and also the open-file limit if the log says so."
       - alert: KvstoreHttpCrowded
         expr: increase(kvstore_http_evicted_total{job=~"kvstore.*"}[5m]) > 0
         for: 1m
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} closes HTTP connections to make room for newer ones"
-          action: "Look who opens so many: a monitoring system that does not use its connections again, as a rule."
+          summary: "{{ $labels.instance }} closes old HTTP connections because it has reached its connection limit"
+          action: "Find the source of the connections. It is usually a monitoring system that does not reuse them."
       - alert: KvstoreFewFilesLeft
         expr: process_open_fds{job=~"kvstore.*"} > 0.95 * process_max_fds
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} files and connections open, nearly as many as it may"
-          action: "Raise its limit of open files (ulimit -n, or LimitNOFILE= of systemd) and restart it."
+          summary: "{{ $labels.instance }} has {{ $value }} open file descriptors, close to its limit"
+          action: "Raise the open-file limit (ulimit -n, or LimitNOFILE= in systemd) and restart the node."
       - alert: KvstoreLogLinesLost
         expr: increase(kvstore_log_dropped_lines_total{job=~"kvstore.*"}[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Lines of the log of {{ $labels.instance }} are lost"
-          action: "Nobody reads its standard error, or the disk that it goes to is full. The node goes on."
+          summary: "{{ $labels.instance }} is dropping log lines"
+          action: "Check that its standard error is being read and that the destination disk is not full. The node keeps working."
       - alert: KvstoreCertificateExpires
         expr: kvstore_tls_certificate_expiry_seconds{job=~"kvstore.*"} - time() < 14 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} expires within two weeks"
-          action: "Put a new one in place of the files that --tls-cert and --tls-key name: the node takes it without a restart."
+          action: "Replace the files named by --tls-cert and --tls-key. The node reloads them without a restart."
       - alert: KvstoreCertificateExpired
         expr: kvstore_tls_certificate_expiry_seconds{job=~"kvstore.*"} - time() < 86400
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The TLS certificate of {{ $labels.instance }} expires within a day, or has expired"
-          action: "Renew it now: clients and other nodes that connect with TLS refuse one that has expired."
+          summary: "The TLS certificate of {{ $labels.instance }} has expired or expires within a day"
+          action: "Renew it now. Clients and other nodes reject an expired certificate."
       - alert: KvstoreCertificateRefused
         expr: kvstore_tls_certificate_refused{job=~"kvstore.*"} == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not take its new TLS certificate, and goes on with the old one"
-          action: "Its log and `kvstore status` say why: a key that belongs to another certificate, as a rule."
+          summary: "{{ $labels.instance }} rejected its new TLS certificate and still uses the old one"
+          action: "The log and `kvstore status` give the reason, usually a key that does not match the certificate."
       - alert: KvstoreStrangers
         expr: >
           increase(paxos_refused_strangers_total{job=~"kvstore.*"}[15m]) > 0
           or (paxos_refused_strangers_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 900)
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} was called by nodes of another cluster, or was sent garbage"
-          action: "Compare --cluster-id and --cluster of all nodes."
+          summary: "{{ $labels.instance }} received peer traffic that was malformed or came from another cluster"
+          action: "Check that --cluster-id and --cluster are the same on all nodes."

@@ -1,8 +1,8 @@
-# What the alert rules say in the situations that they are for: promtool test rules alerts_test.yml
+# Unit tests for the alert rules. Run them with: promtool test rules alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: all nodes of one cluster are down, those of another are not
+  - name: one of two clusters is down
     interval: 1m
     input_series:
       - { series: 'up{job="kvstore", instance="a1"}', values: "1x5 0x20" }
@@ -18,8 +18,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: kvstore, cluster: a }
             exp_annotations:
-              summary: "No node of cluster a answers"
-              action: "Start them again: what was acknowledged is on their disks."
+              summary: "All nodes of cluster a are down"
+              action: "Restart the nodes. All acknowledged writes are on their disks."
       - { eval_time: 20m, alertname: KvstoreAllNodesDown }
 
   - name: all nodes are down
@@ -37,7 +37,7 @@ tests:
           - { labels: '{alertname="KvstoreNodeDown"}', value: 2 }
           - { labels: '{alertname="KvstoreAllNodesDown"}', value: 1 }
 
-  - name: Prometheus does not know any node
+  - name: Prometheus has no kvstore targets
     interval: 1m
     input_series:
       - { series: 'up{job="node", instance="a1"}', values: "1x25" }
@@ -66,10 +66,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: kvstore, cluster: a, group: "0" }
             exp_annotations:
-              summary: "Group 0 of cluster a has no leader: its keys cannot be written or read"
-              action: "Look whether a majority of the nodes lives and its members reach each other (paxos_peer_alive)."
+              summary: "Group 0 of cluster a has no leader, so its keys cannot be read or written"
+              action: "Check that a majority of the nodes is up and that they can reach each other (paxos_peer_alive)."
 
-  - name: a node that is cut off is no cluster without a leader
+  - name: an isolated node does not make its group leaderless
     interval: 1m
     input_series:
       - { series: 'kvstore_cluster{job="kvstore", instance="a1", cluster="a"}', values: "1x20" }
@@ -83,7 +83,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvstoreNodeSeesNoLeader", instance="a1"}', value: 1 }
 
-  - name: damage was found at the start, and repaired before the first scrape
+  - name: corruption was found at startup and repaired before the first scrape
     interval: 1m
     input_series:
       - { series: 'up{job="kvstore", instance="a1"}', values: "1x100" }
@@ -100,12 +100,12 @@ tests:
         exp_alerts: &damaged
           - exp_labels: { severity: critical, job: kvstore, instance: a1, group: "0" }
             exp_annotations:
-              summary: "The log of group 0 on a1 is damaged, or was until the other nodes repaired it"
-              action: "Check the disk. Replace it if it goes bad, and let the node join anew."
+              summary: "Corruption was found in the log of group 0 on a1"
+              action: "The node repairs its log from its peers. Check the disk; if it is failing, replace it and rebuild the node."
       - { eval_time: 50m, alertname: KvstoreDamagedReads, exp_alerts: *damaged }
       - { eval_time: 90m, alertname: KvstoreDamagedReads }
 
-  - name: what runs out is told
+  - name: exhausted resources raise alerts
     interval: 1m
     input_series:
       - { series: 'up{job="kvstore", instance="a1"}', values: "1x20" }
@@ -154,10 +154,10 @@ tests:
           - exp_labels: { severity: critical, job: kvstore, instance: a1, group: "0" }
             exp_annotations:
               summary: "The data of group 0 on a1 differs from that on other nodes"
-              action: "Search the log for 'state digest'. Rebuild the node that is quarantined. If none is, no majority agrees: stop writes and compare the nodes' data before wiping any."
+              action: "Search the log for 'state digest'. Rebuild the quarantined node. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data before wiping any of them."
       - { eval_time: 12m, alertname: KvstoreReplicasDiffer }
 
-  - name: certificates are renewed in time
+  - name: expiring and rejected certificates raise alerts
     interval: 1m
     input_series:
       - { series: 'kvstore_tls_certificate_expiry_seconds{job="kvstore", instance="a1"}', values: "2592000x20" }
@@ -174,7 +174,7 @@ tests:
           - { labels: '{alertname="KvstoreCertificateExpires", instance="a3"}', value: 1 }
           - { labels: '{alertname="KvstoreCertificateExpired", instance="a3"}', value: 1 }
 
-  - name: another service that uses the same library is none of these rules' business
+  - name: other services that use the paxos library are ignored
     interval: 1m
     input_series:
       - { series: 'up{job="kvstore", instance="a1"}', values: "1x20" }
