@@ -9,6 +9,8 @@ mod login;
 #[cfg(all(target_os = "linux", feature = "tls"))]
 mod manual;
 mod monitoring;
+#[rustfmt::skip]
+mod released_api;
 mod resources;
 mod startup;
 #[cfg(feature = "tls")]
