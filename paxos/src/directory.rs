@@ -1,5 +1,5 @@
-//! Directories that are there after a crash, files that nobody else may read, and how much room they have. For stores that
-//! keep files, those of this project among them; no part of the crate's interface.
+//! File system helpers: durable directory creation, private permissions, locks and free space. Shared by this
+//! project's file-based stores; not part of the public API.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -9,8 +9,8 @@ use std::{
 
 /// An exclusive lock on a file, released on drop.
 ///
-/// Closing the file would not be enough: a child process that another thread is spawning shares the lock until its `exec`,
-/// and a store that is reopened meanwhile would seem to be in use.
+/// Closing the file would not be enough: a child process that another thread is spawning shares the lock
+/// until its `exec`, and a store reopened in the meantime would appear to be in use.
 #[derive(Debug)]
 pub struct Lock(File);
 
@@ -28,22 +28,22 @@ impl Drop for Lock {
     }
 }
 
-/// Makes the entries of a directory durable: what was created, renamed or removed in it.
+/// Syncs a directory, which makes file creations, renames and removals in it durable.
 pub fn sync(path: &Path) -> io::Result<()> {
-    // Elsewhere directories cannot be opened, and their entries are as durable as it gets.
+    // Other platforms cannot open a directory to sync it.
     if cfg!(unix) {
         File::open(path)?.sync_all()?;
     }
     Ok(())
 }
 
-/// Creates the directory, and all above it that are missing, durably. One that is there is made durable too: whoever
-/// created it may not have come so far.
+/// Durably creates a directory and any missing parents. An existing directory is made durable too, because
+/// its creator may have crashed before syncing it.
 pub fn create(path: &Path) -> io::Result<()> {
     create_by(path, &make_private, &sync)
 }
 
-/// Creates one directory that only its user may look into, whatever the umask is; not durable yet.
+/// Creates one directory that only its owner can access, regardless of the umask. Does not sync.
 pub fn make_private(path: &Path) -> io::Result<()> {
     #[cfg_attr(not(unix), expect(unused_mut, reason = "only Unix has modes"))]
     let mut builder = fs::DirBuilder::new();
@@ -52,7 +52,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
-/// For creating files that only their user may read.
+/// Options for creating a file that only its owner can access.
 pub fn private() -> OpenOptions {
     #[cfg_attr(not(unix), expect(unused_mut, reason = "there is nothing to set"))]
     let mut options = OpenOptions::new();
@@ -61,9 +61,10 @@ pub fn private() -> OpenOptions {
     options
 }
 
-/// Takes from others what they may do with a file, or with a directory and all in it, that an earlier version left open to
-/// them. Links are not followed. What belongs to another user is left as it is, as are directories in which anybody may
-/// create files: `/tmp` is nobody's own. What has been removed is open to nobody: an engine may still be tidying up.
+/// Recursively removes the group and other permissions that an earlier version may have left on a file or
+/// directory. Symbolic links are not followed. Files owned by another user and sticky directories such as
+/// `/tmp` keep their modes. Files that disappear are ignored, because a storage engine may be deleting them
+/// concurrently.
 pub fn make_existing_private(path: &Path) -> io::Result<()> {
     let narrowed = fs::symlink_metadata(path).and_then(|found| {
         if found.is_dir() {
@@ -81,7 +82,7 @@ pub fn make_existing_private(path: &Path) -> io::Result<()> {
     }
 }
 
-/// As [`make_existing_private`], of a directory alone.
+/// Like [`make_existing_private`], but only for the directory itself.
 pub fn make_existing_directory_private(path: &Path) -> io::Result<()> {
     narrow(path, &fs::metadata(path)?)
 }
@@ -106,22 +107,22 @@ fn narrow(_: &Path, _: &fs::Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// How much room a disk has, in bytes.
+/// The capacity and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// What may still be written.
+    /// The space available to this process.
     pub free: u64,
-    /// All of it.
+    /// The total capacity.
     pub total: u64,
 }
 
-/// The room on the disk that holds this path; `None` where the system does not tell.
+/// The capacity and free space of the file system that holds `path`, or `None` if they are unavailable.
 pub fn room(path: &Path) -> Option<Room> {
     #[cfg(unix)]
     {
         let found = rustix::fs::statvfs(path).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        // Some file systems have no bound, or know none, and say 0.
+        // File systems with an unlimited or unknown size report 0 blocks.
         (found.f_blocks > 0).then(|| Room { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
     #[cfg(not(unix))]
@@ -131,7 +132,7 @@ pub fn room(path: &Path) -> Option<Room> {
     }
 }
 
-/// Creates a file that takes up so many bytes of the disk and holds nothing; fails where that cannot be done quickly.
+/// Creates a placeholder file that reserves `bytes` of disk space. Fails where `fallocate` is unavailable.
 pub fn occupy(path: &Path, bytes: u64) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
@@ -150,7 +151,7 @@ pub fn occupy(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// As [`create`], with these steps: `make` creates one directory, `sync` is [`sync`].
+/// Like [`create`], but uses `make` to create each directory and `sync` in place of [`sync`].
 pub fn create_by(
     path: &Path,
     make: &dyn Fn(&Path) -> io::Result<()>,
@@ -174,9 +175,9 @@ pub fn create_by(
     }
 }
 
-/// Whether a directory cannot be synced because it belongs to somebody else, or because nothing on its file system can:
-/// then whoever made what is in it has seen to that. The root of a container may be such a file system, with a data
-/// volume in it.
+/// Whether the error means that the directory belongs to another user or that its file system does not
+/// support the operation. An example is a data volume mounted in a container's read-only root. Whoever
+/// created the entry is then responsible for its durability.
 fn is_none_of_ours(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -191,7 +192,7 @@ fn is_none_of_ours(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    /// Creates this in a directory that cannot be synced because of that.
+    /// Creates `path` in a parent whose sync fails with `kind`.
     fn create_in_one_that_fails(path: &Path, kind: ErrorKind) -> io::Result<()> {
         create_by(path, &|path| fs::create_dir(path), &|_| Err(kind.into()))
     }

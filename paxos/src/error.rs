@@ -1,4 +1,4 @@
-//! How a proposal or a read can end other than well.
+//! The errors of proposals, reads, leadership transfers and membership changes.
 
 use alloc::string::String;
 use core::time::Duration;
@@ -8,40 +8,40 @@ use crate::{
     types::{ChangeRejection, NodeId},
 };
 
-/// Why a proposal did not end with a reply.
+/// Why a proposal did not return a reply.
 ///
-/// Every proposal ends exactly once: with its reply, with an error that says that it certainly did not happen, or with
-/// [`ProposeError::Unknown`]; [`ReplyLost`](Self::ReplyLost) comes from typed services only.
+/// Every proposal completes exactly once: with its reply, with an error that guarantees that it was not
+/// applied, or with [`ProposeError::Unknown`]. Only typed services return [`ReplyLost`](Self::ReplyLost).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// Did not happen: this node is not leader and does not forward.
+    /// Not executed: this node is not the leader, and forwarding is disabled.
     #[error("this node is not the leader{}", hint(*leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Did not happen: a bound on pending work is reached.
+    /// Not executed: a limit on pending requests has been reached.
     #[error("overloaded, retry after {} ms", retry_after.as_millis())]
     Overloaded {
-        /// How long to wait before the next try.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// Did not happen: the command is larger than the configuration allows.
+    /// Not executed: the command exceeds the configured size limit.
     #[error("the command has {bytes} bytes, {max} are allowed")]
     TooLarge {
         /// The command's size.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// Did not happen: it was still waiting (for a leader, as a rule) when its deadline passed.
+    /// Not executed: the deadline passed while the command was queued, usually because there was no leader.
     #[error("no leader took the command before its deadline; it did not happen")]
     Expired,
-    /// Did not happen: this node is about to be taken out of the group, or has been. Another member takes the command.
+    /// Not executed: this node is being removed from the group, or has been. Retry on another member.
     #[error("this node leaves the group, or has left it; use another one")]
     Leaving,
-    /// Did not happen: the node is stopping or has halted.
+    /// Not executed: the node is stopping or has halted.
     #[error("the node has stopped: {0}")]
     Stopped(String),
     /// Not executed: the node rejected a remote client's command, for example because it cannot decode it.
@@ -51,42 +51,42 @@ pub enum ProposeError {
     /// Not executed: a remote client could not send the command to any node.
     #[error("no node is reachable: {0}")]
     Unreachable(String),
-    /// Happened, but its reply cannot be given: a typed service's reply does not come back from its bytes.
+    /// Executed, but a typed service's reply could not be encoded or decoded.
     #[error("the command has happened, but its reply is lost: {0}")]
     ReplyLost(String),
-    /// May have happened, or may happen later.
+    /// The command may have been executed, or may be executed later.
     #[error("the outcome is unknown: the command may have happened, or may happen later")]
     Unknown,
 }
 
 impl ProposeError {
-    /// Whether the command certainly did not happen, so that it may be proposed again.
+    /// Whether the command was definitely not executed, so that retrying it is safe.
     pub const fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown | Self::ReplyLost(_))
     }
 }
 
-/// Why a read was not answered.
+/// Why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// This node is not leader and does not forward.
+    /// This node is not the leader, and forwarding is disabled.
     #[error("this node is not the leader{}", hint(*leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too many reads wait.
+    /// Too many reads are pending.
     #[error("overloaded, retry after {} ms", retry_after.as_millis())]
     Overloaded {
-        /// How long to wait before the next try.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// No quorum confirmed a leader before the deadline, or the slot to wait for was not applied here by then.
+    /// The deadline passed before a quorum confirmed the read index or before this node applied it.
     #[error("the read was not confirmed before its deadline")]
     Expired,
-    /// This node has left the group. Another member answers; this one still answers [`Stale`](crate::node::Read::Stale)
-    /// reads.
+    /// This node has left the group and serves only [`Stale`](crate::node::Read::Stale) reads. Retry on
+    /// another member.
     #[error("this node has left the group; use another one")]
     Left,
     /// The query returned an error or panicked. The state is unchanged.
@@ -108,17 +108,17 @@ pub enum ReadError {
     Unreachable(String),
 }
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// The leader refused, gave up, or is not known.
+    /// No leader is known, or the leader rejected or abandoned the transfer.
     #[error(transparent)]
     Rejected(#[from] TransferRejection),
-    /// Too many requests wait.
+    /// Too many requests are pending.
     #[error("overloaded, retry after {} ms", retry_after.as_millis())]
     Overloaded {
-        /// How long to wait before the next try.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
     /// The node is stopping or has halted.
@@ -126,24 +126,24 @@ pub enum TransferError {
     Stopped(String),
 }
 
-/// Why a membership change did not end well.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// The membership was certainly not changed by this call.
+    /// Not applied: the change was rejected.
     #[error(transparent)]
     Refused(#[from] ChangeRejection),
-    /// Did not happen: too many requests wait.
+    /// Not applied: too many requests are pending.
     #[error("overloaded, retry after {} ms", retry_after.as_millis())]
     Overloaded {
-        /// How long to wait before the next try.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// Did not happen: the node is stopping or has halted.
+    /// Not applied: the node is stopping or has halted.
     #[error("the node has stopped: {0}")]
     Stopped(String),
-    /// The change may have happened, or may happen later. The membership's version tells; trying again with the same one
-    /// cannot change anything twice.
+    /// The change may have been applied, or may be applied later. Check the membership's version. Retrying
+    /// with the same expected version is safe.
     #[error("the outcome is unknown; look at the membership, and try again with its version")]
     Unknown,
 }

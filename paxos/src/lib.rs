@@ -1,12 +1,12 @@
-//! Replicated, strongly consistent, highly available services by Multi-Paxos.
+//! Strongly consistent, highly available replicated services, built on Multi-Paxos.
 //!
-//! Write a service as a deterministic [`StateMachine`]: commands in, replies out. This crate runs copies of it on
-//! several nodes, agrees on the order of the commands, makes each one durable on a majority before it is answered, and
-//! goes on while a minority of the nodes is gone. A single-machine service becomes one that survives machines.
+//! Write a service as a deterministic [`StateMachine`] that turns commands into replies. This crate runs a
+//! replica of it on each of several nodes, agrees on the order of the commands, and makes each command
+//! durable on a majority before replying. The service stays available while a minority of the nodes is down.
 //!
-//! Storage, network and service are plug-ins: the traits [`Storage`], [`Transport`] and [`StateMachine`]. Several of the
-//! first two come with the project (`paxos-backends`: memory, a log, LevelDB, SQLite; `paxos-transports`: in-process, TCP);
-//! your own are told by a conformance suite ([`testing`]) whether they are right.
+//! Storage and networking are pluggable through the [`Storage`] and [`Transport`] traits. `paxos-backends`
+//! provides in-memory, write-ahead log, LevelDB and SQLite storage, and `paxos-transports` provides
+//! in-process and TCP transports. The conformance suites in [`testing`] check your own implementations.
 //!
 //! ```toml
 //! [dependencies]
@@ -18,7 +18,7 @@
 //! tokio = { version = "1", features = ["full"] }
 //! ```
 //!
-//! # Three nodes
+//! # Example: three nodes
 //!
 //! ```
 //! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, Read, node, storage::Owner};
@@ -70,30 +70,32 @@
 //! # }
 //! ```
 //!
-//! # Map
+//! # Modules
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
-//! | [`node`] | the tokio driver: [`Node`], its [`Group`]s, proposals, reads, status (feature `runtime`, default) |
-//! | [`typed`] | typed commands and replies over bytes |
-//! | [`sessions`] | exactly-once commands round any machine: clients may repeat them at any node, after any failure |
-//! | [`router`] | several state machines in one group, by machine id |
-//! | [`metrics`] | what is counted and timed, and Prometheus' text |
-//! | [`storage`], [`transport`], [`StateMachine`] | the plug-in traits, with their contracts |
-//! | [`snapshot`] | states of machines, on disks and between nodes |
-//! | [`replay`] | the state that a node has stored, when most of the others are gone |
-//! | [`wire`], [`record`] | frames between nodes, and records on disks |
-//! | [`core`](mod@core) | the protocol, pure: no IO, clock, thread or randomness of its own; `no_std` |
-//! | [`testing`] | conformance suites for the traits, and a seeded simulator of whole clusters (feature `testing`) |
-//! | [`docs`] | the manual: [your own service](docs::service), [architecture](docs::architecture), [protocol](docs::protocol), [testing](docs::testing), [performance](docs::performance) |
+//! | [`node`] | the tokio driver: [`Node`], [`Group`], proposals, reads, status (default feature `runtime`) |
+//! | [`typed`] | typed commands and replies instead of bytes |
+//! | [`sessions`] | exactly-once semantics: clients can retry a command on any node after any failure |
+//! | [`router`] | several state machines in one group, addressed by machine id |
+//! | [`metrics`] | counters, gauges and histograms in the Prometheus text format |
+//! | [`storage`], [`transport`], [`StateMachine`] | the pluggable traits and their contracts |
+//! | [`snapshot`] | the snapshot format and snapshot stores |
+//! | [`replay`] | offline recovery of the state from one node's storage after a loss of quorum |
+//! | [`wire`], [`record`] | the network frame format and the on-disk record format |
+//! | [`core`](mod@core) | the protocol as a deterministic `no_std` state machine, without IO, clocks or threads |
+//! | [`testing`] | conformance suites for the traits and a seeded cluster simulator (feature `testing`) |
+//! | [`docs`] | the manual: [writing a service](docs::service), [architecture](docs::architecture), [protocol](docs::protocol), [testing](docs::testing), [performance](docs::performance) |
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! An acknowledged command is durable on a majority of the voters' disks, is applied on every replica exactly once and
-//! in one order, and is seen by every [`Read::Linearizable`] that begins afterwards. Every proposal ends exactly once:
-//! with its reply, with an error that says that it certainly did not happen, or with [`ProposeError::Unknown`]. Any
-//! minority of the voters may crash, hang, or be cut off, at any moment; messages may be lost, repeated and reordered.
-//! Nodes are not expected to lie.
+//! An acknowledged command is durable on a majority of the voters, is applied exactly once and in the same
+//! order on every replica, and is visible to every [`Read::Linearizable`] that starts afterwards. Every
+//! proposal completes exactly once: with its reply, with an error that guarantees that it was not applied, or
+//! with [`ProposeError::Unknown`].
+//!
+//! Any minority of the voters may crash, hang or be partitioned at any time, and messages may be lost,
+//! duplicated or reordered. Byzantine faults are not tolerated.
 
 #![no_std]
 #![forbid(unsafe_code)]
@@ -158,7 +160,7 @@ pub use self::{
     transport::{Transport, TransportError},
 };
 
-/// The examples of the project's front page compile and run.
+/// Runs the examples in the README as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;

@@ -1,9 +1,10 @@
-//! The durable record format that all backends share: every value carries a checksum over itself and its key.
+//! The on-disk record format that all backends share. Each record has a checksum over its contents and its
+//! key.
 //!
-//! A backend stores three types of record: one per entry, one per group (hard state, trimmed mark and a summary of
-//! the entries that must be there), and one for the whole store (its life and a summary of the groups). The checksum
-//! covers the identity of the store and the record's key too, which are not stored with it, so a record that was read
-//! from the wrong place, or copied from another store, is found out.
+//! A backend stores one record per entry, one per group (the hard state, the trim point and a summary of the
+//! entries), and one for the store (its incarnation and a summary of the groups). The checksum also covers
+//! the store's identity and the record's key, which are not part of the record. This detects a record that
+//! was read from the wrong place or copied from another store.
 //!
 //! All integers are little-endian:
 //!
@@ -11,16 +12,18 @@
 //! record   = version u8, type u8, kind u8, zero u8, checksum u32, body
 //! checksum = crc32c(cluster u64, node u64, storage u64, group u32, slot u64, version, type, kind, zero, body)
 //! entry    = ballot round u64, ballot node u64, length u32, payload
-//! damaged  = nothing: the slot held an entry that was lost to damage
-//! group    = promised round u64, promised node u64, chosen u64, membership u64, quarantined at u64, trimmed u64,
-//!            last u64, overwritten u64, entries u64, digest u64
+//! damaged  = empty: the slot's entry was lost to damage
+//! group    = promised round u64, promised node u64, chosen u64, membership u64, quarantined at u64,
+//!            trimmed u64, last u64, overwritten u64, entries u64, digest u64
 //! store    = incarnation u64, commit u64, groups u64, digest u64
 //! ```
 //!
-//! `kind` is the [`EntryKind`] of an entry; in a group's record why it is quarantined: 1 because it has diverged, 2 because
-//! the store was rolled back, 0 if it is not; and zero in the other types. A group's record has slot 0; the store's
-//! record has group 0 and slot 0. Checksums show what was altered; the two summaries show what is missing or out of
-//! date, which no checksum can.
+//! In an entry record, `kind` is the [`EntryKind`]. In a group record it is the quarantine reason: 0 for
+//! none, 1 for divergence and 2 for rollback. In other records it is 0. A group record's key has slot 0, and
+//! the store record's key has group 0 and slot 0.
+//!
+//! Checksums detect altered records. The two summaries detect missing and stale records, which checksums
+//! cannot.
 
 use std::vec::Vec;
 
@@ -30,19 +33,19 @@ use crate::types::{
     Accepted, Ballot, Entry, EntryKind, GroupId, HardState, Identity, Incarnation, NodeId, Quarantine, Slot,
 };
 
-/// The version of the format that this library writes, and the only one that it reads.
+/// The only format version that this library reads and writes.
 pub const VERSION: u8 = 3;
 
-/// What a record has before its body, in bytes.
+/// The length of a record's header, in bytes.
 pub const HEADER_BYTES: usize = 8;
 
-/// What the record of an entry has before its payload, in bytes.
+/// The length of an entry record without its payload, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = HEADER_BYTES + 8 + 8 + 4;
 
 const GROUP_BODY_BYTES: usize = 10 * 8;
 const STORE_BODY_BYTES: usize = 4 * 8;
 
-/// The record of a group has so many bytes, that of the store has less.
+/// The length of a group record, in bytes. The store record is shorter.
 pub const SUMMARY_BYTES: usize = HEADER_BYTES + GROUP_BODY_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,94 +57,94 @@ enum RecordType {
     Damaged = 4,
 }
 
-/// Why bytes are not the record that was asked for.
+/// Why a record could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
-    /// Shorter than a header.
+    /// The record is shorter than a header.
     #[error("a record of {bytes} bytes is too short")]
     Short {
-        /// How long it is.
+        /// Its length.
         bytes: usize,
     },
-    /// The bytes, or the key that they were found under, are not those that were written.
+    /// The record is corrupt, or was found under the wrong key.
     #[error("wrong checksum")]
     Checksum,
-    /// Whole, but written by a version of this library that this one does not know.
+    /// The record is intact but has an unsupported format version.
     #[error("record format {found}, this program reads {VERSION}")]
     Version {
         /// The record's version.
         found: u8,
     },
-    /// Whole, but it does not make sense: a defect of the program that wrote it.
+    /// The record is intact but invalid, which indicates a bug in the program that wrote it.
     #[error("malformed record")]
     Malformed,
 }
 
-/// What the record of a slot says.
+/// A decoded slot record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotRecord {
-    /// The entry that was accepted.
+    /// The accepted entry.
     Entry(Accepted),
-    /// An entry was here and has been lost to damage; it is not known which.
+    /// The slot held an entry that was lost to damage.
     Damaged,
 }
 
 /// The record of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// Promise and chosen watermark.
+    /// The group's hard state.
     pub hard_state: HardState,
     /// All slots up to this one are trimmed.
     pub trimmed: Slot,
-    /// What must be stored for the group beside this record.
+    /// A summary of the slot records that must exist for the group.
     pub contents: Contents,
 }
 
-/// A summary of a group's slots above its trimmed mark, by which missing and outdated records are noticed.
+/// A summary of a group's untrimmed slots, used to detect missing and stale records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The highest slot that was ever written.
     pub last: Slot,
-    /// The highest slot that was ever written twice: only slots up to it can be out of date.
+    /// The highest slot that was ever overwritten. Only slots up to it can be stale.
     pub overwritten: Slot,
-    /// How many slots hold a record.
+    /// The number of slots that have a record.
     pub entries: u64,
-    /// Over the checksums of their records.
+    /// The digest of those records.
     pub digest: Digest,
 }
 
-/// The record of a store: it changes with every batch.
+/// The record of a store, which changes with every batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreRecord {
-    /// The present opening of the store, or the last one, as [`next_incarnation`](crate::storage::next_incarnation)
-    /// numbers them: larger than every earlier one, and at least the milliseconds since 1970 when it was opened.
+    /// The store's latest incarnation, from [`next_incarnation`](crate::storage::next_incarnation).
     pub incarnation: Incarnation,
-    /// How many batches have been written, in all lives.
+    /// The number of batches written, across all incarnations.
     pub commit: u64,
-    /// How many groups there are.
+    /// The number of groups.
     pub groups: u64,
-    /// Over the checksums of their records.
+    /// The digest of the group records.
     pub digest: Digest,
 }
 
-/// A checksum of a set of records that is cheap to keep up to date: the sum of one hash per record.
+/// An incrementally updated checksum of a set of records: the sum of one hash per record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(pub u64);
 
 impl Digest {
-    /// Puts a record into the set: its key (a slot or a group) and its checksum.
+    /// Adds a record, given its key (a slot or a group id) and its checksum.
     pub const fn add(&mut self, key: u64, checksum: u32) {
         self.0 = self.0.wrapping_add(mix(key, checksum));
     }
 
-    /// Takes a record out of the set again.
+    /// Removes a record that was added with the same key and checksum.
     pub const fn remove(&mut self, key: u64, checksum: u32) {
         self.0 = self.0.wrapping_sub(mix(key, checksum));
     }
 }
 
-/// Spreads key and checksum over 64 bits, so that sums of different sets differ (the finaliser of SplitMix64, twice).
+/// Mixes a key and a checksum into 64 bits, so that different sets have different sums. Applies the
+/// SplitMix64 finalizer twice.
 const fn mix(key: u64, checksum: u32) -> u64 {
     const fn scramble(mut bits: u64) -> u64 {
         bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -152,20 +155,20 @@ const fn mix(key: u64, checksum: u32) -> u64 {
     scramble(scramble(key) ^ checksum as u64)
 }
 
-/// The checksum that a record carries; `None` if it is too short to carry one. Says nothing about its being right.
+/// The checksum stored in a record, without verifying it. Returns `None` if the record is too short.
 pub fn checksum(record: &[u8]) -> Option<u32> {
     record.get(4..HEADER_BYTES).map(|mut checksum| checksum.get_u32_le())
 }
 
-/// Writes and reads the records of one store.
+/// Encodes and decodes the records of one store.
 #[derive(Clone, Copy, Debug)]
 pub struct Records {
-    /// The checksum so far: over the store's identity.
+    /// The CRC of the store's identity, from which every record's checksum continues.
     identity: u32,
 }
 
 impl Records {
-    /// The records of the store with this identity.
+    /// Creates the codec for the store with this identity.
     pub fn new(identity: Identity) -> Self {
         let mut key = [0; 24];
         let mut rest = &mut key[..];
@@ -175,8 +178,7 @@ impl Records {
         Self { identity: crc32c::crc32c(&key) }
     }
 
-    /// Appends the record of an entry and returns its checksum, as all these calls do. The payload is shorter than
-    /// 4 GiB.
+    /// Appends an entry record and returns its checksum. The payload must be shorter than 4 GiB.
     pub fn encode_entry(
         self,
         group: GroupId,
@@ -195,13 +197,13 @@ impl Records {
         self.seal(group, slot, &head, payload, to)
     }
 
-    /// Appends the record of a slot whose entry has been lost to damage.
+    /// Appends a record that marks a slot as damaged, and returns its checksum.
     pub fn encode_damaged(self, group: GroupId, slot: Slot, to: &mut Vec<u8>) -> u32 {
         let record = begin::<HEADER_BYTES>(RecordType::Damaged, 0);
         self.seal(group, slot, &record, &[], to)
     }
 
-    /// What the record found at this place says. The payload is a slice of the record.
+    /// Verifies and decodes the record stored under `group` and `slot`. The payload is a slice of the record.
     pub fn decode_slot(self, group: GroupId, slot: Slot, record: &Bytes) -> Result<SlotRecord, RecordError> {
         self.verify(group, slot, record)?;
         let mut body = record.slice(HEADER_BYTES..);
@@ -219,7 +221,7 @@ impl Records {
         Ok(SlotRecord::Entry(Accepted { ballot, entry: Entry { kind, payload: body } }))
     }
 
-    /// Appends the record of a group.
+    /// Appends a group record and returns its checksum.
     pub fn encode_group(self, group: GroupId, state: &GroupRecord, to: &mut Vec<u8>) -> u32 {
         let (why, at) = quarantine_to_parts(state.hard_state.quarantine);
         let mut record = begin::<{ HEADER_BYTES + GROUP_BODY_BYTES }>(RecordType::Group, why);
@@ -236,7 +238,7 @@ impl Records {
         self.seal(group, Slot::ZERO, &record, &[], to)
     }
 
-    /// What the record found in the place of this group's record says.
+    /// Verifies and decodes the record of `group`.
     pub fn decode_group(self, group: GroupId, record: &[u8]) -> Result<GroupRecord, RecordError> {
         let mut body = self.fixed_body(group, record, RecordType::Group, GROUP_BODY_BYTES)?;
         Ok(GroupRecord {
@@ -256,7 +258,7 @@ impl Records {
         })
     }
 
-    /// Appends the record of the store.
+    /// Appends the store record and returns its checksum.
     pub fn encode_store(self, state: &StoreRecord, to: &mut Vec<u8>) -> u32 {
         let mut record = begin::<{ HEADER_BYTES + STORE_BODY_BYTES }>(RecordType::Store, 0);
         let mut body = &mut record[HEADER_BYTES..];
@@ -267,7 +269,7 @@ impl Records {
         self.seal(GroupId(0), Slot::ZERO, &record, &[], to)
     }
 
-    /// What the record found in the place of the store's record says.
+    /// Verifies and decodes the store record.
     pub fn decode_store(self, record: &[u8]) -> Result<StoreRecord, RecordError> {
         let mut body = self.fixed_body(GroupId(0), record, RecordType::Store, STORE_BODY_BYTES)?;
         Ok(StoreRecord {
@@ -278,7 +280,7 @@ impl Records {
         })
     }
 
-    /// Appends a record: its fixed part, checksum still missing, and its payload.
+    /// Appends `head` and `payload` as a record, then fills in and returns its checksum.
     fn seal(self, group: GroupId, slot: Slot, head: &[u8], payload: &[u8], to: &mut Vec<u8>) -> u32 {
         let begin = to.len();
         to.reserve(head.len() + payload.len());
@@ -316,7 +318,7 @@ impl Records {
         Ok(body)
     }
 
-    /// Of a record that has at least a header; the place of the checksum itself is left out.
+    /// Computes the checksum of `record`, skipping the checksum field. `record` must hold at least a header.
     fn checksum(self, group: GroupId, slot: Slot, record: &[u8]) -> u32 {
         let mut key = [0; 16];
         let mut rest = &mut key[..];
@@ -328,7 +330,7 @@ impl Records {
     }
 }
 
-/// The fixed part of a record, with an empty body.
+/// The fixed-size part of a record, with a zeroed checksum and body.
 fn begin<const N: usize>(record_type: RecordType, kind: u8) -> [u8; N] {
     let mut head = [0; N];
     head[..4].copy_from_slice(&[VERSION, record_type as u8, kind, 0]);
@@ -357,7 +359,7 @@ const fn quarantine_from_parts(why: u8, slot: Slot) -> Result<Option<Quarantine>
     }
 }
 
-/// The caller has checked that there are 16 bytes.
+/// The caller must have checked that 16 bytes remain.
 fn get_ballot(body: &mut impl Buf) -> Ballot {
     Ballot { round: body.get_u64_le(), node: NodeId(body.get_u64_le()) }
 }

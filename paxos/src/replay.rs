@@ -1,7 +1,7 @@
-//! The state that a node has stored, without the node: for what is left of a group when most of its nodes are gone.
+//! Offline recovery of a group's state from one node's storage, after most of its nodes are lost.
 //!
-//! [`replay`] brings a machine as far as one store reaches: to the newest whole snapshot, and then through the log behind it.
-//! No quorum is asked, so nobody can say which of the last entries were chosen; see [`Replayed`].
+//! [`replay`] restores a state machine from the newest intact snapshot, and then applies the log that follows
+//! it. No quorum is consulted, so the last entries may not have been chosen; see [`Replayed`].
 
 use alloc::{
     string::{String, ToString},
@@ -16,44 +16,45 @@ use crate::{
     types::{Accepted, EntryKind, GroupId, Slot},
 };
 
-/// How much of the log is read at once.
+/// Maximum bytes of entries per storage read.
 const MAX_READ_BYTES: usize = 4 << 20;
 
-/// How far a machine has been brought.
+/// The result of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
-    /// The machine holds the effects of all slots up to this one.
+    /// The last slot applied to the machine.
     pub upto: Slot,
-    /// The store knows that all slots up to this one were chosen. Behind it are entries that this node has accepted: as a
-    /// rule they were chosen too. If one was not, the state has commands that nobody was told of; and if the group had
-    /// chosen something else there without this node, that is missing.
+    /// The stored commit index. Entries above it were accepted by this node and usually chosen too. If one
+    /// was not, the state includes commands that were never acknowledged, and lacks any value that the group
+    /// chose in that slot instead.
     pub chosen: Slot,
     /// The last slot that the store has an entry for.
     pub last: Slot,
-    /// Why the machine could not be brought there: an entry is missing or damaged, and none behind it makes sense without it.
+    /// Why the replay stopped before `last`: an entry is missing or damaged, and later entries cannot be
+    /// applied without it.
     pub gap: Option<String>,
 }
 
-/// Why a machine cannot be brought anywhere.
+/// Why a replay failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplayError {
     /// The snapshots cannot be read.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The machine takes the snapshot or a command for garbage.
+    /// The machine rejected the snapshot or a command.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// The log does not reach back to a whole snapshot.
+    /// No intact snapshot covers the trimmed part of the log.
     #[error("the log begins behind slot {trimmed}, and there is no whole snapshot that reaches there")]
     NoBeginning {
-        /// Everything up to this slot is gone from the log.
+        /// The last trimmed slot.
         trimmed: Slot,
     },
 }
 
-/// Brings a machine that has applied nothing as far as a store reaches. `recovered` is what [`Storage::recover`] has told of
-/// the group.
+/// Replays a group's stored state into `machine`, which must not have applied anything. `recovered` is the
+/// group's part of the result of [`Storage::recover`].
 pub async fn replay(
     storage: &mut impl Storage,
     snapshots: &impl SnapshotStore,
@@ -75,7 +76,7 @@ pub async fn replay(
         let next = upto.next();
         let mut read = storage.read(group, next..last.next(), MAX_READ_BYTES).await;
         if matches!(read, Err(StorageError::Corrupt(_))) {
-            // The damaged entry may be far behind the next one.
+            // The damage may be later in the range, so retry with only the next entry.
             read = storage.read(group, next..next.next(), MAX_READ_BYTES).await;
         }
         let entries = match read {

@@ -1,8 +1,8 @@
-//! The `Storage` trait: where acceptors keep what they promised and accepted.
+//! The `Storage` trait, in which acceptors persist their promises and accepted entries.
 //!
-//! One store serves one node and all of its groups. The driver owns it on a thread of its own and makes one call at a
-//! time. The store has one job above all: what [`Storage::write`] acknowledged with `sync` set survives everything
-//! short of the loss of the disk, whole and unaltered, and what it cannot give back unaltered it reports.
+//! One store serves all groups of one node. The driver runs it on a dedicated thread and makes one call at a
+//! time. Data that [`Storage::write`] has acknowledged with `sync` set must survive, intact, every failure
+//! except the loss of the disk. A store must report any data that it cannot return intact.
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -12,139 +12,140 @@ use async_trait::async_trait;
 use crate::types::{Accepted, Ballot, ClusterId, GroupId, HardState, Identity, Incarnation, NodeId, Slot};
 pub use crate::types::{WriteBatch, WriteOp};
 
-/// What a store held when it was opened.
+/// The contents of a store when it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Which cluster, node and disk this is.
+    /// The store's cluster, node and storage ids.
     pub identity: Identity,
-    /// This opening of the store, made by [`next_incarnation`]; durable already.
+    /// The new incarnation, from [`next_incarnation`]. It is already durable.
     pub incarnation: Incarnation,
-    /// Every group that has anything stored.
+    /// Every group that has stored state.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    /// What the store noticed about itself; empty when it was closed in order and is whole.
+    /// Problems found during recovery. Empty for an intact store after a graceful shutdown.
     pub findings: Vec<Finding>,
 }
 
-/// What a store held for one group.
+/// The recovered state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Promise and chosen watermark.
+    /// The group's hard state.
     pub hard_state: HardState,
     /// All slots up to this one have been trimmed.
     pub trimmed: Slot,
-    /// Every slot that holds an entry, in order: its ballot and its payload's length in bytes.
+    /// The ballot and payload length of every intact entry, by slot.
     pub index: BTreeMap<Slot, IndexEntry>,
     /// Slots whose records are damaged. Disjoint from `index`.
     pub damaged: Vec<Slot>,
 }
 
-/// What the index tells of an entry without reading it.
+/// The metadata of a stored entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// The ballot at which it was accepted.
+    /// The ballot at which the entry was accepted.
     pub ballot: Ballot,
     /// The length of its payload in bytes.
     pub bytes: u32,
 }
 
-/// Something that a store noticed when it was opened. Nothing is ever repaired or shortened without one.
+/// A problem found during recovery. A store never repairs or truncates data without reporting one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
-    /// The last write was cut off by a crash and has been dropped. It was never acknowledged.
+    /// A crash interrupted the last write, which has been discarded. It was never acknowledged.
     TornTail {
-        /// What was dropped, for the log.
+        /// A description of the discarded data, for logging.
         detail: String,
     },
-    /// Records failed their checksum or are missing. If the damage belongs to entries only, the group's
-    /// [`RecoveredGroup::damaged`] names them; damage of a hard state or of the store itself is a
-    /// [`StorageError::Corrupt`] instead, because nothing may be voted on with it.
+    /// Entry records are missing or failed their checksum; [`RecoveredGroup::damaged`] lists their slots.
+    /// Damage to a hard state or to the store's own metadata is reported as [`StorageError::Corrupt`]
+    /// instead, because the node could not vote safely.
     Damaged {
-        /// Whose.
+        /// The affected group.
         group: GroupId,
-        /// What was found, for the log.
+        /// A description of the damage, for logging.
         detail: String,
     },
 }
 
-/// Why a store failed. After [`StorageError::NoRoom`] it goes on as if it had not been called. After
-/// [`StorageError::Io`], [`StorageError::Full`], [`StorageError::Corrupt`] of a write, or [`StorageError::Poisoned`],
-/// every later call fails with [`StorageError::Poisoned`].
+/// A storage failure.
+///
+/// After [`StorageError::NoRoom`], the store is unchanged and remains usable. After [`StorageError::Io`],
+/// [`StorageError::Full`], or [`StorageError::Corrupt`] from a write, every later call fails with
+/// [`StorageError::Poisoned`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// The disk has no room for a batch now. Nothing of it took effect, and the store goes on: it can be read, and the
-    /// batch, given back here, can be written again when there is room. The driver does so: the node waits as if its disk
-    /// were slow.
+    /// The disk has too little free space for a batch. Nothing was written, and the store remains usable. The
+    /// driver retries the returned batch until it fits, so the node behaves as if its disk were slow.
     #[error("no room on the disk while {doing}: {cause}")]
     NoRoom {
-        /// What was to be written.
+        /// The batch that was not written.
         batch: WriteBatch,
-        /// What the store was doing.
+        /// The operation that failed.
         doing: String,
-        /// What the system said.
+        /// The operating system's error.
         cause: Arc<std::io::Error>,
     },
-    /// The disk became full in the middle of a write. Nothing acknowledged is lost; nothing more will be acknowledged. A
-    /// store that looks for room before it writes says [`NoRoom`](Self::NoRoom) instead, and goes on.
+    /// The disk filled up during a write. Acknowledged data is safe, but the store accepts no more writes. A
+    /// store that checks for space before writing returns [`NoRoom`](Self::NoRoom) instead.
     #[error("disk full while {doing}: {cause}; free space and restart the node")]
     Full {
-        /// What the store was doing.
+        /// The operation that failed.
         doing: String,
-        /// What the system said.
+        /// The operating system's error.
         cause: Arc<std::io::Error>,
     },
-    /// The system refused a read, write, sync, create or rename.
+    /// A read, write, sync, create or rename failed.
     #[error("storage failed while {doing}: {cause}")]
     Io {
-        /// What the store was doing, with the path.
+        /// The operation that failed, including the path.
         doing: String,
-        /// What the system said.
+        /// The operating system's error.
         cause: Arc<std::io::Error>,
     },
-    /// Stored bytes fail their checksum, or do not make sense.
+    /// Stored data failed its checksum or is inconsistent.
     #[error("storage is damaged: {0}")]
     Corrupt(String),
-    /// The store belongs to somebody else.
+    /// The store belongs to another cluster or node.
     #[error(
         "{directory} belongs to {what} {found}, not to {expected}; point the node at its own data directory"
     )]
     WrongIdentity {
-        /// Where.
+        /// The store's location.
         directory: String,
         /// "cluster" or "node".
         what: &'static str,
-        /// What the store says.
+        /// The id recorded in the store.
         found: String,
-        /// What the node said.
+        /// The id with which the store was opened.
         expected: String,
     },
-    /// The store was written by another version, or is not a store.
+    /// The directory holds an unsupported format or is not a store.
     #[error("{directory} has storage format {found}, this program reads {expected}")]
     WrongFormat {
-        /// Where.
+        /// The store's location.
         directory: String,
-        /// What the store says.
+        /// The format found.
         found: String,
-        /// What this program can read.
+        /// The supported format.
         expected: String,
     },
     /// Another process has the store open.
     #[error("{directory} is in use by another process; one process may open a data directory")]
     Locked {
-        /// Where.
+        /// The store's location.
         directory: String,
     },
-    /// The caller broke the contract, for instance by writing before `recover`.
+    /// The caller violated the contract, for example by writing before `recover`.
     #[error("storage used wrongly: {0}")]
     Misuse(String),
-    /// An earlier call failed; the first error is the last.
+    /// The store is unusable because of the contained earlier error.
     #[error("storage is closed since an earlier failure: {0}")]
     Poisoned(Arc<Self>),
 }
 
 impl StorageError {
-    /// An IO error, told apart from a full disk by its kind.
+    /// Wraps an IO error as `Full` if the disk or quota is exhausted, and otherwise as `Io`.
     pub fn io(doing: impl Into<String>, cause: std::io::Error) -> Self {
         let doing = doing.into();
         let cause = Arc::new(cause);
@@ -156,8 +157,8 @@ impl StorageError {
         }
     }
 
-    /// Gives a batch back for which a disk was found full before anything was changed: [`Full`](Self::Full) becomes
-    /// [`NoRoom`](Self::NoRoom), any other error stays.
+    /// Converts [`Full`](Self::Full) into [`NoRoom`](Self::NoRoom) with `batch`, and leaves other errors
+    /// unchanged. Use this only if nothing of the batch has been written.
     #[must_use]
     pub fn giving_back(self, batch: WriteBatch) -> Self {
         match self {
@@ -166,7 +167,7 @@ impl StorageError {
         }
     }
 
-    /// What later calls answer after this error: itself if it is already such an answer.
+    /// The `Poisoned` error that later calls return after this error.
     #[must_use]
     pub fn poisoned(&self) -> Self {
         match self {
@@ -176,7 +177,7 @@ impl StorageError {
     }
 }
 
-/// Who opens a store: checked against what the store says, recorded in a new one.
+/// The cluster and node that open a store. An existing store checks them, and a new store records them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The cluster that the node belongs to.
@@ -185,62 +186,64 @@ pub struct Owner {
     pub node: NodeId,
 }
 
-/// The incarnation for the next opening of a store that was last opened as `last` (zero for a new store): above it, and
-/// at least the milliseconds since 1970, so that a store that was lost and made anew begins above every life that it
-/// has forgotten.
+/// The incarnation that follows `last`, which is zero for a new store. It is greater than `last` and at least
+/// the Unix time in milliseconds, so that a store recreated after a disk loss does not reuse earlier
+/// incarnations.
 pub fn next_incarnation(last: Incarnation) -> Incarnation {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let milliseconds = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
     Incarnation(last.0.saturating_add(1).max(milliseconds))
 }
 
-/// Durable storage of one node, shared by its groups.
+/// The durable storage of one node, shared by its groups.
 ///
 /// # Calls
 ///
-/// The driver calls [`recover`](Self::recover) once and first, then the other methods one at a time from one thread
-/// inside a tokio runtime, then [`close`](Self::close) unless it crashes. An implementation may block: the thread is
-/// its own. Opening (paths, options, locks, identity checks) is the implementation's constructor's business.
+/// The driver first calls [`recover`](Self::recover) once, then the other methods one at a time, and finally
+/// [`close`](Self::close) unless it crashes. All calls come from one dedicated thread inside a tokio runtime,
+/// so an implementation may block. The implementation's constructor handles paths, options, locks and
+/// identity checks.
 ///
 /// # Batches
 ///
-/// The changes of a batch take effect in order, all or none. Slots may be written with gaps between them, in any order,
-/// and again at a higher ballot. A group's promise never goes down. Whatever is at or below the trimmed mark is gone for good: an
-/// [`WriteOp::Accept`] there changes nothing, and neither does a [`WriteOp::Trim`] below the mark. A group that was
-/// removed may be created anew, and then has nothing of what it had.
+/// The operations of a batch take effect atomically and in order. Slots may be written in any order, with
+/// gaps, and may be overwritten. A group's promised ballot never decreases. Trimming is permanent: a
+/// [`WriteOp::Accept`] or [`WriteOp::Trim`] at or below the trim point has no effect. A removed group may be
+/// created again, and then starts empty.
 ///
-/// # What a crash may leave
+/// # Crash consistency
 ///
-/// Batches take effect in the order of the calls. After a crash (`kill -9`, power failure) the store holds a prefix of
-/// them, every one whole, and at least all batches up to the last `write` that returned `Ok` with `sync` set.
+/// Batches take effect in call order. After a crash (`kill -9` or power failure), the store holds a prefix of
+/// the batches, each one complete. That prefix includes the last `write` that returned `Ok` with `sync` set.
 ///
 /// # Errors
 ///
-/// The first error of a write is the last: whether the data reached the disk is unknown then, so the implementation
-/// must refuse every later call with [`StorageError::Poisoned`] and must never retry a sync. Reads of damaged records
-/// fail with [`StorageError::Corrupt`]; damage is never returned as data, nor as absence.
+/// After a failed write it is unknown what reached the disk. The implementation must never retry a sync, and
+/// must fail every later call with [`StorageError::Poisoned`]. Reading a damaged record fails with
+/// [`StorageError::Corrupt`]; a damaged record must never be returned as data or treated as absent.
 ///
-/// A full disk need not end a node: an implementation that finds out *before* it changes anything that a batch has no
-/// room gives it back in [`StorageError::NoRoom`]. It is written again, before any other, until there is room; reads go
-/// on meanwhile.
+/// A full disk need not be fatal. An implementation that detects it *before* changing anything returns the
+/// batch in [`StorageError::NoRoom`]. The driver retries that batch, ahead of any other, until it fits. Reads
+/// continue in the meantime.
 #[async_trait]
 pub trait Storage: Send + 'static {
-    /// Tells what the store holds. Called once, before anything else; every record is verified.
+    /// Verifies every record and returns the store's contents. Called once, before any other method.
     ///
-    /// On return the new incarnation is durable.
+    /// The new incarnation is durable on return.
     async fn recover(&mut self) -> Result<Recovered, StorageError>;
 
-    /// Applies a batch atomically, over all groups in it; durable on return if `batch.sync`.
+    /// Applies a batch atomically across all of its groups. It is durable on return if `batch.sync` is set.
     ///
-    /// One call is one sync at the most, whatever the number of groups and changes (now and then a store that tidies
-    /// up needs more). A batch that breaks the contract (slot 0, a promise that goes down) is refused as a whole with
-    /// [`StorageError::Misuse`] and changes nothing.
+    /// A call performs at most one sync regardless of the number of groups and operations, apart from
+    /// occasional maintenance. A batch that violates the contract, by writing slot 0 or lowering a promise,
+    /// fails with [`StorageError::Misuse`] and changes nothing.
     async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
 
-    /// Reads the entries of `slots` that are held, in order, the first in any case and further ones as long as the
-    /// sum of [`Entry::size`](crate::Entry::size) stays within `max_bytes`. Slots without an entry are left out; a
-    /// damaged slot among those asked for, as far as the bound reaches, fails the call with [`StorageError::Corrupt`].
-    /// That error alone does not end the store: the next read may be good, and a write to the slot repairs it.
+    /// Reads the stored entries in `slots`, in order, skipping empty slots. Always returns the first entry,
+    /// and continues while the total [`Entry::size`](crate::Entry::size) is at most `max_bytes`.
+    ///
+    /// A damaged slot within that limit fails the call with [`StorageError::Corrupt`]. This does not poison
+    /// the store: other reads may succeed, and writing the slot repairs it.
     async fn read(
         &mut self,
         group: GroupId,
@@ -248,7 +251,7 @@ pub trait Storage: Send + 'static {
         max_bytes: usize,
     ) -> Result<Vec<(Slot, Accepted)>, StorageError>;
 
-    /// Makes everything durable and gives up the store. No call follows.
+    /// Makes all writes durable and releases the store. This is the last call.
     async fn close(&mut self) -> Result<(), StorageError> {
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! The words of the protocol: identities, slots, ballots, entries, memberships.
+//! The protocol's basic types: ids, slots, ballots, entries and memberships.
 //!
-//! Everything here is plain data without IO, shared by the protocol core, the plug-in traits and the drivers.
+//! These are plain data, shared by the protocol core, the pluggable traits and the drivers.
 
 mod membership;
 
@@ -36,21 +36,24 @@ macro_rules! id {
 }
 
 id! {
-    /// One process's membership in a cluster. Stable over restarts; its address may change. Zero is no node.
+    /// Identifies a node in a cluster. It is stable across restarts and address changes. Zero is not a valid
+    /// id.
     NodeId(u64)
 }
 id! {
-    /// One independent Paxos log, with its own members, leader and state machine. A node hosts many.
+    /// Identifies a group: an independent Paxos log with its own members, leader and state machine. A node
+    /// can host many groups.
     GroupId(u32)
 }
 
-/// Names a cluster, so that nodes of two clusters never mix. Every frame and every store carries it.
+/// Identifies a cluster. Every frame and every store carries it, so that nodes of different clusters never
+/// mix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
-    /// The cluster id that belongs to a name: the 64-bit FNV-1a hash of it.
+    /// Derives a cluster id from a name, using the 64-bit FNV-1a hash.
     ///
     /// ```
     /// use paxos::ClusterId;
@@ -72,8 +75,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Names one store (one disk), drawn at random when the store is created: a node that comes back with an empty disk
-/// has another storage id.
+/// Identifies a store. It is generated randomly when the store is created, so a node that restarts with an
+/// empty disk has a different storage id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StorageId(pub u64);
@@ -84,26 +87,26 @@ impl fmt::Display for StorageId {
     }
 }
 
-/// Which cluster, which node, which disk: recorded in every store, carried by every frame.
+/// The cluster, node and storage ids, which are recorded in every store and carried by every frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Identity {
     /// The cluster that the store belongs to.
     pub cluster: ClusterId,
     /// The node that the store belongs to.
     pub node: NodeId,
-    /// The store itself.
+    /// The id of the store.
     pub storage: StorageId,
 }
 
-/// A position in a group's log. The first entry is at slot 1; [`Slot::ZERO`] is "before the first".
+/// A position in a group's log. The first entry is at slot 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Slot(pub u64);
 
 impl Slot {
-    /// Before the first entry of a log.
+    /// The position before the first entry.
     pub const ZERO: Self = Self(0);
-    /// Beyond every entry of a log.
+    /// A position after every entry.
     pub const MAX: Self = Self(u64::MAX);
 
     /// The slot after this one.
@@ -112,7 +115,7 @@ impl Slot {
         Self(self.0.saturating_add(1))
     }
 
-    /// The slot before this one; [`Slot::ZERO`] stays.
+    /// The slot before this one, saturating at [`Slot::ZERO`].
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -124,7 +127,7 @@ impl Slot {
         Self(self.0.saturating_add(count))
     }
 
-    /// How far this slot is above `other`; zero when it is not above it.
+    /// The distance from `other` up to this slot, saturating at zero.
     #[must_use]
     pub const fn since(self, other: Self) -> u64 {
         self.0.saturating_sub(other.0)
@@ -137,19 +140,19 @@ impl fmt::Display for Slot {
     }
 }
 
-/// A proposal number: totally ordered, owned by one node, used in one incarnation of it only.
+/// A proposal number. Ballots are totally ordered, and each is used by only one incarnation of one node.
 ///
-/// The default ballot is below every real one. A leader's ballot is its fencing token.
+/// The default ballot is lower than every real one. A leader's ballot can serve as a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Compared first.
+    /// The round, which is compared first.
     pub round: u64,
-    /// The owner; breaks ties.
+    /// The node that owns the ballot, which breaks ties.
     pub node: NodeId,
 }
 
 impl Ballot {
-    /// Below every real ballot.
+    /// Lower than every real ballot.
     pub const ZERO: Self = Self { round: 0, node: NodeId(0) };
 }
 
@@ -159,40 +162,41 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// A life of a node: larger each time it opens its store, and durable before the node says anything in that life.
+/// Identifies one run of a node. It increases each time the node opens its store, and is durable before the
+/// node sends any message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// Who proposed a command: the node, its life, and the command's number in that life (from 1, without gaps).
+/// Uniquely identifies a proposed command.
 ///
-/// It rides in the entry, so a node knows its own commands by it and never by comparing values.
+/// The id is stored in the entry, so a node recognizes its own commands without comparing their contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProposalId {
-    /// The node whose user proposed it.
+    /// The node on which the command was proposed.
     pub node: NodeId,
-    /// The life of that node's replica: of the node, and within that counted up when the group is removed from the node
-    /// and added again.
+    /// The incarnation of that node's replica. It starts at the node's incarnation, and increases when the
+    /// group is removed from the node and added again.
     pub incarnation: Incarnation,
-    /// 1, 2, 3, ... within that life and group.
+    /// The command's number within that incarnation and group, consecutive from 1.
     pub sequence: u64,
 }
 
-/// What kind of thing an [`Entry`] holds.
+/// The type of an [`Entry`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// Nothing: fills a hole that a new leader found.
+    /// A no-op, with which a new leader fills a gap in the log.
     #[default]
     Noop = 0,
-    /// A batch of users' commands (see [`crate::core::batch`]).
+    /// A batch of client commands (see [`crate::core::batch`]).
     Commands = 1,
     /// A [`Membership`], in CBOR.
     Membership = 2,
 }
 
 impl EntryKind {
-    /// The kind for a stored byte; `None` for a byte that this version does not know.
+    /// Decodes a stored kind. Returns `None` if this version does not know it.
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             0 => Some(Self::Noop),
@@ -203,60 +207,62 @@ impl EntryKind {
     }
 }
 
-/// What a slot holds. Cloning is cheap: the payload is shared.
+/// The value of a slot. Cloning is cheap because the payload is shared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// How to read the payload.
+    /// The type of the payload.
     pub kind: EntryKind,
-    /// The same bytes on the wire and on the disk; empty for a no-op.
+    /// The encoded value, which is identical on the wire and on disk. Empty for a no-op.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// An entry that holds nothing.
+    /// The no-op entry.
     pub const NOOP: Self = Self { kind: EntryKind::Noop, payload: Bytes::new() };
 
-    /// What the entry counts for in every bound that is in bytes: its payload and a fixed overhead.
+    /// The size that counts towards byte limits: the payload length plus a fixed overhead.
     pub fn size(&self) -> usize {
         self.payload.len() + Self::OVERHEAD
     }
 
-    /// What an entry costs beside its payload, in bytes, for every bound.
+    /// The bytes that each entry counts towards limits in addition to its payload.
     pub const OVERHEAD: usize = 64;
 }
 
-/// An entry that an acceptor accepted, or was told to be chosen, with the ballot of its proposal.
+/// An accepted or learned entry, with the ballot at which it was proposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Accepted {
     /// The ballot at which the entry was proposed.
     pub ballot: Ballot,
-    /// The entry itself.
+    /// The entry.
     pub entry: Entry,
 }
 
-/// The part of an acceptor's state that is not an entry.
+/// An acceptor's durable state, apart from its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HardState {
-    /// The highest ballot ever promised. Never goes down; learning never touches it.
+    /// The highest promised ballot. It never decreases, and learning an entry does not change it.
     pub promised: Ballot,
-    /// Every slot up to this one holds its chosen entry in this store. May lag behind what the replica knows.
+    /// The stored commit index: the store holds the chosen entry for every untrimmed slot up to this one. It
+    /// may lag behind the replica's commit index.
     pub chosen: Slot,
-    /// The last slot up to `chosen` that holds a membership: the one in force after `chosen`. [`Slot::ZERO`] while the
-    /// group's first membership is.
+    /// The slot of the membership in effect after `chosen`, or [`Slot::ZERO`] for the group's initial
+    /// membership.
     pub membership: Slot,
-    /// Set once and for good when the replica was found to hold something else than its group.
+    /// Set permanently once the replica is found to have diverged or been rolled back.
     pub quarantine: Option<Quarantine>,
 }
 
-/// Why a replica takes no part in its group any more, until its node begins anew with an empty store.
+/// Why a replica has stopped participating in its group. It can rejoin only after its node restarts with an
+/// empty store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Quarantine {
-    /// A quorum of the voters has applied something else than this replica in the slots up to this one.
+    /// At `slot`, this replica's log or state differs from that of a quorum of the voters.
     Diverged {
-        /// The first slot that is known to be affected; those before it may be, too.
+        /// The first slot known to be affected. Earlier slots may be affected too.
         slot: Slot,
     },
-    /// The store has lost what an earlier life of the node had said to be durable in it.
+    /// The store has lost state that the node had reported as durable.
     RolledBack {
         /// The highest slot that the store had held.
         slot: Slot,
@@ -284,48 +290,48 @@ impl fmt::Display for Quarantine {
     }
 }
 
-/// One change to a store.
+/// One operation on a store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriteOp {
     /// Replaces the group's hard state. Creates the group if it is new.
     HardState {
-        /// Whose.
+        /// The group.
         group: GroupId,
-        /// The new state. Its `promised` is never below the stored one.
+        /// The new state. Its `promised` is never lower than the stored one.
         state: HardState,
     },
-    /// Sets what a slot holds, whatever it held before. Gaps between slots are legal.
+    /// Writes an entry, replacing any previous one in that slot. Gaps between slots are allowed.
     Accept {
-        /// Whose log.
+        /// The group.
         group: GroupId,
-        /// Where; at least 1.
+        /// The slot, which is at least 1.
         slot: Slot,
         /// The ballot of the proposal.
         ballot: Ballot,
-        /// What was accepted.
+        /// The accepted entry.
         entry: Entry,
     },
-    /// Drops all entries up to and including `upto`. Slots above it stay.
+    /// Drops all entries up to and including `upto`.
     Trim {
-        /// Whose log.
+        /// The group.
         group: GroupId,
         /// The last slot to drop.
         upto: Slot,
     },
-    /// Drops a group with all its state, as if it had never been there.
+    /// Deletes a group and all of its state.
     RemoveGroup {
-        /// Which.
+        /// The group.
         group: GroupId,
     },
 }
 
 impl WriteOp {
-    /// What the change counts for in the bounds on writes: only entries count.
+    /// The bytes that the operation counts towards write limits. Only entries count.
     pub(crate) fn entry_bytes(&self) -> usize {
         if let Self::Accept { entry, .. } = self { entry.size() } else { 0 }
     }
 
-    /// The group that the change belongs to.
+    /// The group to which the operation applies.
     pub const fn group(&self) -> GroupId {
         match self {
             Self::HardState { group, .. }
@@ -336,41 +342,42 @@ impl WriteOp {
     }
 }
 
-/// Changes that become durable together or not at all, applied in order.
+/// Operations that are applied in order and become durable atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     /// Whether the batch, and every batch before it, must be durable when `write` returns.
     pub sync: bool,
-    /// The changes, of any number of groups, in order.
+    /// The operations, in order. They may belong to any number of groups.
     pub ops: Vec<WriteOp>,
 }
 
-/// A point on a monotonic clock of the driver's choice, to the nanosecond; only differences mean anything.
-// One more than the nanoseconds since the clock's origin: so an `Option` of it takes no more room, and a replica has many.
+/// An instant on a monotonic clock chosen by the driver, with nanosecond resolution. Only differences are
+/// meaningful.
+// Stores the nanoseconds since the origin plus one, so that `Option<Time>` is no larger. A replica has many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(NonZeroU64);
 
 impl Time {
-    /// So long after the clock's origin; 584 years at the most.
+    /// The instant `since_origin` after the clock's origin. Saturates at about 584 years.
     #[must_use]
     pub const fn at(since_origin: Duration) -> Self {
         Self(NonZeroU64::MIN.saturating_add(nanos(since_origin)))
     }
 
-    /// How long after the clock's origin.
+    /// The time elapsed from the clock's origin.
     #[must_use]
     pub const fn since_origin(self) -> Duration {
         Duration::from_nanos(self.0.get() - 1)
     }
 
-    /// The time `after` later.
+    /// This instant plus `after`, saturating.
     #[must_use]
     pub const fn plus(self, after: Duration) -> Self {
         Self(self.0.saturating_add(nanos(after)))
     }
 
-    /// The first multiple of `interval` since the clock's origin that comes after this: what many do every so often falls
-    /// together then, also if each of them began at a time of its own.
+    /// The first instant after this one that is a multiple of `interval` from the origin. Aligns periodic
+    /// timers that were started at different times.
     #[must_use]
     pub const fn next_multiple_of(self, interval: Duration) -> Self {
         let (now, interval) = (self.0.get() - 1, nanos(interval));
@@ -380,14 +387,14 @@ impl Time {
         }
     }
 
-    /// How long ago `earlier` was; zero if it is not earlier.
+    /// The time elapsed from `earlier`, saturating at zero.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.get().saturating_sub(earlier.0.get()))
     }
 }
 
-/// A duration in nanoseconds, or as many as there is room for.
+/// `duration` in nanoseconds, saturating at `u64::MAX`.
 pub(crate) const fn nanos(duration: Duration) -> u64 {
     let seconds = duration.as_secs().saturating_mul(1_000_000_000);
     seconds.saturating_add(duration.subsec_nanos() as u64)

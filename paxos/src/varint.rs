@@ -1,8 +1,9 @@
-//! Integers in as few bytes as they need: seven bits a byte, the lowest first, the high bit set on all but the last.
+//! LEB128 variable-length integers: seven bits per byte, least significant first, with the high bit set on
+//! all bytes but the last.
 
 use bytes::BufMut;
 
-/// The longest encoding of a number.
+/// The maximum encoded length of a `u64`.
 pub(crate) const MAX_BYTES: usize = 10;
 
 /// Appends a number.
@@ -14,13 +15,13 @@ pub(crate) fn put(mut number: u64, to: &mut impl BufMut) {
     to.put_u8(number as u8);
 }
 
-/// Takes a number off the front; `None` if no whole number of 64 bits is there.
+/// Decodes a number from the front of `from`. Returns `None` if it is truncated or exceeds 64 bits.
 pub(crate) fn take(from: &mut &[u8]) -> Option<u64> {
     let mut bytes = from.iter();
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = *bytes.next()?;
-        // The tenth byte holds the 64th bit, and is the last.
+        // The tenth byte holds only bit 64, and must be the last.
         if shift == 63 && byte > 1 {
             return None;
         }

@@ -1,4 +1,4 @@
-//! What groups and nodes count.
+//! The metrics of groups and nodes.
 
 use std::{
     collections::BTreeMap,
@@ -12,36 +12,36 @@ use crate::{
     types::NodeId,
 };
 
-/// What one group on one node has counted.
+/// The metrics of one group on one node.
 #[derive(Debug)]
 pub struct GroupMetrics {
     /// 1 if a leader is known, else 0.
     pub has_leader: Gauge,
     /// 1 if this node leads, else 0.
     pub is_leader: Gauge,
-    /// How often the known leader has changed to another one.
+    /// The number of leader changes observed.
     pub leader_changes: Counter,
-    /// 1 while the group rests: nothing is to be done, so nothing is said.
+    /// 1 while the group is quiesced, else 0.
     pub resting: Gauge,
     /// The round of the highest ballot promised.
     pub ballot_round: Gauge,
-    /// Commands of this node's users, waiting or in flight.
+    /// Local commands that are queued or in flight.
     pub proposals_pending: Gauge,
-    /// Commands of this node's users that were chosen, applied and answered.
+    /// Local commands that were chosen, applied and answered.
     pub proposals_committed: Counter,
-    /// Commands that the state machine has applied, whoever proposed them.
+    /// Commands applied by the state machine, from any node.
     pub proposals_applied: Counter,
-    /// Commands of this node's users whose outcome is unknown.
+    /// Local commands whose outcome is unknown.
     pub proposals_failed: Counter,
-    /// Commands and reads of this node's users that were refused, by reason.
+    /// Rejected local commands and reads, by reason.
     pub rejected: RejectedCounters,
-    /// Commands of this node's users that may be open at the pace of late.
+    /// The current limit on pending local commands, derived from recent throughput.
     pub proposals_limit: Gauge,
-    /// From the call of a command or read until the group takes it in.
+    /// The time that a command or read waits before the group starts to process it.
     pub queue_delay: Histogram,
-    /// Bytes of commands of this node's users, waiting or in flight.
+    /// Bytes of local commands that are queued or in flight.
     pub inflight_bytes: Gauge,
-    /// The chosen watermark.
+    /// The commit index.
     pub commit_index: Gauge,
     /// The last slot that the state machine has applied.
     pub applied_index: Gauge,
@@ -49,23 +49,23 @@ pub struct GroupMetrics {
     pub log_first_index: Gauge,
     /// The last slot that holds an entry.
     pub log_last_index: Gauge,
-    /// From the call of a proposal to its reply.
+    /// The latency of a proposal, from call to reply.
     pub commit_duration: Histogram,
-    /// One run of the state machine's `apply`.
+    /// The duration of one call to the state machine's `apply`.
     pub apply_duration: Histogram,
-    /// From the call of a linearizable read to its answer.
+    /// The latency of a linearizable read, from call to answer.
     pub read_index_duration: Histogram,
-    /// Reads that a lease answered.
+    /// Reads served under a lease.
     pub lease_reads: Counter,
-    /// Reads that asked for a lease and were answered without one.
+    /// Lease reads that fell back to a read index.
     pub lease_fallbacks: Counter,
-    /// Commands in each applied entry that held any.
+    /// The number of commands per applied entry, excluding empty entries.
     pub batch_entries: Histogram,
-    /// As of which slot the newest durable snapshot is.
+    /// The slot of the newest durable snapshot.
     pub snapshot_index: Gauge,
-    /// From freezing the state machine to a durable snapshot.
+    /// The time from freezing the state machine until the snapshot is durable.
     pub snapshot_save_duration: Histogram,
-    /// Restoring the state machine from a peer's snapshot.
+    /// The time to restore the state machine from a peer's snapshot.
     pub snapshot_install_duration: Histogram,
     /// Bytes of snapshots sent to peers.
     pub snapshot_sent_bytes: Counter,
@@ -73,17 +73,17 @@ pub struct GroupMetrics {
     pub snapshot_received_bytes: Counter,
     /// Snapshots that could not be saved, read, or stored, or were found damaged.
     pub snapshot_failures: Counter,
-    /// Messages of peers that were dropped because the group did not keep up with them.
+    /// Incoming messages dropped because the group was overloaded.
     pub dropped_messages: Counter,
     /// Messages that the transport refused to send.
     pub refused_sends: Counter,
-    /// Reads of the store that found damage.
+    /// Storage reads that found damaged records.
     pub damaged_reads: Counter,
     /// Slots of the log that are damaged on this node's disk and not repaired yet.
     pub damaged_slots: Gauge,
     /// Damaged slots that were repaired from peers, from memory, or by a snapshot.
     pub repaired_slots: Counter,
-    /// Things seen that must never happen (see [`Alarm`](crate::core::Alarm)).
+    /// Alarms raised (see [`Alarm`](crate::core::Alarm)).
     pub alarms: Counter,
     /// 1 if the group has halted, else 0.
     pub halted: Gauge,
@@ -91,7 +91,7 @@ pub struct GroupMetrics {
     pub quarantined: Gauge,
     /// State digests computed for comparison with the peers.
     pub digests: Counter,
-    /// How many peers had another state digest than this replica when they were last compared.
+    /// The number of peers whose state digest differed from this replica's at the last comparison.
     pub digest_mismatches: Gauge,
     peers: Mutex<BTreeMap<NodeId, PeerStatus>>,
 }
@@ -144,7 +144,7 @@ impl Default for GroupMetrics {
 }
 
 impl GroupMetrics {
-    /// What the leader knew of its peers a moment ago; empty on other nodes.
+    /// The leader's recent view of its peers. Empty on other nodes.
     pub fn peers(&self) -> BTreeMap<NodeId, PeerStatus> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -154,24 +154,24 @@ impl GroupMetrics {
     }
 }
 
-/// Refused commands and reads, by reason.
+/// Rejected commands and reads, by reason.
 #[derive(Debug, Default)]
 pub struct RejectedCounters {
-    /// This node is not leader and does not forward.
+    /// This node is not the leader, and forwarding is disabled.
     pub not_leader: Counter,
-    /// As many commands (or reads) were open as ever may be.
+    /// The hard limit on pending commands or reads was reached.
     pub queue_full: Counter,
-    /// As many bytes were open as ever may be.
+    /// The hard limit on pending bytes was reached.
     pub bytes: Counter,
-    /// As many were open as can be completed in good time.
+    /// The adaptive limit on pending requests, which bounds queueing delay, was reached.
     pub delay: Counter,
-    /// It could not be completed before its deadline.
+    /// The request was not expected to complete before its deadline.
     pub deadline: Counter,
     /// The command was too large.
     pub too_large: Counter,
     /// The deadline passed before anything was sent, or before a read was answered.
     pub expired: Counter,
-    /// This node leaves the group, or has left it.
+    /// This node is being removed from the group, or has been.
     pub leaving: Counter,
     /// The node or the group was stopping or had halted.
     pub stopped: Counter,
@@ -180,7 +180,7 @@ pub struct RejectedCounters {
 }
 
 impl RejectedCounters {
-    /// All of them, with the reason's name.
+    /// All counters, each with its `reason` label.
     pub fn by_reason(&self) -> [(&'static str, &Counter); 10] {
         [
             ("not_leader", &self.not_leader),
@@ -196,7 +196,7 @@ impl RejectedCounters {
         ]
     }
 
-    /// The counter that belongs to a proposal's error; `None` for an unknown outcome, which is no refusal.
+    /// The counter for a proposal's error, or `None` if the error is not a rejection by this node.
     pub(crate) const fn of_proposal(&self, error: &ProposeError) -> Option<&Counter> {
         match error {
             ProposeError::NotLeader { .. } => Some(&self.not_leader),
@@ -220,28 +220,28 @@ impl RejectedCounters {
     }
 }
 
-/// What one node has counted over all of its groups.
+/// The metrics of a node that span all of its groups.
 #[derive(Debug)]
 pub struct NodeMetrics {
-    /// One synced write of the store, of any number of groups.
+    /// The duration of one synced storage write, which may cover many groups.
     pub log_sync_duration: Histogram,
-    /// Groups' writes in each synced write of the store.
+    /// The number of group writes merged into each synced storage write.
     pub log_sync_writes: Histogram,
     /// Bytes of entries written to the store.
     pub log_written_bytes: Counter,
-    /// Bytes of entries that were read in search of damage.
+    /// Bytes of entries read by the scrubber, which checks the logs for damage.
     pub scrubbed_bytes: Counter,
-    /// Damaged slots that were found so, each time that they were.
+    /// Damaged slots found by the scrubber. A slot counts each time it is found.
     pub scrub_damaged_slots: Counter,
-    /// How often all logs were read so, to their ends.
+    /// Completed scrubs of all logs.
     pub scrubs: Counter,
     /// Frames that could not be decoded.
     pub malformed_frames: Counter,
-    /// Frames of another cluster, or of a node that claims to be this one.
+    /// Frames from another cluster, or from a sender that claims this node's id.
     pub stranger_frames: Counter,
-    /// Frames for groups that this node does not serve (any more).
+    /// Frames for groups that this node does not host.
     pub unknown_group_frames: Counter,
-    /// 1 while the store has no room for what must be written: it waits.
+    /// 1 while writes are waiting for free disk space, else 0.
     pub log_waits_for_room: Gauge,
     /// 1 if the node has halted, else 0.
     pub halted: Gauge,

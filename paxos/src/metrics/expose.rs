@@ -1,4 +1,4 @@
-//! Everything that a node and its groups have counted, with the names and labels that Prometheus sees.
+//! The Prometheus names, labels and help texts of node and group metrics.
 
 use std::{collections::BTreeMap, sync::Arc, vec::Vec};
 
@@ -7,7 +7,7 @@ use crate::types::GroupId;
 
 type Groups<'a> = &'a BTreeMap<GroupId, Arc<GroupMetrics>>;
 
-/// Writes everything that a node and its groups have counted.
+/// Writes all metrics of a node and its groups.
 pub(crate) fn expose(to: &mut Exposition, node: &NodeMetrics, groups: Groups<'_>) {
     for (name, kind, help, number) in NUMBERS {
         to.family(name, *kind, help);

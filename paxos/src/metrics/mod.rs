@@ -1,9 +1,8 @@
-//! What is counted and timed, in one place, and how it is written for Prometheus.
+//! Metrics and their Prometheus text format.
 //!
-//! A [`Node`](crate::Node) owns one [`NodeMetrics`] and, for each group, one [`GroupMetrics`]; all of it is plain atomics
-//! that anybody may read at any time without disturbing anyone. [`Node::prometheus`](crate::Node::prometheus) writes
-//! everything as text; a service adds its own metrics with the same [`Counter`], [`Gauge`], [`Histogram`] and
-//! [`Exposition`].
+//! A [`Node`](crate::Node) owns one [`NodeMetrics`], and one [`GroupMetrics`] per group. The values are
+//! atomics that any thread can read at any time. [`Node::prometheus`](crate::Node::prometheus) renders them
+//! as text. A service can add its own metrics with [`Counter`], [`Gauge`], [`Histogram`] and [`Exposition`].
 
 mod counted;
 mod expose;
@@ -19,58 +18,58 @@ use std::{
 pub use self::counted::{GroupMetrics, NodeMetrics, RejectedCounters};
 pub(crate) use self::expose::expose;
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Counts one.
+    /// Adds one.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// Counts `count`.
+    /// Adds `count`.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }
 
-    /// The count so far.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
-/// A number that goes up and down.
+/// A value that can increase and decrease.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// Sets the number.
+    /// Sets the value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
 
-    /// The number now.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
-/// Upper bounds of the buckets of durations, in microseconds.
+/// The upper bounds of the duration buckets, in microseconds.
 const DURATION_BOUNDS_MICROS: &[u64] = &[
     10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000,
     1_000_000, 2_000_000, 5_000_000, 10_000_000,
 ];
 
-/// Upper bounds of the buckets of counts.
+/// The upper bounds of the count buckets.
 const COUNT_BOUNDS: &[u64] = &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024];
 
-/// How often which sizes occurred, in fixed buckets.
+/// A histogram with fixed buckets.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static [u64],
     units_per_one: f64,
-    /// One for each bound and one for everything above the last.
+    /// One bucket per bound, plus an overflow bucket.
     buckets: Vec<AtomicU64>,
     sum: AtomicU64,
 }
@@ -95,17 +94,17 @@ impl Histogram {
         }
     }
 
-    /// Counts one duration.
+    /// Records a duration.
     pub fn record(&self, duration: Duration) {
         self.record_times(duration, 1);
     }
 
-    /// Counts a duration that was the same so many times.
+    /// Records the same duration `times` times.
     pub fn record_times(&self, duration: Duration, times: u64) {
         self.record_value_times(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX), times);
     }
 
-    /// Counts one value, in the histogram's unit (microseconds for durations).
+    /// Records a value in the histogram's unit (microseconds for durations).
     pub fn record_value(&self, value: u64) {
         self.record_value_times(value, 1);
     }
@@ -118,7 +117,7 @@ impl Histogram {
         self.sum.fetch_add(value.wrapping_mul(times), Relaxed);
     }
 
-    /// What has been counted so far. Taken while others count, it may miss the very last of them.
+    /// Copies the current counts. Values that are recorded concurrently may be missed.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut count = 0;
         let bounds = self.bounds.iter().map(|bound| *bound as f64 / self.units_per_one);
@@ -134,20 +133,20 @@ impl Histogram {
     }
 }
 
-/// A histogram at one moment, in the unit in which it is exposed (seconds for durations).
+/// A point-in-time copy of a histogram, in its exposed unit (seconds for durations).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistogramSnapshot {
-    /// Upper bounds, ascending, the last one infinite; and how many values were not above each.
+    /// Upper bounds in ascending order, each with its cumulative count. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
     /// The sum of all values.
     pub sum: f64,
-    /// How many values there were.
+    /// The number of values.
     pub count: u64,
 }
 
 impl HistogramSnapshot {
-    /// The value below which the share `quantile` (0 to 1) of all values lies, interpolated within its bucket; zero
-    /// without any values, the last finite bound for values above it.
+    /// Estimates a quantile (0 to 1) by linear interpolation within its bucket. Returns zero for an empty
+    /// histogram, and the last finite bound for a quantile in the overflow bucket.
     pub fn quantile(&self, quantile: f64) -> f64 {
         let wanted = quantile.clamp(0.0, 1.0) * self.count as f64;
         let (mut lower, mut below) = (0.0, 0);
@@ -161,7 +160,8 @@ impl HistogramSnapshot {
         0.0
     }
 
-    /// What was counted since `earlier`, a snapshot of the same histogram: for rates and recent quantiles.
+    /// The difference from `earlier`, a snapshot of the same histogram. Useful for rates and recent
+    /// quantiles.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let before = |index: usize| earlier.buckets.get(index).map_or(0, |(_, upto)| *upto);
@@ -178,29 +178,30 @@ impl HistogramSnapshot {
     }
 }
 
-/// What kind of numbers a metric has.
+/// A Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
     /// Buckets, sum and count.
     Histogram,
 }
 
-/// Writes metrics in Prometheus' text format: for each metric [`family`](Self::family) once, then all of its values.
+/// Writes the Prometheus text format. For each metric, call [`family`](Self::family) once and then add its
+/// values.
 #[derive(Debug, Default)]
 pub struct Exposition {
     text: String,
     name: &'static str,
 }
 
-/// Names and values of labels.
+/// Label names and values.
 pub type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
 impl Exposition {
-    /// Begins a metric.
+    /// Starts a metric family.
     pub fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -212,12 +213,12 @@ impl Exposition {
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// One value of the metric begun last.
+    /// Adds a sample to the current family.
     pub fn value(&mut self, labels: Labels<'_>, value: impl Display) {
         self.sample("", labels, None, value);
     }
 
-    /// One histogram of the metric begun last.
+    /// Adds a histogram to the current family.
     pub fn histogram(&mut self, labels: Labels<'_>, histogram: &HistogramSnapshot) {
         for (bound, upto) in &histogram.buckets {
             self.sample("_bucket", labels, Some(*bound), upto);
@@ -244,7 +245,7 @@ impl Exposition {
         let _ = writeln!(self.text, "{close} {value}");
     }
 
-    /// The text.
+    /// Returns the rendered text.
     pub fn into_text(self) -> String {
         self.text
     }

@@ -1,4 +1,4 @@
-//! Memberships: who belongs to a group, in which role, with which disk.
+//! Memberships: the members of a group, with their roles, addresses and storage ids.
 
 mod change;
 mod place;
@@ -12,78 +12,79 @@ pub use self::change::{Change, ChangeRejection, MAX_ADDRESS_BYTES};
 use crate::planted;
 use crate::types::{Ballot, Entry, EntryKind, NodeId, Slot, StorageId};
 
-/// How many members a group may have.
+/// The maximum number of members in a group.
 pub const MAX_MEMBERS: usize = 64;
 
-/// What a member may do.
+/// A member's role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Votes and receives.
+    /// Receives the log and votes.
     #[default]
     Voter,
-    /// Receives only.
+    /// Receives the log but does not vote.
     Learner,
 }
 
 /// One member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// Who.
+    /// The member's node id.
     pub node: NodeId,
-    /// The disk that the member was admitted with; `None` admits any, until the leader has heard the member and
-    /// records its disk.
+    /// The storage id with which the member was admitted. `None` admits any disk, until the leader hears from
+    /// the member and records its storage id.
     pub storage: Option<StorageId>,
-    /// Where its transport listens; what it means is the transport's business.
+    /// The address on which the member listens, in the transport's own format.
     pub address: String,
     /// Voter or learner.
     pub role: Role,
-    /// The member's own ballots are of this round or above: an earlier disk of the same node, or a copy of this one that
-    /// runs where the member was before, may have used lower ones that nobody remembers.
+    /// The lowest round that the member may use for its own ballots. An earlier disk of this node, or a copy
+    /// of its disk at its old address, may have used lower rounds of which there is no record.
     #[serde(default)]
     pub first_round: u64,
-    /// Voters of a higher priority lead rather than others, while they are alive and have the log: then leadership is
-    /// handed to them after a while. With equal priorities it stays where it is.
+    /// Leadership is transferred, after a delay, to a voter with a higher priority that is alive and caught
+    /// up. Equal priorities cause no transfer.
     #[serde(default)]
     pub priority: u8,
 }
 
 impl Member {
-    /// A voter of a cluster's first membership: any disk is admitted.
+    /// A voter for a group's initial membership, admitted with any disk.
     pub fn voter(node: NodeId, address: impl Into<String>) -> Self {
         Self { node, storage: None, address: address.into(), role: Role::Voter, first_round: 0, priority: 0 }
     }
 
-    /// The member with this priority.
+    /// Sets the leadership priority.
     #[must_use]
     pub fn with_priority(self, priority: u8) -> Self {
         Self { priority, ..self }
     }
 
-    /// Whether this disk is the one that the member was admitted with.
+    /// Whether `storage` is the member's admitted disk, or none is recorded yet.
     pub fn admits(&self, storage: StorageId) -> bool {
         self.storage.is_none_or(|admitted| admitted == storage) || planted::is("visitor_counts")
     }
 }
 
-/// The members of a group from some slot on.
+/// The members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Membership {
-    /// Counts the changes; the first membership has version 1. Version 0 has no members: nothing is known yet.
+    /// Increases by one with each change, starting at 1. Version 0 has no members and means that the
+    /// membership is unknown.
     pub version: u64,
     /// Sorted by node, without duplicates (see [`Membership::new`]).
     pub members: Vec<Member>,
-    /// Nodes that were members once, the latest last; only so many are remembered.
+    /// Former members, most recently removed last. The list is bounded.
     #[serde(default)]
     pub removed: Vec<NodeId>,
-    /// Members that left with the last change, as they were: when all members are new, nobody else has anything for them to
-    /// learn.
+    /// The members that the latest change removed. If all members were replaced, only these can supply the
+    /// log to the new ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<Member>,
 }
 
 impl Membership {
-    /// A first membership (version 1) of these members, sorted by node; of two with one id the later one counts.
+    /// Creates an initial membership (version 1), sorted by node id. If an id is repeated, the last one wins.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Self {
         let by_node: BTreeMap<NodeId, Member> =
             members.into_iter().map(|member| (member.node, member)).collect();
@@ -110,12 +111,13 @@ impl Membership {
         self.voting().map(|member| member.node)
     }
 
-    /// How many voters make a quorum: more than half of them.
+    /// The size of a quorum: a majority of the voters.
     pub fn quorum(&self) -> usize {
         self.voting().count() / 2 + 1
     }
 
-    /// Whether the voters of whom `has` holds are a quorum; it is asked once for each. Without voters there is none.
+    /// Whether the voters that satisfy `has` form a quorum. Calls `has` once per voter. False if there are no
+    /// voters.
     pub fn is_quorum(&self, mut has: impl FnMut(&Member) -> bool) -> bool {
         let (mut voters, mut with) = (0, 0);
         for voter in self.voting() {
@@ -125,21 +127,22 @@ impl Membership {
         with > voters / 2
     }
 
-    /// The highest value that a quorum of the voters has reached, of what `reached` says of each.
+    /// The highest value `v` such that `reached(voter) >= v` for a quorum of the voters.
     pub(crate) fn reached_by_quorum<T: Ord>(&self, reached: impl Fn(&Member) -> T) -> Option<T> {
         let mut values: Vec<T> = self.voting().map(reached).collect();
         values.sort_unstable();
         values.into_iter().nth_back(self.quorum() - 1)
     }
 
-    /// Whether a member is somewhere else than in the membership `before`, or new.
+    /// Whether `node` is new or has a different address than in `before`.
     pub(crate) fn has_moved(&self, node: NodeId, before: &Self) -> bool {
         let address = |of: &Self| of.member(node).map(|member| member.address.clone());
         address(self) != address(before)
     }
 
-    /// Whether neither of the two can have come from the other by changes. A member gets another disk only with another
-    /// first round; here more voters have other disks than a group survives without: it was founded a second time.
+    /// Whether the two memberships belong to different histories of the group. Readmitting a member with a
+    /// new disk always changes its `first_round`. If a quorum has different disks with the same
+    /// `first_round`, the group was therefore bootstrapped twice.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         let has_other_disk = |voter: &Member| {
             let told = other.member(voter.node).filter(|told| told.first_round == voter.first_round);
@@ -155,14 +158,15 @@ impl Membership {
         members.find(|member| member.node == node).ok_or(ChangeRejection::NoSuchMember { node })
     }
 
-    /// The entry that makes this the group's membership.
+    /// Encodes this membership as a log entry.
     pub fn to_entry(&self) -> Entry {
         let mut payload = Vec::new();
         ciborium::into_writer(self, &mut payload).expect("plain fields can be encoded into memory");
         Entry { kind: EntryKind::Membership, payload: Bytes::from(payload) }
     }
 
-    /// The membership that an entry holds; `None` if it is no such entry, cannot be read, or leaves no voter.
+    /// Decodes a membership entry. Returns `None` if the entry is of another kind, is malformed or has no
+    /// voters.
     pub fn from_entry(entry: &Entry) -> Option<Self> {
         if entry.kind != EntryKind::Membership {
             return None;
@@ -174,21 +178,22 @@ impl Membership {
     }
 }
 
-/// A membership that is chosen, with its place in the log.
+/// A chosen membership and its position in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChosenMembership {
-    /// The slot of its entry: it is in force from the next one on. [`Slot::ZERO`] for a group's first membership.
+    /// The slot of its entry, or [`Slot::ZERO`] for the initial membership. It is in effect from the next
+    /// slot on.
     pub at: Slot,
-    /// A ballot at or above the one at which the entry was chosen. Nobody leads under this membership with a lower one:
-    /// what was proposed for the slots above `at` with lower ballots may have been proposed for another membership, and
-    /// must never win over what is proposed under this one.
+    /// A ballot at or above the one at which the entry was chosen. No leader under this membership uses a
+    /// lower ballot: lower-ballot proposals above `at` may have been made for another membership, and must
+    /// never take precedence over proposals made under this one.
     pub ballot: Ballot,
     /// The membership.
     pub membership: Membership,
 }
 
 impl ChosenMembership {
-    /// A group's first membership.
+    /// A group's initial membership.
     pub const fn first(membership: Membership) -> Self {
         Self { at: Slot::ZERO, ballot: Ballot::ZERO, membership }
     }

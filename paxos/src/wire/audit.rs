@@ -4,8 +4,8 @@
 //! audit = kind 255, group u32, type u8, the fields of that type
 //! ```
 //!
-//! The prefix names no group, as for letters: releases up to 0.2.0 drop such a frame as one for a group that
-//! they do not serve, and not as malformed.
+//! The prefix carries `NO_GROUP`, as for peer messages, so releases up to 0.2.0 count the frame as addressed
+//! to an unknown group rather than as malformed.
 
 use core::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) struct Round {
 pub(crate) struct Report {
     pub(crate) digest: u64,
     pub(crate) is_stable: bool,
-    /// How long computing it took.
+    /// The time taken to compute the digest.
     pub(crate) cost: Duration,
 }
 
@@ -85,7 +85,7 @@ impl Field for Audit {
 }
 
 impl Outgoing {
-    /// Uses the control lane, so that a `Start` is not overtaken by the news that later slots are chosen.
+    /// Uses the control lane, so that a `Start` is not overtaken by a later commit index.
     pub(crate) fn encode_audit(
         sender: Identity,
         group: GroupId,

@@ -1,7 +1,8 @@
-//! Beats: what nodes, not replicas, say to each other. They have frames of their own kinds and belong to no group.
+//! Beats: heartbeats between nodes rather than replicas. They have their own frame kinds and belong to no
+//! group.
 //!
-//! Where a message names its group, a beat says whether its sender takes announcements: the first release writes 0
-//! there, and does not look at it.
+//! A beat reuses the prefix's group field to advertise whether its sender accepts announcements. Release
+//! 0.1.0 writes 0 there and ignores the field.
 
 use alloc::format;
 
@@ -17,14 +18,14 @@ use crate::{
     types::{GroupId, Identity},
 };
 
-/// The numbers of the kinds, far from those of the messages: a beat alone, and one with an announcement.
+/// The frame kinds of a plain beat and of a beat with an announcement.
 const BEAT: u8 = 64;
 const ANNOUNCING_BEAT: u8 = 65;
 
-/// Stands in place of a group.
+/// The value of the prefix's group field that advertises support for announcements.
 const TAKES_ANNOUNCEMENTS: GroupId = GroupId(1);
 
-/// What a frame of one of these kinds holds.
+/// The contents of a beat frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Told {
     pub(super) beat: Beat,
@@ -74,7 +75,7 @@ impl Field for Announcement {
         if facts.len() > Self::MAX_FACTS_BYTES {
             return from.refuse(format!("it announces {} bytes of facts", facts.len()));
         }
-        // It is kept for long, and must not keep everything that arrived with it.
+        // Copy, because a long-lived slice would pin the whole receive buffer.
         Some(Self { clock_millis, facts: Bytes::copy_from_slice(&facts) })
     }
 }
@@ -106,13 +107,14 @@ impl Field for Told {
 }
 
 impl Outgoing {
-    /// Encodes a beat of this node. Never fails: a beat is small.
+    /// Encodes a beat. Never fails, because a beat is small.
     pub fn encode_beat(sender: Identity, beat: &Beat) -> Result<Self, WireError> {
         Self::encode_told(sender, Told { beat: *beat, announcement: None })
     }
 
-    /// Encodes a beat with an announcement, for peers that have shown that they take them
-    /// ([`Frame::takes_announcements`](super::Frame::takes_announcements)); others drop such a frame and do not hear this node.
+    /// Encodes a beat with an announcement. Send it only to peers that advertise support
+    /// ([`Frame::takes_announcements`](super::Frame::takes_announcements)); other peers drop the frame and
+    /// would consider this node silent.
     pub fn encode_announcing_beat(
         sender: Identity,
         beat: &Beat,
@@ -164,7 +166,7 @@ mod tests {
         }
     }
 
-    /// Nodes of the first release take exactly these bytes; where they read a group they do not look.
+    /// Release 0.1.0 expects exactly these bytes, and ignores the group field.
     #[test]
     fn a_beat_alone_is_what_the_first_release_knows() {
         let frame = Outgoing::encode_beat(SENDER, &beat(None)).unwrap().to_bytes();

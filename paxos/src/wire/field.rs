@@ -1,5 +1,5 @@
-//! Fields: how the parts of a message lie in a frame, one after the other. Integers are little-endian; counts, lengths
-//! and tags come first. What is rich and rare is in CBOR.
+//! The encoding of message fields, which are concatenated in a frame. Integers are little-endian, and counts,
+//! lengths and tags precede their data. Complex, rarely sent types use CBOR.
 
 use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
@@ -16,20 +16,20 @@ use crate::{
     },
 };
 
-/// What can be a part of a message.
+/// A type that can be encoded as part of a message.
 pub(super) trait Field: Sized {
-    /// How much room it takes in the frame's buffer, in bytes. The buffer grows for what cannot tell.
+    /// The bytes to reserve in the frame's buffer. This is only a hint; the buffer grows as needed.
     fn room(&self) -> usize;
 
-    /// Appends it.
+    /// Appends the encoded field.
     fn put(&self, to: &mut FrameWriter);
 
-    /// Takes it off the front. `None` if it is not there: because the frame ends too early, unless the reader has been
-    /// told another reason.
+    /// Decodes the field from the front of the reader. `None` means that the frame is truncated, unless
+    /// another error was recorded in the reader.
     fn take(from: &mut FrameReader<'_>) -> Option<Self>;
 }
 
-/// What is left of a frame.
+/// The unread part of a frame.
 pub(super) struct FrameReader<'a> {
     frame: &'a Bytes,
     rest: &'a [u8],
@@ -39,12 +39,12 @@ pub(super) struct FrameReader<'a> {
 }
 
 impl<'a> FrameReader<'a> {
-    /// Reads `rest`, which is a part of `frame`.
+    /// Creates a reader over `rest`, which must be a subslice of `frame`.
     pub(super) const fn new(frame: &'a Bytes, rest: &'a [u8]) -> Self {
         Self { frame, rest, message: "nameless", error: None }
     }
 
-    /// Takes all that is left as one field.
+    /// Decodes all remaining bytes as one field.
     #[inline]
     pub(super) fn take_all<T: Field>(mut self) -> Result<T, WireError> {
         match T::take(&mut self) {
@@ -54,21 +54,21 @@ impl<'a> FrameReader<'a> {
         }
     }
 
-    /// Why the last field could not be taken.
+    /// The reason why decoding failed.
     #[cold]
     fn why(mut self) -> WireError {
         let told = self.error.take();
         told.unwrap_or_else(|| self.malformed("it ends too early"))
     }
 
-    /// Tells why a field cannot be taken.
+    /// Records a decoding error and returns `None`.
     #[cold]
     pub(super) fn fail<T>(&mut self, error: WireError) -> Option<T> {
         self.error = Some(error);
         None
     }
 
-    /// Tells what is wrong with the bytes of a field.
+    /// Records a `Malformed` error and returns `None`.
     #[cold]
     pub(super) fn refuse<T>(&mut self, detail: impl Into<String>) -> Option<T> {
         let error = self.malformed(detail);
@@ -105,7 +105,7 @@ macro_rules! integers {
 
 integers! { u8 u32 u64 }
 
-/// Structs are their fields, in the order given here.
+/// Encodes a struct as its fields, in the order listed here.
 macro_rules! structs {
     ($($name:ident { $($field:tt),* })*) => {$(
         impl Field for $name {
@@ -186,7 +186,7 @@ impl Field for EntryKind {
     }
 }
 
-/// In nanoseconds; what does not fit lasts for centuries anyway.
+/// Encoded as nanoseconds, saturating at about 584 years.
 impl Field for Duration {
     #[inline]
     fn room(&self) -> usize {
@@ -204,7 +204,7 @@ impl Field for Duration {
     }
 }
 
-/// Whether it is there, and if so, itself.
+/// Encoded as a presence flag, followed by the value if there is one.
 impl<T: Field> Field for Option<T> {
     #[inline]
     fn room(&self) -> usize {
@@ -243,7 +243,8 @@ impl<A: Field, B: Field> Field for (A, B) {
     }
 }
 
-/// Their number, then one after the other. A number that does not fit makes the frame too large anyway.
+/// Encoded as a `u32` count followed by the items. A count that overflows implies an oversized frame, which
+/// is rejected.
 impl<T: Field> Field for Vec<T> {
     #[inline]
     fn room(&self) -> usize {
@@ -261,7 +262,7 @@ impl<T: Field> Field for Vec<T> {
     #[inline]
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let count = u32::take(from)? as usize;
-        // No more is reserved than has arrived, whatever the number claims.
+        // The count is untrusted, so preallocate no more than the remaining bytes.
         let mut items = Self::with_capacity(count.min(1 + from.rest.len() / size_of::<T>()));
         for _ in 0..count {
             items.push(T::take(from)?);
@@ -270,8 +271,8 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// Their length, then themselves. Taken, they are a slice of the frame. A length that does not fit makes the frame too
-/// large anyway.
+/// Encoded as a `u32` length followed by the bytes, and decoded as a slice of the frame. A length that
+/// overflows implies an oversized frame, which is rejected.
 impl Field for Bytes {
     #[inline]
     fn room(&self) -> usize {
@@ -320,7 +321,7 @@ fn put_cbor(field: &impl Serialize, to: &mut FrameWriter) {
 }
 
 fn take_cbor<T: DeserializeOwned>(from: &mut FrameReader<'_>) -> Option<T> {
-    // Holds one name at a time.
+    // Holds one field name at a time.
     let mut scratch = [0; 128];
     match ciborium::de::from_reader_with_buffer(&mut from.rest, &mut scratch) {
         Ok(field) => Some(field),

@@ -1,4 +1,4 @@
-//! What arrives: bytes are checked once, where they come in, and are [`Frames`] from then on.
+//! Incoming frames. Bytes are verified once on arrival, and the type [`Frames`] records that they were.
 
 use bytes::{Buf, Bytes};
 
@@ -13,19 +13,19 @@ use crate::core::{
     peers::{Announcement, Beat},
 };
 
-/// One or more whole frames, one behind the other, undamaged: their checksums hold, or they have never left the process.
+/// One or more complete, concatenated frames whose checksums were verified or that never left the process.
 /// Cloning is cheap.
 ///
-/// What the messages in them say has not been looked at.
+/// The messages in them have not been decoded or validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frames(Bytes);
 
 impl Frames {
-    /// Checks bytes that came from elsewhere. They must end where a frame ends.
+    /// Verifies received bytes, which must end at a frame boundary.
     ///
     /// # Errors
     ///
-    /// What is wrong with the first frame that is not as it was sent. The whole frames before it are lost too.
+    /// Returns the error of the first invalid frame. The valid frames before it are discarded too.
     pub fn verify(bytes: Bytes) -> Result<Self, WireError> {
         let mut rest = &bytes[..];
         loop {
@@ -45,12 +45,12 @@ impl Frames {
         }
     }
 
-    /// The frames of one encoded message, which need no check.
+    /// Wraps a locally encoded frame, which needs no verification.
     pub(super) const fn trusted(bytes: Bytes) -> Self {
         Self(bytes)
     }
 
-    /// Each frame by itself, in order.
+    /// Iterates over the frames in order.
     pub fn iter(&self) -> impl Iterator<Item = Frame<'_>> {
         let mut rest = &self.0[..];
         core::iter::from_fn(move || {
@@ -62,18 +62,18 @@ impl Frames {
         })
     }
 
-    /// The length of all frames together, in bytes.
+    /// The total length of the frames, in bytes.
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is no frame; never true.
+    /// Always false: there is at least one frame.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// A frame among [`Frames`].
+/// One frame of a [`Frames`].
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     all: &'a Bytes,
@@ -81,7 +81,7 @@ pub struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Where it comes from and which group it is for.
+    /// The frame's sender and group.
     pub fn prefix(&self) -> Prefix {
         Prefix::take(&mut self.from(CHECKSUMMED_FROM))
             .expect("every frame has a prefix: `frame_length` sees to that")
@@ -92,21 +92,22 @@ impl<'a> Frame<'a> {
         self.bytes.get(PREFIX_BYTES).copied().is_some_and(beat::is_beat)
     }
 
-    /// Whether the sender of this beat takes [`announcement`](Self::announcement)s; it means nothing of a message.
+    /// Whether the sender of this beat accepts [`announcement`](Self::announcement)s. Meaningless for other
+    /// frames.
     pub fn takes_announcements(&self) -> bool {
         beat::takes_announcements(self.prefix())
     }
 
-    /// Decodes its message, whose entries and commands are slices of the bytes that arrived.
+    /// Decodes the frame as a protocol message. Entries and commands are slices of the received bytes.
     ///
     /// # Errors
     ///
-    /// The sender is newer, or has a defect.
+    /// Fails if the message is unknown or malformed, which means that the sender is newer or has a bug.
     pub fn message(&self) -> Result<Message, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }
 
-    /// Decodes its beat.
+    /// Decodes the frame as a beat, a node-level heartbeat.
     ///
     /// # Errors
     ///
@@ -115,7 +116,7 @@ impl<'a> Frame<'a> {
         self.told().map(|told| told.beat)
     }
 
-    /// Decodes what its beat carries.
+    /// Decodes the announcement attached to a beat, if any.
     ///
     /// # Errors
     ///
@@ -129,7 +130,7 @@ impl<'a> Frame<'a> {
         self.bytes.get(PREFIX_BYTES).copied().is_some_and(letter::is_letter)
     }
 
-    /// Decodes its letter, a slice of the bytes that arrived.
+    /// Decodes the frame as an application-level peer message. The result is a slice of the received bytes.
     ///
     /// # Errors
     ///
@@ -153,12 +154,12 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all()
     }
 
-    /// Its length in bytes.
+    /// The frame's length in bytes.
     pub const fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether it has no bytes; never true.
+    /// Always false: a frame has at least a prefix.
     pub const fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -168,10 +169,11 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// The length in bytes of the frame that begins with `bytes`, or `None` if these are fewer than
-/// [`LENGTH_BYTES`](super::LENGTH_BYTES).
+/// The length of the frame that starts with `bytes`, or `None` if fewer than
+/// [`LENGTH_BYTES`](super::LENGTH_BYTES) are available.
 ///
-/// For codecs. Fails as early as the bytes tell that they begin no frame of at most `max_frame_bytes`.
+/// Intended for stream codecs. Fails as soon as the bytes cannot be the start of a frame of at most
+/// `max_frame_bytes`.
 pub fn frame_length(bytes: &[u8], max_frame_bytes: usize) -> Result<Option<usize>, WireError> {
     if !bytes.iter().zip(MAGIC).all(|(found, expected)| *found == expected) {
         return Err(WireError::NotAFrame);

@@ -1,7 +1,7 @@
-//! Letters: what the service on one node says to the service on another, past all groups and their logs.
+//! Peer messages ("letters"): application data sent directly between nodes, bypassing all groups and logs.
 //!
-//! Where a message names its group stands one that there never is: a node of the first release, which knows no letters, drops
-//! them as it drops what is for groups that it does not serve.
+//! The prefix carries `NO_GROUP`, so release 0.1.0, which has no peer messages, drops the frame as addressed
+//! to an unknown group.
 
 use bytes::Bytes;
 
@@ -12,12 +12,12 @@ use super::{
 };
 use crate::types::{GroupId, Identity};
 
-/// The number of the kind, behind those of beats.
+/// The frame kind of a peer message.
 const LETTER: u8 = 66;
 
 pub(super) const NO_GROUP: GroupId = GroupId(u32::MAX);
 
-/// What a frame of this kind holds.
+/// The payload of a peer message.
 pub(super) struct Letter(pub(super) Bytes);
 
 pub(super) const fn is_letter(kind: u8) -> bool {
@@ -45,11 +45,12 @@ impl Field for Letter {
 }
 
 impl Outgoing {
-    /// Encodes a letter of this node. It is bulk: however many there are, the groups' urgent messages overtake them.
+    /// Encodes an application-level peer message. It uses the bulk lane, so that control messages overtake
+    /// it.
     ///
     /// # Errors
     ///
-    /// [`WireError::TooLarge`].
+    /// Returns [`WireError::TooLarge`] if the frame would exceed the size limit.
     pub fn encode_letter(sender: Identity, letter: Bytes) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: NO_GROUP };

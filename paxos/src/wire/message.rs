@@ -1,4 +1,4 @@
-//! The messages of the protocol as fields of a frame: the number of the kind, and the fields of that kind.
+//! The encoding of protocol messages: a kind byte followed by the fields of that kind.
 
 use super::{
     WireError,
@@ -45,7 +45,7 @@ macro_rules! messages {
     };
 }
 
-// The number of a kind is never given to another message, nor to one with other fields.
+// A kind number must never be reused for another message or for different fields.
 messages! {
     1 Canvass { ballot, chosen }
     2 CanvassReply { ballot, granted, highest, chosen }
@@ -82,7 +82,7 @@ messages! {
     61 RolledBack { ballot, incarnation, lost }
 }
 
-/// Whether what a message carries would lie behind the last slot, sequence number or offset that there is.
+/// Whether the message's range of slots, sequence numbers or offsets overflows `u64`.
 const fn overflows(message: &Message) -> bool {
     let (first, count) = match message {
         Message::Accept { first, entries, .. } => (first.0, entries.len()),

@@ -1,15 +1,15 @@
-//! Frames: how messages look on the wire.
+//! The wire format of messages between nodes.
 //!
 //! ```text
 //! frame   = magic "Px", version u8, frame length u32, crc32c u32, prefix, message
 //! prefix  = cluster u64, from u64, storage u64, group u32
-//! message = kind u8, the fields of that kind one after the other
+//! message = kind u8, the fields of that kind
 //! ```
 //!
-//! All integers are little-endian. The checksum covers all that follows it; what stands before it is checked by itself.
-//! Everything that a transport has to check stands at the beginning ([`Frames::verify`]), so only the node looks at the
-//! message ([`Frame::message`]). Fields have no names, so a message that gets other fields gets a new kind, which an older
-//! node refuses. Large values are neither copied when a frame is encoded nor when it is decoded.
+//! All integers are little-endian. The checksum covers everything after it, and the fields before it are
+//! validated individually. A transport checks only the header ([`Frames::verify`]); the node decodes the
+//! message ([`Frame::message`]). Fields are positional, so changing a message's fields requires a new kind,
+//! which older nodes reject. Large values are not copied during encoding or decoding.
 
 #[cfg(feature = "runtime")]
 pub(crate) mod audit;
@@ -34,16 +34,16 @@ use crate::{
     types::{ClusterId, GroupId, NodeId, StorageId},
 };
 
-/// The version of the frame format. Nodes that speak different versions refuse each other.
+/// The version of the frame format. Nodes with different versions reject each other's frames.
 pub const VERSION: u8 = 2;
 
-/// The largest frame there is, in bytes. A transport may allow less.
+/// The maximum frame size, in bytes. A transport may set a lower limit.
 pub const MAX_FRAME_BYTES: usize = 64 << 20;
 
-/// The length of what begins every frame, up to the message, in bytes.
+/// The length of the header that precedes the message in every frame, in bytes.
 pub const PREFIX_BYTES: usize = 39;
 
-/// How many bytes of a frame [`frame_length`] needs.
+/// The number of leading bytes that [`frame_length`] needs.
 pub const LENGTH_BYTES: usize = LENGTH.end;
 
 const MAGIC: [u8; 2] = *b"Px";
@@ -51,18 +51,18 @@ const LENGTH: Range<usize> = 3..7;
 const CHECKSUM: Range<usize> = 7..11;
 const CHECKSUMMED_FROM: usize = CHECKSUM.end;
 
-/// Values up to this length, in bytes, are copied next to the other fields: that costs less than one more piece in a
+/// Values up to this many bytes are copied into the frame's buffer, which is cheaper than another slice in a
 /// vectored write.
 const INLINE_BYTES: usize = 1024;
 
-/// A message with everything that must travel around it.
+/// A message with its sender and group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sending node.
     pub from: NodeId,
-    /// The sender's disk.
+    /// The sender's storage id.
     pub storage: StorageId,
     /// The group that the message belongs to.
     pub group: GroupId,
@@ -73,68 +73,68 @@ pub struct Envelope {
 /// Which of the two connections to a peer a frame uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Small, urgent and in order: overtakes bulk.
+    /// Small, urgent messages, which overtake bulk traffic.
     Control,
-    /// Large and patient.
+    /// Large messages that can wait.
     Bulk,
 }
 
 impl Lane {
-    /// Both lanes, the urgent one first.
+    /// Both lanes, control first.
     pub const ALL: [Self; 2] = [Self::Control, Self::Bulk];
 }
 
-/// What is wrong with a frame.
+/// An error in encoding, verifying or decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// The bytes do not begin as a frame does: the sender speaks another protocol.
+    /// The magic bytes are wrong: the sender uses a different protocol.
     #[error("not a frame: it does not begin with \"Px\"")]
     NotAFrame,
-    /// The sender speaks another version of the protocol.
+    /// The sender uses a different version of the frame format.
     #[error("frame of protocol version {found}, this node speaks version {VERSION}")]
     Version {
         /// The frame's version.
         found: u8,
     },
-    /// The frame is larger than is allowed.
+    /// The frame exceeds the size limit.
     #[error("frame of {bytes} bytes, at most {max} are allowed")]
     TooLarge {
         /// The frame's length.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// The frame's length is not the one that its prefix tells.
+    /// The frame's length does not match its header.
     #[error("frame of {found} bytes tells that it has {told}")]
     Length {
-        /// The number of bytes at hand.
+        /// The number of bytes available.
         found: usize,
-        /// The number in the prefix.
+        /// The length in the header.
         told: usize,
     },
-    /// The frame was damaged on its way.
+    /// The frame was corrupted in transit.
     #[error("frame is damaged: its checksum is {told:08x}, its bytes have {found:08x}")]
     Checksum {
-        /// The checksum of the bytes at hand.
+        /// The checksum computed from the received bytes.
         found: u32,
-        /// The checksum in the prefix.
+        /// The checksum in the header.
         told: u32,
     },
-    /// No message of this kind is known; a newer node sent it, as a rule.
+    /// The message kind is unknown, usually because the sender runs a newer version.
     #[error("message of unknown kind {0}")]
     UnknownKind(u8),
-    /// The message's contents contradict the format although the checksum holds: a defect of the sender.
+    /// The checksum is valid but the message is malformed, which indicates a bug in the sender.
     #[error("malformed {message} message: {detail}")]
     Malformed {
         /// The message's name.
         message: &'static str,
-        /// What is wrong.
+        /// A description of the error.
         detail: String,
     },
 }
 
-/// A frame on its way out, encoded once for all receivers. Cloning is cheap.
+/// An outgoing frame, encoded once for all receivers. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Outgoing {
     lane: Lane,
@@ -142,7 +142,7 @@ pub struct Outgoing {
     bytes: usize,
 }
 
-/// Most frames have a single part, which needs no list.
+/// Most frames have a single part, which avoids allocating a list.
 #[derive(Clone, Debug)]
 enum Parts {
     One(Bytes),
@@ -156,19 +156,19 @@ impl Outgoing {
         Self::of(envelope, lane)
     }
 
-    /// The frame with these contents, from its cluster on.
+    /// Builds a frame from `contents`, which start at the cluster id.
     fn of(contents: &impl Field, lane: Lane) -> Result<Self, WireError> {
         let mut writer = FrameWriter::new(contents.room());
         contents.put(&mut writer);
         writer.finish(lane)
     }
 
-    /// Which connection to use.
+    /// The lane on which to send the frame.
     pub const fn lane(&self) -> Lane {
         self.lane
     }
 
-    /// The frame in pieces, for a vectored write; their concatenation is the frame.
+    /// The consecutive parts of the frame, for a vectored write.
     pub fn parts(&self) -> &[Bytes] {
         match &self.parts {
             Parts::One(whole) => slice::from_ref(whole),
@@ -181,17 +181,17 @@ impl Outgoing {
         self.bytes
     }
 
-    /// Whether the frame has no bytes; never true of an encoded message.
+    /// Always false: a frame has at least a prefix.
     pub const fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// The frame as it arrives, for transports within a process. Copies unless the frame has a single part.
+    /// The frame in its received form, for in-process transports. Copies unless the frame has a single part.
     pub fn to_frames(&self) -> Frames {
         Frames::trusted(self.to_bytes())
     }
 
-    /// The frame in one piece. Copies unless the frame has a single part.
+    /// The frame as contiguous bytes. Copies unless the frame has a single part.
     pub fn to_bytes(&self) -> Bytes {
         match &self.parts {
             Parts::One(whole) => whole.clone(),
@@ -200,14 +200,14 @@ impl Outgoing {
     }
 }
 
-/// What stands before every message: what a transport needs to know.
+/// The sender and group that precede every message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prefix {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sending node.
     pub from: NodeId,
-    /// The sender's disk.
+    /// The sender's storage id.
     pub storage: StorageId,
     /// The group that the message belongs to.
     pub group: GroupId,

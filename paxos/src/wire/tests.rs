@@ -35,7 +35,7 @@ fn encoded(message: Message) -> Bytes {
     Outgoing::encode(&envelope(message)).unwrap().to_bytes()
 }
 
-/// What one whole frame holds.
+/// Decodes exactly one frame.
 fn decode(frame: Bytes) -> Result<Envelope, WireError> {
     let frames = Frames::verify(frame)?;
     let mut frames = frames.iter();
@@ -47,7 +47,7 @@ fn decode(frame: Bytes) -> Result<Envelope, WireError> {
 
 const BALLOT: Ballot = Ballot { round: 12, node: NodeId(2) };
 
-/// An `Accept` of `count` entries with `bytes` bytes each, late in a long log.
+/// An `Accept` of `count` entries of `bytes` bytes each, with large slot numbers.
 fn accept(count: usize, bytes: usize) -> Message {
     let entry = Entry { kind: EntryKind::Commands, payload: Bytes::from(vec![b'v'; bytes]) };
     Message::Accept {
@@ -70,7 +70,7 @@ fn heartbeat() -> Message {
     }
 }
 
-/// Gives a frame whose bytes were changed on purpose the length and the checksum that belong to them.
+/// Recomputes the length and checksum of a deliberately modified frame.
 fn sealed(mut frame: Vec<u8>) -> Bytes {
     let length = frame.len() as u32;
     frame[LENGTH].copy_from_slice(&length.to_le_bytes());
@@ -98,7 +98,7 @@ fn a_frame_looks_as_it_is_described() {
 
 #[test]
 fn the_size_of_frames_is_pinned() {
-    // A change here is a change of the format or of its cost: it wants a new VERSION, or a good reason.
+    // A change here alters the format or its overhead, and needs a new `VERSION` or a good reason.
     assert_eq!(encoded(accept(1, 256)).len(), 345);
     assert_eq!(encoded(accept(64, 256)).len(), 16_788);
     assert_eq!(encoded(heartbeat()).len(), 104);
@@ -227,7 +227,8 @@ fn another_version_and_an_unknown_kind_are_refused() {
 
 #[test]
 fn a_count_or_a_length_beyond_the_frame_is_refused() {
-    // Behind the kind, the ballot and three slots; the entry's length stands behind their number and its kind.
+    // The count follows the kind, the ballot and three slots. The entry's length follows the count and the
+    // entry's kind.
     let count = PREFIX_BYTES + 1 + 16 + 3 * 8;
     for (at, expected) in [(count, "it ends too early"), (count + 5, "a value exceeds the frame")] {
         let mut frame = encoded(accept(1, 20)).to_vec();
@@ -303,14 +304,14 @@ proptest! {
     ) {
         let mut frame = encoded(message).to_vec();
         for (at, byte) in changes {
-            // Behind magic, version, length and checksum, all of which are checked first.
+            // Skip the magic, version, length and checksum, which are validated first.
             let at = CHECKSUMMED_FROM + at.index(frame.len() - CHECKSUMMED_FROM);
             frame[at] = byte;
         }
         if !keep_kind {
             frame[PREFIX_BYTES] = kind;
         }
-        // Whatever is accepted is a message like any other.
+        // Any message that decodes must also encode.
         if let Ok(envelope) = decode(sealed(frame)) {
             prop_assert!(Outgoing::encode(&envelope).is_ok());
         }

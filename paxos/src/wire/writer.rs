@@ -1,4 +1,4 @@
-//! Builds frames: small pieces side by side in one buffer, large values as they are.
+//! Builds frames. Small fields are copied into one buffer, and large values are referenced.
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -12,12 +12,12 @@ use super::{
 /// A frame that is being built.
 pub(super) struct FrameWriter {
     pub(super) buffer: Vec<u8>,
-    /// Large values, and after how many bytes of the buffer each belongs.
+    /// Large values, each with the buffer offset at which it belongs.
     large: Vec<(usize, Bytes)>,
 }
 
 impl FrameWriter {
-    /// A frame whose contents, from its cluster on, take so much room.
+    /// Starts a frame with capacity for `room` bytes after the checksum.
     pub(super) fn new(room: usize) -> Self {
         let mut buffer = Vec::with_capacity(CHECKSUMMED_FROM + room);
         let [p, x] = MAGIC;
@@ -69,7 +69,7 @@ impl FrameWriter {
         let mut parts = Vec::with_capacity(2 * self.large.len() + 1);
         let mut taken = 0;
         for (at, value) in self.large {
-            // Before every value stands at least its length.
+            // This part is never empty, because it holds at least the value's length.
             parts.push(buffer.split_to(at - taken));
             parts.push(value);
             taken = at;

@@ -1,4 +1,4 @@
-//! Changes of a membership: what can be asked for, what comes of it, and why not.
+//! Membership changes, their validation and the reasons for rejecting them.
 
 use alloc::{
     string::{String, ToString},
@@ -11,84 +11,84 @@ use super::{MAX_MEMBERS, Member, Membership, Role, place};
 use crate::planted;
 use crate::types::NodeId;
 
-/// How many removed nodes a membership remembers.
+/// Maximum number of removed node ids that a membership records.
 const MAX_REMOVED: usize = 1_024;
 
-/// The longest address of a member, in bytes.
+/// The maximum length of a member's address, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 512;
 
-/// One change of a membership. Several may be made in one step.
+/// One change to a membership. Several can be applied atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Change {
-    /// A new member, which receives everything and does not vote.
+    /// Adds a learner, which receives the log but does not vote.
     AddLearner {
-        /// Who.
+        /// The new member.
         node: NodeId,
-        /// Where it can be reached.
+        /// Its transport address.
         address: String,
     },
-    /// A learner becomes a voter.
+    /// Makes a learner a voter.
     Promote {
-        /// Who.
+        /// The learner.
         node: NodeId,
     },
-    /// A voter becomes a learner.
+    /// Makes a voter a learner.
     Demote {
-        /// Who.
+        /// The voter.
         node: NodeId,
     },
-    /// A member leaves the group. Its id may be added again later, with the same disk or an empty one. What its users
-    /// have under way ends first; it takes nothing new meanwhile.
+    /// Removes a member, which first rejects new commands and finishes its pending ones. Its id can be added
+    /// again later, with the same disk or an empty one.
     Remove {
-        /// Who.
+        /// The member to remove.
         node: NodeId,
     },
-    /// A member leaves and another node takes its role, in one step: best a learner that has everything already.
+    /// Atomically removes a member and gives its role to another node, ideally a learner that has caught up.
     Replace {
-        /// Who leaves.
+        /// The member to remove.
         node: NodeId,
-        /// Who takes its role: a learner, or a node that is no member yet.
+        /// The replacement: a learner or a node that is not yet a member.
         by: NodeId,
-        /// Where it can be reached; empty for a learner whose address stays.
+        /// The replacement's address. May be empty for a learner, which then keeps its address.
         address: String,
     },
-    /// A member is preferred as leader more than before, or less.
+    /// Sets a member's leadership priority.
     SetPriority {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// See [`Member::priority`].
         priority: u8,
     },
-    /// A member is reached elsewhere from now on.
+    /// Changes a member's address.
     SetAddress {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Where.
+        /// The new address.
         address: String,
     },
 }
 
-/// Why a membership was certainly not changed.
+/// Why a membership change was rejected. A rejected change never takes effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ChangeRejection {
-    /// The membership is not the one that the change was meant for.
+    /// The change applies to a different version of the membership.
     #[error(
         "the change is for version {expected} of the membership, the present one is {present}; look at it and try again"
     )]
     VersionMismatch {
         /// The version that the caller named.
         expected: u64,
-        /// The present version.
+        /// The current version.
         present: u64,
     },
-    /// Another change, or a transfer of leadership, is not complete yet.
+    /// Another membership change or a leadership transfer is in progress.
     #[error("another membership change, or a transfer of leadership, is under way; try again in a moment")]
     UnderWay,
-    /// The leader still completes what its predecessors began.
+    /// The leader has not yet committed the entries that it inherited from earlier leaders.
     #[error("the leader is new and still completes what its predecessors began; try again in a moment")]
     NotReady,
     /// No leader is known to this node.
@@ -97,22 +97,22 @@ pub enum ChangeRejection {
     /// The list of changes is empty.
     #[error("no change was asked for; name at least one")]
     NothingToChange,
-    /// The node is no member.
+    /// The node is not a member.
     #[error("node {node} is not a member of the group; list the members and try again")]
     NoSuchMember {
-        /// Who.
+        /// The node.
         node: NodeId,
     },
-    /// The node is a member already.
+    /// The node is already a member.
     #[error("node {node} is a member of the group already; promote it, or choose another id")]
     AlreadyMember {
-        /// Who.
+        /// The node.
         node: NodeId,
     },
-    /// The member has that role already.
+    /// The member already has the requested role.
     #[error("node {node} is a {} already", match .role { Role::Voter => "voter", Role::Learner => "learner" })]
     WrongRole {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// Its role.
         role: Role,
@@ -123,7 +123,7 @@ pub enum ChangeRejection {
     /// The address is empty, or longer than [`MAX_ADDRESS_BYTES`].
     #[error("the address of node {node} must have 1 to {MAX_ADDRESS_BYTES} bytes")]
     BadAddress {
-        /// Whose.
+        /// The node whose address is invalid.
         node: NodeId,
     },
     /// Another member has that address.
@@ -131,41 +131,41 @@ pub enum ChangeRejection {
         "node {node} cannot be where node {by} is; give the address where node {node} itself talks to the others"
     )]
     AddressTaken {
-        /// Whose address was given.
+        /// The node for which the address was given.
         node: NodeId,
-        /// Who is there.
+        /// The member that already has the address.
         by: NodeId,
     },
-    /// There would be more members than are allowed.
+    /// The change would exceed the maximum number of members.
     #[error("a group has at most {max} members; remove one first")]
     TooManyMembers {
-        /// The bound.
+        /// The maximum.
         max: usize,
     },
-    /// These voters of the new membership do not answer, so that it could choose nothing.
+    /// Voters of the new membership are unreachable, so the change could stall the group.
     #[error(
         "{} would have to vote, but the leader does not hear from there; start what is down, or force the change",
         list(nodes)
     )]
     Unreachable {
-        /// Who.
+        /// The unreachable voters.
         nodes: Vec<NodeId>,
     },
-    /// These voters of the new membership lag behind, so that it could choose nothing until they have caught up.
+    /// Voters of the new membership are lagging, so the group could stall until they catch up.
     #[error(
         "{} would have to vote, but has not caught up; wait until it has, or force the change",
         list(nodes)
     )]
     Behind {
-        /// Who.
+        /// The lagging voters.
         nodes: Vec<NodeId>,
     },
 }
 
-/// Making them.
+/// Applying changes.
 impl Membership {
-    /// This membership after some changes, in order; each must be valid after those before it. The rounds of nodes that
-    /// are added begin at `first_round`: they may have been members before.
+    /// Returns the membership that results from applying `changes` in order. Added and moved nodes start
+    /// their ballots at `first_round`, because they may have used lower rounds before.
     pub(crate) fn changed(&self, changes: &[Change], first_round: u64) -> Result<Self, ChangeRejection> {
         let mut next = self.clone();
         next.version += 1;
@@ -213,8 +213,8 @@ impl Membership {
         }
     }
 
-    /// Somebody else may answer at the new address: a copy of the member's disk. So that the two never use the same ballot,
-    /// rounds begin anew.
+    /// Changes a member's address. The process at the new address may run on a copy of the member's disk, so
+    /// it starts at `first_round` to avoid sharing a ballot with the original.
     fn relocate(&mut self, node: NodeId, address: &str, first_round: u64) -> Result<(), ChangeRejection> {
         let member = self.member_mut(node)?;
         let address = valid(node, address)?;
@@ -227,7 +227,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Nobody moves to where another member is. What was so already stays.
+    /// Rejects a new or changed address that another member has. Existing duplicates are allowed to remain.
     fn check_places(&self, before: &Self) -> Result<(), ChangeRejection> {
         for member in self.members.iter().filter(|member| self.has_moved(member.node, before)) {
             let is_there = |other: &&Member| {
@@ -258,7 +258,7 @@ impl Membership {
             storage: None,
             address,
             role,
-            // Whether it was a member before is not remembered for ever.
+            // Always set, because `removed` is bounded and the node may be a forgotten former member.
             first_round,
             priority: 0,
         };

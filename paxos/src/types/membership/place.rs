@@ -1,9 +1,10 @@
-//! Whether two addresses name the same place.
+//! Address comparison.
 
 use core::net::IpAddr;
 
-/// Whether both are `host:port`, and certainly name the same place, however they are written. Of other addresses nothing is
-/// known: what they mean is the transport's business. Names are not resolved, but for `localhost`.
+/// Whether both addresses have the form `host:port` and denote the same endpoint, however they are spelled.
+/// Other formats are specific to a transport and never compare equal. Host names other than `localhost` are
+/// not resolved.
 pub(super) fn is_same(one: &str, other: &str) -> bool {
     let (Some((one, port)), Some((other, other_port))) = (parts(one), parts(other)) else {
         return false;
@@ -24,7 +25,7 @@ pub(super) fn is_same(one: &str, other: &str) -> bool {
         }
 }
 
-/// Host and port; a full stop behind a name changes nothing.
+/// Splits an address into host and port, ignoring a trailing dot on the host.
 fn parts(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0)?;
@@ -64,7 +65,7 @@ mod tests {
             ("localhost:7101", "10.0.0.1:7101"),
             ("localhost:7101", "127.0.0.2:7101"),
             ("db1.example:7101", "db2.example:7101"),
-            // Programs whose transports need no address give anything.
+            // With a transport that needs no addresses, members may have arbitrary ones.
             ("here", "here"),
             ("local:0", "local:0"),
             ("", ""),

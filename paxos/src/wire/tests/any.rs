@@ -1,4 +1,4 @@
-//! Any messages, for tests of properties.
+//! Proptest strategies for arbitrary messages.
 
 use alloc::vec;
 use core::time::Duration;
@@ -23,13 +23,13 @@ fn any_slot() -> impl Strategy<Value = Slot> {
     prop_oneof![0..1_000_u64, any::<u64>()].prop_map(Slot)
 }
 
-/// A slot that a run of entries may begin at.
+/// A slot low enough that a run of entries starting there does not overflow.
 fn low_slot() -> impl Strategy<Value = Slot> {
     (0..u64::MAX - 1_000).prop_map(Slot)
 }
 
 fn any_value() -> impl Strategy<Value = Bytes> {
-    // Below and above the bound for values that stay pieces of their own.
+    // Cover both sides of the threshold above which values are not copied.
     prop_oneof![0..64_usize, INLINE_BYTES - 2..INLINE_BYTES + 3]
         .prop_flat_map(|length| many(any::<u8>(), length).prop_map(Bytes::from))
 }

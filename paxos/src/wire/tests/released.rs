@@ -1,7 +1,7 @@
-//! The release before speaks to this one while a cluster is upgraded: frames that releases sent are read, and written
-//! again, byte for byte.
+//! Rolling upgrades need wire compatibility: frames recorded from releases must decode and re-encode byte for
+//! byte.
 //!
-//! Each line of `released.txt` is a frame, and what it says. Lines are added, never changed.
+//! Each line of `released.txt` holds a frame in hex and its decoded form. Add lines, but never change them.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn recorded() -> impl Iterator<Item = (Bytes, &'static str)> {
         .map(|(hex, says)| (frame(hex), says))
 }
 
-/// What a whole frame says, and the frame that says it today.
+/// Decodes a frame, and returns its debug form and its current encoding.
 fn read(bytes: Bytes) -> (String, Bytes) {
     let frames = Frames::verify(bytes).unwrap();
     let frame = frames.iter().next().expect("what is verified has a frame");
