@@ -1,5 +1,5 @@
-//! What `tracing` tells of a command. Alone in its program: a subscriber that arrives while another test meets a span for
-//! the first time may miss that span for good.
+//! The `tracing` spans of a command. This is a separate binary, because a subscriber that is installed while
+//! another test first reaches a span can miss that span permanently.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use tracing_subscriber::{
 #[path = "node/list.rs"]
 mod list;
 
-/// What happened to the spans of commands, one line each.
+/// The events of command spans, one line each.
 #[derive(Clone, Default)]
 struct Spans(Arc<Mutex<Vec<String>>>);
 
@@ -78,7 +78,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Spans {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_is_followed_from_the_proposal_to_the_reply() {
+async fn a_command_is_traced_from_proposal_to_reply() {
     let spans = Spans::default();
     tracing::subscriber::set_global_default(Registry::default().with(spans.clone())).unwrap();
     let owner = Owner { cluster: ClusterId::from_name("spans"), node: NodeId(1) };

@@ -1,5 +1,5 @@
-//! What decoding any bytes may allocate: a small multiple of their number, whatever counts and lengths they claim. And
-//! what freezing sessions may.
+//! Allocation budgets. Decoding arbitrary bytes allocates at most a small multiple of the input size,
+//! whatever counts and lengths the input claims. Taking a snapshot of sessions does not copy them.
 
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -13,22 +13,22 @@ use paxos::{
 };
 use proptest::prelude::*;
 
-/// How many bytes may be allocated for each byte decoded: a decoded entry or command has a fixed size that is some times
-/// larger than its row in a frame, and the vectors that hold them grow by doubling.
+/// The allocation budget per input byte. A decoded entry or command is several times larger than its
+/// encoding, and the vectors that hold them grow by doubling.
 const PER_BYTE: u64 = 64;
-/// How many bytes may be allocated in any case: buffers of the CBOR reader, texts of errors.
+/// The fixed budget, for the CBOR reader's buffers and error messages.
 const FIXED_BYTES: u64 = 16 << 10;
 
 fn is_bounded(bytes: usize, decode: impl FnOnce()) -> Result<(), TestCaseError> {
     let allocated = measure(decode).bytes_total;
     let bound = PER_BYTE * bytes as u64 + FIXED_BYTES;
-    prop_assert!(allocated <= bound, "{bytes} bytes made it allocate {allocated}");
+    prop_assert!(allocated <= bound, "{bytes} input bytes allocated {allocated} bytes");
     Ok(())
 }
 
-/// Bytes in which large numbers are frequent: they claim to begin much.
+/// Random bytes, biased toward values that decode as large lengths and counts.
 fn claims() -> impl Strategy<Value = Vec<u8>> {
-    // CBOR: byte strings, texts, arrays and maps with lengths of 4 and 8 bytes.
+    // CBOR headers of byte strings, text strings, arrays and maps with 4-byte and 8-byte lengths.
     const HEADS: [u8; 8] = [0x5a, 0x5b, 0x7a, 0x7b, 0x9a, 0x9b, 0xba, 0xbb];
     let weighted = |byte: u8| match byte {
         0..64 => 0xff,
@@ -40,7 +40,7 @@ fn claims() -> impl Strategy<Value = Vec<u8>> {
     bytes.prop_map(move |bytes| bytes.into_iter().map(weighted).collect())
 }
 
-/// A frame with a good prefix and checksum.
+/// A frame with a valid prefix and checksum.
 fn sealed_frame(kind: u8, fields: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; PREFIX_BYTES];
     frame.push(kind);
@@ -53,7 +53,7 @@ fn sealed_frame(kind: u8, fields: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A record of group 1, slot 1 in the store with the identity zero, with a good checksum.
+/// A record for group 1, slot 1 of the store with the all-zero identity, with a valid checksum.
 fn sealed_record(kind: [u8; 2], body: &[u8]) -> Vec<u8> {
     let mut record = vec![record::VERSION, kind[0], kind[1], 0, 0, 0, 0, 0];
     record.extend_from_slice(body);
@@ -70,33 +70,33 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn frames_with_good_checksums(kind in 0_u8..64, fields in claims()) {
+    fn frames_with_valid_checksums_stay_within_the_budget(kind in 0_u8..64, fields in claims()) {
         let frame = Bytes::from(sealed_frame(kind, &fields));
         let frames = Frames::verify(frame).unwrap();
         is_bounded(frames.len(), || frames.iter().for_each(|frame| drop(frame.message())))?;
     }
 
     #[test]
-    fn frames_with_any_bytes(bytes in claims()) {
+    fn arbitrary_frames_stay_within_the_budget(bytes in claims()) {
         let bytes = Bytes::from(bytes);
         is_bounded(bytes.len(), || drop(Frames::verify(bytes.clone())))?;
     }
 
     #[test]
-    fn records_with_good_checksums(kind: [u8; 2], body in claims()) {
+    fn records_with_valid_checksums_stay_within_the_budget(kind: [u8; 2], body in claims()) {
         let records = Records::new(Identity::default());
         let record = Bytes::from(sealed_record([kind[0] % 5, kind[1] % 3], &body));
         is_bounded(record.len(), || drop(records.decode_slot(GroupId(1), Slot(1), &record)))?;
     }
 
     #[test]
-    fn batches(bytes in claims()) {
+    fn arbitrary_batches_stay_within_the_budget(bytes in claims()) {
         let bytes = Bytes::from(bytes);
         is_bounded(bytes.len(), || drop(batch::decode(&bytes)))?;
     }
 
     #[test]
-    fn batches_of_many_runs_of_empty_commands(counts in prop::collection::vec(0_u32..40, 0..10), claimed: u32) {
+    fn batches_of_many_empty_commands_stay_within_the_budget(counts in prop::collection::vec(0_u32..40, 0..10), claimed: u32) {
         let mut bytes = vec![0; 16];
         for count in counts {
             bytes.extend_from_slice(&[0; 24]);
@@ -111,20 +111,20 @@ proptest! {
 }
 
 #[test]
-fn the_counter_counts() {
+fn the_check_detects_a_large_allocation() {
     let outcome = is_bounded(10, || drop(Vec::<u8>::with_capacity(1 << 20)));
-    assert!(outcome.is_err(), "a reservation of a claimed size is found");
+    assert!(outcome.is_err(), "a large reservation exceeds the budget");
 }
 
 #[test]
-fn a_good_record_reaches_the_body() {
+fn the_record_builder_produces_valid_records() {
     let records = Records::new(Identity::default());
     let body = [&[0_u8; 16][..], &3_u32.to_le_bytes(), b"abc"].concat();
     let record = Bytes::from(sealed_record([1, 1], &body));
     assert!(records.decode_slot(GroupId(1), Slot(1), &record).is_ok());
 }
 
-/// A machine without a state, whose sessions are all that there is.
+/// A state machine with no state, so that only the sessions take memory.
 #[derive(Default)]
 struct Stateless(Slot);
 
@@ -161,9 +161,10 @@ impl SnapshotSource for Nothing {
     }
 }
 
-/// A snapshot is frozen on the group's task: it must not copy what thousands of sessions have kept.
+/// A snapshot is captured on the group's task, so it must not copy the cached replies of thousands of
+/// sessions.
 #[test]
-fn freezing_sessions_copies_none_of_them() {
+fn capturing_a_snapshot_does_not_copy_the_sessions() {
     const SESSIONS: usize = 4_000;
     let mut machine = Sessions::new(Stateless::default());
     let mut run = |payloads: Vec<Bytes>| {

@@ -1,4 +1,4 @@
-//! What nodes say of themselves reaches their peers, for as long as it is true.
+//! A node's announcement reaches its peers and lasts as long as its incarnation.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 
-/// What node 1 knows each peer to have announced.
+/// The announcement of each peer, as seen by node 1.
 fn announced(cluster: &Cluster) -> Vec<Option<String>> {
     let peers = cluster.nodes[&1].peers().into_iter();
     let text = |facts: bytes::Bytes| String::from_utf8_lossy(&facts).into_owned();
@@ -15,7 +15,7 @@ fn announced(cluster: &Cluster) -> Vec<Option<String>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_know_what_a_node_says_of_itself_until_it_ends() {
+async fn peers_know_a_nodes_announcement_until_it_stops() {
     let mut cluster = Cluster::start().await;
     cluster.nodes[&2].announce("level 2").unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -31,8 +31,12 @@ async fn peers_know_what_a_node_says_of_itself_until_it_ends() {
 
     cluster.crash(2).await;
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(announced(&cluster)[0], None, "nobody is there to say it");
+    assert_eq!(announced(&cluster)[0], None, "the node is down");
     cluster.start_node(2).await;
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(announced(&cluster)[0].as_deref(), Some(""), "its next life has said nothing yet");
+    assert_eq!(
+        announced(&cluster)[0].as_deref(),
+        Some(""),
+        "the new incarnation has not announced anything yet"
+    );
 }

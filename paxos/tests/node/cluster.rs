@@ -1,4 +1,4 @@
-//! Three nodes with one group each, unless a test wants it otherwise.
+//! A test cluster: by default, three nodes with one group.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
     pub(crate) disks: BTreeMap<u64, Disk>,
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) config: Config,
-    /// Snapshots are taken when there are stores for them.
+    /// A node takes snapshots only if it has a store here.
     pub(crate) snapshots: BTreeMap<u64, Snapshots>,
 }
 
@@ -38,7 +38,7 @@ impl Cluster {
         Self::start_on(config, BTreeMap::new()).await
     }
 
-    /// With a snapshot store for each node.
+    /// Starts a cluster in which each node has a snapshot store.
     pub(crate) async fn start_with_snapshots(config: Config) -> Self {
         let snapshots = (1..=3).map(|node| (node, Snapshots::default())).collect();
         Self::start_on(config, snapshots).await
@@ -69,10 +69,10 @@ impl Cluster {
         }
     }
 
-    /// As `kill -9`: nothing is closed.
+    /// Stops a node without closing anything, like `kill -9`.
     pub(crate) async fn crash(&mut self, node: u64) {
         drop(self.nodes.remove(&node));
-        // The tasks end at their next turn.
+        // The node's tasks exit the next time that they are polled.
         tokio::task::yield_now().await;
     }
 
@@ -80,7 +80,7 @@ impl Cluster {
         self.nodes[&node].group(GROUP).unwrap()
     }
 
-    /// The leader that some node sees.
+    /// Waits until some node considers itself the leader.
     pub(crate) async fn leader(&self) -> u64 {
         loop {
             for node in self.nodes.keys() {

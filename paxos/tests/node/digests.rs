@@ -14,7 +14,7 @@ use crate::{
     doubles::{Disk, Network},
 };
 
-/// Its initial stock stands for a database file that was copied to the node.
+/// The initial `stock` models a database file that was copied to the node.
 #[derive(Clone, Serialize, Deserialize)]
 struct Shop<const STABLE: bool> {
     stock: u64,
@@ -35,7 +35,7 @@ impl<const STABLE: bool> TypedStateMachine for Shop<STABLE> {
         self.stock
     }
 
-    // Covers both threads on which a digest can be frozen.
+    // Covers both threads on which the state can be captured for a digest.
     fn may_block(&self) -> bool {
         STABLE
     }
@@ -90,7 +90,7 @@ impl<const STABLE: bool> Shops<STABLE> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_joins_with_another_state_raises_an_alarm_everywhere() {
+async fn a_member_that_joins_with_a_different_state_raises_an_alarm_everywhere() {
     let mut shops = Shops::<false>::default();
     let (groups, fourth) = shops.fork(&Disk::new(4)).await;
     assert_eq!(fourth.digest_comparison().borrow().as_ref().unwrap().different, [1, 2, 3].map(NodeId));
@@ -112,7 +112,10 @@ async fn a_stable_digest_quarantines_the_forked_member_until_it_is_rebuilt() {
     assert!(matches!(fourth.status().await.replica.quarantine, Some(Quarantine::Diverged { .. })));
 
     shops.nodes.pop().unwrap().shutdown().await.unwrap();
-    assert!(shops.start(&disk, 600).await.wait_halted().await.contains("quarantined"), "it is durable");
+    assert!(
+        shops.start(&disk, 600).await.wait_halted().await.contains("quarantined"),
+        "the quarantine is durable"
+    );
 
     shops.nodes.pop().unwrap().shutdown().await.unwrap();
     let rebuilt = shops.start(&Disk::another(4), 600).await;
@@ -135,7 +138,7 @@ async fn the_minority_is_quarantined_whichever_node_leads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_nobody_is_quarantined() {
+async fn without_a_majority_no_node_is_quarantined() {
     let mut shops = Shops::<true>::default();
     let groups = shops.bootstrap([1, 2, 3]).await;
     sleep(Duration::from_secs(30)).await;

@@ -1,4 +1,4 @@
-//! Looking for peers that have moved.
+//! Discovery of peers whose addresses have changed.
 
 use std::{
     sync::{
@@ -15,7 +15,7 @@ use crate::{
     list::List,
 };
 
-/// Starts node 3 again, with this to find the others by; tells how often it was asked.
+/// Restarts node 3 with `found` as its discovery function. Returns a counter of the calls to it.
 async fn restart_with(
     cluster: &mut Cluster,
     found: impl Fn() -> Vec<Peer> + Send + Sync + 'static,
@@ -41,7 +41,7 @@ fn at(place: &str, node: u64) -> Peer {
     Peer { node: NodeId(node), address: format!("{place}-{node}") }
 }
 
-/// While node 3 was down the others have moved there.
+/// A cluster in which node 3 is down and the other nodes have moved to addresses with the prefix `place`.
 async fn left_behind(place: &'static str) -> Cluster {
     let mut cluster = Cluster::start().await;
     cluster.leader().await;
@@ -52,7 +52,7 @@ async fn left_behind(place: &'static str) -> Cluster {
     cluster
 }
 
-/// Whether node 3 takes part: reads need a quorum that answers it.
+/// Whether node 3 can reach a quorum, which a linearizable read requires.
 async fn reads(cluster: &Cluster) -> bool {
     let read = tokio::time::timeout(Duration::from_secs(5), cluster.list(3));
     read.await.is_ok()
@@ -71,11 +71,11 @@ async fn a_node_whose_peers_have_moved_finds_them() {
     let asked_before = asked.load(Relaxed);
     assert!(asked_before > 0);
     tokio::time::sleep(Duration::from_mins(10)).await;
-    assert_eq!(asked.load(Relaxed), asked_before, "nobody is looked for who is there");
+    assert_eq!(asked.load(Relaxed), asked_before, "discovery stops once all peers are connected");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_search_in_vain_goes_on_less_and_less_often() {
+async fn unsuccessful_discovery_backs_off() {
     let mut cluster = left_behind("moved").await;
     let asked = restart_with(&mut cluster, Vec::new).await;
     tokio::time::sleep(Duration::from_mins(1)).await;
@@ -83,11 +83,14 @@ async fn a_search_in_vain_goes_on_less_and_less_often() {
     assert!((3..=10).contains(&at_first), "{at_first}");
     tokio::time::sleep(Duration::from_mins(10)).await;
     let later = asked.load(Relaxed) - at_first;
-    assert!((8..=12).contains(&later), "{later}: every 30 seconds, and as long in between");
+    assert!(
+        (8..=12).contains(&later),
+        "{later}: each attempt takes 30 seconds, followed by a pause of 30 seconds"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_found_hides_no_address_that_is_right() {
+async fn a_wrong_discovered_address_does_not_hide_the_correct_one() {
     let mut cluster = left_behind("node").await;
     cluster.network.cut_off(3);
     let asked = restart_with(&mut cluster, || vec![at("nowhere", 1), at("nowhere", 2)]).await;
@@ -98,9 +101,9 @@ async fn what_is_found_hides_no_address_that_is_right() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_a_node_is_not_is_not_held_against_it_because_another_one_was_found() {
+async fn finding_one_peer_does_not_pin_a_wrong_address_for_another() {
     let mut cluster = left_behind("moved").await;
-    // One has moved, and the other one is only away for a while.
+    // Node 1 has moved. Node 2 is only temporarily unreachable.
     cluster.network.is_at(3, 2, "node-2");
     cluster.network.cut_off(2);
     restart_with(&mut cluster, || vec![at("moved", 1), at("nowhere", 2)]).await;
@@ -117,11 +120,11 @@ async fn where_a_node_is_not_is_not_held_against_it_because_another_one_was_foun
     found(1).await;
     cluster.network.reconnect(2);
     let came_back = tokio::time::timeout(Duration::from_mins(10), found(2)).await;
-    assert!(came_back.is_ok(), "it is where the membership says");
+    assert!(came_back.is_ok(), "node 2 is reached at its address in the membership");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_search_that_panics_is_repeated() {
+async fn discovery_is_retried_after_a_panic() {
     let mut cluster = left_behind("moved").await;
     let first = Arc::new(AtomicBool::new(true));
     restart_with(&mut cluster, move || {

@@ -1,4 +1,5 @@
-//! A store that has no room for a batch gives it back: the node waits as if the disk were slow, answers reads, and goes on.
+//! A full store returns the batch that it cannot write. The node waits as it would for a slow disk, keeps
+//! serving reads, and continues when space is freed.
 
 use std::{
     ops::Range,
@@ -22,7 +23,7 @@ use paxos_transports::Network;
 const GROUP: GroupId = GroupId(1);
 const OWNER: Owner = Owner { cluster: ClusterId(1), node: NodeId(1) };
 
-/// A disk that others may fill up, but for what small changes take.
+/// A disk that can be filled. A full disk still accepts small writes.
 #[derive(Clone, Default)]
 struct SmallDisk {
     disk: MemoryDisk,
@@ -72,7 +73,7 @@ impl Storage for Store {
     }
 }
 
-/// Tells how many commands it has been given.
+/// Counts the commands that it has applied.
 #[derive(Default)]
 struct Count(u64, Slot);
 
@@ -121,15 +122,15 @@ async fn count(group: &Group, read: Read) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_wait_for_room_and_reads_go_on() {
+async fn writes_wait_for_disk_space_while_reads_continue() {
     let disk = SmallDisk::default();
     let (node, group) = start(&disk).await;
     assert_eq!(group.propose(Bytes::from("one")).await.unwrap(), "1");
     disk.fill(true);
     let mut waits = Box::pin(group.propose_within(large(), Duration::from_hours(1)));
     let early = tokio::time::timeout(Duration::from_mins(1), &mut waits).await;
-    assert!(early.is_err(), "nothing is acknowledged that is not durable: {early:?}");
-    assert!(disk.refused.load(SeqCst) > 100, "it is tried again and again");
+    assert!(early.is_err(), "a write is acknowledged only when it is durable: {early:?}");
+    assert!(disk.refused.load(SeqCst) > 100, "the write is retried");
     assert_eq!(count(&group, Read::Linearizable).await, "1");
     assert_eq!(node.metrics().log_waits_for_room.get(), 1);
     disk.fill(false);
@@ -140,7 +141,7 @@ async fn writes_wait_for_room_and_reads_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_starts_on_a_full_disk_and_stops_on_it() {
+async fn a_node_starts_and_stops_with_a_full_disk() {
     let disk = SmallDisk::default();
     let (node, group) = start(&disk).await;
     for command in ["one", "two", "three"] {
@@ -158,5 +159,9 @@ async fn a_node_starts_on_a_full_disk_and_stops_on_it() {
 
     disk.fill(false);
     let (_node, group) = start(&disk).await;
-    assert_eq!(group.propose(Bytes::from("four")).await.unwrap(), "4", "what was never durable is gone");
+    assert_eq!(
+        group.propose(Bytes::from("four")).await.unwrap(),
+        "4",
+        "the write that was never durable is lost"
+    );
 }

@@ -1,4 +1,4 @@
-//! Crashes, failing and slow disks, machines that fail.
+//! Crashes, failing and slow disks, and failing state machines.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_crashed_leader_is_replaced_and_comes_back_with_its_disk() {
+async fn a_crashed_leader_is_replaced_and_recovers_from_its_disk() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     cluster.group(leader).propose(text("before")).await.unwrap();
@@ -48,8 +48,8 @@ async fn everything_acknowledged_survives_a_crash_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_that_kept_its_state_is_given_only_what_it_lacks() {
-    /// Counts what it is given, beginning from what it says it holds.
+async fn a_machine_that_kept_its_state_applies_only_the_missing_entries() {
+    /// Counts applied commands, starting from a given slot and count.
     struct Kept(Slot, u64);
     impl paxos::StateMachine for Kept {
         fn applied(&self) -> Slot {
@@ -100,7 +100,7 @@ async fn a_failed_disk_halts_its_node_and_no_other() {
         cluster.group(leader).propose(text("safe")).await.unwrap();
         cluster.disks[&leader].fail(fault);
         let lost = cluster.group(leader).propose(text("lost?")).await;
-        assert_eq!(lost, Err(ProposeError::Unknown), "it had been sent to the others");
+        assert_eq!(lost, Err(ProposeError::Unknown), "the command had been sent to the followers");
         let halted = cluster.nodes[&leader].halted().await;
         assert!(halted.contains(reason), "{halted}");
 
@@ -153,7 +153,7 @@ async fn a_transport_that_panics_halts_its_node_and_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_takes_two_seconds_a_write_does_not_cost_the_leadership() {
+async fn two_second_disk_writes_do_not_cause_an_election() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let ballot = *cluster.group(leader).leader().borrow();
@@ -174,7 +174,7 @@ async fn a_machine_that_fails_halts_its_group_only() {
         let node = Node::spawn(config(), Disk::new(1), Network::default().transport()).await.unwrap();
         let sick = node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
         let well = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
-        assert_eq!(sick.propose(text(command)).await, Err(ProposeError::Unknown), "it was chosen");
+        assert_eq!(sick.propose(text(command)).await, Err(ProposeError::Unknown), "the command was chosen");
         let why = sick.status().await.halted.unwrap();
         assert!(why.contains(&format!("told to {command}")), "{why}");
         assert_eq!(sick.propose(text("more")).await, Err(ProposeError::Stopped(why.clone())));
@@ -186,7 +186,7 @@ async fn a_machine_that_fails_halts_its_group_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_has_halted_says_why_however_often_it_is_asked() {
+async fn a_halted_group_returns_its_reason_to_every_request() {
     let mut config = config();
     config.replica.max_pending_commands = 20;
     config.replica.max_pending_reads = 20;
@@ -219,7 +219,7 @@ async fn a_machine_that_blocks_delays_its_group_only() {
     for index in 0..20 {
         fast.propose(text(&index.to_string())).await.unwrap();
     }
-    // No time is measured: the fast group was done while the slow one was not, or there was nothing to see.
+    // No time is measured: this only checks that both groups complete their commands.
     blocked.await.unwrap().unwrap();
 }
 
@@ -241,10 +241,10 @@ async fn a_group_with_damaged_entries_is_repaired_from_its_peers() {
     assert_eq!((status.replica.damaged, status.replica.repaired), (0, 4));
     cluster.crash(victim).await;
     cluster.start_node(victim).await;
-    assert_eq!(cluster.group(victim).status().await.replica.damaged, 0, "for good");
+    assert_eq!(cluster.group(victim).status().await.replica.damaged, 0, "the repair is durable");
 }
 
-/// Three nodes that keep no entry in memory, a few entries, and damage on one disk that nobody has noticed.
+/// Three nodes without an entry cache, 20 entries, and undetected damage on one follower's disk.
 async fn with_unnoticed_damage(mut config: Config) -> (Cluster, u64) {
     config.replica.max_cache_bytes = 1;
     let cluster = Cluster::start_with(config).await;
@@ -261,11 +261,11 @@ async fn with_unnoticed_damage(mut config: Config) -> (Cluster, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_that_nobody_reads_is_found_by_the_scrub_and_repaired() {
+async fn the_scrubber_finds_and_repairs_damage_in_unread_entries() {
     let config = Config { scrub_interval: Duration::from_mins(1), ..config() };
     let (cluster, victim) = with_unnoticed_damage(config).await;
     tokio::time::sleep(Duration::from_mins(2)).await;
-    assert!(!cluster.disks[&victim].is_rotten(), "the disk is whole again");
+    assert!(!cluster.disks[&victim].is_rotten(), "the disk is repaired");
     let status = cluster.group(victim).status().await;
     assert_eq!((status.replica.damaged, status.replica.repaired), (0, 3));
     let metrics = cluster.nodes[&victim].metrics();
@@ -276,7 +276,7 @@ async fn damage_that_nobody_reads_is_found_by_the_scrub_and_repaired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_scrub_damage_that_nobody_reads_stays() {
+async fn without_the_scrubber_damage_in_unread_entries_remains() {
     let config = Config { scrub_bytes_per_second: 0, scrub_interval: Duration::from_mins(1), ..config() };
     let (cluster, victim) = with_unnoticed_damage(config).await;
     tokio::time::sleep(Duration::from_mins(5)).await;
@@ -284,7 +284,7 @@ async fn without_a_scrub_damage_that_nobody_reads_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_scrub_reads_no_faster_than_it_may() {
+async fn the_scrubber_respects_its_rate_limit() {
     let config =
         Config { scrub_bytes_per_second: 10_000, scrub_interval: Duration::from_mins(1), ..config() };
     let cluster = Cluster::start_with(config).await;
@@ -296,12 +296,12 @@ async fn the_scrub_reads_no_faster_than_it_may() {
     let before = metrics.scrubbed_bytes.get();
     tokio::time::sleep(Duration::from_mins(5)).await;
     let read = metrics.scrubbed_bytes.get() - before;
-    // One entry may have been read just before.
+    // The scrubber can be ahead of its rate by one entry.
     assert!((2_000_000..=3_100_000).contains(&read), "{read} bytes in five minutes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_whose_damage_nobody_can_repair_waits_and_hinders_no_other() {
+async fn a_group_with_unrepairable_damage_waits_without_blocking_other_groups() {
     let disk = Disk::new(1);
     disk.damage(GROUP, Slot(3));
     let (node, damaged) = alone(config(), &disk).await;
@@ -312,7 +312,7 @@ async fn a_group_whose_damage_nobody_can_repair_waits_and_hinders_no_other() {
         .await
         .unwrap();
     let proposed = tokio::time::timeout(Duration::from_mins(1), damaged.propose(text("b"))).await;
-    assert!(!matches!(proposed, Ok(Ok(_))), "slot 3 may hold something: {proposed:?}");
+    assert!(!matches!(proposed, Ok(Ok(_))), "slot 3 may hold a chosen value: {proposed:?}");
     assert_eq!(damaged.status().await.replica.damaged, 1);
     assert!(damaged.metrics().alarms.get() > 0);
 }

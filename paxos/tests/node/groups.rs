@@ -1,4 +1,4 @@
-//! Many groups on a node: they rest, go and come, and what goes wrong in one stays in it.
+//! Many groups on one node: quiescence, adding and removing groups, and fault isolation between them.
 
 use std::time::Duration;
 
@@ -34,15 +34,15 @@ async fn resting(cluster: &Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_groups_send_nothing_and_are_there_when_they_are_needed() {
+async fn idle_groups_send_nothing_and_wake_on_demand() {
     let cluster = with_two_groups(config()).await;
     cluster.group(1).propose(text("a")).await.unwrap();
     resting(&cluster).await;
-    // The state after the last write is compared once more.
+    // Wait for the digest comparison that follows the last write.
     sleep(Duration::from_secs(30)).await;
     let sent = cluster.network.messages();
     sleep(Duration::from_mins(10)).await;
-    assert_eq!(cluster.network.messages(), sent, "beats of nodes aside");
+    assert_eq!(cluster.network.messages(), sent, "only node heartbeats are sent");
     for node in 1..=3 {
         cluster.group(node).propose(text("b")).await.unwrap();
     }
@@ -50,7 +50,7 @@ async fn idle_groups_send_nothing_and_are_there_when_they_are_needed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_write_of_many_groups_makes_durable_is_acknowledged_in_one_burst() {
+async fn acknowledgements_for_one_write_of_many_groups_are_sent_as_one_batch() {
     const GROUPS: u32 = 20;
     let cluster = Cluster::start().await;
     for node in cluster.nodes.values() {
@@ -70,15 +70,15 @@ async fn what_a_write_of_many_groups_makes_durable_is_acknowledged_in_one_burst(
     }
     sleep(Duration::from_secs(1)).await;
     let after = cluster.network.acknowledgements();
-    assert_eq!(after.alone, before.alone, "each after a write, none from a turn");
+    assert_eq!(after.alone, before.alone, "every acknowledgement is sent in a batch after a write");
     let in_bursts = after.in_bursts - before.in_bursts;
     assert!(in_bursts >= 2 * u64::from(GROUPS), "{after:?}");
     let bursts = after.bursts - before.bursts;
-    assert!(bursts <= in_bursts / 2, "{bursts} for {in_bursts}");
+    assert!(bursts <= in_bursts / 2, "{bursts} batches for {in_bursts} acknowledgements");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resting_group_whose_leader_is_cut_off_has_another_one_soon() {
+async fn a_quiesced_group_replaces_a_partitioned_leader_promptly() {
     let cluster = with_two_groups(config()).await;
     let leader = cluster.leader().await;
     resting(&cluster).await;
@@ -86,12 +86,13 @@ async fn a_resting_group_whose_leader_is_cut_off_has_another_one_soon() {
     let follower = 1 + leader % 3;
     let mut known = cluster.group(follower).leader();
     let replaced = known.wait_for(|ballot| ballot.is_some_and(|ballot| ballot.node != NodeId(leader)));
-    // Silence is noticed after an election timeout, and the rest takes no longer than in a busy group.
+    // Detecting the silence takes one election timeout. The election then takes as long as in an active
+    // group.
     tokio::time::timeout(Duration::from_secs(2), replaced).await.expect("a new leader").unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_knows_how_its_peers_are_and_tells_of_changes() {
+async fn a_node_reports_peer_health_and_its_changes() {
     let mut cluster = Cluster::start().await;
     let watcher = 1;
     let mut events = cluster.nodes[&watcher].peer_events();
@@ -115,7 +116,7 @@ async fn a_node_knows_how_its_peers_are_and_tells_of_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn beats_of_strangers_are_refused() {
+async fn heartbeats_from_another_cluster_are_rejected() {
     let cluster = Cluster::start().await;
     let mut stranger = cluster.nodes[&2].identity();
     stranger.cluster = paxos::ClusterId::from_name("elsewhere");
@@ -130,7 +131,7 @@ async fn beats_of_strangers_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_group_is_gone_for_good_and_may_be_added_afresh() {
+async fn a_removed_group_is_deleted_and_can_be_added_again() {
     let disk = Disk::new(1);
     let (node, removed) = alone(config(), &disk).await;
     let kept = node.add_group(OTHER, members([1]), List::default()).await.unwrap();
@@ -150,14 +151,14 @@ async fn a_removed_group_is_gone_for_good_and_may_be_added_afresh() {
     assert_eq!(fresh.status().await.replica.trimmed, Slot::ZERO);
     node.remove_group(GROUP).await.unwrap();
     let fresh = node.add_group(GROUP, members([1]), List::default()).await.unwrap();
-    assert_eq!(fresh.propose(text("first")).await.unwrap(), "1", "in the same life, too");
+    assert_eq!(fresh.propose(text("first")).await.unwrap(), "1", "also without a restart");
     let kept = node.add_group(OTHER, members([1]), List::default()).await.unwrap();
     assert_eq!(kept.propose(text("d")).await.unwrap(), "3");
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_whose_removal_failed_is_not_added_before_it_is_removed() {
+async fn a_group_whose_removal_failed_must_be_removed_before_it_is_added_again() {
     let mut cluster = Cluster::start_with_snapshots(config()).await;
     let node = cluster.nodes.remove(&1).unwrap();
     cluster.group(2).propose(text("a")).await.unwrap();
@@ -175,7 +176,7 @@ async fn a_group_whose_removal_failed_is_not_added_before_it_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removing_answers_what_is_open_and_needs_no_group_that_was_added() {
+async fn removing_a_group_fails_pending_requests_and_accepts_an_unknown_group() {
     let cluster = with_two_groups(config()).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
@@ -199,11 +200,11 @@ async fn a_group_that_could_not_be_added_can_be_added_later() {
     let node = Node::spawn(config(), disk, Network::default().transport()).await.unwrap();
     node.add_group(GROUP, members([]), List::default()).await.unwrap_err();
     let group = node.add_group(GROUP, members([1]), List::default()).await.unwrap();
-    assert_eq!(group.propose(text("b")).await.unwrap(), "2", "nothing was forgotten");
+    assert_eq!(group.propose(text("b")).await.unwrap(), "2", "no data was lost");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_read_for_a_peer_halts_nothing_and_the_peer_asks_another() {
+async fn a_damaged_read_for_a_peer_halts_nothing_and_the_peer_asks_another_node() {
     let config =
         Config { replica: paxos::core::Config { max_cache_bytes: 1, ..config().replica }, ..config() };
     let cluster = with_two_groups(config).await;
@@ -226,7 +227,7 @@ async fn a_damaged_read_for_a_peer_halts_nothing_and_the_peer_asks_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_that_the_machine_runs_into_is_repaired_before_it_goes_on() {
+async fn damage_found_while_applying_is_repaired_before_applying_continues() {
     let mut cluster = with_two_groups(config()).await;
     for index in 0..20 {
         cluster.group(1).propose(text(&index.to_string())).await.unwrap();
@@ -245,7 +246,7 @@ async fn damage_that_the_machine_runs_into_is_repaired_before_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_machine_that_blocks_on_all_nodes_leaves_the_other_groups_alone() {
+async fn a_machine_that_blocks_on_all_nodes_does_not_delay_other_groups() {
     let cluster = with_two_groups(config()).await;
     let other = cluster.nodes[&1].group(OTHER).unwrap();
     other.propose(text("ready")).await.unwrap();
@@ -257,9 +258,9 @@ async fn a_machine_that_blocks_on_all_nodes_leaves_the_other_groups_alone() {
 }
 
 #[tokio::test]
-async fn a_group_with_much_to_apply_leaves_time_for_those_that_share_its_thread() {
+async fn a_group_with_an_apply_backlog_yields_to_others_on_its_thread() {
     let mut config = config();
-    // What shares an entry is applied without a pause.
+    // The commands of one entry are applied without yielding.
     config.replica.max_batch_commands = 64;
     let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
     let busy = node.add_group(GROUP, members([1]), List::default()).await.unwrap();
@@ -269,12 +270,12 @@ async fn a_group_with_much_to_apply_leaves_time_for_those_that_share_its_thread(
     let flood = tokio::spawn(busy.propose_all(vec![text("slow"); 4_000], None));
     sleep(Duration::from_millis(100)).await;
     other.propose(text("a")).await.unwrap();
-    assert!(!flood.is_finished(), "it was not put off until everything else was done");
+    assert!(!flood.is_finished(), "the other group did not wait for the whole backlog");
     assert!(flood.await.unwrap().iter().all(Result::is_ok));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_whether_it_is_in_step_with_numbers() {
+async fn a_node_reports_whether_it_is_in_sync_and_its_lag() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let behind = 1 + leader % 3;

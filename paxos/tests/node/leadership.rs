@@ -1,4 +1,4 @@
-//! Handing leadership over: what users see of it. Times are those of the paused clock.
+//! Leadership transfer, leases and balancing, through the public API. All times are on the paused clock.
 
 use std::{
     sync::{
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, config, text};
 
-/// What a transfer under load may cost, with disks that take 5 ms for a write.
+/// The longest allowed write pause during a transfer under load, with a disk latency of 5 ms.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Writes one after the other through this node until told to stop; returns the longest time between two replies.
+/// Writes sequentially through `group` until stopped. Returns the longest gap between two replies.
 async fn write(group: Group, stop: Arc<AtomicBool>) -> Duration {
     let mut longest = Duration::ZERO;
     let mut last = Instant::now();
@@ -39,7 +39,7 @@ async fn loaded_cluster() -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_pause_for_less_than_a_tenth_of_a_second_while_leadership_moves() {
+async fn a_leadership_transfer_pauses_writes_for_less_than_100_ms() {
     let cluster = loaded_cluster().await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
@@ -57,7 +57,7 @@ async fn writes_pause_for_less_than_a_tenth_of_a_second_while_leadership_moves()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stops_hands_over_first() {
+async fn a_leader_transfers_leadership_before_it_shuts_down() {
     let mut cluster = loaded_cluster().await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
@@ -77,17 +77,17 @@ async fn a_node_that_stops_hands_over_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_retires_leads_no_longer() {
+async fn a_retired_leader_no_longer_leads() {
     let cluster = loaded_cluster().await;
     let leader = cluster.leader().await;
     let next = cluster.group(leader).retire().await.unwrap();
     assert_ne!(next, NodeId(leader));
     assert!(!cluster.group(leader).is_leader());
-    assert_eq!(cluster.group(leader).retire().await, Ok(next), "already so");
+    assert_eq!(cluster.group(leader).retire().await, Ok(next), "retiring a follower changes nothing");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_cannot_be_says_why() {
+async fn an_impossible_transfer_reports_the_reason() {
     let mut cluster = loaded_cluster().await;
     let leader = cluster.leader().await;
     let gone = cluster.follower().await;
@@ -119,7 +119,7 @@ mod leases {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_answers_alone_while_its_lease_lasts_and_no_longer() {
+    async fn a_leader_serves_reads_locally_only_while_its_lease_lasts() {
         let cluster = leased_cluster().await;
         let leader = cluster.leader().await;
         let group = cluster.group(leader);
@@ -131,11 +131,11 @@ mod leases {
         assert_eq!(group.metrics().lease_reads.get(), 2);
         tokio::time::sleep(Duration::from_millis(400)).await;
         let late = group.query(Read::Lease, text(""));
-        assert!(late.await.is_err(), "nobody confirms that it still leads");
+        assert!(late.await.is_err(), "no quorum confirms the leadership");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_node_answers_and_counts_how() {
+    async fn every_node_serves_lease_reads_and_counts_fallbacks() {
         let cluster = leased_cluster().await;
         let leader = cluster.leader().await;
         let follower = cluster.follower().await;
@@ -182,7 +182,7 @@ mod balance {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_groups_have_their_leaders_on_all_nodes_and_keep_them() {
+    async fn leaders_of_many_groups_are_balanced_across_nodes_and_stay_put() {
         let mut config = config();
         config.replica.balance_leaders = true;
         let mut cluster = Cluster::start_with(config).await;
@@ -193,7 +193,7 @@ mod balance {
         let balanced = leaders(&cluster);
         assert_eq!(shares(&balanced), [21, 22, 21]);
         tokio::time::sleep(Duration::from_secs(15)).await;
-        assert_eq!(leaders(&cluster), balanced, "leaders stay where they are");
+        assert_eq!(leaders(&cluster), balanced, "the leaders do not move");
         cluster.crash(3).await;
         tokio::time::sleep(Duration::from_secs(10)).await;
         let without = leaders(&cluster);

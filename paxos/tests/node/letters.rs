@@ -1,4 +1,4 @@
-//! What the services on nodes say to each other past the logs.
+//! Broadcasts between the services on different nodes, which bypass the log.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,7 +9,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::cluster::{Cluster, text};
 
 #[tokio::test(start_paused = true)]
-async fn letters_reach_every_peer_once_and_in_order() {
+async fn broadcasts_reach_every_peer_once_and_in_order() {
     let cluster = Cluster::start().await;
     cluster.leader().await;
     let come = Arc::new(Notify::new());
@@ -22,7 +22,7 @@ async fn letters_reach_every_peer_once_and_in_order() {
         });
     }
     for letter in 0..10 {
-        // Peers that are not connected yet get nothing.
+        // Peers that are not connected yet miss the broadcast.
         while cluster.nodes[&1].send_letter(vec![letter]) > 0 {
             tokio::task::yield_now().await;
             taken.iter().for_each(|taken| taken.lock().unwrap().clear());
@@ -35,11 +35,11 @@ async fn letters_reach_every_peer_once_and_in_order() {
         }
         assert_eq!(*taken.lock().unwrap(), expected);
     }
-    assert!(taken[0].lock().unwrap().is_empty(), "nobody writes to himself");
+    assert!(taken[0].lock().unwrap().is_empty(), "a node does not receive its own broadcasts");
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_somebody_waits_for_what_others_write_it_is_known_at_once() {
+async fn hurried_peers_learn_of_commits_immediately() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
@@ -57,5 +57,5 @@ async fn where_somebody_waits_for_what_others_write_it_is_known_at_once() {
     let usual = learned().await;
     cluster.group(leader).hurry_to(others.iter().copied().map(NodeId).collect());
     let hurried = learned().await;
-    assert!(hurried < usual / 10, "{hurried:?}, otherwise {usual:?}");
+    assert!(hurried < usual / 10, "{hurried:?}, compared with {usual:?} without hurrying");
 }

@@ -1,11 +1,12 @@
-//! A machine for tests.
+//! A state machine for tests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
-/// A list of all commands in their order; replies with the position of the command. Obeys some commands.
+/// Records all commands in order and replies with each one's position. The commands `fail`, `panic`, `block`
+/// and `slow` inject faults.
 #[derive(Default)]
 pub(crate) struct List {
     applied: Slot,
@@ -63,7 +64,7 @@ impl StateMachine for List {
     }
 }
 
-/// One command a line.
+/// A snapshot with one command per line.
 struct Frozen(Vec<Bytes>);
 
 impl SnapshotSource for Frozen {

@@ -1,4 +1,4 @@
-//! State machines of every kind: ones that block, ones whose snapshots are of no use, ones of another version.
+//! Unusual state machines: ones that block, write unusable snapshots, or receive commands of a newer version.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{
     list::List,
 };
 
-/// A list that says when it begins to apply a run, and waits until it may.
+/// A list that signals when `apply` starts and then blocks until it is released.
 struct Waits {
     list: List,
     begun: UnboundedSender<()>,
@@ -59,7 +59,7 @@ impl StateMachine for Waits {
 }
 
 #[tokio::test]
-async fn a_machine_that_waits_stops_no_other_group_and_not_its_own_votes() {
+async fn a_blocked_machine_stalls_neither_other_groups_nor_its_own_votes() {
     let (begun, mut has_begun) = unbounded_channel();
     let (may_go_on, may) = unbounded_channel();
     let config = Config { storage_thread: true, ..config() };
@@ -77,7 +77,7 @@ async fn a_machine_that_waits_stops_no_other_group_and_not_its_own_votes() {
     has_begun.recv().await.unwrap();
     let second = slow.propose(text("b"));
     let read = slow.query(Read::Linearizable, Bytes::new());
-    assert_eq!(quick.propose(text("x")).await.unwrap(), "1", "one thread serves both");
+    assert_eq!(quick.propose(text("x")).await.unwrap(), "1", "both groups share one thread");
     assert!(slow.is_leader() && slow.status().await.halted.is_none());
 
     may_go_on.send(()).unwrap();
@@ -96,7 +96,7 @@ async fn a_machine_that_waits_stops_no_other_group_and_not_its_own_votes() {
     node.shutdown().await.unwrap();
 }
 
-/// Counts, and forgets in every snapshot how often.
+/// A machine whose snapshots omit the field `commands`.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Forgetful {
     sum: u64,
@@ -112,7 +112,7 @@ impl TypedStateMachine for Forgetful {
 
     fn apply(&mut self, add: u64) -> u64 {
         self.sum += add;
-        // Zero makes it good again.
+        // Zero resets the counter, so that a snapshot round-trips again.
         self.commands = if add == 0 { 0 } else { self.commands + 1 };
         self.sum
     }
@@ -141,7 +141,7 @@ async fn forgetful() -> (Node, Group) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_is_kept_until_there_is_a_snapshot_that_comes_back_as_it_was() {
+async fn the_log_is_not_trimmed_until_a_snapshot_round_trips() {
     let (_node, group) = forgetful().await;
     let typed = TypedGroup::<Forgetful>::new(group.clone());
     for _ in 0..100 {
@@ -167,14 +167,14 @@ async fn a_command_of_a_newer_version_halts_the_group_with_the_reason() {
     let typed = TypedGroup::<Forgetful>::new(group.clone());
     let garbage = group.propose(text("\u{7f}garbage")).await.unwrap();
     assert!(matches!(paxos::typed::decode_reply::<u64>(&garbage), Err(TypedError::Malformed(_))));
-    assert_eq!(typed.propose(&5).await, Ok(5), "garbage to every version changes nothing");
+    assert_eq!(typed.propose(&5).await, Ok(5), "a command that no version can decode changes nothing");
     group.propose(encode_command(&String::from("times 3")).unwrap()).await.unwrap_err();
     let why = group.halted().unwrap();
     assert!(why.contains("this version of the service cannot read") && why.contains("pass_over"), "{why}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_halt_returns_when_the_machine_or_the_disk_fails_or_the_node_stops() {
+async fn wait_halted_returns_when_the_machine_or_the_disk_fails_or_the_node_stops() {
     let disk = Disk::new(1);
     let (node, group) = crate::cluster::alone(config(), &disk).await;
     let other = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
@@ -183,7 +183,7 @@ async fn waiting_for_a_halt_returns_when_the_machine_or_the_disk_fails_or_the_no
     assert!(!halted.is_finished());
     group.propose(text("fail")).await.unwrap_err();
     assert_eq!(halted.await.unwrap(), "state machine failed: told to fail");
-    assert_eq!(group.wait_halted().await, "state machine failed: told to fail", "also afterwards");
+    assert_eq!(group.wait_halted().await, "state machine failed: told to fail", "also after the halt");
 
     disk.fail(crate::doubles::Fault::Broken);
     other.propose(text("a")).await.unwrap_err();

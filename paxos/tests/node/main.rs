@@ -1,7 +1,7 @@
-//! The tokio driver with real replicas, on disks and a network that do what the test tells them to.
+//! Tests of the tokio driver with real replicas, on disks and a network with fault injection.
 //!
-//! All tests but those that need several threads run with a paused clock: timeouts take no time, and nothing depends on
-//! the speed of the machine.
+//! Unless they need several threads, tests run on a paused clock: timeouts take no real time, and results do
+//! not depend on the speed of the machine.
 
 #[cfg(feature = "testing")]
 mod announcements;

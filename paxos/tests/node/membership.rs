@@ -1,4 +1,4 @@
-//! Changing who belongs to a group: what users see of it.
+//! Membership changes through the public API.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// Starts a node that joins.
+    /// Starts a node that joins the existing group.
     async fn join(&mut self, node: u64) {
         self.disks.insert(node, Disk::new(node));
         let joined = self.spawn_node(node).await.unwrap();
@@ -21,7 +21,8 @@ impl Cluster {
         self.nodes.insert(node, joined);
     }
 
-    /// Makes a change at this node, as an operator would: looks at the membership and tries again while that is advised.
+    /// Requests a change on `node` as an operator would: reads the membership version and retries transient
+    /// errors.
     async fn change(&self, node: u64, change: Change) -> Membership {
         let group = self.group(node);
         let mut may_have_happened = false;
@@ -29,7 +30,7 @@ impl Cluster {
             let version = group.membership().borrow().version;
             match group.change_membership(version, vec![change.clone()], false).await {
                 Ok(membership) => return membership,
-                // The leader left with the answer; the member that was to go is gone.
+                // An earlier attempt succeeded, but its reply was lost with the leader.
                 Err(ChangeError::Refused(ChangeRejection::NoSuchMember { .. })) if may_have_happened => {
                     return group.membership().borrow().clone();
                 }
@@ -48,7 +49,7 @@ impl Cluster {
                 Err(error) => panic!("{change:?}: {error}"),
             }
         }
-        panic!("{change:?} is refused for ever");
+        panic!("{change:?} was rejected on every attempt");
     }
 
     async fn standing(&self, node: u64) -> Standing {
@@ -57,7 +58,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_leaves_and_comes_back_in_one_life_numbers_its_commands_anew() {
+async fn a_node_that_leaves_and_rejoins_without_a_restart_can_propose_again() {
     let mut cluster = Cluster::start().await;
     for _ in 0..5 {
         cluster.group(3).propose(text("before")).await.unwrap();
@@ -80,7 +81,7 @@ async fn a_node_that_leaves_and_comes_back_in_one_life_numbers_its_commands_anew
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_are_replaced_one_after_the_other_and_nothing_is_lost() {
+async fn all_nodes_are_replaced_one_at_a_time_without_losing_data() {
     let mut cluster = Cluster::start().await;
     cluster.leader().await;
     for node in 1..=3 {
@@ -95,7 +96,7 @@ async fn all_nodes_are_replaced_one_after_the_other_and_nothing_is_lost() {
         let membership = cluster.change(via, replaced).await;
         assert!(membership.member(NodeId(node)).is_none());
         tokio::time::sleep(Duration::from_secs(3)).await;
-        assert_eq!(cluster.standing(node).await, Standing::Removed, "node {node} is told");
+        assert_eq!(cluster.standing(node).await, Standing::Removed, "node {node} learns of its removal");
         cluster.crash(node).await;
     }
     for node in 4..=6 {
@@ -105,12 +106,12 @@ async fn all_nodes_are_replaced_one_after_the_other_and_nothing_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_watch_tells_the_members_and_a_restart_remembers_them() {
+async fn the_membership_watch_reports_changes_and_a_restart_keeps_them() {
     let mut cluster = Cluster::start().await;
     cluster.leader().await;
     cluster.join(4).await;
     let mut watch = cluster.group(4).membership();
-    assert_eq!(watch.borrow().version, 0, "nothing is known yet");
+    assert_eq!(watch.borrow().version, 0, "the membership is not known yet");
     let added = Change::AddLearner { node: NodeId(4), address: "node-4".into() };
     let membership = cluster.change(2, added).await;
     watch.wait_for(|known| known.version >= membership.version).await.unwrap();
@@ -134,13 +135,17 @@ async fn a_learner_is_promoted_when_it_has_caught_up() {
     let in_time = Duration::from_secs(30);
     let membership = cluster.group(2).promote(NodeId(4), in_time).await.unwrap();
     assert_eq!(membership.member(NodeId(4)).map(|member| member.role), Some(Role::Voter));
-    assert_eq!(cluster.group(2).promote(NodeId(4), in_time).await, Ok(membership), "nothing is left to do");
+    assert_eq!(
+        cluster.group(2).promote(NodeId(4), in_time).await,
+        Ok(membership),
+        "promoting a voter changes nothing"
+    );
     let error = cluster.group(2).promote(NodeId(9), Duration::from_secs(1)).await.unwrap_err();
     assert_eq!(error, ChangeError::Refused(ChangeRejection::NoSuchMember { node: NodeId(9) }));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_promotion_may_wait_for_ever() {
+async fn a_promotion_accepts_an_unlimited_timeout() {
     let mut cluster = Cluster::start().await;
     cluster.join(4).await;
     cluster.change(1, Change::AddLearner { node: NodeId(4), address: "node-4".into() }).await;
@@ -149,7 +154,7 @@ async fn a_promotion_may_wait_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_left_says_so_to_readers() {
+async fn a_removed_node_rejects_consistent_reads() {
     let cluster = Cluster::start().await;
     cluster.group(3).propose(text("x")).await.unwrap();
     cluster.change(1, Change::Remove { node: NodeId(3) }).await;
@@ -158,13 +163,13 @@ async fn a_node_that_has_left_says_so_to_readers() {
     for read in [Read::Linearizable, Read::Lease] {
         let began = tokio::time::Instant::now();
         assert_eq!(left.query(read, text("")).await, Err(ReadError::Left));
-        assert_eq!(began.elapsed(), Duration::ZERO, "at once");
+        assert_eq!(began.elapsed(), Duration::ZERO, "the read fails immediately");
     }
     assert_eq!(left.query(Read::Stale { at_least: Slot::ZERO }, text("")).await.unwrap(), "x");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_cannot_be_says_why_and_what_to_do() {
+async fn an_impossible_change_reports_the_reason_and_a_remedy() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     tokio::time::sleep(Duration::from_secs(2)).await;

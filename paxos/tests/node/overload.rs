@@ -1,4 +1,4 @@
-//! More work than a group can do.
+//! Admission control under overload.
 
 use std::{
     sync::{Arc, Mutex},
@@ -16,12 +16,12 @@ fn is_overloaded<T>(outcome: &Result<T, ProposeError>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_much_at_once_is_refused_and_nothing_is_lost() {
+async fn excess_proposals_are_rejected_and_accepted_ones_complete() {
     let mut config = config();
     config.replica.max_pending_commands = 10;
     let cluster = Cluster::start_with(config).await;
     let group = cluster.group(cluster.leader().await);
-    // Nothing else runs between these calls.
+    // These calls do not yield, so the group sees them all at once.
     let open: Vec<_> = (0..15).map(|index| group.propose(text(&index.to_string()))).collect();
     let burst = group.propose_all(vec![text("x"); 20], None);
     let mut outcomes = Vec::new();
@@ -32,14 +32,14 @@ async fn too_much_at_once_is_refused_and_nothing_is_lost() {
     assert!(outcomes[10..].iter().all(is_overloaded));
     assert!(burst.await.iter().all(is_overloaded));
     let burst = group.propose_all(vec![text("x"); 20], None).await;
-    assert!(burst[..10].iter().all(Result::is_ok), "as many as there is room for");
+    assert!(burst[..10].iter().all(Result::is_ok), "the queue admits ten commands");
     assert!(burst[10..].iter().all(is_overloaded));
     assert_eq!(group.metrics().rejected.queue_full.get(), 35);
     assert_eq!(group.metrics().proposals_committed.get(), 20);
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_and_queries_that_wait_are_bounded_in_bytes() {
+async fn pending_commands_and_queries_are_bounded_in_bytes() {
     let mut config = config();
     config.replica.max_pending_bytes = 1_000;
     config.max_pending_read_bytes = 1_000;
@@ -61,17 +61,17 @@ async fn commands_and_queries_that_wait_are_bounded_in_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_is_told_however_many_requests_wait() {
+async fn status_requests_bypass_the_request_queue() {
     let cluster = Cluster::start().await;
     let group = cluster.group(cluster.leader().await);
     let open: Vec<_> = (0..20_000).map(|_| group.propose(text("x"))).collect();
     let status = group.status().await;
     assert!(status.replica.leader.is_some());
-    assert!(status.replica.pending_commands < 16_384, "it came before the commands");
+    assert!(status.replica.pending_commands < 16_384, "the status overtook the commands");
     drop(open);
 }
 
-/// What became of the commands of an open loop.
+/// The outcomes of the commands in an open-loop load.
 #[derive(Clone, Default)]
 struct Outcomes(Arc<Mutex<Counts>>);
 
@@ -81,15 +81,15 @@ struct Counts {
     done: u32,
     refused: u32,
     other: u32,
-    /// Of those done.
+    /// The highest latency of a completed command.
     slowest: Duration,
-    /// Of those refused.
+    /// The highest latency of a rejection.
     slowest_refusal: Duration,
     most_bytes_pending: u64,
 }
 
 impl Outcomes {
-    /// Proposes at this rate for so long, whatever the answers take.
+    /// Proposes `per_second` commands per second for `duration`, without waiting for replies.
     async fn offer(&self, group: &Group, per_second: u32, duration: Duration) {
         const STEPS: u32 = 100;
         let start = Instant::now();
@@ -132,7 +132,7 @@ impl Outcomes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_disk_that_is_offered_ten_times_its_pace_keeps_the_pace_the_leader_and_a_bounded_queue() {
+async fn a_slow_disk_under_tenfold_overload_keeps_its_throughput_its_leader_and_a_bounded_queue() {
     let mut config = config();
     config.target_delay = Duration::from_millis(500);
     config.replica.max_window_bytes = 32 << 10;
@@ -141,32 +141,32 @@ async fn a_slow_disk_that_is_offered_ten_times_its_pace_keeps_the_pace_the_leade
     let leader = cluster.leader().await;
     let group = cluster.group(leader);
     let ballot = *group.leader().borrow();
-    // 250 commands of 1 000 bytes per second.
+    // The disk can write 250 commands of 1,000 bytes per second.
     for disk in cluster.disks.values() {
         disk.byte_takes(Duration::from_micros(4));
     }
     let outcomes = Outcomes::default();
-    // Until it has found its pace.
+    // Warm up until admission control has converged.
     outcomes.offer(&group, 2_500, Duration::from_secs(10)).await;
     outcomes.take();
     outcomes.offer(&group, 2_500, Duration::from_secs(20)).await;
     let Counts { offered, done, refused, other, slowest, slowest_refusal, most_bytes_pending } =
         outcomes.take();
     assert!(offered > 45_000);
-    assert!(done > 20 * 250 * 8 / 10, "{done} were done");
-    assert!(refused > 35_000, "{refused} were refused");
+    assert!(done > 20 * 250 * 8 / 10, "{done} completed");
+    assert!(refused > 35_000, "{refused} were rejected");
     assert_eq!(other, 0);
     assert!(slowest < Duration::from_millis(1_500), "{slowest:?}");
-    assert_eq!(slowest_refusal, Duration::ZERO, "who is refused hears so at once");
+    assert_eq!(slowest_refusal, Duration::ZERO, "rejections are immediate");
     assert!(most_bytes_pending < 300 * 1_000, "{most_bytes_pending}");
     assert!(group.metrics().rejected.delay.get() > u64::from(refused));
     for node in 1..=3 {
-        assert_eq!(*cluster.group(node).leader().borrow(), ballot, "nobody else stood");
+        assert_eq!(*cluster.group(node).leader().borrow(), ballot, "there was no election");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_that_cannot_be_in_time_is_refused_at_once() {
+async fn a_command_that_cannot_meet_its_deadline_is_rejected_immediately() {
     let cluster = Cluster::start().await;
     let group = cluster.group(cluster.leader().await);
     for disk in cluster.disks.values() {

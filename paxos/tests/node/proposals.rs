@@ -1,4 +1,4 @@
-//! Proposals, reads and what they are answered with.
+//! Proposals, reads and their results.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use paxos::{ProposeError, Read, ReadError, Slot};
 use crate::cluster::{Cluster, config, text};
 
 #[tokio::test(start_paused = true)]
-async fn every_node_takes_proposals_and_all_apply_the_same() {
+async fn every_node_accepts_proposals_and_all_apply_the_same_commands() {
     let cluster = Cluster::start().await;
     for node in 1..=3 {
         let reply = cluster.group(node).propose(text(&format!("from-{node}"))).await.unwrap();
@@ -25,7 +25,7 @@ async fn every_node_takes_proposals_and_all_apply_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proposals_keep_the_order_of_the_calls_however_they_are_polled() {
+async fn proposals_keep_their_call_order_regardless_of_polling_order() {
     let cluster = Cluster::start().await;
     let follower = cluster.follower().await;
     let group = cluster.group(follower);
@@ -37,7 +37,7 @@ async fn proposals_keep_the_order_of_the_calls_however_they_are_polled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_is_answered_in_order_and_so_is_a_callback() {
+async fn batches_and_callbacks_are_answered_in_order() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
     let burst = group.propose_all((1..=50).map(|index| text(&index.to_string())).collect(), None);
@@ -54,7 +54,7 @@ async fn a_burst_is_answered_in_order_and_so_is_a_callback() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_reads_is_answered_as_far_as_the_bytes_go_and_at_least_the_first() {
+async fn a_read_batch_is_answered_up_to_its_byte_limit_but_at_least_once() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
     group.propose(text("four")).await.unwrap();
@@ -68,14 +68,14 @@ async fn a_burst_of_reads_is_answered_as_far_as_the_bytes_go_and_at_least_the_fi
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_future_does_not_take_the_command_back() {
+async fn dropping_the_future_does_not_cancel_the_command() {
     let cluster = Cluster::start().await;
     drop(cluster.group(1).propose(text("kept")));
     assert_eq!(cluster.group(1).propose(text("next")).await.unwrap(), "2");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_that_panics_is_that_query_only() {
+async fn a_panicking_query_fails_only_itself() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
     group.propose(text("a")).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_query_that_panics_is_that_query_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_quorum_everything_ends_at_its_deadline() {
+async fn without_a_quorum_every_request_ends_at_its_deadline() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     cluster.network.cut_off(leader);
@@ -95,7 +95,7 @@ async fn without_a_quorum_everything_ends_at_its_deadline() {
     assert_eq!(sent.await, Err(ProposeError::Unknown), "the leader had begun to replicate it");
     assert_eq!(read.await, Err(ReadError::Expired));
 
-    // By now it knows that it leads no more: what it takes now stays here.
+    // The node has stepped down by now, so new proposals never leave it.
     let kept = group.propose_within(text("kept"), Duration::from_secs(1)).await;
     assert_eq!(kept, Err(ProposeError::Expired));
     let burst = group.propose_all(vec![text("a"), text("b")], Some(Duration::from_secs(1))).await;
@@ -124,7 +124,7 @@ async fn a_stale_read_waits_for_its_slot_and_sees_at_least_that() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_that_is_too_large_is_refused_with_its_size() {
+async fn an_oversized_command_is_rejected_with_its_size() {
     let mut config = config();
     config.replica.max_command_bytes = 10;
     let cluster = Cluster::start_with(config).await;
@@ -133,7 +133,7 @@ async fn a_command_that_is_too_large_is_refused_with_its_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_wait_share_a_sync() {
+async fn queued_writes_share_a_sync() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let disk = &cluster.disks[&leader];
@@ -149,5 +149,5 @@ async fn writes_that_wait_share_a_sync() {
         proposal.await.unwrap();
     }
     let syncs = disk.syncs() - before;
-    assert!((2..=30).contains(&syncs), "100 proposals, one a millisecond, 10 ms a sync: {syncs} syncs");
+    assert!((2..=30).contains(&syncs), "100 proposals, 1 ms apart, with 10 ms per sync: {syncs} syncs");
 }

@@ -152,7 +152,7 @@ async fn a_blocking_query_delays_only_its_own_machine() {
     database.until_scans_run(1).await;
     let write = group.propose(text("b"));
     assert_eq!(other.propose(text("x")).await.unwrap(), "1", "both groups share the test's only thread");
-    assert_eq!(database.contents(), "a", "the query has the machine to itself");
+    assert_eq!(database.contents(), "a", "the query has exclusive access to the machine");
 
     database.finish_scans();
     assert_eq!(scan.await.unwrap(), "a");

@@ -1,4 +1,4 @@
-//! A router in a cluster: nothing that names an unknown machine wedges a group (W6).
+//! A router in a cluster: a command for an unknown machine never blocks the group (regression W6).
 
 use std::io;
 
@@ -13,7 +13,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// Counts its commands, and rejects those that say so.
+/// Counts its commands, and rejects the command `no`.
 #[derive(Default)]
 struct Counter(Slot, u64);
 
@@ -71,7 +71,7 @@ async fn commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group()
         nodes.push(node);
     }
     for (group, routes) in groups.iter().zip(&routes) {
-        // Not asked for by a handle, but as a node of another version would propose it.
+        // Bypass the routed handle, to propose what a node of another version might.
         for bytes in [&[9_u8, 1][..], &[0xff; 12], &[]] {
             let answer = group.propose(Bytes::copy_from_slice(bytes)).await.unwrap();
             assert!(routes.reply(&answer).is_err());
@@ -83,7 +83,7 @@ async fn commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group()
         let second = RoutedGroup::new(group.clone(), routes.clone(), SECOND).unwrap();
         assert_eq!(second.propose(b"yes").await.unwrap(), (place + 1).to_string());
         assert_eq!(second.query(Read::Linearizable, b"").await.unwrap(), (place + 1).to_string());
-        assert_eq!(routes.skipped(), 9, "each replica has skipped them all");
+        assert_eq!(routes.skipped(), 9, "every replica has skipped all of them");
         assert_eq!(group.halted(), None);
         let unknown = RoutedGroup::new(group.clone(), routes.clone(), MachineId(9));
         assert!(matches!(unknown, Err(RouterError::UnknownMachine(MachineId(9), _))));

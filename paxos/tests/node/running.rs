@@ -1,4 +1,4 @@
-//! Starting, stopping, configuring and watching nodes and groups.
+//! Starting, stopping, configuring and observing nodes and groups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn the_metrics_show_what_is_applied_now() {
+async fn metrics_show_the_current_applied_index() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     for _ in 0..3 {
@@ -24,12 +24,12 @@ async fn the_metrics_show_what_is_applied_now() {
         let Slot(applied) = cluster.group(leader).status().await.applied;
         let shown = format!("paxos_applied_index{{group=\"1\"}} {applied}\n");
         let metrics = cluster.nodes[&leader].prometheus();
-        assert!(metrics.contains(&shown), "no {shown}");
+        assert!(metrics.contains(&shown), "missing: {shown}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_answers_everything_and_closes_the_store() {
+async fn shutdown_completes_all_requests_and_closes_the_store() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     for node in 1..=3 {
@@ -64,7 +64,7 @@ async fn a_cancelled_shutdown_still_closes_the_transport() {
     node.add_group(GROUP, members([1]), List::default()).await.unwrap();
     tokio::select! {
         biased;
-        _ = node.shutdown() => panic!("it waits for its group"),
+        _ = node.shutdown() => panic!("shutdown waits for the group"),
         () = async {} => assert!(network.is_open(1)),
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -90,7 +90,7 @@ async fn groups_may_be_added_in_any_order_and_before_their_peers_know_them() {
     assert_eq!(ids, [GROUP, late]);
 }
 
-/// A frame whose checksum holds around a message of a kind that does not exist.
+/// A frame with a valid checksum and an unknown message type.
 fn garbage(like: &wire::Envelope) -> wire::Frames {
     let mut frame = wire::Outgoing::encode(like).unwrap().to_bytes().to_vec();
     frame[wire::PREFIX_BYTES] = u8::MAX;
@@ -100,7 +100,7 @@ fn garbage(like: &wire::Envelope) -> wire::Frames {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_and_garbage_are_counted_and_disturb_nobody() {
+async fn foreign_and_malformed_frames_are_counted_and_ignored() {
     let cluster = Cluster::start().await;
     let stranger = wire::Envelope {
         cluster: ClusterId::from_name("another"),
@@ -126,20 +126,20 @@ async fn strangers_and_garbage_are_counted_and_disturb_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_watch_tells_changes_only() {
+async fn the_leader_watch_fires_only_on_changes() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let mut watch = cluster.group(follower).leader();
     watch.wait_for(|ballot| ballot.is_some_and(|ballot| ballot.node == NodeId(leader))).await.unwrap();
     tokio::time::sleep(Duration::from_mins(1)).await;
-    assert!(!watch.has_changed().unwrap(), "heartbeats are no changes");
+    assert!(!watch.has_changed().unwrap(), "heartbeats do not trigger the watch");
     cluster.crash(leader).await;
     watch.wait_for(|ballot| ballot.is_some_and(|ballot| ballot.node != NodeId(leader))).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_that_cannot_work_is_refused_with_what_to_do() {
+async fn an_invalid_configuration_is_rejected_with_a_remedy() {
     let mut bad = config();
     bad.replica.election_timeout = bad.replica.heartbeat_interval;
     let refused = Node::spawn(bad, Disk::new(1), Network::default().transport()).await.unwrap_err();
@@ -150,7 +150,7 @@ async fn a_configuration_that_cannot_work_is_refused_with_what_to_do() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_happens_is_counted() {
+async fn metrics_count_proposals_and_reads() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let group = cluster.group(leader);
@@ -168,12 +168,12 @@ async fn what_happens_is_counted() {
         "paxos_apply_lag{group=\"1\"} 0",
         "paxos_node_halted 0",
     ] {
-        assert!(text.contains(&format!("\n{line}\n")), "{line} is missing in:\n{text}");
+        assert!(text.contains(&format!("\n{line}\n")), "{line} is missing from:\n{text}");
     }
     assert_eq!(text.matches("paxos_peer_active{group=\"1\",peer=").count(), 2, "{text}");
 }
 
-/// A machine of which one can see whether it still exists.
+/// A machine whose `Arc` count shows whether it has been dropped.
 struct Watched(List, #[expect(dead_code, reason = "counted")] Arc<()>);
 
 impl StateMachine for Watched {
@@ -199,7 +199,7 @@ impl StateMachine for Watched {
 }
 
 #[test]
-fn nothing_is_left_of_a_node_however_it_ends() {
+fn a_node_releases_its_machine_however_it_stops() {
     for threads in [1, 2] {
         for ending in ["is shut down", "is dropped", "loses its runtime"] {
             let runtime = match threads {

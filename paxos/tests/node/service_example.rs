@@ -1,4 +1,4 @@
-//! The example `service` as its users run it: real processes, disks and sockets, driven over HTTP.
+//! Runs the `service` example as users do: real processes, disks and sockets, driven over HTTP.
 
 use std::{
     io::{Read, Write},
@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Nothing here takes so long, on a machine that does other things too.
+/// A generous timeout, even on a loaded machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 struct Process {
@@ -29,7 +29,7 @@ fn free_address() -> String {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
-/// Beside the tests; cargo builds it with them.
+/// The path of the example binary, which cargo builds together with the tests.
 fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let program = test.ancestors().nth(2).unwrap().join("examples/service");
@@ -46,7 +46,7 @@ fn start(args: &[String]) -> Child {
 }
 
 impl Process {
-    /// Without members: a node that joins.
+    /// Without `members`, the node joins an existing cluster.
     fn new(node: usize, listen: &str, data: &Path, members: Option<&str>) -> Self {
         let http = free_address();
         let data = data.join(node.to_string());
@@ -65,7 +65,7 @@ impl Process {
         self.child = start(&self.args);
     }
 
-    /// Status and body; `None` if nobody answers.
+    /// Returns the status and body, or `None` if there is no response.
     fn ask(&self, method: &str, path: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(&self.http).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).ok()?;
@@ -77,13 +77,13 @@ impl Process {
         Some((head.split(' ').nth(1)?.parse().ok()?, body.into()))
     }
 
-    /// Asks until it is done: nodes start, and leaders are elected. What is asked here may be done twice.
+    /// Retries until the request succeeds, to wait out startup and elections. The request must be idempotent.
     fn insist(&self, method: &str, path: &str) -> String {
         let began = Instant::now();
         loop {
             match self.ask(method, path) {
                 Some((200, body)) => return body,
-                // An earlier try was carried out, though its answer was lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Some((409, why)) if method == "DELETE" && why.contains("is not a member") => return why,
                 other if began.elapsed() > PATIENCE => panic!("{method} {path} at {}: {other:?}", self.http),
                 _ => sleep(Duration::from_millis(50)),
@@ -100,12 +100,12 @@ impl Process {
             }
             sleep(Duration::from_millis(50));
         }
-        panic!("the process has not ended");
+        panic!("the process did not exit");
     }
 }
 
 #[test]
-fn three_processes_lose_one_take_in_a_fourth_and_let_one_go() {
+fn three_processes_survive_a_crash_add_a_fourth_and_remove_one() {
     let data = tempfile::tempdir().unwrap();
     let listen: Vec<String> = (0..4).map(|_| free_address()).collect();
     let members = format!("1={},2={},3={}", listen[0], listen[1], listen[2]);
@@ -120,7 +120,7 @@ fn three_processes_lose_one_take_in_a_fourth_and_let_one_go() {
     three.kill();
     one.insist("PUT", "/locks/scanner?owner=bob&ttl_ms=3600000");
     three.start_again();
-    assert!(three.insist("GET", "/locks/scanner").contains("bob"), "it has caught up");
+    assert!(three.insist("GET", "/locks/scanner").contains("bob"), "the node has caught up");
     three.insist("POST", "/snapshot");
 
     let mut four = Process::new(4, &listen[3], data.path(), None);
@@ -144,7 +144,7 @@ fn three_processes_lose_one_take_in_a_fourth_and_let_one_go() {
 }
 
 #[test]
-fn bad_options_are_named() {
+fn invalid_options_are_named_in_the_error() {
     let run = |args: &[&str]| {
         let output = Command::new(program()).args(args).output().unwrap();
         assert!(!output.status.success());

@@ -1,4 +1,4 @@
-//! The client of sessions, at nodes that fail in every way that a node can.
+//! `SessionClient` against nodes that fail in every possible way.
 
 use std::{
     collections::VecDeque,
@@ -14,23 +14,24 @@ use paxos::{
 
 use crate::list::List;
 
-/// What a node does with the next burst.
+/// How a node handles the next batch.
 #[derive(Clone, Copy, Debug)]
 enum Turn {
     Refuse,
     Overloaded,
-    /// Says unknown, and nothing has happened.
+    /// Returns `Unknown` without applying the batch.
     Lose,
-    /// Says unknown, and it has happened.
+    /// Applies the batch and returns `Unknown`.
     LoseReply,
-    /// Says unknown, and it happens when the next burst that is taken has been applied.
+    /// Returns `Unknown`, and applies the batch after the next successful one.
     Delay,
     NeverAnswer,
     TooLarge,
     NotLeader(NodeId),
 }
 
-/// The group's log, applied at once, and the nodes' next turns; without one a node works.
+/// A log that applies commands immediately, and the scripted faults of each node. A node without scripted
+/// faults works normally.
 #[derive(Clone)]
 struct Log(Arc<Mutex<State>>);
 
@@ -145,7 +146,7 @@ impl Log {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whatever_fails_on_the_way_there_is_one_effect_and_its_answer() {
+async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
     let every = [
         Turn::Refuse,
         Turn::Overloaded,
@@ -170,7 +171,7 @@ async fn whatever_fails_on_the_way_there_is_one_effect_and_its_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_is_repeated_in_order_and_many_bursts_share_a_window() {
+async fn batches_are_retried_in_order_and_share_one_window() {
     let log = Log::new(Limits::default());
     let client = log.client_with(ClientOptions { window: 3, ..ClientOptions::default() });
     log.turns(1, [Turn::LoseReply, Turn::Delay]);
@@ -189,7 +190,7 @@ async fn a_burst_is_repeated_in_order_and_many_bursts_share_a_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_says_truthfully_whether_it_may_have_happened() {
+async fn an_error_reports_whether_the_command_may_have_executed() {
     let log = Log::new(Limits::default());
     let client = log.client();
     client.call("a").await.unwrap();
@@ -212,7 +213,7 @@ async fn an_error_says_truthfully_whether_it_may_have_happened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_given_up_cannot_happen_after_the_next_answer() {
+async fn an_abandoned_command_cannot_execute_after_the_next_reply() {
     let log = Log::new(Limits::default());
     let client =
         log.client_with(ClientOptions { deadline: Duration::from_millis(1), ..ClientOptions::default() });
@@ -221,12 +222,12 @@ async fn what_was_given_up_cannot_happen_after_the_next_answer() {
     log.turns(2, [Turn::Delay]);
     assert_eq!(client.call("b").await.unwrap_err(), SessionError::Unknown);
     log.0.lock().unwrap().turns = [VecDeque::new(), VecDeque::new()];
-    assert_eq!(client.call("c").await.unwrap(), "2", "after it the copies of b come");
+    assert_eq!(client.call("c").await.unwrap(), "2", "the delayed copies of b arrive after c");
     assert_eq!(log.effects(), "a c");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_session_takes_what_certainly_did_not_happen_in_the_one_that_ended() {
+async fn a_new_session_retries_only_commands_that_definitely_did_not_execute() {
     let log = Log::new(Limits::default());
     let client = log.client();
     client.call("a").await.unwrap();
@@ -241,25 +242,25 @@ async fn a_new_session_takes_what_certainly_did_not_happen_in_the_one_that_ended
         tokio::task::yield_now().await;
         closer.close_behind_the_clients_back(&client);
     });
-    assert_eq!(called, Err(SessionError::Unknown), "it may have been executed there");
+    assert_eq!(called, Err(SessionError::Unknown), "the command may have executed in the closed session");
     assert_eq!(log.effects(), "a b c");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_works_is_stayed_with_and_hints_are_followed() {
+async fn the_client_stays_with_a_working_node_and_follows_leader_hints() {
     let log = Log::new(Limits::default());
     let client = log.client();
     log.turns(1, [Turn::NotLeader(NodeId(2))]);
     client.call("a").await.unwrap();
     client.call("b").await.unwrap();
-    assert_eq!(log.asked(), [1, 2, 2, 2], "refused, opened, two commands");
+    assert_eq!(log.asked(), [1, 2, 2, 2], "a redirect, the open, and two commands");
     log.turns(2, [Turn::Overloaded]);
     client.call("c").await.unwrap();
-    assert_eq!(log.asked(), [2, 2], "an overloaded node is not at fault");
+    assert_eq!(log.asked(), [2, 2], "overload does not cause a failover");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_reply_and_a_service_without_sessions_are_named() {
+async fn a_dropped_reply_and_a_service_without_sessions_have_their_own_errors() {
     let log = Log::new(Limits { max_session_reply_bytes: 0, ..Limits::default() });
     let client = log.client();
     client.call("a").await.unwrap();

@@ -1,4 +1,4 @@
-//! The project's snapshot stores pass the conformance suite, and the suite finds stores that are wrong.
+//! The built-in snapshot stores pass the conformance suite, and the suite detects faulty stores.
 
 use paxos::{
     GroupId, Slot, SnapshotSource,
@@ -28,7 +28,7 @@ fn two_stores_cannot_share_a_directory() {
     FileSnapshots::open(directory.path()).unwrap();
 }
 
-/// What a wrong store does wrongly.
+/// A planted bug.
 #[derive(Clone, Copy, PartialEq)]
 enum Wrong {
     KeepsAll,
@@ -103,7 +103,7 @@ impl SnapshotStore for Planted {
 }
 
 #[test]
-fn the_suite_finds_stores_that_are_wrong() {
+fn the_suite_detects_faulty_stores() {
     for (wrong, found_by) in [
         (Wrong::KeepsAll, "the_newest_two_are_kept"),
         (Wrong::ForgetsOnRestart, "a_saved_snapshot_comes_back_as_it_was"),

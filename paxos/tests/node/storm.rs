@@ -1,4 +1,4 @@
-//! Faults at random; every user must have been told the truth.
+//! Under random faults, the outcome reported for every proposal must be true.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::{
     doubles::Fault,
 };
 
-/// Crashes, cuts and failing disks at random, three proposing users; returns how many snapshots were installed by
-/// the nodes that are left.
+/// Injects random crashes, partitions and disk faults while all three nodes propose. Returns the number of
+/// snapshots installed by the final incarnations.
 async fn storm(seed: u64) -> u64 {
     let mut config = Config { seed: Some(seed), ..config() };
-    // Half of the storms rage over nodes that take snapshots all the time.
+    // With odd seeds, nodes have snapshot stores and take snapshots constantly.
     config.replica.snapshot_entries = 5;
     config.replica.keep_entries = 2;
     config.replica.max_laggard_entries = 5;
@@ -65,7 +65,7 @@ async fn storm(seed: u64) -> u64 {
     }
     let list = cluster.list(1).await;
     for node in [2, 3] {
-        assert_eq!(cluster.list(node).await, list, "seed {seed}: all nodes hold the same");
+        assert_eq!(cluster.list(node).await, list, "seed {seed}: all nodes have the same state");
     }
     let list: Vec<_> = list.split(' ').collect();
     for (command, outcome) in outcomes {
@@ -78,7 +78,10 @@ async fn storm(seed: u64) -> u64 {
             }
             Err(ProposeError::Unknown) => {}
             Err(error) => {
-                assert!(places.is_empty(), "seed {seed}: {command} happened, but the user heard: {error}");
+                assert!(
+                    places.is_empty(),
+                    "seed {seed}: {command} was applied, but the proposal returned: {error}"
+                );
             }
         }
     }
@@ -86,7 +89,7 @@ async fn storm(seed: u64) -> u64 {
     groups.map(|group| group.metrics().snapshot_install_duration.snapshot().count).sum()
 }
 
-/// A small generator of random numbers (splitmix64).
+/// A small random number generator (SplitMix64).
 struct Random(u64);
 
 impl Random {
@@ -97,13 +100,13 @@ impl Random {
     }
 }
 
-/// `PAXOS_NODE_SEEDS` sets how many (20).
+/// `PAXOS_NODE_SEEDS` sets the number of seeds (default 20).
 #[tokio::test(start_paused = true)]
-async fn in_a_storm_every_user_is_told_the_truth() {
+async fn reported_outcomes_are_true_under_random_faults() {
     let seeds = std::env::var("PAXOS_NODE_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
     let mut installed = 0;
     for seed in 0..seeds {
         installed += storm(seed).await;
     }
-    assert!(seeds < 20 || installed > 0, "in no storm a peer's snapshot was installed");
+    assert!(seeds < 20 || installed > 0, "no run installed a peer's snapshot");
 }

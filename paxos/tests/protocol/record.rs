@@ -1,4 +1,4 @@
-//! The durable record format: what was written comes back, everything else is an error.
+//! The durable record format: encoded records round-trip, and any other input is an error.
 
 use bytes::Bytes;
 use paxos::{
@@ -62,7 +62,7 @@ fn is_refused(records: Records, group: GroupId, slot: Slot, bytes: &Bytes) -> bo
 
 proptest! {
     #[test]
-    fn an_entry_comes_back(group: u32, slot: u64, accepted in accepted()) {
+    fn an_entry_record_round_trips(group: u32, slot: u64, accepted in accepted()) {
         let records = Records::new(IDENTITY);
         let record = Bytes::from(entry_record(GroupId(group), Slot(slot), &accepted));
         prop_assert_eq!(
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn a_group_comes_back(group: u32, state in group_record()) {
+    fn a_group_record_round_trips(group: u32, state in group_record()) {
         let records = Records::new(IDENTITY);
         let mut record = Vec::new();
         records.encode_group(GroupId(group), &state, &mut record);
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn a_store_comes_back(incarnation: u64, commit: u64, groups: u64, digest: u64) {
+    fn a_store_record_round_trips(incarnation: u64, commit: u64, groups: u64, digest: u64) {
         let records = Records::new(IDENTITY);
         let state = StoreRecord {
             incarnation: Incarnation(incarnation),
@@ -94,13 +94,13 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..400), group: u32, slot: u64) {
+    fn arbitrary_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..400), group: u32, slot: u64) {
         let records = Records::new(IDENTITY);
         prop_assert!(is_refused(records, GroupId(group), Slot(slot), &bytes.into()));
     }
 
     #[test]
-    fn a_flipped_bit_is_found(accepted in accepted(), at: prop::sample::Index, bit in 0..8_u8) {
+    fn a_flipped_bit_is_detected(accepted in accepted(), at: prop::sample::Index, bit in 0..8_u8) {
         let records = Records::new(IDENTITY);
         let mut record = entry_record(GroupId(1), Slot(1), &accepted);
         let at = at.index(record.len());
@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_record_is_found(accepted in accepted(), at: prop::sample::Index) {
+    fn a_truncated_record_is_detected(accepted in accepted(), at: prop::sample::Index) {
         let records = Records::new(IDENTITY);
         let mut record = entry_record(GroupId(1), Slot(1), &accepted);
         record.truncate(at.index(record.len()));
@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn a_record_in_another_place_is_found(accepted in accepted(), group in 0..3_u32, slot in 0..3_u64) {
+    fn a_misplaced_record_is_detected(accepted in accepted(), group in 0..3_u32, slot in 0..3_u64) {
         let records = Records::new(IDENTITY);
         let record = Bytes::from(entry_record(GroupId(1), Slot(1), &accepted));
         let found = records.decode_slot(GroupId(group), Slot(slot), &record);
@@ -145,7 +145,7 @@ proptest! {
 }
 
 #[test]
-fn the_record_of_another_store_is_found() {
+fn a_record_of_another_store_is_detected() {
     let entry = Accepted::default();
     let record = Bytes::from(entry_record(GroupId(1), Slot(1), &entry));
     for other in [
@@ -159,13 +159,13 @@ fn the_record_of_another_store_is_found() {
 }
 
 #[test]
-fn a_whole_record_of_a_newer_format_is_told_apart_from_damage() {
+fn an_intact_record_of_a_newer_format_is_distinguished_from_damage() {
     let records = Records::new(IDENTITY);
     let mut record = Vec::new();
     records.encode_store(&StoreRecord::default(), &mut record);
     record[0] = VERSION + 1;
     assert_eq!(records.decode_store(&record), Err(RecordError::Checksum));
-    // What a newer program would write: the same header, its own checksum.
+    // A newer version would write the same header with a valid checksum.
     let mut key = Vec::new();
     key.extend(IDENTITY.cluster.0.to_le_bytes());
     key.extend(IDENTITY.node.0.to_le_bytes());
@@ -178,7 +178,7 @@ fn a_whole_record_of_a_newer_format_is_told_apart_from_damage() {
 }
 
 #[test]
-fn a_lost_entry_is_marked_in_its_place() {
+fn a_lost_entry_is_replaced_by_a_damage_marker() {
     let records = Records::new(IDENTITY);
     let mut record = Vec::new();
     records.encode_damaged(GroupId(1), Slot(5), &mut record);
@@ -188,7 +188,7 @@ fn a_lost_entry_is_marked_in_its_place() {
 }
 
 #[test]
-fn the_format_does_not_change_unnoticed() {
+fn the_encoding_is_stable() {
     let entry = Accepted {
         ballot: Ballot { round: 0x0102, node: NodeId(3) },
         entry: Entry { kind: EntryKind::Commands, payload: Bytes::from_static(b"hello") },

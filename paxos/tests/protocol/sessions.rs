@@ -1,6 +1,7 @@
-//! The session layer against a model of it, under random retries, reorderings, groupings into runs and snapshots.
+//! Checks the session layer against a reference model, under random retries, reordering, batching and
+//! snapshots.
 //!
-//! `PROPTEST_CASES` sets how many cases are tried.
+//! `PROPTEST_CASES` sets the number of cases.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +15,8 @@ use paxos::{
 };
 use proptest::{collection::vec, prelude::*};
 
-/// Keeps every command; the reply is its number, and padding that the command asks for.
+/// Records every command. The reply is the command's position, padded with as many spaces as its last byte
+/// says.
 #[derive(Clone, Default)]
 struct List {
     applied: Slot,
@@ -64,7 +66,7 @@ impl SnapshotSource for List {
     }
 }
 
-/// What comes out of the log, as clients and failures make it.
+/// A log entry, as clients and failures might produce it.
 #[derive(Clone, Debug)]
 enum Event {
     Open {
@@ -75,7 +77,7 @@ enum Event {
         session: usize,
         at: u64,
     },
-    /// `below` how much of what is below `sequence` is not acknowledged.
+    /// A call that acknowledges all sequence numbers under `sequence - below`.
     Call {
         session: usize,
         sequence: u64,
@@ -108,7 +110,7 @@ fn events(sessions: usize, sequences: u64) -> impl Strategy<Value = Vec<Event>> 
     vec(event, 1..150)
 }
 
-/// The bytes of an event; `opened` are the sessions so far, of which events name the latest first.
+/// Encodes an event. Its session index counts backward from the newest session in `opened`.
 fn encode(event: &Event, opened: &[SessionId]) -> Bytes {
     let session_id = |index: &usize| opened[opened.len() - 1 - index % opened.len()];
     match event {
@@ -129,7 +131,7 @@ fn encode(event: &Event, opened: &[SessionId]) -> Bytes {
             payload[16] = *reply_bytes;
             call.encode(&payload)
         }
-        // Never taken for a bare command, which may happen more than once.
+        // The prefix keeps this from decoding as a bare command, which is not deduplicated.
         Event::Garbage(bytes) => Bytes::from([&[200_u8][..], bytes].concat()),
     }
 }
@@ -167,7 +169,7 @@ fn restored(machine: &Sessions<List>, limits: Limits) -> Sessions<List> {
     copy
 }
 
-/// One session as the documentation has it, without bounds on bytes, time and number.
+/// The documented behavior of one session, without the limits on bytes, time and count.
 #[derive(Default)]
 struct Model {
     acked: u64,
@@ -176,12 +178,12 @@ struct Model {
 
 proptest! {
     #[test]
-    fn one_effect_and_one_answer(events in events(3, 25), cuts in vec((1..9_usize, any::<bool>()), 1..40)) {
+    fn a_call_has_one_effect_and_one_reply(events in events(3, 25), cuts in vec((1..9_usize, any::<bool>()), 1..40)) {
         let limits = Limits { max_window: 8, ..Limits::default() };
         let mut machine = Sessions::with_limits(List::default(), limits);
         let opened = vec![Command::Open { ttl_ms: u64::MAX, stamp_ms: FIRST }.encode(); 3];
         let opened: Vec<SessionId> = apply(&mut machine, &opened).iter().filter_map(opened_by).collect();
-        // Time stands still and nothing is closed: the rest of the contract is for the other test.
+        // Time does not advance and no session closes. The next test covers the rest of the contract.
         let calls: Vec<Event> = events
             .into_iter()
             .filter(|event| matches!(event, Event::Call { .. } | Event::Garbage(_)))
@@ -221,18 +223,18 @@ proptest! {
                 model.acked = acked;
                 let Answer::Reply(reply) = answer else { panic!("{event:?}: {answer:?}") };
                 let first = model.replies.entry(*sequence).or_insert_with(|| reply.clone());
-                prop_assert_eq!(&*first, reply, "one answer");
+                prop_assert_eq!(&*first, reply, "a retry gets the same reply");
             }
         }
         let executed = &machine.machine().commands;
         let effects: BTreeSet<&[u8]> = executed.iter().map(|command| &command[..16]).collect();
-        prop_assert_eq!(effects.len(), executed.len(), "one effect");
+        prop_assert_eq!(effects.len(), executed.len(), "each call executes once");
         let answered: usize = models.values().map(|model| model.replies.len()).sum();
-        prop_assert_eq!(effects.len(), answered, "an effect for each answer, and no other");
+        prop_assert_eq!(effects.len(), answered, "exactly the calls with a reply were executed");
     }
 
     #[test]
-    fn bounds_hold_and_nothing_depends_on_runs_or_snapshots(
+    fn limits_hold_and_results_do_not_depend_on_batching_or_snapshots(
         events in events(6, 9),
         cuts in vec((1..20_usize, any::<bool>()), 1..40),
     ) {
@@ -270,9 +272,9 @@ proptest! {
         }
         prop_assert_eq!(answers, expected);
         prop_assert_eq!(machine.digest(), single.digest());
-        // Ids are never used again, so a session and a sequence are one command.
+        // Session IDs are never reused, so a session and a sequence number identify one command.
         let executed = &machine.machine().commands;
         let effects: BTreeSet<&[u8]> = executed.iter().map(|command| &command[..16]).collect();
-        prop_assert_eq!(effects.len(), executed.len(), "one effect");
+        prop_assert_eq!(effects.len(), executed.len(), "each call executes once");
     }
 }

@@ -58,7 +58,7 @@ fn without_faults_no_message_is_lost_and_no_leader_crashes() {
 }
 
 #[test]
-fn a_fault_class_can_be_tried_alone() {
+fn a_fault_class_can_run_alone() {
     let options = Options { faults: FaultSet::NONE.with(Fault::CrashAll), ..Options::default() };
     let coverage = passing_runs(40, &options, &Checking);
     assert_eq!(coverage.count(Event::Cut), 0);
@@ -82,7 +82,7 @@ fn fixing_options_to_the_drawn_values_gives_the_same_run() {
 }
 
 #[test]
-fn full_and_damaged_disks_are_survived() {
+fn the_cluster_survives_full_and_damaged_disks() {
     let options = Options {
         nodes: Some(5),
         faults: FaultSet::NONE.with(Fault::FullDisk).with(Fault::Damage),
@@ -93,7 +93,7 @@ fn full_and_damaged_disks_are_survived() {
 }
 
 #[test]
-fn commands_of_sessions_have_one_effect_and_one_answer() {
+fn session_commands_have_one_effect_and_one_reply() {
     passing_runs(seeds(40), &Options::default(), &Retrying);
 }
 
@@ -181,12 +181,12 @@ mod checkers {
     }
 
     #[test]
-    fn a_machine_that_is_not_deterministic_is_found() {
+    fn a_nondeterministic_machine_is_detected() {
         assert!(found(Defect::Nondeterminism));
     }
 
     #[test]
-    fn a_field_that_a_snapshot_forgets_is_found() {
+    fn a_field_missing_from_snapshots_is_detected() {
         assert!(found(Defect::Snapshot));
     }
 
@@ -246,7 +246,7 @@ mod checkers {
 
     /// With a single replica there is nothing to compare, so only the auditor can detect this.
     #[test]
-    fn sessions_that_a_snapshot_forgets_are_found() {
+    fn sessions_missing_from_snapshots_are_detected() {
         let options = Options { nodes: Some(1), ..Options::default() };
         let oracles: Vec<_> = (1..=200)
             .filter_map(|seed| run(seed, &options, &WithoutTable).failure)
@@ -267,7 +267,8 @@ mod checkers {
             ..Options::default()
         };
         let failing = (1..=60).find(|seed| run(*seed, &options, &workload).failure.is_some());
-        let shrunk = shrink(failing.expect("a run fails"), &options, &workload, 10).expect("it fails");
+        let shrunk =
+            shrink(failing.expect("a run fails"), &options, &workload, 10).expect("the failure reproduces");
         assert_eq!(shrunk.options.faults, FaultSet::NONE.with(Fault::SnapshotSwap));
         let again = run(shrunk.failure.seed, &shrunk.options, &workload);
         assert_eq!(again.failure, Some(shrunk.failure));

@@ -1,4 +1,4 @@
-//! A disk, a network and a service that do what a test tells them to.
+//! Test doubles for the disk, the snapshot store and the network, with fault injection.
 
 mod network;
 
@@ -26,7 +26,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A disk that outlives its node. Clones are the same disk; a later life of the node ends what an earlier one still does.
+/// A disk that outlives its node. Clones share the same disk, and a new incarnation fences the writes of
+/// earlier ones.
 #[derive(Clone)]
 pub(crate) struct Disk(Arc<Mutex<DiskState>>, Incarnation);
 
@@ -63,7 +64,7 @@ impl Disk {
         Self::with_id(node, StorageId(node * 100))
     }
 
-    /// An empty disk in the place of another one.
+    /// An empty replacement disk with a different storage ID.
     pub(crate) fn another(node: u64) -> Self {
         Self::with_id(node, StorageId(node * 100 + 1))
     }
@@ -73,12 +74,12 @@ impl Disk {
         Self(Arc::new(Mutex::new(DiskState { identity, ..DiskState::default() })), Incarnation(0))
     }
 
-    /// From now on every write fails like this.
+    /// Makes every later write fail with `fault`.
     pub(crate) fn fail(&self, fault: Fault) {
         lock(&self.0).fault = Some(fault);
     }
 
-    /// As a new disk with the old content.
+    /// Clears the fault and keeps the contents.
     pub(crate) fn mend(&self) {
         lock(&self.0).fault = None;
     }
@@ -87,7 +88,7 @@ impl Disk {
         lock(&self.0).write_takes = duration;
     }
 
-    /// Each byte of an entry takes this long to write.
+    /// Sets the write latency per byte of entry payload.
     pub(crate) fn byte_takes(&self, duration: Duration) {
         lock(&self.0).byte_takes = duration;
     }
@@ -98,12 +99,12 @@ impl Disk {
         disk.damaged.insert((group, slot));
     }
 
-    /// Reads of this slot find damage that nobody has noticed yet, until it is written again.
+    /// Corrupts a slot silently: only a read detects the damage. Rewriting the slot repairs it.
     pub(crate) fn rot(&self, group: GroupId, slot: Slot) {
         lock(&self.0).rotten.insert((group, slot));
     }
 
-    /// Whether somewhere damage waits to be noticed.
+    /// Whether any silently corrupted slot is still unrepaired.
     pub(crate) fn is_rotten(&self) -> bool {
         !lock(&self.0).rotten.is_empty()
     }
@@ -185,7 +186,7 @@ impl Storage for Disk {
             let group = disk.groups.entry(op.group()).or_default();
             match op {
                 WriteOp::HardState { state, .. } => {
-                    assert!(state.promised >= group.hard_state.promised, "a promise never goes back");
+                    assert!(state.promised >= group.hard_state.promised, "a promise never decreases");
                     group.hard_state = state;
                 }
                 WriteOp::Accept { slot, ballot, entry, .. } => {
@@ -231,7 +232,7 @@ impl Storage for Disk {
     }
 }
 
-/// Lets those through who wait, once it is opened.
+/// Blocks callers of `pass` until it is opened.
 #[derive(Default)]
 pub(crate) struct Gate(Mutex<(bool, u32)>, Condvar);
 
@@ -255,7 +256,7 @@ impl Gate {
     }
 }
 
-/// A snapshot store in memory that fails when it is told to. Clones are the same store.
+/// An in-memory snapshot store with fault injection. Clones share the same store.
 #[derive(Clone, Default)]
 pub(crate) struct Snapshots {
     inner: MemorySnapshots,
@@ -264,7 +265,7 @@ pub(crate) struct Snapshots {
     tries: Arc<AtomicU64>,
 }
 
-/// What is wrong with a snapshot store.
+/// How a snapshot store fails.
 #[derive(Clone, Copy)]
 pub(crate) enum Breakage {
     Full,
@@ -273,22 +274,22 @@ pub(crate) enum Breakage {
 }
 
 impl Snapshots {
-    /// From now on nothing can be written or removed, or again.
+    /// Sets whether writes, removals and chunk reads fail as on a full disk.
     pub(crate) fn fail(&self, fails: bool) {
         *lock(&self.breakage) = fails.then_some(Breakage::Full);
     }
 
-    /// From now on nothing can be written or removed.
+    /// Makes all later writes, removals and chunk reads fail with `breakage`.
     pub(crate) fn break_down(&self, breakage: Breakage) {
         *lock(&self.breakage) = Some(breakage);
     }
 
-    /// From now on whatever is saved waits for this; nothing that breaks later fails it any more.
+    /// Makes later saves wait at the returned gate. A save that is waiting is not affected by later faults.
     pub(crate) fn hold_saves(&self) -> Arc<Gate> {
         lock(&self.holds_saves).get_or_insert_default().clone()
     }
 
-    /// How often something was to be written, read for a peer or removed.
+    /// The number of attempted writes, removals and chunk reads.
     pub(crate) fn tries(&self) -> u64 {
         self.tries.load(Relaxed)
     }

@@ -1,4 +1,4 @@
-//! A network that does what a test tells it to.
+//! An in-memory network with fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use paxos::{
 
 use super::lock;
 
-/// A network; clones are the same network.
+/// Clones share the same network.
 #[derive(Clone, Default)]
 pub(crate) struct Network(Arc<Mutex<NetworkState>>);
 
@@ -22,15 +22,15 @@ pub(crate) struct Network(Arc<Mutex<NetworkState>>);
 struct NetworkState {
     inboxes: BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Incoming>>,
     cut: BTreeSet<NodeId>,
-    /// Whose transport panics when it is to send something.
+    /// The nodes whose transport panics on send.
     broken: BTreeSet<NodeId>,
-    /// Who reaches whom only where that one really is.
+    /// For these pairs, the first node reaches the second only at this address.
     particular: BTreeMap<(NodeId, NodeId), String>,
     messages: u64,
     acknowledgements: Acknowledgements,
 }
 
-/// How nodes have said that they accepted something.
+/// Counts of `Accepted` messages, by whether they were sent alone or in a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acknowledgements {
     pub(crate) alone: u64,
@@ -43,7 +43,7 @@ impl Network {
         Port { network: self.clone(), node: Arc::default(), peers: Arc::default() }
     }
 
-    /// Cuts a node off, as pulling its cable would: nobody is told.
+    /// Isolates a node silently, as if its cable were pulled.
     pub(crate) fn cut_off(&self, node: u64) {
         lock(&self.0).cut.insert(NodeId(node));
     }
@@ -52,12 +52,12 @@ impl Network {
         lock(&self.0).cut.remove(&NodeId(node));
     }
 
-    /// From now on this node's transport panics when it is to send something.
+    /// Makes the node's transport panic on every later send.
     pub(crate) fn break_transport(&self, node: u64) {
         lock(&self.0).broken.insert(NodeId(node));
     }
 
-    /// From now on this node reaches that other one only there; nobody else cares for addresses.
+    /// From now on, `node` reaches `other` only at `address`. All other pairs ignore addresses.
     pub(crate) fn is_at(&self, node: u64, other: u64, address: &str) {
         let pair = (NodeId(node), NodeId(other));
         lock(&self.0).particular.insert(pair, address.into());
@@ -68,7 +68,7 @@ impl Network {
         lock(&self.0).inboxes.contains_key(&NodeId(node))
     }
 
-    /// How many messages of replicas have been sent.
+    /// The number of replica messages sent, excluding node heartbeats.
     pub(crate) fn messages(&self) -> u64 {
         lock(&self.0).messages
     }
@@ -93,7 +93,7 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Whether the node would reach that one where it takes it to be.
+    /// Whether `from` has the correct address for `to`.
     fn finds(&self, network: &NetworkState, from: NodeId, to: NodeId) -> bool {
         let Some(address) = network.particular.get(&(from, to)) else {
             return true;
@@ -106,7 +106,7 @@ impl Port {
         let mut network = lock(&self.network.0);
         network.messages += u64::from(message.to_frames().iter().all(|frame| !frame.is_beat()));
         let from = lock(&self.node).ok_or(SendError::Closed)?;
-        assert!(!network.broken.contains(&from), "as the test wants it");
+        assert!(!network.broken.contains(&from), "injected transport panic");
         if network.cut.contains(&from) || network.cut.contains(&to) {
             return Ok(());
         }

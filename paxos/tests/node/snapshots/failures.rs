@@ -1,4 +1,4 @@
-//! What goes wrong with a snapshot costs the snapshot, and is told.
+//! A snapshot failure is reported and affects only that snapshot.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_costs_a_snapshot_and_nothing_else() {
+async fn a_full_disk_fails_only_the_snapshot() {
     let cluster = Cluster::start_with_snapshots(eager()).await;
     let leader = cluster.leader().await;
     let group = cluster.group(leader);
@@ -25,7 +25,7 @@ async fn a_full_disk_costs_a_snapshot_and_nothing_else() {
     let asked = group.save_snapshot().await.unwrap_err();
     assert!(asked.to_string().contains("disk full while writing a snapshot"), "{asked}");
     assert!(group.metrics().snapshot_failures.get() >= 4);
-    assert_eq!(group.status().await.replica.trimmed, Slot::ZERO, "nothing to trim behind");
+    assert_eq!(group.status().await.replica.trimmed, Slot::ZERO, "there is no snapshot to trim up to");
 
     cluster.snapshots[&leader].fail(false);
     write(&group, 100..200).await;
@@ -36,20 +36,20 @@ async fn a_full_disk_costs_a_snapshot_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_tried_with_a_peers_snapshot_less_and_less_often() {
+async fn fetching_a_snapshot_onto_a_full_disk_backs_off() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
     let store = cluster.snapshots[&follower].clone();
     store.fail(true);
     cluster.start_node(follower).await;
     tokio::time::sleep(Duration::from_mins(5)).await;
-    assert!((2..20).contains(&store.tries()), "{} tries", store.tries());
+    assert!((2..20).contains(&store.tries()), "{} attempts", store.tries());
     store.fail(false);
     catches_up(&cluster.group(follower), &cluster.group(leader)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_has_failed_for_good_is_left_alone_and_shown() {
+async fn a_poisoned_store_is_reported_and_not_used_again() {
     let cluster = Cluster::start_with_snapshots(eager()).await;
     let leader = cluster.leader().await;
     let store = cluster.snapshots[&leader].clone();
@@ -61,7 +61,7 @@ async fn a_store_that_has_failed_for_good_is_left_alone_and_shown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_store_has_failed_for_good_fetches_nothing() {
+async fn a_node_with_a_poisoned_store_fetches_no_snapshot() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (_, follower) = leave_behind(&mut cluster).await;
     let store = cluster.snapshots[&follower].clone();
@@ -76,7 +76,7 @@ async fn a_node_whose_store_has_failed_for_good_fetches_nothing() {
 }
 
 #[tokio::test]
-async fn whoever_waits_for_a_snapshot_hears_that_the_store_fails_for_good_meanwhile() {
+async fn a_pending_snapshot_request_fails_when_the_store_is_poisoned() {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
@@ -88,7 +88,8 @@ async fn whoever_waits_for_a_snapshot_hears_that_the_store_fails_for_good_meanwh
         gate.somebody_waits().await;
         write(&group, 201..202).await;
         let breaks = async {
-            // Nothing is wrong before a piece is read for the follower, who has nobody else to ask.
+            // The node notices the fault only when it reads a chunk for the follower, which has no other peer
+            // to ask.
             store.break_down(Breakage::Poisoned);
             cluster.crash(third).await;
             cluster.start_node(follower).await;
@@ -102,12 +103,12 @@ async fn whoever_waits_for_a_snapshot_hears_that_the_store_fails_for_good_meanwh
     let asks = async { tokio::join!(group.save_snapshot(), asks).1 };
     let second = tokio::time::timeout(Duration::from_secs(20), asks).await;
     gate.open();
-    let second = second.expect("an answer");
+    let second = second.expect("the request completes");
     assert!(matches!(&second, Err(SnapshotError::Off(why)) if why.contains("a failed sync")), "{second:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_place_for_snapshots_says_that_it_cannot_catch_up() {
+async fn a_node_without_a_snapshot_store_reports_that_it_cannot_catch_up() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
     cluster.snapshots.remove(&follower);
@@ -121,7 +122,7 @@ async fn a_node_without_a_place_for_snapshots_says_that_it_cannot_catch_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_store_that_panics_is_named() {
+async fn a_panic_in_the_snapshot_store_is_reported() {
     let cluster = Cluster::start_with_snapshots(config()).await;
     write(&cluster.group(1), 0..5).await;
     cluster.snapshots[&1].break_down(Breakage::Panics);
@@ -133,8 +134,8 @@ async fn a_snapshot_store_that_panics_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_a_machine_that_is_ahead_of_the_log_is_refused_not_waited_for() {
-    /// A list that has been kept on a disk of its own.
+async fn a_snapshot_of_a_machine_that_is_ahead_of_the_log_fails_instead_of_waiting() {
+    /// A machine that has kept its state on its own disk.
     struct Kept(Slot);
     impl StateMachine for Kept {
         fn applied(&self) -> Slot {
@@ -164,7 +165,7 @@ async fn a_snapshot_of_a_machine_that_is_ahead_of_the_log_is_refused_not_waited_
     for node in 1..=3 {
         cluster.crash(node).await;
     }
-    // Alone it cannot know that anything is chosen.
+    // Without peers, the node cannot learn that further slots are chosen.
     let node = cluster.spawn_node(1).await.unwrap();
     let group = node.add_group(GROUP, members(1..=3), Kept(Slot(applied.0 + 100))).await.unwrap();
     let saved = tokio::time::timeout(Duration::from_mins(1), group.save_snapshot()).await;
@@ -172,7 +173,7 @@ async fn a_snapshot_of_a_machine_that_is_ahead_of_the_log_is_refused_not_waited_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_machine_without_snapshots_runs_on_without_them() {
+async fn a_machine_without_snapshot_support_keeps_running() {
     struct Unfrozen(List);
     impl StateMachine for Unfrozen {
         fn applied(&self) -> Slot {
@@ -202,12 +203,12 @@ async fn a_machine_without_snapshots_runs_on_without_them() {
     let status = group.status().await;
     assert!(status.snapshots_off.unwrap().contains("this service has none"));
     assert_eq!((status.halted, status.replica.trimmed), (None, Slot::ZERO));
-    assert_eq!(group.metrics().snapshot_failures.get(), 1, "it is asked once");
+    assert_eq!(group.metrics().snapshot_failures.get(), 1, "the machine is asked only once");
     assert!(matches!(group.save_snapshot().await, Err(SnapshotError::Off(_))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pace_slower_than_a_chunk_a_second_is_refused() {
+async fn a_rate_limit_below_one_chunk_per_second_is_rejected() {
     let bad = Config { max_snapshot_bytes_per_second: 99, ..eager() };
     let refused = Node::spawn(bad, Disk::new(1), Network::default().transport()).await.unwrap_err();
     assert!(refused.to_string().contains("less than one chunk"), "{refused}");

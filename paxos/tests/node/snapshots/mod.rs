@@ -1,4 +1,4 @@
-//! Snapshots: taken, trimmed behind, sent, resumed, installed, and started from.
+//! Snapshots: taking them, trimming the log, transferring, resuming, installing, and restarting from them.
 
 mod failures;
 mod restoring;
@@ -12,14 +12,14 @@ use paxos::{Group, Read, Slot, node::Config};
 
 use crate::cluster::{Cluster, config, text};
 
-/// A snapshot every 20 entries, 5 of them kept behind it, and pieces of 100 bytes.
+/// A snapshot every 20 entries, a retained tail of 5 entries, and 100-byte chunks.
 fn eager() -> Config {
     let mut config = config();
     config.replica.snapshot_entries = 20;
     config.replica.keep_entries = 5;
     config.replica.max_laggard_entries = 10;
     config.replica.snapshot_chunk_bytes = 100;
-    // What is trimmed is not in memory either.
+    // Keep the cache from serving trimmed entries.
     config.replica.max_cache_bytes = 100;
     config
 }
@@ -30,7 +30,7 @@ async fn write(group: &Group, numbers: std::ops::Range<u32>) {
     }
 }
 
-/// Waits until the node has applied all that the other has.
+/// Waits until `behind` has applied everything that `with` has applied.
 async fn catches_up(behind: &Group, with: &Group) {
     let upto = with.status().await.applied;
     while behind.status().await.applied < upto {
@@ -44,7 +44,7 @@ async fn local_list(group: &Group) -> String {
     String::from_utf8(group.query(read, Bytes::new()).await.unwrap().to_vec()).unwrap()
 }
 
-/// Crashes a follower, and makes the others trim what it lacks.
+/// Crashes a follower and makes the other nodes trim the entries that it lacks.
 async fn leave_behind(cluster: &mut Cluster) -> (u64, u64) {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     write(&cluster.group(leader), 0..10).await;
@@ -52,6 +52,6 @@ async fn leave_behind(cluster: &mut Cluster) -> (u64, u64) {
     write(&cluster.group(leader), 10..200).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let trimmed = cluster.group(leader).status().await.replica.trimmed;
-    assert!(trimmed > Slot(100), "trimmed up to {trimmed} only");
+    assert!(trimmed > Slot(100), "trimmed only up to {trimmed}");
     (leader, follower)
 }

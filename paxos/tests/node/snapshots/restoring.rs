@@ -1,4 +1,4 @@
-//! While a machine is restored its node goes on.
+//! A node keeps working while one of its machines is being restored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     list::List,
 };
 
-/// A list that is restored slowly: when the gate is opened.
+/// A list whose `restore` blocks until the gate is opened.
 struct Slow(List, Arc<Gate>);
 
 impl StateMachine for Slow {
@@ -40,7 +40,7 @@ impl StateMachine for Slow {
     }
 }
 
-/// Starts a node that is behind, with a machine that is being restored until the gate is opened.
+/// Starts a lagging node and waits until its machine is blocked in `restore`.
 async fn restoring(cluster: &Cluster, follower: u64) -> (Node, Group, Arc<Gate>) {
     let gate = Arc::new(Gate::default());
     let node = cluster.spawn_node(follower).await.unwrap();
@@ -50,7 +50,7 @@ async fn restoring(cluster: &Cluster, follower: u64) -> (Node, Group, Arc<Gate>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_machine_is_restored_its_node_votes_and_other_groups_go_on() {
+async fn a_node_keeps_voting_and_serving_other_groups_during_a_restore() {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
@@ -64,7 +64,7 @@ async fn while_a_machine_is_restored_its_node_votes_and_other_groups_go_on() {
     let quick = node.add_group(other, members(1..=3), List::default()).await.unwrap();
     assert!(restoring.status().await.restoring.is_some());
 
-    // Without this node's votes nothing would be chosen any more, in either group.
+    // With the third node down, both groups need this node's votes.
     cluster.crash(third).await;
     let group = cluster.group(leader);
     write(&group, 200..300).await;
@@ -83,25 +83,25 @@ async fn while_a_machine_is_restored_its_node_votes_and_other_groups_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_does_not_wait_for_a_machine_to_be_restored() {
+async fn shutdown_does_not_wait_for_a_restore() {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (_, follower) = leave_behind(&mut cluster).await;
     let (node, restoring, gate) = restoring(&cluster, follower).await;
     let read = tokio::spawn(restoring.query(Read::Linearizable, Bytes::new()));
     let down = tokio::spawn(node.shutdown());
-    // Whoever waits is answered at once; the machine's next read of the snapshot fails.
+    // Pending requests fail immediately, and so does the machine's next read from the snapshot.
     assert!(read.await.unwrap().is_err());
     gate.open();
     down.await.unwrap().unwrap();
 }
 
-/// Two groups, of which one is being restored, on a runtime with a single thread: nothing happens between two awaits.
+/// The runtime has a single thread, so nothing else runs between two awaits.
 #[tokio::test]
-async fn whoever_asks_a_group_that_ends_is_answered_at_once() {
+async fn requests_to_a_stopping_group_complete_immediately() {
     let config = Config {
         storage_thread: true,
-        // What is asked behind the stop is not taken in any more.
+        // The group does not dequeue requests that follow the stop.
         max_turn_inputs: 1,
         ..eager()
     };
@@ -111,5 +111,5 @@ async fn whoever_asks_a_group_that_ends_is_answered_at_once() {
     drop(node);
     let asked = tokio::time::timeout(Duration::from_secs(10), restoring.status()).await;
     gate.open();
-    assert!(asked.expect("an answer while the machine is away").halted.is_some());
+    assert!(asked.expect("a reply during the restore").halted.is_some());
 }

@@ -1,4 +1,4 @@
-//! Snapshots are taken, the log is trimmed behind them, and a node starts from them.
+//! Taking snapshots, trimming the log, and restarting from a snapshot.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_can_be_asked_for() {
+async fn a_snapshot_can_be_requested() {
     let mut config = eager();
     config.replica.snapshot_entries = 0;
     config.replica.snapshot_bytes = 0;
     let cluster = Cluster::start_with_snapshots(config).await;
     let group = cluster.group(cluster.leader().await);
     write(&group, 0..50).await;
-    assert_eq!(group.status().await.replica.snapshot, Slot::ZERO, "none by themselves");
+    assert_eq!(group.status().await.replica.snapshot, Slot::ZERO, "automatic snapshots are off");
     let applied = group.status().await.applied;
     let (one, other) = tokio::join!(group.save_snapshot(), group.save_snapshot());
     assert_eq!((one.unwrap(), other.unwrap()), (applied, applied));
-    assert_eq!(group.save_snapshot().await.unwrap(), applied, "it is there already");
+    assert_eq!(group.save_snapshot().await.unwrap(), applied, "the snapshot already exists");
     assert_eq!(group.metrics().snapshot_save_duration.snapshot().count, 1);
     write(&group, 50..60).await;
     assert!(group.save_snapshot().await.unwrap() > applied);
@@ -43,14 +43,14 @@ async fn trimming_can_be_paused() {
     let group = cluster.group(cluster.leader().await);
     write(&group, 0..100).await;
     let status = group.status().await;
-    assert!(status.replica.snapshot > Slot(50), "snapshots go on");
+    assert!(status.replica.snapshot > Slot(50), "snapshots continue");
     assert_eq!(status.replica.trimmed, Slot::ZERO);
     group.pause_trimming(false);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(group.status().await.replica.trimmed > Slot(50));
 }
 
-/// One node with its snapshots in files.
+/// A node that stores its snapshots in files.
 async fn node_with_files(disk: &Disk, directory: &std::path::Path, config: &Config) -> Node {
     Node::builder(disk.clone(), Network::default().transport())
         .config(config.clone())
@@ -60,7 +60,7 @@ async fn node_with_files(disk: &Disk, directory: &std::path::Path, config: &Conf
         .unwrap()
 }
 
-/// The files, newest first.
+/// The snapshot files, newest first.
 fn snapshot_files(directory: &std::path::Path) -> Vec<std::path::PathBuf> {
     let files = std::fs::read_dir(directory.join("group-1")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -70,7 +70,7 @@ fn snapshot_files(directory: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_snapshot_falls_back_to_the_older_one_and_is_told() {
+async fn a_damaged_snapshot_is_reported_and_the_older_one_is_used() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new(1);
     let mut config = eager();

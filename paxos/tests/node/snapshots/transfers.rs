@@ -1,4 +1,4 @@
-//! Nodes that are behind are sent a snapshot, and go on from it.
+//! Lagging nodes catch up from a peer's snapshot.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_down_is_back_by_snapshot_while_writes_go_on() {
+async fn a_restarted_node_catches_up_from_a_snapshot_while_writes_continue() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
     let group = cluster.group(leader);
@@ -54,9 +54,9 @@ async fn a_node_starts_from_its_snapshot_and_the_tail() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_restarts_goes_on_where_it_was() {
+async fn a_restarted_receiver_resumes_the_transfer() {
     let mut config = eager();
-    // It takes half a minute.
+    // At this rate, the transfer takes 30 seconds.
     config.max_snapshot_bytes_per_second = 100;
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (_, follower) = leave_behind(&mut cluster).await;
@@ -71,13 +71,10 @@ async fn a_receiver_that_restarts_goes_on_where_it_was() {
     catches_up(&cluster.group(follower), &cluster.group(leader)).await;
     let sent_again = received(&cluster);
     assert!(cluster.group(follower).metrics().snapshot_install_duration.snapshot().count > 0);
-    assert!(
-        sent_again < 2_000,
-        "{sent_again} bytes were sent to the second life, after 1000 to the first one"
-    );
+    assert!(sent_again < 2_000, "{sent_again} bytes were sent after the restart, and 1000 before it");
 }
 
-/// `groups` groups of which node 3 lacks more than the log of the others reaches back to.
+/// A cluster in which, for each of `groups`, node 3 lacks entries that the other nodes have trimmed.
 async fn leave_behind_in(groups: std::ops::RangeInclusive<u32>, commands: u32, config: Config) -> Cluster {
     let mut cluster = Cluster::start_with_snapshots(config).await;
     cluster.crash(3).await;
@@ -109,9 +106,9 @@ async fn all_caught_up(cluster: &Cluster, groups: std::ops::RangeInclusive<u32>)
 }
 
 #[tokio::test(start_paused = true)]
-async fn transfers_that_share_a_pace_so_slow_that_their_receivers_give_up_all_come_to_an_end() {
+async fn transfers_complete_even_if_a_shared_rate_limit_makes_their_receivers_time_out() {
     let mut config = eager();
-    // Each of two peers serves six groups: a piece in six seconds for each.
+    // Each of the two peers serves six groups, so each group gets one chunk every six seconds.
     config.max_snapshot_bytes_per_second = 100;
     let cluster = leave_behind_in(10..=21, 30, config).await;
     tokio::time::timeout(Duration::from_mins(10), all_caught_up(&cluster, 10..=21))
@@ -120,7 +117,7 @@ async fn transfers_that_share_a_pace_so_slow_that_their_receivers_give_up_all_co
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_snapshot_costs_the_pace_no_more_than_its_bytes() {
+async fn a_small_snapshot_uses_only_its_own_size_of_the_rate_limit() {
     let mut config = eager();
     config.replica.snapshot_chunk_bytes = 1 << 20;
     config.max_snapshot_bytes_per_second = 1 << 20;
@@ -131,7 +128,7 @@ async fn a_small_snapshot_costs_the_pace_no_more_than_its_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_typed_machine_is_snapshotted_by_itself() {
+async fn a_typed_machine_is_snapshotted_automatically() {
     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     struct Sums(std::collections::BTreeMap<String, i64>);
 
@@ -184,7 +181,7 @@ async fn a_typed_machine_is_snapshotted_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_lost_its_snapshots_gets_one_from_a_peer() {
+async fn a_node_that_lost_its_snapshots_fetches_one_from_a_peer() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     write(&cluster.group(1), 0..100).await;
     let victim = cluster.follower().await;

@@ -1,10 +1,11 @@
-//! The protocol at work: short runs, written down line by line, to be read beside the code. Each text file here begins
-//! with what it shows.
+//! Golden traces: short protocol runs, recorded line by line, to be read alongside the code. Each text file
+//! in this directory starts with a description of what it shows.
 //!
-//! A line is a time in milliseconds, a node, and what it hears (`<-`) or what comes of that, indented: a message (`->`), a
-//! write (`persist`), a command for the state machine (`apply`). A ballot is `round.node`.
+//! A line has a time in milliseconds, a node, and either an input (`<-`) or, indented, a resulting output: a
+//! message (`->`), a write (`persist`), or a command for the state machine (`apply`). A ballot is written
+//! `round.node`.
 //!
-//! A change of the protocol shows here as a difference that a person can read. `PAXOS_BLESS=1` writes the files anew.
+//! A protocol change shows up here as a readable diff. `PAXOS_BLESS=1` regenerates the files.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -23,10 +24,10 @@ fn compare(name: &str, transcript: &str) {
     for (line, (want, have)) in (1..).zip(expected.lines().zip(transcript.lines())) {
         assert_eq!(have, want, "{name}, line {line}; PAXOS_BLESS=1 accepts the new trace");
     }
-    assert_eq!(transcript.lines().count(), expected.lines().count(), "{name} has another length");
+    assert_eq!(transcript.lines().count(), expected.lines().count(), "{name} has a different length");
 }
 
-/// A run, shown from some moment on: as a rule from when a leader has been elected.
+/// A run that is recorded from some point on, usually after the first election.
 struct Scene {
     rig: Rig,
     begins_at: usize,
@@ -45,12 +46,12 @@ impl Scene {
         scene
     }
 
-    /// Three replicas that have just started: everything is shown.
+    /// Three replicas that have just started. The whole run is recorded.
     fn from_the_start() -> Self {
         Self { rig: Rig::new(3), begins_at: 0 }
     }
 
-    /// What has happened so far is not shown.
+    /// Excludes everything so far from the trace.
     fn begin(&mut self) {
         self.rig.pass(1);
         self.begins_at = self.rig.transcript().len();
@@ -66,7 +67,7 @@ fn is_accept(letter: &Letter) -> bool {
     matches!(letter.message, Message::Accept { .. })
 }
 
-/// Snapshots when they are asked for, with nothing of the log kept behind them.
+/// Snapshots only on request, with no log tail retained.
 fn with_snapshots() -> Config {
     Config {
         snapshots: true,
@@ -97,13 +98,14 @@ fn an_election_two_proposals_a_read_and_a_heartbeat() {
     assert!(matches!(rig.ending(read), Some(Ending::Read(_))));
     scene.show(
         "normal.txt",
-        "n1 is elected. Its user proposes a command, which is chosen as soon as two of the three have accepted it. A command of
-        n2's user goes to the leader first. A user of n3 reads. Then nothing is left but heartbeats.",
+        "n1 is elected. Its client proposes a command, which is chosen as soon as two of the three
+         nodes have accepted it. A command proposed on n2 is forwarded to the leader. A client of n3
+         reads. After that, only heartbeats are sent.",
     );
 }
 
 #[test]
-fn a_leader_crashes_and_its_successor_adopts_what_it_left() {
+fn a_leader_crashes_and_its_successor_adopts_its_entry() {
     let mut scene = Scene::from_the_start();
     let rig = &mut scene.rig;
     rig.elect(1);
@@ -115,8 +117,8 @@ fn a_leader_crashes_and_its_successor_adopts_what_it_left() {
     assert_eq!(rig.applied(3), ["left behind"]);
     scene.show(
         "successor.txt",
-        "n1 crashes when n2 has accepted its command and nobody knows whether it was chosen. n3 is elected: n2 reports the
-        command with its promise, and n3 proposes it again.",
+        "n1 crashes after n2 has accepted its command, before any node knows whether it was chosen. n3
+         is elected: n2 reports the command in its promise, and n3 proposes it again.",
     );
 }
 
@@ -124,7 +126,7 @@ mod writing {
     use super::*;
 
     #[test]
-    fn commands_that_wait_share_an_entry() {
+    fn queued_commands_share_an_entry() {
         let mut scene = Scene::new(Config { max_window_entries: 1, ..Config::default() });
         for command in ["a", "b", "c", "d"] {
             scene.rig.propose(1, command.as_bytes());
@@ -133,7 +135,8 @@ mod writing {
         assert_eq!(scene.rig.applied(1), ["a", "b", "c", "d"]);
         scene.show(
             "batch.txt",
-            "Four commands at once, and a window of one slot above the watermark: whatever waits shares the next entry.",
+            "Four commands arrive at once, with a window of one slot above the commit index. The queued
+             commands share the next entry.",
         );
     }
 
@@ -152,13 +155,13 @@ mod writing {
         assert_eq!(scene.rig.applied(3), ["a"]);
         scene.show(
             "thrifty.txt",
-            "An entry leaves at once to as many voters as make a quorum with the leader. The third one gets its copy with
-            the next heartbeat, together with whatever else was written meanwhile.",
+            "An entry is sent immediately to just enough voters to form a quorum with the leader. The third
+             node gets its copy with the next heartbeat, along with anything else written meanwhile.",
         );
     }
 
     #[test]
-    fn what_is_lost_is_sent_again() {
+    fn a_lost_entry_is_retransmitted() {
         let mut scene = Scene::new(Config::default());
         scene.rig.propose(1, b"a");
         scene.rig.take(|letter| letter.to == 3 && is_accept(letter));
@@ -167,8 +170,8 @@ mod writing {
         assert_eq!(scene.rig.applied(3), ["a"]);
         scene.show(
             "lost.txt",
-            "n3 does not get an entry. The next heartbeat tells that more is chosen than it has: n3 asks for it, and the leader,
-            which hears what n3 has received, sends it again.",
+            "An entry to n3 is lost. The next heartbeat has a commit index beyond n3's log, so n3 requests
+             the entry. The leader also sees from n3's reply what is missing, and retransmits it.",
         );
     }
 }
@@ -177,7 +180,7 @@ mod electing {
     use super::*;
 
     #[test]
-    fn rivals_ask_at_the_same_time() {
+    fn two_candidates_start_a_pre_vote_at_the_same_time() {
         let mut scene = Scene::from_the_start();
         for _ in 0..600 {
             scene.rig.pass_for_where(&[2, 3], 1, |_| false);
@@ -186,21 +189,21 @@ mod electing {
         assert!(scene.rig.leader().is_some());
         scene.show(
             "rivals.txt",
-            "n2 and n3 miss a leader while no message arrives. When their questions do, everybody says yes to both; the
-            higher ballot wins, and whoever stood with the lower one follows.",
+            "n2 and n3 both time out while no messages are delivered. When their pre-votes arrive, every
+             node grants both. The higher ballot wins, and the other candidate becomes a follower.",
         );
     }
 
     #[test]
-    fn a_node_that_was_cut_off_disturbs_nobody() {
+    fn a_partitioned_node_does_not_disrupt_the_leader() {
         let mut scene = Scene::new(Config::default());
         scene.rig.cut(1, 3);
         scene.rig.pass(1_100);
         assert_eq!(scene.rig.leader(), Some(1));
         scene.show(
             "pre_vote.txt",
-            "n3 does not hear the leader, but n2 does. n3 asks whether it would be elected before it raises its ballot; n2
-            says no, and the leader goes on.",
+            "n3 cannot reach the leader, but n2 can. n3 runs a pre-vote before it raises its ballot. n2
+             rejects it, and the leader is not disrupted.",
         );
     }
 
@@ -210,7 +213,7 @@ mod electing {
         scene.rig.isolate(1);
         scene.rig.pass_for(&[1], 600);
         assert_eq!(scene.rig.status(1).phase, Phase::Follower);
-        scene.show("cut_off.txt", "A leader that hears no quorum for an election timeout leads no longer.");
+        scene.show("cut_off.txt", "A leader that hears from no quorum for an election timeout steps down.");
     }
 
     #[test]
@@ -228,13 +231,13 @@ mod electing {
         assert_eq!(scene.rig.applied(2), ["kept"]);
         scene.show(
             "hole.txt",
-            "The old leader is gone. n2 has what it proposed for slot 2, and nobody has slot 1: that may never have been
-            chosen, so the new leader fills it with a no-op before anything new.",
+            "The old leader is down. n2 has its entry for slot 2, and no node has slot 1. That slot cannot
+             have been chosen, so the new leader fills it with a no-op before it proposes anything new.",
         );
     }
 
     #[test]
-    fn leadership_is_handed_over() {
+    fn leadership_is_transferred() {
         let mut scene = Scene::new(Config::default());
         scene.rig.pass(200);
         scene.begin();
@@ -243,7 +246,8 @@ mod electing {
         assert_eq!(scene.rig.ending(transfer), Some(Ending::Transferred(Ok(NodeId(2)))));
         scene.show(
             "handover.txt",
-            "A user wants n2 to lead. It has the whole log, so it is told to stand at once: no timer, no pre-vote.",
+            "A client transfers leadership to n2. Because n2 has the whole log, it starts its election
+             immediately, without a timer or a pre-vote.",
         );
     }
 }
@@ -261,13 +265,13 @@ mod reading {
         assert_eq!(scene.rig.ending(read), Some(Ending::Read(Slot(1))));
         scene.show(
             "read.txt",
-            "n3 has not heard of slot 1 when its user wants to read. The leader names the slot to wait for, once a quorum has
-            shown that it still leads.",
+            "A client reads on n3 before n3 has received slot 1. Once a quorum has confirmed its
+             leadership, the leader returns the slot that n3 must wait for.",
         );
     }
 
     #[test]
-    fn a_leader_with_a_lease_asks_nobody() {
+    fn a_leader_with_a_lease_reads_locally() {
         let lease = Lease { duration: Duration::from_millis(400), max_drift_permille: 10 };
         let mut scene = Scene::new(Config { lease: Some(lease), ..Config::default() });
         scene.rig.pass(100);
@@ -275,7 +279,8 @@ mod reading {
         assert!(scene.rig.was_by_lease(read));
         scene.show(
             "lease.txt",
-            "Every heartbeat asks for a lease. With the grants of a quorum the leader answers a read without a word to anybody.",
+            "Every heartbeat requests a lease. With grants from a quorum, the leader serves a read without
+             sending any message.",
         );
     }
 }
@@ -299,13 +304,13 @@ mod changing_members {
         assert_eq!(scene.rig.status(4).standing, Standing::Voter);
         scene.show(
             "join.txt",
-            "n4 is added as a learner, catches up, and becomes a voter. After each change the leader collects the promises of
-            a quorum of the new voters before it proposes anything.",
+            "n4 is added as a learner, catches up, and is promoted to voter. After each change, the leader
+             collects promises from a quorum of the new voters before it proposes anything.",
         );
     }
 
     #[test]
-    fn a_leader_takes_itself_out() {
+    fn a_leader_removes_itself() {
         let mut scene = Scene::new(Config::default());
         scene.rig.pass(100);
         scene.begin();
@@ -315,13 +320,13 @@ mod changing_members {
         assert_ne!(scene.rig.leader(), Some(1));
         scene.show(
             "leave.txt",
-            "The leader is asked to take itself out. It leads until the new members know that they are, and has told one of
-            them to take over.",
+            "The leader is asked to remove itself. It keeps leading until the new members know the new
+             membership, and then asks one of them to take over.",
         );
     }
 
     #[test]
-    fn a_node_leaves_when_its_users_are_done() {
+    fn a_node_is_drained_before_it_is_removed() {
         let mut scene = Scene::new(Config::default());
         scene.rig.pass(100);
         scene.begin();
@@ -331,13 +336,13 @@ mod changing_members {
         assert_eq!(scene.rig.status(3).standing, Standing::Removed);
         scene.show(
             "drain.txt",
-            "n3 is taken out while a command of its user is under way. It is told to drain, takes no more commands, and says
-            when the last one has ended; then the change is proposed.",
+            "n3 is removed while one of its commands is in flight. The leader asks it to drain: it accepts
+             no new commands and reports when the last one has completed. Then the change is proposed.",
         );
     }
 
     #[test]
-    fn a_lost_disk_is_admitted_anew() {
+    fn a_node_that_lost_its_disk_is_readmitted() {
         let mut scene = Scene::of(Rig::with_storage_pinning(3, Config::default()));
         scene.rig.propose(1, b"a");
         scene.rig.pass(700);
@@ -348,8 +353,8 @@ mod changing_members {
         assert_eq!(scene.rig.status(3).standing, Standing::Voter);
         scene.show(
             "lost_disk.txt",
-            "n3 comes back with an empty disk. It has forgotten what it promised, so it has no vote until the leader has brought
-            it up to date and admitted its new disk.",
+            "n3 restarts with an empty disk. It has lost its promises, so it has no vote until the leader
+             has caught it up and admitted its new disk.",
         );
     }
 }
@@ -375,12 +380,13 @@ mod recovering {
         assert_eq!(scene.rig.applied(3), ["a", "b"]);
         scene.show(
             "repair.txt",
-            "n3 restarts and finds its record of slot 1 damaged. It asks a peer for the entry before it applies anything.",
+            "n3 restarts and finds that its record of slot 1 is damaged. It fetches the entry from a peer
+             before it applies anything.",
         );
     }
 
     #[test]
-    fn a_laggard_gets_a_snapshot() {
+    fn a_lagging_node_gets_a_snapshot() {
         let mut scene = Scene::new(with_snapshots());
         scene.rig.isolate(3);
         for command in ["a", "b", "c"] {
@@ -399,13 +405,13 @@ mod recovering {
         assert_eq!(scene.rig.applied(3), ["a", "b", "c"]);
         scene.show(
             "snapshot.txt",
-            "n3 was away while the others trimmed their logs. Whoever it asks for entries offers a snapshot, which it fetches
-            piece by piece.",
+            "The other nodes trimmed their logs while n3 was isolated. The peer that n3 asks for entries
+             offers a snapshot instead, which n3 fetches in chunks.",
         );
     }
 
     #[test]
-    fn a_disk_that_was_altered_is_found_out() {
+    fn an_altered_disk_is_detected() {
         let mut scene = Scene::new(Config::default());
         scene.rig.propose(1, b"a");
         scene.rig.settle();
@@ -420,14 +426,14 @@ mod recovering {
         assert!(scene.rig.status(3).quarantine.is_some());
         scene.show(
             "quarantine.txt",
-            "A byte on the disk of n3 was changed, with a checksum to match. Heartbeats compare hashes of what was applied: n3
-            is told that a quorum has another one, and takes part in nothing any more.",
+            "A byte on n3's disk was altered, with a matching checksum. Heartbeats compare hashes of the
+             applied entries. n3 learns that a quorum has a different hash, and stops participating.",
         );
     }
 }
 
 #[test]
-fn a_group_comes_to_rest_and_wakes() {
+fn a_group_quiesces_and_wakes() {
     let mut scene = Scene::new(Config { rest_after_heartbeats: 1, ..Config::default() });
     for (node, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         scene.rig.step(node, Input::PeerAlive(NodeId(peer)));
@@ -440,7 +446,7 @@ fn a_group_comes_to_rest_and_wakes() {
     scene.rig.settle();
     scene.show(
         "rest.txt",
-        "A group without anything to do falls silent: the leader asks the others to rest, and rests when all do. Nothing is
-        said for seconds. A command wakes it.",
+        "An idle group quiesces: the leader asks its followers to quiesce, and does so itself once they
+         all have. No messages are sent for seconds, until a command wakes the group.",
     );
 }

@@ -1,36 +1,36 @@
-//! How far an exploration goes.
+//! The bounds of a state space exploration.
 
 use paxos::core::Message;
 
-/// How far the exploration goes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// How often nodes 1, 2 and 3 stand for election.
+    /// How many times each of nodes 1, 2 and 3 runs for election.
     pub(crate) candidacies: [usize; 3],
-    /// How many commands the users of nodes 1, 2 and 3 propose, before anything else happens.
+    /// How many commands each of nodes 1, 2 and 3 proposes at the start.
     pub(crate) proposals: [usize; 3],
-    /// The only voter from some time on, if the membership changes: the user of node 1 asks for that when node 1 leads, and
-    /// for a command after it.
+    /// If set, node 1 requests a membership with this node as the only voter once it leads, and then proposes
+    /// a command.
     pub(crate) last_voter: Option<u64>,
-    /// How often a node restarts, all counted together.
+    /// The total number of restarts across all nodes.
     pub(crate) restarts: usize,
-    /// How many heartbeats a leader sends beside its first; `None` when all heartbeats are lost.
+    /// How many heartbeats a leader sends after its first. With `None`, all heartbeats are lost.
     pub(crate) heartbeats: Option<usize>,
-    /// Whether a message may arrive more than once.
+    /// Whether a message may be delivered more than once.
     pub(crate) repeats: bool,
-    /// Whether leaders tell what is chosen before they have something else to say.
+    /// Whether standalone commit index messages are delivered.
     pub(crate) watermarks: bool,
-    /// Whether refusals arrive; otherwise all are lost, and leaders hear of higher ballots from their owners only.
+    /// Whether refusals are delivered. If not, a leader learns of a higher ballot only from that ballot's
+    /// owner.
     pub(crate) refusals: bool,
-    /// Whether nodes ask each other for chosen entries.
+    /// Whether nodes fetch chosen entries from each other.
     pub(crate) learning: bool,
-    /// At which nodes a write may take its time, and be lost in a crash; elsewhere it is durable at once. If disks lag at
-    /// some nodes only, only these restart.
+    /// The nodes whose writes are asynchronous and can be lost in a crash. On the others, writes are durable
+    /// immediately. If any disk lags, only nodes with a lagging disk restart.
     pub(crate) disks_lag: [bool; 3],
 }
 
 impl Bounds {
-    /// Whether the network carries such messages at all.
+    /// Whether the network delivers messages of this type.
     pub(crate) fn carries(&self, message: &Message) -> bool {
         match message {
             Message::Prepare { .. }
@@ -46,7 +46,8 @@ impl Bounds {
     }
 }
 
-/// Two of three acceptors are proposers, each with one command and one candidacy; everything else is added to that.
+/// Two of the three acceptors are proposers, each with one command and one candidacy. All explorations extend
+/// these bounds.
 pub(crate) const BASE: Bounds = Bounds {
     candidacies: [1, 1, 0],
     proposals: [1, 1, 0],
@@ -63,7 +64,8 @@ pub(crate) const BASE: Bounds = Bounds {
 /// The size of the explorations, from `PAXOS_MODEL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// The default: only the first states within the small bounds, which an unoptimized build explores in a second.
+    /// The default: only the first states within the small bounds, which an unoptimized build explores in a
+    /// second.
     Quick,
     /// Exhaustive within the small bounds; CI runs this with optimizations.
     Small,

@@ -1,18 +1,22 @@
-//! Every run of a small cluster: the real [`Replica`](paxos::core::Replica), explored by a model checker.
+//! Exhaustive model checking of the real [`Replica`](paxos::core::Replica) in a small cluster.
 //!
-//! Three acceptors, two of them proposers with a command each: two leaders, two slots; or a leader that makes another
-//! node the only voter, and another one after it. The bounds of each exploration
-//! are its [`Bounds`]; within them it is exhaustive. Messages arrive in any order, at any later time or never, and more
-//! than once where the bounds say so. Disks may lag behind: a restart then loses any suffix of the writes.
+//! There are three acceptors. Either two of them propose one command each, which gives two leaders and two
+//! slots, or one leader makes another node the only voter and a second leader follows. Each exploration is
+//! exhaustive within its [`Bounds`]. Messages are reordered, delayed or lost, and duplicated if the bounds
+//! allow it. Disks may lag, in which case a restart loses any suffix of the writes.
 //!
-//! What is left out: time (a candidacy begins whenever it may), canvassing (it always succeeds, which is the worst
-//! case), forwarded commands, reads, and the watermark's own write to the disk (a restart finds the one that was
-//! written beside a promise).
+//! The model omits:
+//!
+//! - time: a candidacy can start at any point;
+//! - the pre-vote, which always succeeds, as the worst case;
+//! - forwarded commands and reads;
+//! - separate writes of the commit index: a restart finds the one that was written with a promise.
 //!
 //! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
 //!
 //! ```text
-//! PAXOS_MODEL=large cargo test --release -p paxos --features testing --test protocol model:: -- --nocapture --test-threads=1
+//! PAXOS_MODEL=large cargo test --release -p paxos --features testing --test protocol model:: \
+//!     -- --nocapture --test-threads=1
 //! ```
 
 mod bounds;
@@ -35,7 +39,7 @@ use bounds::{BASE, Bounds, Size, size, small_or_large};
 use properties::membership_in;
 use seat::{Effects, Event, Letter, Seat, Vote, fingerprint};
 
-/// The ballot that a message is about.
+/// The ballot of a message, if it has one.
 fn ballot(message: &Message) -> Option<Ballot> {
     match message {
         Message::Prepare { ballot, .. }
@@ -49,26 +53,26 @@ fn ballot(message: &Message) -> Option<Ballot> {
     }
 }
 
-/// The cluster. Nodes, letters and values are named by their fingerprints; [`Tables`] holds them.
+/// A global state. Nodes, messages and votes are stored as fingerprints, which [`Tables`] resolves.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Cluster {
     seats: [u64; 3],
-    /// All that was ever said, sorted.
+    /// The messages in flight, sorted.
     letters: Vec<u64>,
-    /// All durable accepts that ever were, sorted.
+    /// Every accept that was ever durable, sorted.
     votes: Vec<u64>,
     restarts: usize,
     fault: Option<String>,
 }
 
-/// One event at one node, which is counted from 0.
+/// An event at the node with the zero-based index `node`.
 #[derive(Clone, Debug, PartialEq)]
 struct Action {
     node: usize,
     event: Event,
 }
 
-/// What one event makes of one node.
+/// The result of one event at one node.
 #[derive(Debug)]
 struct Transition {
     seat: u64,
@@ -77,7 +81,8 @@ struct Transition {
     fault: Option<String>,
 }
 
-/// Everything met so far. What an event makes of a node depends on nothing but the two, and is computed once.
+/// Interned node states, messages and votes. A transition depends only on the node state and the event, so it
+/// is memoized.
 #[derive(Debug, Default)]
 struct Tables {
     seats: HashMap<u64, Arc<Seat>>,
@@ -149,8 +154,8 @@ impl Exploration {
         transition
     }
 
-    /// Drops letters that can have no effect any more: of a ballot that their receiver has left behind for good, and
-    /// ignored by it now. Clusters that differ in nothing but such letters are the same.
+    /// Drops messages that can no longer have an effect: their ballot is below the receiver's durable
+    /// promise, and the receiver ignores them. This merges states that differ only in such messages.
     fn drop_stale(&self, cluster: &mut Cluster) {
         let seats = self.seats(cluster);
         let named: Vec<Arc<Letter>> = {
@@ -176,8 +181,8 @@ impl Exploration {
         cluster.votes.iter().map(|name| tables.votes[name].clone()).collect()
     }
 
-    /// What a quorum of the voters in force has durably accepted at one ballot, at any time: for each slot the values. Who
-    /// the voters are is known only where everything below is chosen.
+    /// For each slot, the values that a quorum of the voters in force has ever durably accepted at one
+    /// ballot. A slot's voters are known only if all earlier slots are chosen.
     fn chosen(&self, cluster: &Cluster) -> BTreeMap<Slot, BTreeSet<Bytes>> {
         let mut accepted: BTreeMap<Slot, BTreeMap<(Ballot, Bytes), BTreeSet<u64>>> = BTreeMap::new();
         for vote in self.votes(cluster) {
@@ -207,7 +212,7 @@ impl Exploration {
 }
 
 impl Event {
-    /// Tells events at one node apart.
+    /// A key that distinguishes the events at one node.
     fn name(&self) -> u64 {
         match self {
             Self::Deliver(letter) => fingerprint(letter),
@@ -308,7 +313,7 @@ fn explore(bounds: Bounds) {
     }
     let checker = checker.spawn_bfs().join();
     println!(
-        "{bounds:?}: {} states, {} transitions, depth {}, {} states of a node, {:.1} s",
+        "{bounds:?}: {} states, {} transitions, depth {}, {} node states, {:.1} s",
         checker.unique_state_count(),
         checker.state_count(),
         checker.max_depth(),
@@ -333,7 +338,7 @@ fn a_node_leads_again() {
 }
 
 #[test]
-fn messages_arrive_again_and_again() {
+fn messages_are_duplicated() {
     let small = Bounds { repeats: true, ..BASE };
     let large = Bounds { restarts: 1, ..small };
     explore(small_or_large(small, large));
@@ -360,9 +365,10 @@ fn refusals_depose_leaders() {
     explore(small_or_large(small, large));
 }
 
-/// The old voters' quorums and the last voter have nothing in common: whoever leads after the change must have asked it.
+/// The new voter is in no quorum of the old voters that chose the change, so any later leader must get its
+/// promise.
 #[test]
-fn the_voters_change_to_one_that_the_others_quorums_do_not_hold() {
+fn the_voters_change_to_a_node_outside_the_old_quorum() {
     let small = Bounds {
         proposals: [0, 1, 0],
         last_voter: Some(3),

@@ -1,4 +1,4 @@
-//! What must hold in every state, and what an exploration must meet.
+//! The safety properties, and the states that an exploration must reach.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,10 +18,10 @@ use super::{
 };
 
 impl Exploration {
-    /// What must hold in every state.
+    /// The invariants of every state.
     pub(crate) fn safety() -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing is amiss at any node", |_: &Self, cluster: &Cluster| {
+            Property::always("no node detects a fault", |_: &Self, cluster: &Cluster| {
                 cluster.fault.is_none()
             }),
             Property::always("at most one value is chosen for a slot", |model: &Self, cluster: &Cluster| {
@@ -35,7 +35,7 @@ impl Exploration {
                 };
                 model.votes(cluster).into_iter().all(same)
             }),
-            Property::always("what is chosen was proposed", |model: &Self, cluster: &Cluster| {
+            Property::always("every chosen value was proposed", |model: &Self, cluster: &Cluster| {
                 let proposed = |chosen: Command| {
                     let node = chosen.id.node.0;
                     let after_change = u64::from(node == 1 && model.bounds.last_voter.is_some());
@@ -47,7 +47,7 @@ impl Exploration {
                 let mut values = chosen.values().flatten();
                 values.all(|value| commands(value).is_some_and(|all| all.into_iter().all(proposed)))
             }),
-            Property::always("what is applied is chosen", |model: &Self, cluster: &Cluster| {
+            Property::always("every applied value is chosen", |model: &Self, cluster: &Cluster| {
                 let chosen = model.chosen(cluster);
                 let is_chosen = |slot: u64, applied: &[Command]| {
                     let values = chosen.get(&Slot(slot)).into_iter().flatten();
@@ -59,16 +59,19 @@ impl Exploration {
                     applied.all(|(slot, (_, commands))| is_chosen(slot, commands))
                 })
             }),
-            Property::always("all apply the same, in order", |model: &Self, cluster: &Cluster| {
-                let seats = model.seats(cluster);
-                let longest = seats.iter().max_by_key(|seat| seat.applied.len());
-                let longest = longest.map(|seat| seat.applied.as_slice()).unwrap_or_default();
-                seats.iter().all(|seat| longest.starts_with(&seat.applied))
-            }),
+            Property::always(
+                "all nodes apply the same values in the same order",
+                |model: &Self, cluster: &Cluster| {
+                    let seats = model.seats(cluster);
+                    let longest = seats.iter().max_by_key(|seat| seat.applied.len());
+                    let longest = longest.map(|seat| seat.applied.as_slice()).unwrap_or_default();
+                    seats.iter().all(|seat| longest.starts_with(&seat.applied))
+                },
+            ),
         ]
     }
 
-    /// What an exploration must meet, or it proves nothing.
+    /// States that an exploration must reach, or it would prove nothing.
     pub(crate) fn reachable(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
             Property::sometimes("a slot has votes at two ballots", |model: &Self, cluster: &Cluster| {
@@ -77,7 +80,7 @@ impl Exploration {
                 votes.iter().any(|a| votes.iter().any(|b| clash(a, b)))
             }),
             Property::sometimes(
-                "a leader gets another one's value chosen",
+                "a leader gets another proposer's value chosen",
                 |model: &Self, cluster: &Cluster| {
                     model.votes(cluster).iter().any(|vote| {
                         // Only node 1 proposes a membership.

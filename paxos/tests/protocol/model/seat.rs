@@ -1,4 +1,4 @@
-//! One node: the real replica, its disk, and what came of one event at it.
+//! One node in the model: the real replica, its disk, and the effects of an event.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +19,7 @@ use paxos::{
 
 use crate::model::Bounds;
 
-/// The time at which everything happens: late enough that time zero is long ago.
+/// The fixed time of all events. It is late enough for every timeout since time zero to have expired.
 const NOW: Time = Time::at(Duration::from_secs(1_000));
 
 /// A fingerprint that is the same in every run.
@@ -37,20 +37,20 @@ pub(crate) struct Letter {
     pub(crate) message: Message,
 }
 
-/// What can happen at one node.
+/// An event at one node.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
-    /// A letter arrives.
+    /// A message arrives.
     Deliver(Arc<Letter>),
-    /// The node stops waiting for a leader, and nobody objects to its candidacy.
+    /// The election timer fires and the pre-vote succeeds.
     Stand,
     /// A leader's next heartbeat is due.
     Heartbeat,
-    /// The oldest write under way becomes durable.
+    /// The oldest pending write becomes durable.
     Sync,
-    /// The user asks for another membership, and for a command.
+    /// The user requests a membership change and proposes a command.
     Change,
-    /// The node crashes, forgets what was not durable, and starts again.
+    /// The node crashes, loses its pending writes, and restarts.
     Restart,
 }
 
@@ -64,16 +64,16 @@ pub(crate) struct Vote {
     pub(crate) voter: u64,
 }
 
-/// What came of an event.
+/// The effects of an event.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) sent: Vec<Letter>,
     pub(crate) votes: Vec<Vote>,
-    /// Something that must not be, seen at the node itself.
+    /// An invariant violation that the node detected locally.
     pub(crate) fault: Option<String>,
 }
 
-/// A change on its way to the disk, and whether it is a vote: what was learned is none.
+/// A pending write, and whether it counts as a vote. A learned entry does not.
 #[derive(Clone, Debug, Hash)]
 struct Change {
     op: WriteOp,
@@ -87,26 +87,26 @@ pub(crate) struct Seat {
     lives: u64,
     pub(crate) durable: HardState,
     entries: BTreeMap<Slot, Accepted>,
-    /// Writes under way, oldest first.
+    /// Pending writes, oldest first.
     writing: VecDeque<Vec<Change>>,
-    /// What this life has applied, from slot 1 on.
+    /// The entries that this incarnation has applied, starting at slot 1.
     pub(crate) applied: Vec<(Ballot, Vec<Command>)>,
     pub(crate) candidacies: usize,
     pub(crate) heartbeats: usize,
     pub(crate) has_changed: bool,
 }
 
-/// The commands that users of a node propose.
+/// The payload of the `count`th command that `node` proposes.
 pub(crate) fn command(node: u64, count: u64) -> Bytes {
     Bytes::from(format!("n{node} c{count}"))
 }
 
-/// The first members.
+/// The initial membership.
 pub(crate) fn founders() -> Membership {
     Membership::new((1..=3).map(|id| Member::voter(NodeId(id), "")))
 }
 
-/// The membership in force at the stored watermark.
+/// The membership in force at the stored commit index.
 fn in_force(hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> ChosenMembership {
     let at = hard_state.membership;
     let stored = entries.get(&at).and_then(|Accepted { ballot, entry }| {
@@ -117,7 +117,7 @@ fn in_force(hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> Chosen
 
 fn replica(node: u64, lives: u64, hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> Replica {
     let config = Config {
-        // The watermark is told as soon as it moves: no timer stands between.
+        // Send the commit index as soon as it advances, without a timer.
         max_watermark_delay: Duration::ZERO,
         max_copy_delay: Duration::ZERO,
         ..Config::default()
@@ -139,7 +139,7 @@ fn replica(node: u64, lives: u64, hard_state: HardState, entries: &BTreeMap<Slot
 }
 
 impl Seat {
-    /// A node that has never run, and whose users have proposed so many commands.
+    /// A fresh node on which `proposals` commands have been proposed.
     pub(crate) fn new(node: u64, proposals: usize) -> Self {
         let mut seat = Self {
             node,
@@ -169,7 +169,7 @@ impl Seat {
         !self.writing.is_empty()
     }
 
-    /// The node after this event.
+    /// The node's state after `event`, and the effects.
     pub(crate) fn after(&self, event: &Event, bounds: &Bounds) -> (Self, Effects) {
         let mut next = self.clone();
         let mut effects = Effects::default();
@@ -217,7 +217,7 @@ impl Seat {
     fn change(&mut self, bounds: &Bounds, effects: &mut Effects) {
         self.has_changed = true;
         let leaves = |node: &u64| Some(*node) != bounds.last_voter;
-        // A leader that removed itself would take no command after that.
+        // Demote node 1 instead of removing it: a removed leader would accept no further commands.
         let changes = (1..=3).filter(leaves).map(|node| match node {
             1 => paxos::Change::Demote { node: NodeId(node) },
             _ => paxos::Change::Remove { node: NodeId(node) },
@@ -239,8 +239,8 @@ impl Seat {
         self.step(input, effects);
     }
 
-    /// Canvassing promises nothing, so a candidacy must be safe whatever the others say: here they always agree, and
-    /// keep to themselves what ballots they have seen.
+    /// A pre-vote promises nothing, so a candidacy must be safe whatever the peers reply. Here they always
+    /// agree, and never reveal the ballots that they have seen.
     fn grant_canvass(&mut self, effects: &mut Effects) {
         let canvass = effects.sent.iter().find_map(|letter| match letter.message {
             Message::Canvass { ballot, .. } => Some((letter.to, ballot)),
@@ -269,7 +269,7 @@ impl Seat {
                 };
                 if said > self.durable.promised {
                     effects.fault =
-                        Some(format!("n{} says {message:?} and has not promised it durably", self.node));
+                        Some(format!("n{} sends {message:?} without a durable promise", self.node));
                 }
                 effects.sent.extend(to.iter().map(|to| Letter {
                     from: self.node,
@@ -299,7 +299,7 @@ impl Seat {
             | Output::InstallSnapshot { .. }
             | Output::LoadChunk { .. }
             | Output::StoreChunk { .. } => {
-                effects.fault = Some(format!("n{} wants a snapshot without being told to", self.node));
+                effects.fault = Some(format!("n{} uses a snapshot although snapshots are off", self.node));
             }
             Output::Alarm(alarm) => effects.fault = Some(format!("n{} raises {alarm:?}", self.node)),
             Output::Rejected { .. }
@@ -327,7 +327,7 @@ impl Seat {
         self.applied.push((entry.ballot, commands));
     }
 
-    /// Writes are numbered from 1 since the last normalisation.
+    /// Completes the oldest write. Its ID is 1, because `normalize` renumbers pending writes.
     fn sync(&mut self, effects: &mut Effects) {
         let Some(changes) = self.writing.pop_front() else {
             return;
@@ -336,7 +336,7 @@ impl Seat {
             match op {
                 WriteOp::HardState { state, .. } => {
                     if state.promised < self.durable.promised || state.chosen < self.durable.chosen {
-                        effects.fault = Some(format!("n{} goes back to {state:?}", self.node));
+                        effects.fault = Some(format!("n{} regresses to {state:?}", self.node));
                     }
                     self.durable = state;
                 }
@@ -347,7 +347,7 @@ impl Seat {
                     self.entries.insert(slot, Accepted { ballot, entry });
                 }
                 WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => {
-                    effects.fault = Some(format!("n{} drops what it was not told to drop", self.node));
+                    effects.fault = Some(format!("n{} deletes entries unexpectedly", self.node));
                 }
             }
         }
@@ -356,7 +356,7 @@ impl Seat {
     }
 }
 
-/// What a vote is for.
+/// The value that a vote for `entry` is for.
 fn value(entry: &Entry) -> Bytes {
     entry.payload.clone()
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_proposal_whose_user_gave_up_keeps_its_slot() {
+fn a_cancelled_proposal_keeps_its_slot() {
     let mut rig = led_by(1, 3);
     rig.isolate(1);
     let first = rig.propose(1, b"first");
@@ -16,8 +16,8 @@ fn a_proposal_whose_user_gave_up_keeps_its_slot() {
 }
 
 #[test]
-fn late_acks_of_an_old_ballot_count_for_nothing() {
-    // n2 accepts two slots of n1's first ballot; n1 itself forgets them, and the acks are late.
+fn late_acks_of_an_old_ballot_are_ignored() {
+    // n2 accepts two slots at n1's first ballot. n1 loses them in a crash, and n2's acks are delayed.
     let mut rig = led_by(1, 3);
     rig.hold_disk(1);
     rig.isolate(3);
@@ -29,7 +29,7 @@ fn late_acks_of_an_old_ballot_count_for_nothing() {
     rig.crash(1);
     rig.release_disk(1);
     rig.restart(1);
-    // The others go on without n2; n1 leads again and proposes for the second slot, but nobody hears it.
+    // The others continue without n2. Then n1 leads again and proposes for slot 2, but its accepts are lost.
     rig.heal();
     rig.isolate(2);
     rig.elect(3);
@@ -51,8 +51,8 @@ fn late_acks_of_an_old_ballot_count_for_nothing() {
 }
 
 #[test]
-fn being_one_slot_behind_proves_nothing() {
-    // n2 holds a value for slot 1 that was never chosen; a later leader has chosen another one there.
+fn a_later_commit_index_does_not_make_a_stale_local_value_chosen() {
+    // n2 holds a value for slot 1 that was never chosen. A later leader has chosen a different one.
     let mut rig = led_by(1, 5);
     for node in [3, 4, 5] {
         rig.cut(1, node);
@@ -102,7 +102,7 @@ fn a_promise_in_several_chunks_loses_no_entry() {
 }
 
 #[test]
-fn an_accept_for_a_slot_that_is_chosen_already_is_answered() {
+fn an_accept_for_an_already_chosen_slot_is_acknowledged() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"a");
     let accepts = rig.take(is_accept);
@@ -112,11 +112,16 @@ fn an_accept_for_a_slot_that_is_chosen_already_is_answered() {
     rig.pass(500);
     assert_eq!(rig.status(2).chosen, Slot(1));
     rig.deliver(accepts[0].clone());
-    assert_eq!(rig.take(is_accepted).len(), 1, "else the leader would wait for ever: {}", rig.transcript());
+    assert_eq!(
+        rig.take(is_accepted).len(),
+        1,
+        "otherwise the leader would wait indefinitely: {}",
+        rig.transcript()
+    );
 }
 
 #[test]
-fn pipelined_slots_lost_out_of_order_are_sent_again() {
+fn pipelined_slots_lost_out_of_order_are_retransmitted() {
     let mut rig = led_by(1, 3);
     let tokens = [b"a", b"b", b"c", b"d", b"e"].map(|command| rig.propose(1, command));
     let lost = |letter: &Letter| matches!(letter.message, Message::Accept { first: Slot(2 | 4), .. });
@@ -127,8 +132,8 @@ fn pipelined_slots_lost_out_of_order_are_sent_again() {
 }
 
 #[test]
-fn a_hole_is_filled_and_what_stands_above_it_is_kept() {
-    // n2's command in slot 2 survives on n3 only; the entry of slot 1 is lost with n1.
+fn a_hole_is_filled_and_later_entries_are_kept() {
+    // n2's command in slot 2 survives only on n3. The entry in slot 1 is lost with n1.
     let mut rig = led_by(1, 3);
     rig.hold_disk(1);
     rig.propose(1, b"lost");
@@ -146,7 +151,7 @@ fn a_hole_is_filled_and_what_stands_above_it_is_kept() {
 }
 
 #[test]
-fn duplicates_and_seconds_late_messages_do_nothing() {
+fn duplicated_and_very_late_messages_have_no_effect() {
     let mut rig = led_by(1, 3);
     for command in [b"a", b"b", b"c"] {
         rig.propose(1, command);

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn equal_commands_of_two_nodes_are_two_commands() {
+fn equal_commands_from_two_nodes_are_both_applied() {
     let mut rig = led_by(1, 3);
     let (one, other) = (rig.propose(2, b"same"), rig.propose(3, b"same"));
     rig.pass(1_000);
@@ -10,7 +10,7 @@ fn equal_commands_of_two_nodes_are_two_commands() {
 }
 
 #[test]
-fn a_proposal_that_never_left_its_node_certainly_did_not_happen() {
+fn a_cancelled_proposal_that_never_left_its_node_is_definitely_not_applied() {
     let mut rig = rig(3);
     let token = rig.propose(1, b"a");
     rig.step(1, Input::Cancel { token });
@@ -21,7 +21,7 @@ fn a_proposal_that_never_left_its_node_certainly_did_not_happen() {
 }
 
 #[test]
-fn a_proposal_that_left_its_node_ends_unknown_and_happens_once() {
+fn a_cancelled_proposal_that_left_its_node_is_unknown_and_applied_once() {
     let mut rig = led_by(1, 3);
     let token = rig.propose(2, b"a");
     rig.step(2, Input::Cancel { token });
@@ -31,7 +31,7 @@ fn a_proposal_that_left_its_node_ends_unknown_and_happens_once() {
 }
 
 #[test]
-fn oversized_commands_are_refused_and_empty_ones_are_not() {
+fn oversized_commands_are_rejected_and_empty_ones_are_accepted() {
     let config = Config { max_command_bytes: 3, ..Config::default() };
     let mut rig = Rig::with(3, config);
     rig.elect(1);

@@ -1,4 +1,5 @@
-//! Entries leave to a quorum at once; the other peers are sent their copies a little later, many at once.
+//! Thrifty replication: an entry goes to a quorum immediately, and the other peers get delayed copies in
+//! batches.
 
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use paxos::{
 
 use crate::scenarios::happened;
 
-/// How long copies may wait: longer than anything else that happens without a heartbeat.
+/// The copy delay, in milliseconds. It is longer than everything else that happens between two heartbeats.
 const DELAY: u64 = 20;
-/// How long the votes of those who were asked first may take.
+/// How long the leader waits for the votes of the first quorum, in milliseconds.
 const VOTE_DELAY: u64 = 5;
 
 fn led_by(leader: u64, nodes: u64) -> Rig {
@@ -29,7 +30,7 @@ fn led_by_with(leader: u64, nodes: u64, change: impl FnOnce(&mut Config)) -> Rig
     change(&mut config);
     let mut rig = Rig::with_delayed_copies(nodes, config);
     rig.elect(leader);
-    // Everybody has answered a heartbeat, so it is known who is quick.
+    // Let every peer answer a heartbeat, so that the leader knows their latencies.
     rig.pass(150);
     rig
 }
@@ -38,7 +39,7 @@ fn entries_for(node: u64) -> impl Fn(&Letter) -> bool {
     move |letter| letter.to == node && matches!(letter.message, Message::Accept { .. })
 }
 
-/// Who of 2 and 3 is sent entries at once, and who is left out.
+/// Which of nodes 2 and 3 gets entries immediately, and which gets delayed copies.
 fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
     let token = rig.propose(1, b"first");
     let to_2 = rig.take(entries_for(2));
@@ -49,12 +50,12 @@ fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
         rig.deliver(letter);
     }
     rig.settle();
-    assert!(happened(rig, token), "a quorum has it");
+    assert!(happened(rig, token), "a quorum has accepted it");
     found
 }
 
 #[test]
-fn who_is_left_out_gets_many_entries_in_one_message() {
+fn the_peer_outside_the_quorum_gets_many_entries_in_one_message() {
     let mut rig = led_by(1, 3);
     let (_, left_out) = prompt_and_left_out(&mut rig);
     for _ in 0..9 {
@@ -64,7 +65,7 @@ fn who_is_left_out_gets_many_entries_in_one_message() {
     }
     assert_eq!(rig.applied(left_out), Vec::<&str>::new());
     rig.pass(VOTE_DELAY + 1);
-    assert_eq!(rig.applied(left_out), Vec::<&str>::new(), "all is chosen: no hurry");
+    assert_eq!(rig.applied(left_out), Vec::<&str>::new(), "everything is chosen, so the copies can wait");
     let before = rig.transcript().lines().count();
     rig.pass(DELAY + 1);
     assert_eq!(rig.applied(left_out).len(), 10);
@@ -74,7 +75,7 @@ fn who_is_left_out_gets_many_entries_in_one_message() {
 }
 
 #[test]
-fn copies_wait_only_as_long_as_their_receiver_has_room_for_them() {
+fn copies_are_sent_before_they_would_exceed_the_receivers_window() {
     let mut rig = led_by_with(1, 3, |config| config.max_window_entries = 4);
     let (_, left_out) = prompt_and_left_out(&mut rig);
     for _ in 0..29 {
@@ -88,13 +89,13 @@ fn copies_wait_only_as_long_as_their_receiver_has_room_for_them() {
 }
 
 #[test]
-fn a_voter_that_was_counted_on_and_is_silent_delays_an_entry_once() {
+fn a_silent_voter_in_the_first_quorum_delays_only_one_entry() {
     let mut rig = led_by(1, 3);
     let (prompt, left_out) = prompt_and_left_out(&mut rig);
     rig.cut(1, prompt);
     let token = rig.propose(1, b"late");
     rig.settle();
-    assert!(!happened(&rig, token), "it went to {prompt} only");
+    assert!(!happened(&rig, token), "the entry went only to {prompt}");
     rig.pass(VOTE_DELAY + 1);
     assert!(happened(&rig, token), "with the vote of {left_out}");
     let token = rig.propose(1, b"at once");
@@ -103,7 +104,7 @@ fn a_voter_that_was_counted_on_and_is_silent_delays_an_entry_once() {
 }
 
 #[test]
-fn a_voter_whose_disk_was_slow_is_not_counted_on_again_when_it_has_caught_up() {
+fn a_voter_with_a_slow_disk_is_not_preferred_right_after_it_catches_up() {
     let mut rig = led_by(1, 3);
     let (prompt, left_out) = prompt_and_left_out(&mut rig);
     rig.hold_disk(prompt);
@@ -116,7 +117,7 @@ fn a_voter_whose_disk_was_slow_is_not_counted_on_again_when_it_has_caught_up() {
 }
 
 #[test]
-fn a_voter_whose_disk_was_slow_is_counted_on_again_when_it_has_been_quick_for_a_while() {
+fn a_voter_with_a_slow_disk_is_preferred_again_after_being_fast_for_a_while() {
     let mut rig = led_by(1, 3);
     let (prompt, _) = prompt_and_left_out(&mut rig);
     rig.hold_disk(prompt);
@@ -124,18 +125,18 @@ fn a_voter_whose_disk_was_slow_is_counted_on_again_when_it_has_been_quick_for_a_
     rig.pass(VOTE_DELAY + 1);
     rig.release_disk(prompt);
     rig.pass(DELAY + 1);
-    // What it does quickly now are its copies.
+    // The voter now acknowledges its delayed copies quickly.
     let is_counted_on = |rig: &mut Rig| {
         let found = prompt_and_left_out(rig).0 == prompt;
         rig.pass(DELAY + 1);
         found
     };
-    assert!(!is_counted_on(&mut rig), "at first it is not");
-    assert!((0..200).any(|_| is_counted_on(&mut rig)), "but it is in the end");
+    assert!(!is_counted_on(&mut rig), "the voter is not preferred at first");
+    assert!((0..200).any(|_| is_counted_on(&mut rig)), "the voter is eventually preferred again");
 }
 
 #[test]
-fn whoever_has_users_that_wait_is_sent_entries_at_once() {
+fn a_peer_with_waiting_clients_gets_entries_immediately() {
     let mut rig = led_by(1, 3);
     let (_, left_out) = prompt_and_left_out(&mut rig);
     let token = rig.propose(left_out, b"forwarded");
@@ -148,21 +149,21 @@ fn whoever_has_users_that_wait_is_sent_entries_at_once() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_slow_is_not_counted_on() {
+fn a_leader_with_a_slow_disk_does_not_count_on_its_own_vote() {
     let mut rig = led_by(1, 3);
     rig.hold_disk(1);
     let token = rig.propose(1, b"late");
     rig.settle();
-    assert!(!happened(&rig, token), "one voter has it on its disk");
+    assert!(!happened(&rig, token), "only one voter has it on disk");
     rig.pass(VOTE_DELAY + 1);
-    assert!(happened(&rig, token), "the two others have it");
+    assert!(happened(&rig, token), "both followers have it");
     let token = rig.propose(1, b"at once");
     rig.settle();
-    assert!(happened(&rig, token), "both were asked at once");
+    assert!(happened(&rig, token), "both followers were asked immediately");
 }
 
 #[test]
-fn the_successor_of_a_leader_that_left_it_out_adopts_what_was_chosen() {
+fn a_successor_without_the_delayed_copies_adopts_the_chosen_entries() {
     let mut rig = led_by(1, 3);
     let (_, left_out) = prompt_and_left_out(&mut rig);
     rig.crash(1);
@@ -173,7 +174,7 @@ fn the_successor_of_a_leader_that_left_it_out_adopts_what_was_chosen() {
 }
 
 #[test]
-fn everybody_hears_at_once_that_the_members_have_changed() {
+fn all_peers_learn_of_a_membership_change_immediately() {
     let mut rig = led_by(1, 3);
     prompt_and_left_out(&mut rig);
     let address = String::from("elsewhere");
@@ -186,7 +187,7 @@ fn everybody_hears_at_once_that_the_members_have_changed() {
     }
 }
 
-/// All that a node leads counts on the same voters.
+/// As a result, all groups that a node leads prefer the same voters.
 #[test]
 fn the_next_nodes_after_the_leader_are_asked_first() {
     for (leader, nodes, next) in

@@ -1,5 +1,5 @@
-//! Directed scenarios of nodes that are taken out of their group while their users have commands under way: nobody is
-//! left in doubt. Played by hand on the protocol core.
+//! Draining: when a node is removed while it has commands in flight, every command still gets a definite
+//! outcome.
 
 use std::cell::Cell;
 
@@ -31,7 +31,7 @@ mod answering {
     use super::*;
 
     #[test]
-    fn the_users_of_a_node_that_is_removed_hear_what_became_of_their_commands() {
+    fn commands_on_a_node_being_removed_get_definite_outcomes() {
         let mut rig = led_by(1, 3);
         let on_its_way = rig.propose(3, b"on its way");
         let removed = rig.change(1, &[remove(3)], false);
@@ -49,7 +49,7 @@ mod answering {
     }
 
     #[test]
-    fn a_leader_that_removes_itself_ends_what_its_users_have_under_way() {
+    fn a_leader_that_removes_itself_completes_its_commands_in_flight() {
         let mut rig = led_by(1, 3);
         let under_way = rig.propose(1, b"under way");
         rig.change(2, &[remove(1)], false);
@@ -65,7 +65,7 @@ mod answering {
     }
 
     #[test]
-    fn a_node_that_hears_late_that_it_is_out_takes_no_commands_meanwhile() {
+    fn a_node_that_learns_late_of_its_removal_accepts_no_commands_meanwhile() {
         let mut rig = led_by(1, 3);
         let removed = rig.change(1, &[remove(3)], false);
         rig.settle_where(|letter| !matches!(letter.message, Message::NotAdmitted { .. }));
@@ -95,7 +95,7 @@ mod answering {
     }
 
     #[test]
-    fn a_node_that_is_drained_reads_on() {
+    fn a_draining_node_still_serves_reads() {
         let mut rig = led_by(1, 3);
         rig.take(|_| true);
         rig.propose(3, b"on its way");
@@ -118,7 +118,7 @@ mod waiting {
     use super::*;
 
     #[test]
-    fn a_silent_node_does_not_hold_a_change_up() {
+    fn a_silent_node_does_not_delay_a_change() {
         let mut rig = led_by(1, 3);
         rig.crash(3);
         rig.pass(1_000);
@@ -128,7 +128,7 @@ mod waiting {
     }
 
     #[test]
-    fn a_node_that_falls_silent_holds_a_change_up_for_an_election_timeout() {
+    fn a_node_that_falls_silent_delays_a_change_by_one_election_timeout() {
         let mut rig = led_by(1, 3);
         rig.pass(200);
         rig.crash(3);
@@ -140,7 +140,7 @@ mod waiting {
     }
 
     #[test]
-    fn a_node_is_told_again_when_the_word_is_lost() {
+    fn a_lost_drain_message_is_retransmitted() {
         for lost in [is_drain, is_drained] {
             let mut rig = led_by(1, 3);
             let under_way = rig.propose(3, b"under way");
@@ -165,12 +165,12 @@ mod waiting {
     }
 
     #[test]
-    fn an_answer_to_an_earlier_drain_counts_for_nothing() {
+    fn a_reply_to_an_earlier_drain_is_ignored() {
         let mut rig = led_by(1, 3);
         let first = rig.change(1, &[remove(3)], false);
         rig.settle_where(is_drain);
         let late = rig.take(is_drained);
-        // A transfer that comes to nothing, and the change with it.
+        // A failed leadership transfer also aborts the change.
         rig.transfer(1, Some(2));
         rig.pass_for_where(&[1], 600, |letter| !is_take_over(letter));
         rig.take(is_take_over);
@@ -192,12 +192,12 @@ mod ending {
     use super::*;
 
     #[test]
-    fn the_nodes_take_commands_again_when_the_change_is_refused_after_all() {
+    fn nodes_accept_commands_again_when_the_change_is_rejected_after_draining() {
         let mut rig = led_by(1, 4);
         rig.pass(200);
         let held_up = rig.propose(3, b"held up");
         let removed = rig.change(1, &[remove(3), remove(2)], false);
-        // Node 4, which has to vote, is not heard any more when the time is over.
+        // Node 4, whose vote is needed, is unreachable when the drain times out.
         rig.isolate(4);
         rig.pass_for_where(&[1, 2, 3], 600, |letter| !is_forward(letter));
         let refused = Ending::Refused(ChangeRejection::Unreachable { nodes: vec![NodeId(4)] });
@@ -210,7 +210,7 @@ mod ending {
     }
 
     #[test]
-    fn the_nodes_take_commands_again_when_the_leader_dies() {
+    fn nodes_accept_commands_again_when_the_leader_crashes() {
         let mut rig = led_by(1, 3);
         let removed = rig.change(2, &[remove(3)], false);
         rig.settle_where(|letter| is_drain(letter) || letter.to == 1 && !is_drained(letter));
@@ -218,7 +218,7 @@ mod ending {
         rig.crash(1);
         rig.take(|_| true);
         rig.pass(5_000);
-        assert_eq!(rig.ending(removed), Some(Ending::Unknown), "its leader is gone");
+        assert_eq!(rig.ending(removed), Some(Ending::Unknown), "the leader is down");
         assert!(is_membership(&rig, 1));
         let token = rig.propose(3, b"again");
         rig.pass(100);
@@ -226,7 +226,7 @@ mod ending {
     }
 
     #[test]
-    fn who_asked_is_told_that_nothing_was_changed_when_the_leader_steps_down() {
+    fn the_change_is_definitely_rejected_when_the_leader_steps_down() {
         let mut rig = led_by(1, 3);
         rig.pass(150);
         rig.propose(3, b"held up");
@@ -238,7 +238,7 @@ mod ending {
     }
 
     #[test]
-    fn the_nodes_take_commands_again_when_leadership_is_handed_over() {
+    fn nodes_accept_commands_again_after_a_leadership_transfer() {
         let mut rig = led_by(1, 3);
         let removed = rig.change(1, &[remove(3)], false);
         rig.settle_where(is_drain);
@@ -254,7 +254,7 @@ mod ending {
     }
 
     #[test]
-    fn a_node_takes_commands_again_when_it_is_told_nothing_any_more() {
+    fn a_node_accepts_commands_again_when_drain_messages_stop() {
         let mut rig = led_by(1, 3);
         let ballot = rig.status(1).leader.expect("node 1 leads");
         let message = Message::Drain { ballot, number: 1 };
@@ -269,7 +269,7 @@ mod ending {
     }
 }
 
-/// Draws numbers that a seed decides (Marsaglia: *Xorshift RNGs*).
+/// A seeded random number generator (Marsaglia, *Xorshift RNGs*).
 struct Random(u64);
 
 impl Random {
@@ -281,7 +281,7 @@ impl Random {
     }
 }
 
-/// Delivers one of the letters that are on their way, not always the oldest.
+/// Delivers one of the six oldest messages in flight, chosen at random.
 fn deliver_any(rig: &mut Rig, random: &mut Random) {
     let place = Cell::new(random.below(6));
     let is_there = |_: &Letter| place.replace(place.get().wrapping_sub(1)) == 0;
@@ -291,7 +291,7 @@ fn deliver_any(rig: &mut Rig, random: &mut Random) {
 }
 
 #[test]
-fn nobody_is_left_in_doubt_however_messages_overtake_each_other() {
+fn every_outcome_is_definite_under_any_message_reordering() {
     for seed in 1..=100 {
         let mut random = Random(seed * 0x9e37_79b9);
         let nodes = 2 + random.below(4);

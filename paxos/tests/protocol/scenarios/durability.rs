@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn an_accept_is_answered_only_after_the_sync() {
+fn an_accept_is_acknowledged_only_after_the_sync() {
     let mut rig = led_by(1, 3);
     rig.hold_disk(2);
     rig.propose(1, b"a");
@@ -12,7 +12,7 @@ fn an_accept_is_answered_only_after_the_sync() {
 }
 
 #[test]
-fn a_promise_is_given_only_after_the_sync() {
+fn a_promise_is_sent_only_after_the_sync() {
     let mut rig = rig(3);
     rig.hold_disk(2);
     rig.hold_disk(3);
@@ -39,7 +39,7 @@ fn a_candidate_prepares_only_after_its_own_promise_is_durable() {
 }
 
 #[test]
-fn a_ballot_is_never_used_in_two_lives() {
+fn a_ballot_is_never_reused_after_a_restart() {
     let mut rig = led_by(1, 3);
     let first = rig.status(1).leader;
     rig.crash(1);
@@ -49,7 +49,7 @@ fn a_ballot_is_never_used_in_two_lives() {
 }
 
 #[test]
-fn what_was_chosen_outlives_a_crash_of_everybody() {
+fn chosen_entries_survive_a_crash_of_all_nodes() {
     let mut rig = led_by(1, 3);
     let tokens = [b"a", b"b", b"c"].map(|command| rig.propose(1, command));
     rig.settle();
@@ -81,8 +81,8 @@ fn a_node_that_lost_unsynced_writes_catches_up() {
 }
 
 #[test]
-fn what_a_restart_finds_on_the_disk_is_acknowledged() {
-    // n2 accepts and crashes before it can say so. With n3 gone, its word is needed.
+fn entries_recovered_from_disk_are_acknowledged() {
+    // n2 accepts and crashes before its ack is delivered. With n3 down, that ack is needed.
     let mut rig = led_by(1, 3);
     rig.crash(3);
     let token = rig.propose(1, b"a");

@@ -7,7 +7,7 @@ fn writes(rig: &mut Rig, node: u64) -> bool {
 }
 
 #[test]
-fn quorum_loss_everybody_reaches_only_the_hub() {
+fn quorum_loss_every_node_reaches_only_the_hub() {
     let mut rig = led_by(3, 5);
     for a in 2..=5 {
         for b in a + 1..=5 {
@@ -48,7 +48,7 @@ fn chained_the_ends_cannot_see_each_other() {
 }
 
 #[test]
-fn a_leader_that_is_heard_but_hears_nobody_is_replaced() {
+fn a_leader_that_can_send_but_not_receive_is_replaced() {
     let mut rig = led_by(1, 3);
     rig.cut_one_way(2, 1);
     rig.cut_one_way(3, 1);
@@ -58,7 +58,7 @@ fn a_leader_that_is_heard_but_hears_nobody_is_replaced() {
 }
 
 #[test]
-fn a_node_that_hears_nobody_disturbs_nobody() {
+fn a_node_that_receives_nothing_does_not_disrupt_the_leader() {
     let mut rig = led_by(1, 3);
     let ballot = rig.status(1).leader;
     rig.cut_one_way(1, 3);
@@ -69,7 +69,7 @@ fn a_node_that_hears_nobody_disturbs_nobody() {
 }
 
 #[test]
-fn a_node_that_was_away_for_long_catches_up() {
+fn a_node_catches_up_after_a_long_outage() {
     let mut rig = led_by(1, 3);
     rig.crash(3);
     for _ in 0..50 {
@@ -82,7 +82,7 @@ fn a_node_that_was_away_for_long_catches_up() {
 }
 
 #[test]
-fn one_node_is_a_cluster_and_one_of_two_is_not() {
+fn a_single_node_makes_progress_but_one_of_two_does_not() {
     let mut one = rig(1);
     one.pass(2_000);
     assert!(writes(&mut one, 1));
@@ -93,7 +93,7 @@ fn one_node_is_a_cluster_and_one_of_two_is_not() {
 }
 
 #[test]
-fn a_replica_whose_machine_is_away_votes_and_applies_later() {
+fn a_replica_with_apply_on_hold_votes_and_applies_later() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     rig.step(2, Input::HoldApply(true));
@@ -108,7 +108,7 @@ fn a_replica_whose_machine_is_away_votes_and_applies_later() {
 }
 
 #[test]
-fn a_replica_whose_machine_is_away_does_not_stand_for_election() {
+fn a_replica_with_apply_on_hold_does_not_run_for_election() {
     let mut rig = led_by(1, 3);
     rig.step(2, Input::HoldApply(true));
     rig.crash(1);

@@ -1,23 +1,24 @@
-//! Scenarios, played by hand on the protocol core: what has gone wrong in other systems, and what readers of the protocol
-//! will ask. Each is a sentence with the few steps that prove it.
+//! Scripted scenarios on the protocol core. They cover bugs found in other systems and questions that readers
+//! of the protocol will ask. Each test name states a property, and its body has the few steps that
+//! demonstrate it.
 //!
-//! | module | about |
+//! | module | covers |
 //! |---|---|
-//! | [`durability`] | nothing is said before it is on the disk |
-//! | [`choosing`] | ballots, votes, holes, and what a new leader adopts |
-//! | [`liveness`] | who leads when links or machines fail |
-//! | [`clients`], [`reads`], [`quick_reads`] | how each command and read ends |
-//! | [`copies`] | who is sent an entry at once, and who later |
-//! | [`leadership`] | handing it over, leases, who should lead |
-//! | [`membership`], [`drain`] | nodes that come, go, move or lose their disks |
-//! | [`rest`] | groups that have nothing to do |
-//! | [`snapshots`] | taking them, trimming behind them, catching up by them |
-//! | [`damage`] | records and snapshots that cannot be read any more |
-//! | [`divergence`] | disks that were altered or set back |
-//! | [`regressions`] | the holes of other systems, each with the test that keeps it closed here |
+//! | [`durability`] | nothing is acknowledged before it is durable |
+//! | [`choosing`] | ballots, votes, holes, and the entries that a new leader adopts |
+//! | [`liveness`] | elections under partial network and state machine failures |
+//! | [`clients`], [`reads`], [`quick_reads`] | the outcomes of commands and reads |
+//! | [`copies`] | which peers get an entry immediately, and which later |
+//! | [`leadership`] | transfers, leases and leader preference |
+//! | [`membership`], [`drain`] | nodes that join, leave, move or lose their disks |
+//! | [`rest`] | quiescence of idle groups |
+//! | [`snapshots`] | taking snapshots, trimming the log, and catching up |
+//! | [`damage`] | unreadable records and snapshots |
+//! | [`divergence`] | disks that were altered or rolled back |
+//! | [`regressions`] | bugs of other systems, and the tests that guard against them |
 //!
-//! The [`Rig`] has replicas 1 to n, a network that delivers when it is told to, and a clock that stands still unless it is
-//! moved. It checks the safety invariants on every write and every message; a violation fails the test with the transcript.
+//! The [`Rig`] has replicas 1 to n, and a network and a clock that the scenario controls. It checks the
+//! safety invariants on every write and message. A violation fails the test and prints the transcript.
 
 mod choosing;
 mod clients;

@@ -1,5 +1,5 @@
-//! Whom a leader asks to prove that it leads: the voters that answer quickly. Played on a single replica, because who is
-//! quick is a matter of milliseconds.
+//! A leader confirms its leadership for a read with the fastest voters. These tests drive a single replica,
+//! because they need control over milliseconds.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use paxos::{
 
 const BALLOT: Ballot = Ballot { round: 1, node: NodeId(1) };
 
-/// What the replica does when this comes in at this time. Its disk syncs at once.
+/// The replica's outputs for `input` at time `millis`. Writes are durable immediately.
 fn outputs(replica: &mut Replica, millis: u64, input: Input) -> Vec<Output> {
     let now = Time::at(Duration::from_millis(60_000 + millis));
     replica.step(now, input);
@@ -30,7 +30,7 @@ fn hear(replica: &mut Replica, millis: u64, node: u64, message: Message) -> Vec<
     outputs(replica, millis, Input::Message { from, storage, message })
 }
 
-/// Node 1 of three, elected with node 2's help; nobody has said anything since.
+/// Node 1 of three, just elected with node 2's promise.
 fn leader() -> Replica {
     let members = (1..=3).map(|node| Member::voter(NodeId(node), ""));
     let start = Start {
@@ -55,7 +55,7 @@ fn leader() -> Replica {
     replica
 }
 
-/// Who is asked by the one round of heartbeats among these outputs.
+/// The round and recipients of the heartbeat in `outputs`.
 fn asked(outputs: &[Output]) -> Option<(u64, Vec<NodeId>)> {
     outputs.iter().find_map(|output| match output {
         Output::Send { to, message: Message::Heartbeat { round, .. } } => Some((*round, to.to_vec())),
@@ -63,7 +63,7 @@ fn asked(outputs: &[Output]) -> Option<(u64, Vec<NodeId>)> {
     })
 }
 
-/// The node answers the heartbeats up to this one, and has every entry.
+/// Delivers `node`'s reply to the heartbeat `round`. The node has every entry.
 fn answer(replica: &mut Replica, millis: u64, node: u64, round: u64) -> Vec<Output> {
     let pulse = Pulse {
         round,
@@ -79,16 +79,17 @@ fn answer(replica: &mut Replica, millis: u64, node: u64, round: u64) -> Vec<Outp
 }
 
 #[test]
-fn a_read_asks_a_voter_that_answers_quickly_and_the_others_when_that_takes_long() {
+fn a_read_asks_the_fastest_voter_and_falls_back_to_the_others() {
     let mut replica = leader();
     answer(&mut replica, 3, 3, 1);
     answer(&mut replica, 7, 2, 1);
 
     let read = Input::Read { token: Token(1) };
     let (round, quickest) = asked(&outputs(&mut replica, 10, read)).expect("a round for the read");
-    assert_eq!(quickest, [NodeId(3)], "it took 3 ms, node 2 took 7");
+    assert_eq!(quickest, [NodeId(3)], "node 3 took 3 ms, node 2 took 7 ms");
     assert_eq!(replica.deadline(), Some(Time::at(Duration::from_millis(60_020))));
-    let (_, everybody) = asked(&outputs(&mut replica, 20, Input::Tick)).expect("no answer has come");
+    let (_, everybody) =
+        asked(&outputs(&mut replica, 20, Input::Tick)).expect("a retry, because no reply arrived");
     assert_eq!(everybody, [NodeId(2), NodeId(3)]);
     let answered = answer(&mut replica, 21, 2, round + 1);
     assert!(answered.iter().any(|output| matches!(output, Output::ReadReady { token: Token(1), .. })));
@@ -99,7 +100,7 @@ fn a_read_asks_a_voter_that_answers_quickly_and_the_others_when_that_takes_long(
 }
 
 #[test]
-fn reads_do_not_take_the_place_of_the_heartbeats_that_keep_the_others_from_an_election() {
+fn read_rounds_do_not_replace_the_regular_heartbeats() {
     let mut replica = leader();
     let (round, _) = asked(&outputs(&mut replica, 100, Input::Tick)).expect("a heartbeat was due");
     for node in [2, 3] {
@@ -109,11 +110,11 @@ fn reads_do_not_take_the_place_of_the_heartbeats_that_keep_the_others_from_an_el
         let read = Input::Read { token: Token(millis) };
         let (round, quickest) = asked(&outputs(&mut replica, millis, read)).expect("a round for the read");
         let [NodeId(node)] = quickest[..] else {
-            panic!("one voter is enough beside the leader, not {quickest:?}")
+            panic!("one voter and the leader are a quorum, but it asked {quickest:?}")
         };
         answer(&mut replica, millis, node, round);
     }
-    let (_, everybody) =
-        asked(&outputs(&mut replica, 200, Input::Tick)).expect("100 ms after the last regular one");
+    let (_, everybody) = asked(&outputs(&mut replica, 200, Input::Tick))
+        .expect("a heartbeat 100 ms after the last regular one");
     assert_eq!(everybody, [NodeId(2), NodeId(3)]);
 }

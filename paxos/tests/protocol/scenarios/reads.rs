@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_follower_reads_what_was_acknowledged_before() {
+fn a_follower_read_sees_all_acknowledged_writes() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     rig.propose(1, b"a");
@@ -13,7 +13,7 @@ fn a_follower_reads_what_was_acknowledged_before() {
 }
 
 #[test]
-fn a_deposed_leader_that_does_not_know_it_answers_no_read() {
+fn a_leader_that_is_unaware_of_being_deposed_serves_no_read() {
     let mut rig = led_by(1, 3);
     rig.isolate(1);
     let read = rig.read(1);
@@ -29,7 +29,7 @@ fn a_deposed_leader_that_does_not_know_it_answers_no_read() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_life_answers_nothing() {
+fn a_read_index_reply_to_an_earlier_incarnation_is_ignored() {
     let is_reply = |letter: &Letter| matches!(letter.message, Message::ReadIndexReply { .. });
     let mut rig = led_by(1, 3);
     rig.read(3);
@@ -52,10 +52,10 @@ fn an_answer_to_an_earlier_life_answers_nothing() {
 }
 
 #[test]
-fn a_leader_that_nobody_hears_answers_no_read() {
+fn an_isolated_leader_serves_no_read() {
     let mut rig = led_by(1, 3);
     rig.isolate(1);
     let read = rig.read(1);
     rig.settle();
-    assert_eq!(rig.ending(read), None, "another may lead, and know of newer writes");
+    assert_eq!(rig.ending(read), None, "another leader may have newer writes");
 }

@@ -1,23 +1,35 @@
-//! Holes that were found in other systems, each with the test that keeps it closed here.
+//! Bugs that were found in other systems, and the tests that guard against them here. Unless noted, the tests
+//! are in this binary.
 //!
-//! | | hole | closed by |
-//! |---|---|---|
-//! | W1 | the next value goes out at the ballot and slot of one that timed out | here: `a_proposal_whose_user_gave_up_keeps_its_slot` |
-//! | W2 | replies count for another ballot | here: `late_acks_of_an_old_ballot_count_for_nothing` |
-//! | W3 | "the peer is one slot ahead" is taken for "mine is chosen" | here: `being_one_slot_behind_proves_nothing` |
-//! | W4 | votes before the sync, or after a failed write | here: `an_accept_is_answered_only_after_the_sync`, `a_promise_is_given_only_after_the_sync`; `node`: `a_failed_disk_halts_its_node_and_no_other` |
-//! | W5 | learning lowers a promise | here: `learning_never_lowers_a_promise` |
-//! | W6 | a command that the machine refuses wedges the group | `node`: `a_machine_that_fails_halts_its_group_only`; kvstore: `what_the_machine_does_not_know_is_a_reply`; `router`: `commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group` |
-//! | W7 | phase 1 is skipped across a change of membership | `membership`: `new_voters_promises_are_collected_after_a_change`, `nothing_is_proposed_above_a_membership_until_it_is_chosen` |
-//! | W8 | votes of strangers count | here: `strangers_have_no_vote`; transports: `nodes_of_two_clusters_never_connect`; backends: `other_clusters_and_nodes_are_told_whose_directory_it_is`; `membership`: `a_lost_disk_has_no_vote_until_it_is_admitted_anew`, `of_two_changes_of_one_version_one_happens` |
-//! | W9 | a late record grants a lease | `leadership`: `a_reply_of_the_past_grants_nothing_however_often_it_comes`, `a_lease_counts_from_the_sending_of_the_heartbeat`; of reads, here: `an_answer_to_an_earlier_life_answers_nothing` |
-//! | W10 | timers on the wall clock; no fencing token | the core takes time as an argument (lints forbid clocks); here: `a_ballot_is_never_used_in_two_lives` |
-//! | W11 | units are mixed up | all times are of type `Duration` or `Time`; here: `what_is_lost_is_sent_again_within_three_heartbeats` |
-//! | W12 | equal commands are taken for one another | here: `equal_commands_of_two_nodes_are_two_commands` |
-//! | W13 | retiring the leader has no effect | `leadership`: `a_leader_that_retires_leads_no_longer` |
-//! | W14 | half a snapshot, or a wrong one, is installed | `snapshots`: `a_damaged_snapshot_is_never_installed`, `a_crash_between_receiving_and_installing_begins_from_the_snapshot`, `a_snapshot_that_the_log_has_overtaken_is_not_installed` |
-//! | W15 | any "chosen" message is believed | here: `an_announced_watermark_proves_nothing_of_what_is_missing`, `strangers_have_no_vote` |
-//! | W16 | a timeout is ambiguous | here: `a_proposal_that_left_its_node_ends_unknown_and_happens_once`, `a_proposal_that_never_left_its_node_certainly_did_not_happen` |
+//! - W1: a new value reuses the ballot and slot of one that timed out. `a_cancelled_proposal_keeps_its_slot`.
+//! - W2: replies are counted for the wrong ballot. `late_acks_of_an_old_ballot_are_ignored`.
+//! - W3: a peer being one slot ahead is taken as proof that the local value is chosen.
+//!   `a_later_commit_index_does_not_make_a_stale_local_value_chosen`.
+//! - W4: a node votes before the sync, or after a failed write.
+//!   `an_accept_is_acknowledged_only_after_the_sync`, `a_promise_is_sent_only_after_the_sync`; in `node`,
+//!   `a_failed_disk_halts_its_node_and_no_other`.
+//! - W5: learning lowers a promise. `learning_never_lowers_a_promise`.
+//! - W6: a command that the state machine rejects blocks the group. In `node`,
+//!   `a_machine_that_fails_halts_its_group_only` and
+//!   `commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group`; in `kvstore`, `what_the_machine_does_not_know_is_a_reply`.
+//! - W7: phase 1 is skipped across a membership change.
+//!   `new_voters_promises_are_collected_after_a_change`, `nothing_is_proposed_after_a_membership_entry_until_it_is_chosen`.
+//! - W8: votes of non-members count. `votes_of_non_members_are_ignored`,
+//!   `a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted`, `only_one_of_two_changes_to_the_same_version_succeeds`; in `transports`, `nodes_of_two_clusters_never_connect`; in `backends`, `other_clusters_and_nodes_are_told_whose_directory_it_is`.
+//! - W9: a late message grants a lease or confirms a read. `a_duplicated_old_reply_does_not_renew_a_lease`,
+//!   `a_lease_starts_when_the_heartbeat_is_sent`, `a_read_index_reply_to_an_earlier_incarnation_is_ignored`.
+//! - W10: timers use the wall clock, and there is no fencing token. The core takes time as an argument, and
+//!   lints forbid clocks. `a_ballot_is_never_reused_after_a_restart`.
+//! - W11: time units are mixed up. All times have the type `Duration` or `Time`.
+//!   `a_lost_entry_is_retransmitted_within_three_heartbeats`.
+//! - W12: equal commands are mistaken for each other. `equal_commands_from_two_nodes_are_both_applied`.
+//! - W13: retiring the leader has no effect. `a_retired_leader_no_longer_leads`.
+//! - W14: a partial or wrong snapshot is installed. `a_damaged_snapshot_is_never_installed`,
+//!   `a_crash_between_receiving_and_installing_restarts_from_the_snapshot`, `a_snapshot_that_the_log_has_overtaken_is_not_installed`.
+//! - W15: every "chosen" message is trusted.
+//!   `a_commit_index_does_not_commit_missing_entries`, `votes_of_non_members_are_ignored`.
+//! - W16: a timeout does not say whether the command may have executed.
+//!   `a_cancelled_proposal_that_left_its_node_is_unknown_and_applied_once`, `a_cancelled_proposal_that_never_left_its_node_is_definitely_not_applied`.
 
 use paxos::{
     Slot,
@@ -28,8 +40,8 @@ use paxos::{
 use crate::scenarios::{is_accept, is_accepted, led_by};
 
 #[test]
-fn strangers_have_no_vote() {
-    // n2's answer comes from n9, which is no member; n3 hears nothing.
+fn votes_of_non_members_are_ignored() {
+    // n2's ack is delivered as if from n9, which is not a member. n3 receives nothing.
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     let token = rig.propose(1, b"a");
@@ -39,8 +51,8 @@ fn strangers_have_no_vote() {
     for answer in &answers {
         rig.deliver(Letter { from: 9, ..answer.clone() });
     }
-    assert_eq!(rig.ending(token), None, "one of three is no quorum");
-    assert_eq!(rig.chosen(), Slot(1), "though n2 has accepted it");
+    assert_eq!(rig.ending(token), None, "one of three is not a quorum");
+    assert_eq!(rig.chosen(), Slot(1), "n2 has accepted it, so it is chosen");
     for answer in answers {
         rig.deliver(answer);
     }
@@ -48,7 +60,7 @@ fn strangers_have_no_vote() {
 }
 
 #[test]
-fn an_announced_watermark_proves_nothing_of_what_is_missing() {
+fn a_commit_index_does_not_commit_missing_entries() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"a");
     rig.settle_where(|letter| letter.to != 3);
@@ -64,7 +76,7 @@ fn an_announced_watermark_proves_nothing_of_what_is_missing() {
 }
 
 #[test]
-fn what_is_lost_is_sent_again_within_three_heartbeats() {
+fn a_lost_entry_is_retransmitted_within_three_heartbeats() {
     let mut rig = led_by(1, 3);
     let token = rig.propose(1, b"a");
     assert_eq!(rig.take(is_accept).len(), 2);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// All have applied so many commands; these nodes have a snapshot of that and nothing of the log before it.
+/// All nodes have applied `count` commands, and `nodes` have taken a snapshot and trimmed their whole log.
 fn after_snapshots(count: usize, nodes: &[u64]) -> Rig {
     let mut rig = after_commands(count, with_snapshots());
     for node in nodes {
@@ -11,7 +11,7 @@ fn after_snapshots(count: usize, nodes: &[u64]) -> Rig {
     rig
 }
 
-/// The node loses its process and its snapshots, and comes back.
+/// Crashes the node, deletes its snapshots, and restarts it.
 fn restart_without_snapshots(rig: &mut Rig, node: u64) {
     rig.flush(node);
     rig.crash(node);
@@ -22,21 +22,21 @@ fn restart_without_snapshots(rig: &mut Rig, node: u64) {
 }
 
 #[test]
-fn a_node_that_has_lost_its_snapshots_gets_one_from_a_peer() {
+fn a_node_that_lost_its_snapshots_fetches_one_from_a_peer() {
     let mut rig = after_snapshots(6, &[1, 2, 3]);
     restart_without_snapshots(&mut rig, 3);
     write(&mut rig, 3);
     rig.pass(3_000);
     assert_eq!(rig.applied(3), rig.applied(1));
     assert!(!rig.status(3).lacks_snapshot);
-    assert_eq!(rig.leader(), Some(1), "nobody was disturbed");
+    assert_eq!(rig.leader(), Some(1), "there was no election");
     rig.crash(3);
     rig.restart(3);
-    assert!(!rig.status(3).lacks_snapshot, "it is durable");
+    assert!(!rig.status(3).lacks_snapshot, "the snapshot is durable");
 }
 
 #[test]
-fn a_peer_that_has_no_snapshot_yet_takes_one_for_who_has_lost_his() {
+fn a_peer_without_a_snapshot_takes_one_for_a_node_that_lost_its_own() {
     let mut rig = after_snapshots(6, &[3]);
     assert_eq!((rig.snapshot(1), rig.snapshot(2)), (Slot::ZERO, Slot::ZERO));
     restart_without_snapshots(&mut rig, 3);
@@ -47,7 +47,7 @@ fn a_peer_that_has_no_snapshot_yet_takes_one_for_who_has_lost_his() {
 }
 
 #[test]
-fn an_older_snapshot_that_does_not_reach_the_log_is_of_no_use() {
+fn an_older_snapshot_that_does_not_reach_the_log_is_not_enough() {
     let mut rig = after_snapshots(3, &[1, 2, 3]);
     write(&mut rig, 3);
     rig.pass(300);
@@ -58,14 +58,14 @@ fn an_older_snapshot_that_does_not_reach_the_log_is_of_no_use() {
     rig.lose_snapshots(3, Slot(3));
     rig.restart(3);
     assert!(rig.status(3).lacks_snapshot);
-    assert_eq!(rig.applied(3).len(), 3, "it is not applied over the gap");
+    assert_eq!(rig.applied(3).len(), 3, "nothing is applied past the gap");
     rig.pass(5_000);
     assert_eq!(rig.applied(3), rig.applied(1));
     assert!(!rig.status(3).lacks_snapshot);
 }
 
 #[test]
-fn a_node_that_has_lost_its_snapshots_votes_on_but_does_not_lead() {
+fn a_node_that_lost_its_snapshots_keeps_voting_but_does_not_lead() {
     let mut rig = after_snapshots(6, &[1, 2, 3]);
     rig.hold_snapshots(3);
     restart_without_snapshots(&mut rig, 3);
@@ -75,7 +75,7 @@ fn a_node_that_has_lost_its_snapshots_votes_on_but_does_not_lead() {
     assert_eq!(rig.chosen(), Slot(7));
     rig.crash(1);
     rig.pass(5_000);
-    assert_eq!(rig.status(3).phase, Phase::Follower, "others may need what it has lost");
+    assert_eq!(rig.status(3).phase, Phase::Follower, "followers may need the entries that it has lost");
     rig.restart(2);
     rig.pass(5_000);
     assert_eq!(rig.leader(), Some(2));
@@ -86,7 +86,7 @@ fn a_node_that_has_lost_its_snapshots_votes_on_but_does_not_lead() {
 }
 
 #[test]
-fn what_went_with_the_snapshots_counts_for_no_vote() {
+fn entries_lost_with_the_snapshots_are_not_treated_as_never_accepted() {
     let mut rig = after_commands(2, with_snapshots());
     rig.isolate(2);
     rig.propose(1, b"known to n1 and n3");
@@ -99,7 +99,7 @@ fn what_went_with_the_snapshots_counts_for_no_vote() {
     rig.take(|_| true);
     rig.heal();
     rig.pass(5_000);
-    assert_eq!(rig.status(2).chosen, Slot(2), "nobody there can tell what slot 3 holds");
+    assert_eq!(rig.status(2).chosen, Slot(2), "no live node knows the value of slot 3");
     rig.restart(1);
     rig.pass(5_000);
     for node in 1..=3 {
@@ -109,7 +109,7 @@ fn what_went_with_the_snapshots_counts_for_no_vote() {
 }
 
 #[test]
-fn who_the_members_are_comes_back_with_the_snapshot() {
+fn the_membership_is_recovered_with_the_snapshot() {
     let mut rig = after_commands(2, with_snapshots());
     let token = rig.change(1, &[prefer(2)], false);
     rig.pass(1_000);
@@ -127,7 +127,7 @@ fn who_the_members_are_comes_back_with_the_snapshot() {
 }
 
 #[test]
-fn a_value_whose_only_witness_has_lost_it_with_its_snapshots_is_found_by_the_others() {
+fn a_value_known_chosen_only_by_a_node_that_lost_its_snapshots_is_recovered_from_the_others() {
     let mut rig = after_commands(1, with_snapshots());
     rig.propose(1, b"known to n1 only");
     rig.settle();

@@ -1,8 +1,7 @@
-//! Directed scenarios of damaged disks: what a node does that cannot tell any more what it has accepted, and how it gets
-//! it back.
+//! Damaged disks: how a node behaves when it no longer knows what it accepted, and how it recovers.
 //!
-//! The [`Rig`] checks the safety invariants on every write and every message; a violation fails the test with the
-//! transcript.
+//! The [`Rig`] checks the safety invariants on every write and message. A violation fails the test and prints
+//! the transcript.
 
 mod lost_snapshots;
 
@@ -12,12 +11,12 @@ use paxos::{
     testing::sim::{Ending, Rig},
 };
 
-/// Nothing of the log is kept in memory that need not be.
+/// Disables the entry cache, so that reads go to the disk.
 fn without_cache() -> Config {
     Config { max_cache_bytes: 0, ..Config::default() }
 }
 
-/// Snapshots when they are asked for, with nothing of the log kept behind them.
+/// Snapshots only on request, with no log tail retained.
 fn with_snapshots() -> Config {
     Config {
         snapshots: true,
@@ -30,7 +29,7 @@ fn with_snapshots() -> Config {
     }
 }
 
-/// Three nodes, n1 leads and everybody has applied so many commands.
+/// Three nodes led by n1, all of which have applied `count` commands.
 fn after_commands(count: usize, config: Config) -> Rig {
     let mut rig = Rig::with(3, config);
     rig.elect(1);
@@ -49,7 +48,7 @@ fn write(rig: &mut Rig, count: usize) {
     }
 }
 
-/// The node loses its process and these records, and comes back.
+/// Crashes the node, damages the records of `slots`, and restarts it.
 fn restart_damaged(rig: &mut Rig, node: u64, slots: &[u64]) {
     rig.crash(node);
     for slot in slots {
@@ -58,7 +57,7 @@ fn restart_damaged(rig: &mut Rig, node: u64, slots: &[u64]) {
     rig.restart(node);
 }
 
-/// Any change of the membership will do.
+/// An arbitrary membership change.
 fn prefer(node: u64) -> Change {
     let (node, priority) = (NodeId(node), 5);
     Change::SetPriority { node, priority }
@@ -74,7 +73,7 @@ fn damaged_chosen_entries_are_learned_again_before_they_are_applied() {
     let mut rig = after_commands(5, Config::default());
     restart_damaged(&mut rig, 3, &[2, 4]);
     assert_eq!(rig.status(3).damaged, 2);
-    assert_eq!(rig.status(3).applied, Slot(1), "it waits");
+    assert_eq!(rig.status(3).applied, Slot(1), "applying stops at the damage");
     rig.pass(1_000);
     assert_eq!(rig.applied(3), rig.applied(1));
     assert_eq!(rig.status(3).repaired, 2);
@@ -85,7 +84,7 @@ fn damaged_chosen_entries_are_learned_again_before_they_are_applied() {
 }
 
 #[test]
-fn a_damaged_node_teaches_what_stands_before_the_damage_and_sends_learners_elsewhere_for_the_rest() {
+fn a_damaged_node_serves_entries_up_to_the_damage_and_leaves_the_rest_to_other_peers() {
     let mut rig = after_commands(5, without_cache());
     restart_damaged(&mut rig, 2, &[3]);
     rig.take(|_| true);
@@ -98,13 +97,13 @@ fn a_damaged_node_teaches_what_stands_before_the_damage_and_sends_learners_elsew
         rig.step(2, learn(from));
         let answers = rig.take(|letter| letter.to == 3 && matches!(letter.message, Message::Learned { .. }));
         let Message::Learned { entries, .. } = &answers[0].message else {
-            unreachable!("only such letters were taken");
+            unreachable!("only Learned messages were taken");
         };
         assert_eq!(entries.len(), taught, "from slot {from}");
     }
 }
 
-/// n1 and n2 have chosen a value that n3 knows nothing of; then n1 is gone, and n2's record of it.
+/// n1 and n2 have chosen a value that n3 has not seen. Then n1 crashes and n2's record is damaged.
 fn the_choosing_quorum_is_damaged() -> (Rig, Slot) {
     let mut rig = after_commands(2, Config::default());
     rig.isolate(3);
@@ -120,11 +119,11 @@ fn the_choosing_quorum_is_damaged() -> (Rig, Slot) {
 }
 
 #[test]
-fn a_damaged_vote_of_the_choosing_quorum_does_not_free_its_slot() {
+fn a_damaged_vote_in_the_choosing_quorum_does_not_free_its_slot() {
     let (mut rig, slot) = the_choosing_quorum_is_damaged();
     let other = rig.propose(3, b"something else");
     rig.pass(5_000);
-    assert_eq!(rig.chosen(), slot, "nobody can tell what is chosen there");
+    assert_eq!(rig.chosen(), slot, "no live node knows the chosen value");
     assert_eq!(rig.undecidable(), None, "n1 may still come back");
     rig.restart(1);
     rig.pass(5_000);
@@ -134,13 +133,13 @@ fn a_damaged_vote_of_the_choosing_quorum_does_not_free_its_slot() {
 }
 
 #[test]
-fn a_voter_that_knows_the_slot_chosen_and_comes_late_is_learned_from_and_frees_nothing() {
+fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_slot() {
     let mut rig = after_commands(2, Config::default());
     rig.isolate(3);
     rig.propose(1, b"chosen");
     rig.settle();
     let slot = rig.chosen();
-    // n1 knows that it is chosen, and stays so far; n2 has accepted it and loses the record.
+    // n1 knows that the slot is chosen but tells no peer. n2 has accepted it and loses the record.
     rig.pass_for_where(&[1], 150, |letter| letter.from != 1);
     rig.flush(1);
     rig.take(|_| true);
@@ -154,7 +153,7 @@ fn a_voter_that_knows_the_slot_chosen_and_comes_late_is_learned_from_and_frees_n
     let leader = [2, 3].iter().find(leads).copied();
     assert_eq!(leader.and_then(|leader| rig.status(leader).undecided), Some(slot));
     rig.heal();
-    // Its promise comes before anything that it could teach.
+    // Deliver n1's promise before any of its chosen entries.
     let teaches = |message: &Message| matches!(message, Message::Learned { .. });
     rig.pass_for_where(&[2, 3], 450, |letter| !teaches(&letter.message));
     assert_eq!(rig.status(3).chosen, slot.previous());
@@ -166,7 +165,7 @@ fn a_voter_that_knows_the_slot_chosen_and_comes_late_is_learned_from_and_frees_n
 }
 
 #[test]
-fn a_slot_that_no_quorum_can_tell_of_is_an_alarm_and_never_guessed() {
+fn an_unrecoverable_slot_raises_an_alarm_and_is_never_guessed() {
     let (mut rig, slot) = the_choosing_quorum_is_damaged();
     rig.damage(1, slot.0);
     rig.restart(1);
@@ -177,7 +176,7 @@ fn a_slot_that_no_quorum_can_tell_of_is_an_alarm_and_never_guessed() {
 }
 
 #[test]
-fn a_slot_that_nobody_could_tell_of_is_decided_when_its_record_is_back() {
+fn an_unrecoverable_slot_is_decided_once_its_record_is_restored() {
     let (mut rig, slot) = the_choosing_quorum_is_damaged();
     let whole = rig.copy_disk(1);
     rig.damage(1, slot.0);
@@ -205,7 +204,7 @@ fn a_damaged_vote_is_recovered_from_the_others_and_overwritten_by_the_new_leader
     restart_damaged(&mut rig, 2, &[slot.0]);
     rig.take(|_| true);
     rig.pass(5_000);
-    assert_eq!(rig.status(3).chosen, slot.previous(), "n3 alone is no quorum of undamaged voters");
+    assert_eq!(rig.status(3).chosen, slot.previous(), "n3 alone is not a quorum of undamaged voters");
     rig.restart(1);
     rig.pass(5_000);
     assert_eq!(rig.applied(2)[2], "accepted");
@@ -213,7 +212,7 @@ fn a_damaged_vote_is_recovered_from_the_others_and_overwritten_by_the_new_leader
 }
 
 #[test]
-fn a_present_leader_repairs_the_votes_of_a_follower_that_comes_back() {
+fn the_current_leader_repairs_the_votes_of_a_restarted_follower() {
     let mut rig = after_commands(2, Config::default());
     rig.isolate(3);
     rig.propose(1, b"accepted by two");
@@ -227,13 +226,13 @@ fn a_present_leader_repairs_the_votes_of_a_follower_that_comes_back() {
 }
 
 #[test]
-fn a_leader_that_comes_back_damaged_does_not_lead_before_it_is_whole() {
+fn a_leader_that_restarts_with_damage_does_not_lead_until_it_is_repaired() {
     let mut rig = after_commands(5, Config::default());
     restart_damaged(&mut rig, 1, &[1, 3]);
     rig.take(|_| true);
     rig.step(1, Input::Tick);
     rig.pass_for_where(&[1], 2_000, |_| false);
-    assert_eq!(rig.status(1).phase, Phase::Follower, "it has asked in vain");
+    assert_eq!(rig.status(1).phase, Phase::Follower, "its repair requests were not delivered");
     rig.pass(3_000);
     assert_eq!(rig.applied(1), rig.applied(2));
     assert!(is_whole(&mut rig, 1));
@@ -254,7 +253,7 @@ fn two_nodes_with_different_damage_repair_each_other() {
 }
 
 #[test]
-fn damage_that_a_read_finds_halts_nothing_and_is_repaired() {
+fn damage_found_by_a_read_is_repaired_without_halting() {
     let mut rig = after_commands(2, without_cache());
     rig.isolate(3);
     write(&mut rig, 5);
@@ -262,13 +261,13 @@ fn damage_that_a_read_finds_halts_nothing_and_is_repaired() {
     rig.damage(1, 4);
     rig.heal();
     rig.pass(2_000);
-    assert_eq!(rig.applied(3), rig.applied(1), "n3 has it from n2");
+    assert_eq!(rig.applied(3), rig.applied(1), "n3 learned the entry from n2");
     assert!(is_whole(&mut rig, 1));
     assert_eq!(rig.leader(), Some(1));
 }
 
 #[test]
-fn an_entry_that_is_still_in_memory_is_written_again_from_there() {
+fn a_damaged_entry_that_is_still_in_memory_is_rewritten_from_there() {
     let mut rig = after_commands(2, Config::default());
     rig.propose(1, b"on its way");
     rig.settle_where(|letter| letter.to == 2);
@@ -278,16 +277,16 @@ fn an_entry_that_is_still_in_memory_is_written_again_from_there() {
     rig.damage(2, slot.0);
     rig.step(2, Input::Damaged { slots: vec![slot] });
     assert!(is_whole(&mut rig, 2));
-    assert!(rig.take(|letter| letter.from == 2).is_empty(), "nobody was asked");
+    assert!(rig.take(|letter| letter.from == 2).is_empty(), "no peer was asked");
 }
 
 #[test]
-fn a_value_whose_only_witness_is_damaged_is_found_by_the_others() {
+fn a_value_known_chosen_only_by_a_damaged_node_is_recovered_from_the_others() {
     let mut rig = after_commands(1, without_cache());
     rig.propose(1, b"known to n1 only");
     rig.settle();
     let slot = rig.chosen();
-    // n1 writes down how far it knows the log to be chosen; nobody else hears of it.
+    // n1 persists its commit index, but no peer learns it.
     rig.pass_for_where(&[1], 150, |letter| letter.from != 1);
     rig.flush(1);
     rig.take(|_| true);
@@ -302,7 +301,7 @@ fn a_value_whose_only_witness_is_damaged_is_found_by_the_others() {
 }
 
 #[test]
-fn a_node_that_has_lost_the_membership_does_not_vote_for_itself_before_it_has_it_back() {
+fn a_node_with_a_damaged_membership_entry_does_not_run_for_election_until_it_is_repaired() {
     let mut rig = after_commands(2, Config::default());
     let token = rig.change(1, &[prefer(2)], false);
     rig.pass(1_000);
@@ -320,7 +319,7 @@ fn a_node_that_has_lost_the_membership_does_not_vote_for_itself_before_it_has_it
 }
 
 #[test]
-fn a_damaged_vote_for_a_membership_is_not_taken_for_none() {
+fn a_damaged_vote_for_a_membership_is_not_treated_as_absent() {
     let mut rig = after_commands(2, Config::default());
     rig.isolate(3);
     rig.change(1, &[prefer(2)], true);
@@ -339,7 +338,7 @@ fn a_damaged_vote_for_a_membership_is_not_taken_for_none() {
 }
 
 #[test]
-fn what_the_peers_have_trimmed_is_repaired_by_a_snapshot_of_what_is_known_already() {
+fn damage_in_entries_that_peers_have_trimmed_is_repaired_with_a_snapshot() {
     let mut rig = after_commands(6, with_snapshots());
     for node in [1, 2] {
         rig.step(node, Input::TakeSnapshot);
@@ -355,7 +354,7 @@ fn what_the_peers_have_trimmed_is_repaired_by_a_snapshot_of_what_is_known_alread
 }
 
 #[test]
-fn a_leader_whose_own_snapshot_will_cover_the_damage_leads_on() {
+fn a_leader_keeps_leading_if_its_own_snapshot_will_cover_the_damage() {
     let mut rig = after_commands(6, with_snapshots());
     for node in [2, 3] {
         rig.step(node, Input::TakeSnapshot);
@@ -368,7 +367,7 @@ fn a_leader_whose_own_snapshot_will_cover_the_damage_leads_on() {
     let slots = vec![Slot(3)];
     rig.step(1, Input::Damaged { slots });
     rig.pass(3_000);
-    assert_eq!(rig.status(1).leader, ballot, "its snapshot takes long");
+    assert_eq!(rig.status(1).leader, ballot, "it leads while the snapshot is in progress");
     rig.release_snapshots(1);
     rig.pass(500);
     rig.flush(1);
@@ -377,7 +376,7 @@ fn a_leader_whose_own_snapshot_will_cover_the_damage_leads_on() {
 }
 
 #[test]
-fn damage_that_the_own_snapshot_covers_is_trimmed() {
+fn damage_covered_by_the_nodes_own_snapshot_is_trimmed() {
     let config = Config { keep_entries: 100, keep_bytes: 1 << 20, ..with_snapshots() };
     let mut rig = after_commands(6, config);
     rig.step(3, Input::TakeSnapshot);

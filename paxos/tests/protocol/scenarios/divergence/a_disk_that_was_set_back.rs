@@ -1,6 +1,6 @@
 use super::*;
 
-/// n3 comes back without the last of three commands.
+/// n3's disk is rolled back to before the last command.
 fn forgets_a_command() -> Rig {
     let mut rig = led_by_1(3);
     let copy = rig.copy_disk(3);
@@ -17,7 +17,7 @@ fn blamed(rig: &Rig) -> bool {
 }
 
 #[test]
-fn is_noticed_and_its_node_quarantines_itself() {
+fn is_detected_and_its_node_quarantines_itself() {
     let mut rig = forgets_a_command();
     rig.restart(3);
     rig.pass(500);
@@ -31,7 +31,7 @@ fn is_noticed_and_its_node_quarantines_itself() {
 }
 
 #[test]
-fn has_no_vote_even_if_its_node_is_not_told() {
+fn has_no_vote_even_if_its_node_is_not_notified() {
     let mut rig = forgets_a_command();
     let told = |letter: &Letter| matches!(letter.message, Message::RolledBack { .. });
     rig.restart(3);
@@ -71,13 +71,13 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     let promoted = rig.change(1, &[Change::Promote { node }], true);
     rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| !withheld(letter));
     assert_eq!(rig.membership().quorum(), 3);
-    assert_eq!(rig.ending(promoted), None, "n1 and n2 are no quorum of four");
+    assert_eq!(rig.ending(promoted), None, "n1 and n2 are not a quorum of four");
     rig.pass(500);
     assert_eq!(rig.ending(promoted), Some(Ending::Changed(3)));
 }
 
 #[test]
-fn is_noticed_by_a_promise_alone() {
+fn is_detected_from_a_lost_promise_alone() {
     let mut rig = Rig::new(3);
     let copy = rig.copy_disk(3);
     rig.elect(1);
@@ -90,7 +90,7 @@ fn is_noticed_by_a_promise_alone() {
 }
 
 #[test]
-fn is_noticed_although_its_lives_are_numbered_from_there() {
+fn is_detected_although_its_incarnation_numbers_are_reused() {
     for restarts in [0, 1, 2] {
         let mut rig = led_by_1(3);
         let copy = rig.copy_disk(3);
@@ -105,12 +105,12 @@ fn is_noticed_although_its_lives_are_numbered_from_there() {
         rig.roll_back_disk_and_clock(3, &copy);
         rig.restart(3);
         rig.pass(500);
-        assert_eq!(quarantined(&rig, 3), [3], "after {restarts} more lives");
+        assert_eq!(quarantined(&rig, 3), [3], "after {restarts} restarts");
     }
 }
 
 #[test]
-fn is_noticed_although_the_memory_was_set_back_with_it() {
+fn is_detected_although_the_memory_was_rolled_back_too() {
     let mut rig = led_by_1(3);
     let copy = rig.copy_node(3);
     rig.propose(1, b"d");
@@ -121,14 +121,14 @@ fn is_noticed_although_the_memory_was_set_back_with_it() {
 }
 
 #[test]
-fn is_not_one_whose_heartbeats_overtake_each_other() {
+fn is_not_inferred_from_reordered_heartbeats() {
     let mut rig = led_by_1(3);
     let is_beat = |letter: &Letter| letter.to == 3 && matches!(letter.message, Message::Heartbeat { .. });
     rig.pass_for_where(&[1], 250, |letter| !is_beat(letter));
     let mut beats = rig.take(is_beat);
     assert!(beats.len() > 1);
-    // The answer to the last one leaves first and comes last.
-    rig.deliver(beats.pop().expect("there is one"));
+    // The reply to the last heartbeat is sent first and arrives last.
+    rig.deliver(beats.pop().expect("there is a heartbeat"));
     let answer = rig.take(|letter| letter.from == 3);
     rig.propose(1, b"d");
     rig.settle_where(|letter| !is_beat(letter));
@@ -145,7 +145,7 @@ fn is_not_one_whose_heartbeats_overtake_each_other() {
 }
 
 #[test]
-fn is_not_that_of_a_learner_which_may_forget_all() {
+fn is_not_inferred_for_a_learner_that_discards_its_data() {
     let mut rig = led_by_1(3);
     let node = NodeId(3);
     let is_answer =
@@ -165,14 +165,14 @@ fn is_not_that_of_a_learner_which_may_forget_all() {
     for letter in late {
         rig.deliver(letter);
     }
-    assert_eq!(rig.alarms(), [], "what it said as a voter is forgiven");
+    assert_eq!(rig.alarms(), [], "its late replies as a voter raise no alarm");
     rig.crash(2);
-    // It votes again.
+    // n3 votes again.
     goes_on(&mut rig, 1, &[1, 3]);
 }
 
 #[test]
-fn is_not_one_that_lost_only_what_was_never_acknowledged() {
+fn is_not_inferred_from_the_loss_of_unacknowledged_writes() {
     let mut rig = led_by_1(3);
     rig.hold_disk(3);
     for command in ["d", "e"] {
@@ -189,7 +189,7 @@ fn is_not_one_that_lost_only_what_was_never_acknowledged() {
 }
 
 #[test]
-fn is_forgiven_when_it_is_replaced() {
+fn is_readmitted_after_it_is_replaced() {
     let mut rig = forgets_a_command();
     rig.restart(3);
     rig.pass(500);

@@ -1,7 +1,7 @@
-//! Directed scenarios of replicas that hold something else than their group: what one of them stores was altered behind
-//! its back, with a checksum that is right. The others must find out, and it must keep out of the way from then on.
+//! Divergence: a replica's stored data is altered externally, with a valid checksum. The other replicas must
+//! detect this, and the altered one must stop participating.
 //!
-//! The [`Rig`] checks the safety invariants on every write and every message of all other nodes.
+//! The [`Rig`] checks the safety invariants on every write and message of all other nodes.
 
 mod a_disk_that_was_set_back;
 
@@ -43,7 +43,7 @@ fn quarantined(rig: &Rig, nodes: u64) -> Vec<u64> {
     (1..=nodes).filter(|node| is_quarantined(rig, *node)).collect()
 }
 
-/// Who raised that hashes differ.
+/// The nodes that raised a `HashesDiffer` alarm.
 fn complain(rig: &Rig) -> Vec<u64> {
     let complaints = rig.alarms().iter();
     let complaints = complaints.filter(|(_, alarm)| matches!(alarm, Alarm::HashesDiffer { .. }));
@@ -52,7 +52,7 @@ fn complain(rig: &Rig) -> Vec<u64> {
     nodes
 }
 
-/// A fourth command is proposed at this node, and these nodes apply it.
+/// Proposes a fourth command on node `at`, and checks that `nodes` apply it.
 fn goes_on(rig: &mut Rig, at: u64, nodes: &[u64]) {
     rig.propose(at, b"d");
     rig.pass(300);
@@ -62,7 +62,7 @@ fn goes_on(rig: &mut Rig, at: u64, nodes: &[u64]) {
 }
 
 #[test]
-fn an_altered_follower_quarantines_itself_and_the_group_goes_on() {
+fn an_altered_follower_quarantines_itself_and_the_group_continues() {
     let mut rig = led_by_1(3);
     let slot = last(&mut rig);
     altered_in(&mut rig, 3, slot);
@@ -83,13 +83,13 @@ fn an_altered_leader_quarantines_itself_and_another_one_is_elected() {
     rig.elect(1);
     rig.pass(2_000);
     assert_eq!(quarantined(&rig, 3), [1]);
-    let leader = rig.leader().expect("the others elect one of them");
+    let leader = rig.leader().expect("the other nodes elect a leader");
     assert_ne!(leader, 1);
     goes_on(&mut rig, leader, &[2, 3]);
 }
 
 #[test]
-fn without_a_majority_there_is_an_alarm_and_nobody_is_quarantined() {
+fn without_a_majority_there_is_an_alarm_but_no_quarantine() {
     let mut rig = led_by_1(2);
     let slot = last(&mut rig);
     altered_in(&mut rig, 2, slot);
@@ -99,12 +99,12 @@ fn without_a_majority_there_is_an_alarm_and_nobody_is_quarantined() {
     rig.propose(2, b"d");
     rig.pass(3_000);
     assert_eq!(rig.applied(1), ["a", "b", "c", "d"]);
-    assert!(!rig.status(1).resting, "people should notice");
-    assert_eq!(complain(&rig), [1, 2], "once is enough");
+    assert!(!rig.status(1).resting, "a diverged group stays active, so that operators notice");
+    assert_eq!(complain(&rig), [1, 2], "the alarm is raised only once");
 }
 
 #[test]
-fn the_decision_waits_for_a_majority() {
+fn quarantine_waits_for_a_majority() {
     let mut rig = led_by_1(3);
     rig.crash(3);
     rig.propose(1, b"d");
@@ -120,7 +120,7 @@ fn the_decision_waits_for_a_majority() {
 }
 
 #[test]
-fn two_of_five_are_found_at_once() {
+fn two_altered_nodes_of_five_are_detected_together() {
     let mut rig = led_by_1(5);
     let slot = last(&mut rig);
     altered_in(&mut rig, 4, slot);
@@ -130,7 +130,7 @@ fn two_of_five_are_found_at_once() {
 }
 
 #[test]
-fn a_quarantine_outlives_a_restart() {
+fn a_quarantine_survives_a_restart() {
     let mut rig = led_by_1(3);
     let slot = last(&mut rig);
     altered_in(&mut rig, 3, slot);
@@ -142,14 +142,14 @@ fn a_quarantine_outlives_a_restart() {
     assert_eq!(from_the_start, Some((3, Alarm::Quarantined(why))));
     rig.crash(2);
     rig.pass(5_000);
-    assert_eq!(rig.leader(), None, "it helps nobody to lead, and does not lead itself");
+    assert_eq!(rig.leader(), None, "a quarantined node neither votes nor leads");
     let said = rig.take(|letter| letter.from == 3);
     assert_eq!(said, []);
     assert_eq!(rig.status(3).phase, Phase::Follower);
 }
 
 #[test]
-fn with_an_empty_disk_it_is_admitted_anew() {
+fn a_quarantined_node_is_readmitted_with_an_empty_disk() {
     let mut rig = led_by_1(3);
     let slot = last(&mut rig);
     altered_in(&mut rig, 3, slot);
@@ -160,12 +160,12 @@ fn with_an_empty_disk_it_is_admitted_anew() {
     assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     assert_eq!(rig.applied(3), rig.applied(1));
     rig.crash(2);
-    // It votes again.
+    // n3 votes again.
     goes_on(&mut rig, 1, &[1, 3]);
 }
 
 #[test]
-fn a_word_that_is_late_or_not_the_leaders_does_no_harm() {
+fn a_stale_or_non_leader_divergence_notice_is_ignored() {
     let mut rig = led_by_1(3);
     let ballot = rig.status(1).leader.expect("n1 leads");
     let own = rig.status(3).checkpoint;
@@ -181,13 +181,13 @@ fn a_word_that_is_late_or_not_the_leaders_does_no_harm() {
 }
 
 #[test]
-fn a_group_that_rests_was_compared_first() {
+fn hashes_are_compared_before_a_group_quiesces() {
     let mut rig = led_by_1(3);
     let slot = last(&mut rig);
     rig.crash(3);
     rig.alter(3, slot);
     rig.restart(3);
-    // Until the leader hears of it, all look the same.
+    // The replicas look identical until the leader receives n3's hash.
     assert_eq!(rig.status(3).applied, rig.status(1).applied);
     rig.pass(10_000);
     assert_eq!(quarantined(&rig, 3), [3]);

@@ -1,8 +1,8 @@
-//! Leases: what a leader may answer alone, and for how long.
+//! Leases: when a leader may serve reads locally, and for how long.
 
 use super::*;
 
-/// Granted for 400 ms, and usable for 361 ms of them.
+/// Granted for 400 ms, of which 361 ms are usable after allowing for clock drift.
 const LEASE: Lease = Lease { duration: Duration::from_millis(400), max_drift_permille: 50 };
 
 /// n1 leads under a lease.
@@ -22,7 +22,7 @@ fn is_heartbeat_reply(letter: &Letter) -> bool {
 }
 
 #[test]
-fn a_leader_with_a_lease_reads_without_a_word_to_anybody() {
+fn a_leader_with_a_lease_reads_without_sending_messages() {
     let mut rig = leased(3);
     rig.take(|_| true);
     let token = rig.read_by_lease(1);
@@ -42,11 +42,11 @@ fn without_a_lease_the_read_asks_a_quorum() {
     let token = rig.read_by_lease(2);
     rig.settle();
     assert!(matches!(rig.ending(token), Some(Ending::Read(_))));
-    assert!(!rig.was_by_lease(token), "a follower has none");
+    assert!(!rig.was_by_lease(token), "a follower has no lease");
 }
 
 #[test]
-fn a_lease_without_answers_runs_out_before_the_grants_do() {
+fn an_unrenewed_lease_expires_before_its_grants_do() {
     let mut rig = leased(3);
     rig.pass_for(&[1], 100);
     rig.isolate(1);
@@ -56,9 +56,9 @@ fn a_lease_without_answers_runs_out_before_the_grants_do() {
     assert!(!rig.holds_lease(1), "362 ms have passed");
 }
 
-/// Planted bug 15.
+/// Detects planted bug 15.
 #[test]
-fn a_lease_counts_from_the_sending_of_the_heartbeat() {
+fn a_lease_starts_when_the_heartbeat_is_sent() {
     let mut rig = leased(3);
     rig.pass_for_where(&[1], 100, |letter| !is_heartbeat_reply(letter));
     let replies = rig.take(is_heartbeat_reply);
@@ -69,12 +69,12 @@ fn a_lease_counts_from_the_sending_of_the_heartbeat() {
     for reply in replies {
         rig.deliver(reply);
     }
-    assert!(!rig.holds_lease(1), "the answers were long on their way");
+    assert!(!rig.holds_lease(1), "the replies were delayed past the lease");
 }
 
-/// W9.
+/// Regression W9.
 #[test]
-fn a_reply_of_the_past_grants_nothing_however_often_it_comes() {
+fn a_duplicated_old_reply_does_not_renew_a_lease() {
     let mut rig = leased(3);
     rig.pass_for_where(&[1], 100, |letter| !is_heartbeat_reply(letter));
     let replies = rig.take(is_heartbeat_reply);
@@ -90,7 +90,7 @@ fn a_reply_of_the_past_grants_nothing_however_often_it_comes() {
     assert!(!rig.holds_lease(1));
 }
 
-/// As `leased`, in a group that rests.
+/// Like `leased`, with the group quiesced.
 fn resting() -> Rig {
     let mut rig = leased(3);
     for (node, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
@@ -102,30 +102,30 @@ fn resting() -> Rig {
 }
 
 #[test]
-fn a_lease_runs_out_while_the_group_rests_and_the_first_read_gets_a_new_one() {
+fn a_lease_expires_while_the_group_is_quiesced_and_the_first_read_renews_it() {
     let mut rig = resting();
     rig.pass(400);
     assert!(!rig.holds_lease(1));
     let first = rig.read_by_lease(1);
     rig.settle();
-    assert!(matches!(rig.ending(first), Some(Ending::Read(_))), "at once");
+    assert!(matches!(rig.ending(first), Some(Ending::Read(_))), "the read completes without a timer");
     assert!(!rig.was_by_lease(first));
     assert!(rig.holds_lease(1));
     let second = rig.read_by_lease(1);
     assert!(rig.was_by_lease(second));
     rig.pass(2_000);
-    assert!((1..=3).all(|node| rig.status(node).resting), "and it rests again");
+    assert!((1..=3).all(|node| rig.status(node).resting), "the group quiesces again");
 }
 
 #[test]
-fn a_leader_that_rests_and_was_replaced_answers_no_read() {
+fn a_quiesced_leader_that_was_replaced_serves_no_read() {
     let mut rig = resting();
     rig.isolate(1);
     for node in [2, 3] {
         rig.step(node, Input::PeerSilent(NodeId(1)));
     }
     rig.pass_for(&[2, 3], 1_500);
-    let leader = rig.leader().expect("the others have a new one");
+    let leader = rig.leader().expect("the other nodes have elected a leader");
     assert!(leader != 1 && rig.status(1).phase == Phase::Leader && rig.status(1).resting);
     let write = rig.propose(leader, b"newer");
     rig.pass_for(&[2, 3], 100);
@@ -136,12 +136,12 @@ fn a_leader_that_rests_and_was_replaced_answers_no_read() {
 }
 
 #[test]
-fn a_follower_that_rests_keeps_its_word() {
+fn a_quiesced_follower_honors_its_grant() {
     let mut rig = leased(3);
     for (node, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         rig.step(node, Input::PeerAlive(NodeId(peer)));
     }
-    // The leader is missed as soon as it rests.
+    // The followers lose contact with the leader as soon as the group quiesces.
     while !rig.status(2).resting {
         rig.pass(1);
     }
@@ -159,7 +159,7 @@ fn a_follower_that_rests_keeps_its_word() {
 }
 
 #[test]
-fn who_has_granted_a_lease_helps_nobody_else_to_lead_while_it_lasts() {
+fn a_grantor_supports_no_other_candidate_while_the_lease_lasts() {
     let mut rig = leased(3);
     rig.isolate(1);
     for node in [2, 3] {
@@ -170,11 +170,11 @@ fn who_has_granted_a_lease_helps_nobody_else_to_lead_while_it_lasts() {
         rig.pass_for(&[2, 3], 1);
     }
     rig.pass_for(&[2, 3], 400);
-    assert!(matches!(rig.leader(), Some(2 | 3)), "soon after it is over");
+    assert!(matches!(rig.leader(), Some(2 | 3)), "a new leader is elected soon after the lease expires");
 }
 
 #[test]
-fn a_grantor_that_was_restarted_keeps_its_word() {
+fn a_restarted_grantor_honors_its_grant() {
     let mut rig = leased(3);
     rig.isolate(1);
     for node in [2, 3] {
@@ -193,13 +193,13 @@ fn a_grantor_that_was_restarted_keeps_its_word() {
 }
 
 #[test]
-fn a_leader_that_hands_over_has_no_lease_from_then_on() {
+fn a_leader_gives_up_its_lease_when_it_starts_a_transfer() {
     let mut rig = leased(3);
     rig.transfer(1, Some(2));
     assert!(!rig.take(is_take_over).is_empty());
     assert!(!rig.holds_lease(1));
     rig.pass_for_where(&[1, 2, 3], 300, |letter| !is_take_over(letter));
-    assert!(!rig.holds_lease(1), "however many heartbeats are answered");
+    assert!(!rig.holds_lease(1), "heartbeat replies do not renew the lease");
 }
 
 #[test]
@@ -212,34 +212,34 @@ fn a_transfer_does_not_wait_for_the_lease() {
 }
 
 #[test]
-fn a_leader_whose_transfer_came_to_nothing_gets_a_lease_again() {
+fn a_leader_regains_its_lease_after_a_failed_transfer() {
     let mut rig = leased(3);
     let before = rig.status(1).leader;
     rig.transfer(1, Some(2));
     rig.pass_for_where(&[1, 2, 3], 700, |letter| !is_take_over(letter));
     assert!(rig.leader() == Some(1) && rig.holds_lease(1));
-    assert!(rig.status(1).leader > before, "at a ballot that it has not given away");
+    assert!(rig.status(1).leader > before, "it leads at a new ballot that it has not released");
     let late = rig.take(is_take_over);
     assert!(!late.is_empty());
     for letter in late {
         rig.deliver(letter);
     }
     rig.settle();
-    assert_eq!(rig.leader(), Some(1), "and what it said at the old one moves nobody");
+    assert_eq!(rig.leader(), Some(1), "takeover messages at the old ballot are ignored");
 }
 
 #[test]
-fn while_the_membership_changes_nobody_holds_a_lease() {
+fn no_lease_is_held_during_a_membership_change() {
     let mut rig = leased(3);
     let changes = vec![paxos::Change::SetPriority { node: NodeId(2), priority: 1 }];
     rig.step(1, Input::ChangeMembership { token: Token(1_000), expected: 1, changes, force: false });
     assert!(!rig.holds_lease(1));
     rig.pass(200);
-    assert!(rig.holds_lease(1), "it is done");
+    assert!(rig.holds_lease(1), "the change is complete");
 }
 
 #[test]
-fn a_new_leader_answers_no_read_before_what_it_inherited_is_chosen() {
+fn a_new_leader_serves_no_read_until_its_adopted_entries_are_chosen() {
     let mut rig = leased(3);
     rig.propose(1, b"a");
     rig.settle_where(|letter| letter.to != 1);
@@ -253,14 +253,14 @@ fn a_new_leader_answers_no_read_before_what_it_inherited_is_chosen() {
         }
     }
     rig.pass_for_where(&[2, 3], 200, |letter| !is_accept(letter));
-    let leader = rig.leader().expect("somebody leads");
+    let leader = rig.leader().expect("there is a leader");
     assert!(!rig.holds_lease(leader));
     rig.pass_for(&[2, 3], 500);
-    assert!(rig.holds_lease(rig.leader().expect("somebody leads")));
+    assert!(rig.holds_lease(rig.leader().expect("there is a leader")));
 }
 
 #[test]
-fn heartbeats_ask_for_nothing_where_leases_are_off() {
+fn heartbeats_request_no_lease_when_leases_are_off() {
     let mut rig = led_by_1(3);
     rig.pass_for_where(&[1], 100, |_| false);
     let asked = rig.take(is_heartbeat);

@@ -1,8 +1,8 @@
-//! Directed scenarios of leadership: handing it over, leases, and who should lead.
+//! Leadership: transfers, leases and leader preference.
 //!
-//! The [`Rig`] checks the safety invariants on every write and every message; a violation fails the test with the
-//! transcript. Its clock stands still unless a scenario moves it, and everything is delivered at once: what happens in
-//! [`Rig::settle`] needs no timer.
+//! The [`Rig`] checks the safety invariants on every write and message. A violation fails the test and prints
+//! the transcript. The clock advances only when a scenario advances it and delivery is instant, so whatever
+//! happens in [`Rig::settle`] needs no timer.
 
 mod leases;
 mod preference;
@@ -18,7 +18,7 @@ use paxos::{
 
 use crate::scenarios::{happened, is_accept, is_take_over};
 
-/// Led by n1, who has heard from everybody.
+/// A group led by n1, which has heard from every peer.
 fn led_by_1(nodes: u64) -> Rig {
     led_by_1_with(nodes, Config::default())
 }
@@ -33,6 +33,6 @@ fn led_by_1_with(nodes: u64, config: Config) -> Rig {
 fn transferred(rig: &Rig, token: Token) -> Option<Result<u64, TransferRejection>> {
     match rig.ending(token)? {
         Ending::Transferred(result) => Some(result.map(|NodeId(node)| node)),
-        other => panic!("{token:?} is no transfer: {other:?}"),
+        other => panic!("{token:?} is not a transfer: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Which node should lead: the one that a user has named, else one of the highest priority.
+//! Leader preference: the target of an explicit transfer, or else a member with the highest priority.
 
 use super::*;
 
@@ -11,18 +11,18 @@ fn with_priorities(priorities: &[u8]) -> Rig {
 }
 
 #[test]
-fn the_member_of_the_highest_priority_leads_after_a_while() {
+fn the_member_with_the_highest_priority_eventually_leads() {
     let mut rig = with_priorities(&[0, 0, 1]);
     rig.elect(1);
     rig.pass(1_000);
-    assert_eq!(rig.leader(), Some(1), "not at once");
+    assert_eq!(rig.leader(), Some(1), "the transfer is not immediate");
     rig.pass(2_000);
     assert_eq!(rig.leader(), Some(3));
 }
 
 #[test]
-fn hand_overs_that_come_to_nothing_become_rare() {
-    // With leases every one of them costs a new ballot.
+fn failed_automatic_transfers_back_off() {
+    // With leases, every failed transfer costs a new ballot.
     let members = [(1, 0), (2, 0), (3, 1)];
     let members = members.map(|(node, priority)| {
         let member = paxos::Member::voter(NodeId(node), "");
@@ -34,13 +34,13 @@ fn hand_overs_that_come_to_nothing_become_rare() {
     rig.elect(1);
     let is_take_over = |letter: &Letter| matches!(letter.message, Message::TakeOver { .. });
     rig.pass_for_where(&[1, 2, 3], 60_000, |letter| !is_take_over(letter));
-    let ballot = rig.status(1).leader.expect("it leads");
+    let ballot = rig.status(1).leader.expect("n1 leads");
     assert_eq!(ballot.node, NodeId(1));
     assert!((2..10).contains(&ballot.round), "{ballot}");
 }
 
 #[test]
-fn while_it_is_away_the_next_one_leads_and_it_comes_back() {
+fn the_next_best_member_leads_until_the_preferred_one_returns() {
     let mut rig = with_priorities(&[0, 1, 2]);
     rig.elect(1);
     rig.crash(3);
@@ -52,7 +52,7 @@ fn while_it_is_away_the_next_one_leads_and_it_comes_back() {
 }
 
 #[test]
-fn among_equals_leadership_stays_where_it_is() {
+fn leadership_does_not_move_between_equal_priorities() {
     let mut rig = with_priorities(&[1, 1, 0]);
     rig.elect(2);
     let ballot = rig.status(2).leader;
@@ -61,7 +61,7 @@ fn among_equals_leadership_stays_where_it_is() {
 }
 
 #[test]
-fn a_retiring_leader_hands_over_to_the_highest_priority() {
+fn a_retiring_leader_transfers_to_the_highest_priority() {
     let mut rig = with_priorities(&[9, 1, 2, 1]);
     rig.elect(1);
     rig.pass(200);
@@ -71,7 +71,7 @@ fn a_retiring_leader_hands_over_to_the_highest_priority() {
 }
 
 #[test]
-fn who_a_user_has_named_leads_on() {
+fn the_target_of_an_explicit_transfer_keeps_leading() {
     for asked in 1..=3 {
         let mut rig = with_priorities(&[1, 1, 0]);
         rig.elect(1);
@@ -83,7 +83,7 @@ fn who_a_user_has_named_leads_on() {
 }
 
 #[test]
-fn a_leader_that_a_user_names_stays() {
+fn an_explicit_transfer_to_the_current_leader_pins_it() {
     for asked in 1..=3 {
         let mut rig = with_priorities(&[0, 1, 1]);
         rig.elect(1);
@@ -95,7 +95,7 @@ fn a_leader_that_a_user_names_stays() {
 }
 
 #[test]
-fn a_leader_that_a_user_names_stays_although_it_is_told_late() {
+fn an_explicit_transfer_to_the_current_leader_is_retransmitted() {
     let is_told = |letter: &Letter| matches!(letter.message, Message::TransferLeadership { .. });
     let mut rig = with_priorities(&[0, 1, 1]);
     rig.elect(1);
@@ -103,14 +103,14 @@ fn a_leader_that_a_user_names_stays_although_it_is_told_late() {
     let token = rig.transfer(2, Some(1));
     rig.pass_for_where(&[1, 2, 3], 100, |letter| !is_told(letter));
     assert_eq!(rig.take(is_told).len(), 1);
-    assert_eq!(rig.ending(token), None, "nobody knows whether it was told");
+    assert_eq!(rig.ending(token), None, "the leader has not confirmed the request");
     rig.pass(60_000);
     assert_eq!(rig.ending(token), Some(Ending::Transferred(Ok(NodeId(1)))));
     assert_eq!(rig.leader(), Some(1));
 }
 
 #[test]
-fn whoever_names_the_leader_hears_when_it_is_not_told() {
+fn a_transfer_request_that_never_reaches_the_leader_times_out() {
     let is_told = |letter: &Letter| matches!(letter.message, Message::TransferLeadership { .. });
     let mut rig = led_by_1(3);
     let token = rig.transfer(2, Some(1));
@@ -119,7 +119,7 @@ fn whoever_names_the_leader_hears_when_it_is_not_told() {
 }
 
 #[test]
-fn what_a_user_has_said_ends_with_that_leadership() {
+fn an_explicit_preference_ends_with_that_leadership() {
     let mut rig = with_priorities(&[2, 1, 0]);
     rig.elect(1);
     rig.pass(200);
@@ -133,7 +133,7 @@ fn what_a_user_has_said_ends_with_that_leadership() {
 }
 
 #[test]
-fn what_a_user_has_said_ends_with_new_priorities() {
+fn an_explicit_preference_ends_when_priorities_change() {
     let mut rig = with_priorities(&[2, 1, 0]);
     rig.elect(1);
     rig.pass(200);
@@ -146,7 +146,7 @@ fn what_a_user_has_said_ends_with_new_priorities() {
 }
 
 #[test]
-fn a_better_node_that_cannot_take_over_is_tried_less_and_less_often() {
+fn transfers_to_a_preferred_node_that_cannot_take_over_back_off() {
     let mut rig = with_priorities(&[0, 0, 1]);
     rig.elect(1);
     let mut tries = Vec::new();

@@ -1,9 +1,9 @@
-//! Handing leadership over on request.
+//! Leadership transfer on request.
 
 use super::*;
 
 #[test]
-fn leadership_goes_to_whom_the_user_names_and_needs_no_timer() {
+fn leadership_moves_to_the_named_node_without_a_timer() {
     let mut rig = led_by_1(3);
     let token = rig.transfer(1, Some(3));
     rig.settle();
@@ -12,7 +12,7 @@ fn leadership_goes_to_whom_the_user_names_and_needs_no_timer() {
 }
 
 #[test]
-fn any_node_may_be_asked() {
+fn any_node_can_request_a_transfer() {
     let mut rig = led_by_1(3);
     let token = rig.transfer(2, Some(3));
     rig.settle();
@@ -22,9 +22,9 @@ fn any_node_may_be_asked() {
     assert_eq!((transferred(&rig, token), rig.leader()), (Some(Ok(2)), Some(2)));
 }
 
-/// W13.
+/// Regression W13.
 #[test]
-fn a_leader_that_retires_leads_no_longer() {
+fn a_retired_leader_no_longer_leads() {
     let mut rig = led_by_1(3);
     let token = rig.transfer(1, None);
     rig.settle();
@@ -33,11 +33,11 @@ fn a_leader_that_retires_leads_no_longer() {
     assert_eq!(transferred(&rig, token).map(Result::ok), Some(leader));
     assert_eq!(rig.status(1).phase, Phase::Follower);
     rig.pass(5_000);
-    assert_eq!(rig.leader(), leader, "and stays retired");
+    assert_eq!(rig.leader(), leader, "the old leader stays retired");
 }
 
 #[test]
-fn what_is_so_already_is_answered_at_once() {
+fn a_transfer_that_changes_nothing_succeeds_immediately() {
     let mut rig = led_by_1(3);
     let to_itself = rig.transfer(1, Some(1));
     let retire_a_follower = rig.transfer(2, None);
@@ -46,11 +46,11 @@ fn what_is_so_already_is_answered_at_once() {
     }
     let to_the_leader = rig.transfer(2, Some(1));
     rig.settle();
-    assert_eq!(transferred(&rig, to_the_leader), Some(Ok(1)), "when that has heard it");
+    assert_eq!(transferred(&rig, to_the_leader), Some(Ok(1)), "once the leader has received the request");
 }
 
 #[test]
-fn commands_in_flight_and_those_that_wait_happen_once_and_in_order() {
+fn in_flight_and_queued_commands_are_applied_once_and_in_order() {
     let mut rig = led_by_1(3);
     let mut tokens = vec![rig.propose(1, b"a"), rig.propose(2, b"x")];
     let accepts = rig.take(is_accept);
@@ -74,7 +74,7 @@ fn commands_in_flight_and_those_that_wait_happen_once_and_in_order() {
 }
 
 #[test]
-fn a_successor_is_told_only_when_it_holds_the_whole_log() {
+fn a_successor_takes_over_only_when_it_has_the_whole_log() {
     let mut rig = led_by_1(3);
     rig.hold_disk(2);
     rig.propose(1, b"a");
@@ -87,7 +87,7 @@ fn a_successor_is_told_only_when_it_holds_the_whole_log() {
 }
 
 #[test]
-fn while_the_successor_catches_up_commands_go_on() {
+fn commands_continue_while_the_successor_catches_up() {
     let mut rig = led_by_1(3);
     rig.hold_disk(2);
     rig.propose(1, b"a");
@@ -99,7 +99,7 @@ fn while_the_successor_catches_up_commands_go_on() {
 }
 
 #[test]
-fn who_cannot_lead_is_refused_with_the_reason() {
+fn an_ineligible_successor_is_rejected_with_the_reason() {
     let mut rig = led_by_1(3);
     rig.crash(3);
     rig.pass_for(&[1, 2], 600);
@@ -115,7 +115,7 @@ fn who_cannot_lead_is_refused_with_the_reason() {
 }
 
 #[test]
-fn nobody_retires_who_is_alone() {
+fn the_only_voter_cannot_retire() {
     let mut rig = led_by_1(1);
     let token = rig.transfer(1, None);
     assert_eq!(transferred(&rig, token), Some(Err(TransferRejection::NobodyElse)));
@@ -123,14 +123,14 @@ fn nobody_retires_who_is_alone() {
 }
 
 #[test]
-fn without_a_leader_there_is_nothing_to_hand_over() {
+fn a_transfer_without_a_leader_is_rejected() {
     let mut rig = Rig::with(3, Config::default());
     let token = rig.transfer(1, Some(2));
     assert_eq!(transferred(&rig, token), Some(Err(TransferRejection::NoLeader)));
 }
 
 #[test]
-fn two_transfers_at_a_time_are_one_too_many() {
+fn a_conflicting_concurrent_transfer_is_rejected() {
     let mut rig = led_by_1(3);
     let (first, same, other) = (rig.transfer(1, Some(2)), rig.transfer(1, Some(2)), rig.transfer(1, Some(3)));
     rig.settle();
@@ -141,7 +141,7 @@ fn two_transfers_at_a_time_are_one_too_many() {
 }
 
 #[test]
-fn a_transfer_that_comes_to_nothing_is_given_up_and_the_leader_goes_on() {
+fn a_failed_transfer_times_out_and_the_leader_continues() {
     let mut rig = led_by_1(3);
     let token = rig.transfer(1, Some(2));
     let command = rig.propose(1, b"a");
@@ -152,7 +152,7 @@ fn a_transfer_that_comes_to_nothing_is_given_up_and_the_leader_goes_on() {
 }
 
 #[test]
-fn a_successor_that_was_told_twice_stands_once() {
+fn a_duplicated_takeover_starts_only_one_election() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
     let told = rig.take(is_take_over);
@@ -166,7 +166,7 @@ fn a_successor_that_was_told_twice_stands_once() {
 }
 
 #[test]
-fn being_told_by_a_leader_of_the_past_changes_nothing() {
+fn a_takeover_from_a_deposed_leader_is_ignored() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
     let told = rig.take(is_take_over);
@@ -180,7 +180,7 @@ fn being_told_by_a_leader_of_the_past_changes_nothing() {
 }
 
 #[test]
-fn reads_go_on_while_a_transfer_is_open() {
+fn reads_continue_during_a_transfer() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
     let (own, others) = (rig.read(1), rig.read(3));

@@ -13,7 +13,7 @@ fn a_node_joins_learns_and_becomes_a_voter() {
     assert_eq!(rig.status(4).standing, Standing::Learner);
     let promoted = rig.change(2, &[promote(4)], false);
     rig.pass(500);
-    assert!(changed(&rig, promoted), "any node may be asked");
+    assert!(changed(&rig, promoted), "any node can request a change");
     assert_eq!(voters(&rig), [1, 2, 3, 4]);
     rig.crash(2);
     let token = rig.propose(1, b"after");
@@ -23,13 +23,13 @@ fn a_node_joins_learns_and_becomes_a_voter() {
 }
 
 #[test]
-fn three_nodes_are_replaced_one_after_the_other() {
+fn three_nodes_are_replaced_one_at_a_time() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"kept");
     for node in 1..=3 {
         let by = node + 3;
         rig.join(by);
-        let leader = rig.leader().expect("somebody leads");
+        let leader = rig.leader().expect("there is a leader");
         let added = rig.change(leader, &[add(by)], false);
         rig.pass(1_000);
         let replaced = Change::Replace { node: NodeId(node), by: NodeId(by), address: String::new() };
@@ -40,7 +40,7 @@ fn three_nodes_are_replaced_one_after_the_other() {
     }
     rig.pass(2_000);
     assert_eq!(voters(&rig), [4, 5, 6]);
-    let leader = rig.leader().expect("one of the new ones leads");
+    let leader = rig.leader().expect("a new node leads");
     let token = rig.propose(leader, b"new");
     rig.pass(100);
     assert!(happened(&rig, token));
@@ -48,7 +48,7 @@ fn three_nodes_are_replaced_one_after_the_other() {
 }
 
 #[test]
-fn a_read_that_waits_when_its_leader_is_left_alone_is_answered() {
+fn a_pending_read_completes_when_the_leader_becomes_the_only_voter() {
     let mut rig = led_by(1, 2);
     let removed = rig.change(1, &[remove(2)], false);
     rig.settle_where(is_drain);
@@ -60,21 +60,21 @@ fn a_read_that_waits_when_its_leader_is_left_alone_is_answered() {
 }
 
 #[test]
-fn a_leader_that_removes_itself_hands_over() {
+fn a_leader_that_removes_itself_transfers_leadership() {
     let mut rig = led_by(1, 3);
     let removed = rig.change(1, &[remove(1)], false);
     rig.pass(1_000);
     assert!(changed(&rig, removed));
     assert_eq!(rig.status(1).standing, Standing::Removed);
     assert_ne!(rig.status(1).phase, Phase::Leader);
-    let leader = rig.leader().expect("another one leads");
+    let leader = rig.leader().expect("another node leads");
     let token = rig.propose(leader, b"a");
     rig.pass(100);
     assert!(happened(&rig, token));
 }
 
 #[test]
-fn a_leader_that_is_no_voter_any_more_is_succeeded_at_once_also_under_a_lease() {
+fn a_leader_that_loses_its_vote_is_replaced_immediately_even_under_a_lease() {
     for change in [remove(1), Change::Demote { node: NodeId(1) }] {
         let lease = Lease { duration: Duration::from_millis(500), max_drift_permille: 0 };
         let config = Config { lease: Some(lease), ..Config::default() };
@@ -85,7 +85,7 @@ fn a_leader_that_is_no_voter_any_more_is_succeeded_at_once_also_under_a_lease() 
         let left = rig.change(1, &[change], false);
         rig.pass(10);
         assert!(changed(&rig, left), "{}", rig.transcript());
-        let leader = rig.leader().expect("another one leads");
+        let leader = rig.leader().expect("another node leads");
         assert_ne!(leader, 1);
         let token = rig.propose(leader, b"a");
         rig.pass(10);
@@ -94,7 +94,7 @@ fn a_leader_that_is_no_voter_any_more_is_succeeded_at_once_also_under_a_lease() 
 }
 
 #[test]
-fn a_removed_node_is_told_and_disturbs_nobody() {
+fn a_removed_node_is_notified_and_does_not_disrupt_the_leader() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     let removed = rig.change(1, &[remove(3)], false);
@@ -110,7 +110,7 @@ fn a_removed_node_is_told_and_disturbs_nobody() {
 }
 
 #[test]
-fn commands_on_a_removed_node_end() {
+fn commands_on_a_removed_node_complete() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     let forwarded = rig.propose(3, b"on its way");
@@ -134,7 +134,7 @@ fn commands_on_a_removed_node_end() {
 }
 
 #[test]
-fn a_removed_learner_is_told_although_it_never_stands() {
+fn a_removed_learner_is_notified_although_it_never_runs_for_election() {
     let mut rig = led_by(1, 3);
     rig.join(4);
     let added = rig.change(1, &[add(4)], false);
@@ -148,16 +148,16 @@ fn a_removed_learner_is_told_although_it_never_stands() {
     rig.heal();
     rig.pass(3_000);
     assert_eq!(rig.status(4).standing, Standing::Removed);
-    // The members may have been started anew, and not know where it is: it says so.
+    // Restarted members may no longer know the learner's address, so it reports the address.
     assert!(rig.transcript().contains("departed n4"), "{}", rig.transcript());
     let asked = |rig: &Rig| rig.transcript().matches("departed n4").count();
     let before = asked(&rig);
     rig.pass(60_000);
-    assert_eq!(asked(&rig), before, "it asks no more");
+    assert_eq!(asked(&rig), before, "the learner stops asking");
 }
 
 #[test]
-fn a_removed_voter_says_where_it_was() {
+fn a_removed_voter_reports_its_address() {
     let mut rig = led_by(1, 4);
     rig.isolate(4);
     rig.change(1, &[remove(4)], false);
@@ -171,7 +171,7 @@ fn a_removed_voter_says_where_it_was() {
 }
 
 #[test]
-fn nothing_is_proposed_above_a_membership_until_it_is_chosen() {
+fn nothing_is_proposed_after_a_membership_entry_until_it_is_chosen() {
     let mut rig = led_by(1, 3);
     rig.join(4);
     rig.change(1, &[add(4)], true);
@@ -181,7 +181,7 @@ fn nothing_is_proposed_above_a_membership_until_it_is_chosen() {
         Message::Accept { entries, .. } => entries.len(),
         _ => 0,
     });
-    assert_eq!(entries.max(), Some(1), "the membership alone");
+    assert_eq!(entries.max(), Some(1), "only the membership entry is sent");
     for letter in proposed {
         rig.deliver(letter);
     }
@@ -191,8 +191,8 @@ fn nothing_is_proposed_above_a_membership_until_it_is_chosen() {
 }
 
 #[test]
-fn a_change_by_force_to_nodes_that_know_nothing_succeeds() {
-    // The leader that makes it dies before any of them hears of it: the nodes that were removed tell them.
+fn a_forced_change_to_empty_nodes_succeeds() {
+    // The leader crashes before any new voter learns of the change, so the removed nodes must inform them.
     let mut rig = led_by(1, 3);
     for node in 4..=6 {
         rig.join(node);
@@ -215,8 +215,9 @@ fn a_change_by_force_to_nodes_that_know_nothing_succeeds() {
 }
 
 #[test]
-fn a_leader_sends_nothing_beyond_a_membership_that_it_adopts() {
-    // Node 1 holds entries of its first leadership above the slot of a membership that node 2 has proposed since.
+fn a_leader_sends_nothing_after_a_membership_entry_that_it_adopts() {
+    // Node 1 holds entries from its first leadership in slots after a membership entry that node 2 proposed
+    // later.
     let mut rig = led_by(1, 3);
     rig.isolate(1);
     for command in [b"a", b"b", b"c"] {
@@ -237,9 +238,9 @@ fn a_leader_sends_nothing_beyond_a_membership_that_it_adopts() {
     }
     for letter in rig.take(is_accept) {
         let Message::Accept { first, entries, .. } = &letter.message else {
-            unreachable!("it was asked for");
+            unreachable!("only Accept messages were taken");
         };
-        assert_eq!((first.0, entries.len()), (1, 1), "the membership alone");
+        assert_eq!((first.0, entries.len()), (1, 1), "only the membership entry is sent");
         rig.deliver(letter);
     }
     rig.pass(1_000);
@@ -247,12 +248,13 @@ fn a_leader_sends_nothing_beyond_a_membership_that_it_adopts() {
 }
 
 #[test]
-fn of_two_changes_of_one_version_one_happens() {
+fn only_one_of_two_changes_to_the_same_version_succeeds() {
     let mut rig = led_by(1, 3);
     for node in [4, 5] {
         rig.join(node);
     }
-    // The first is cut off with its leader; the second is made by the next one at the same version.
+    // The first change is isolated with its leader. The next leader makes the second one from the same
+    // version.
     rig.isolate(1);
     let first = rig.change(1, &[add(4)], false);
     rig.settle();

@@ -1,19 +1,19 @@
 use super::*;
 
-/// Whether a letter brings entries to this node.
+/// Whether the message carries entries to `node`.
 fn teaches(letter: &Letter, node: u64) -> bool {
     letter.to == node && matches!(letter.message, Message::Learned { .. } | Message::Accept { .. })
 }
 
 #[test]
-fn a_node_that_has_forgotten_the_members_is_told_again() {
+fn a_joining_node_that_lost_the_membership_receives_it_again() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"a");
     rig.join(4);
     let added = rig.change(1, &[add(4)], false);
     rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| !teaches(letter, 4));
     assert!(changed(&rig, added));
-    assert!(rig.status(1).peers[&NodeId(4)].alive, "it has been told, and answers");
+    assert!(rig.status(1).peers[&NodeId(4)].alive, "the node knows the members and replies");
     rig.take(|letter| letter.to == 4);
     rig.crash(4);
     rig.restart(4);
@@ -23,7 +23,7 @@ fn a_node_that_has_forgotten_the_members_is_told_again() {
 }
 
 #[test]
-fn a_node_that_joins_hears_that_a_member_has_moved() {
+fn a_joining_node_learns_that_a_member_has_moved() {
     let mut rig = led_by(1, 1);
     rig.propose(1, b"learned from the node that moves");
     rig.crash(1);

@@ -1,7 +1,7 @@
-//! Directed scenarios of membership changes, of lost disks and of nodes that join, played by hand on the protocol core.
+//! Membership changes, lost disks and joining nodes.
 //!
-//! The [`Rig`] checks the safety invariants on every write and every message; a violation fails the test with the
-//! transcript.
+//! The [`Rig`] checks the safety invariants on every write and message. A violation fails the test and prints
+//! the transcript.
 
 mod changing;
 mod joining;
@@ -19,7 +19,7 @@ use paxos::{
 
 use crate::scenarios::{changed, happened, is_accept, is_accepted, led_by, remove};
 
-/// Leaders record disks, and admit new ones.
+/// A group whose leader records storage IDs and readmits new disks.
 fn tended(leader: u64, nodes: u64) -> Rig {
     let mut rig = Rig::with_storage_pinning(nodes, Config::default());
     rig.elect(leader);

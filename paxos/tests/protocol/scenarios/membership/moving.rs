@@ -1,5 +1,5 @@
-//! A member gets another address. Whoever answers there may run on a copy of its disk, while the member itself goes on where
-//! it was: the two must never count as one.
+//! Address changes. The process at a member's new address may run on a clone of its disk while the original
+//! still runs at the old address. The two must never count as one voter.
 
 use super::*;
 use crate::scenarios::is_prepare;
@@ -9,34 +9,34 @@ fn moved(node: u64, address: &str) -> Change {
 }
 
 #[test]
-fn a_member_that_has_moved_uses_no_ballot_that_a_copy_may_have_used() {
+fn a_moved_member_reuses_no_ballot_that_a_clone_may_have_used() {
     let mut rig = led_by(1, 3);
     rig.pass(200);
     rig.isolate(2);
     let change = rig.change(1, &[moved(2, "elsewhere")], true);
     rig.pass(200);
     assert!(changed(&rig, change), "{}", rig.transcript());
-    // It hears of that only when it stands already.
+    // Node 2 learns of the move only after it has become a candidate.
     rig.crash(1);
     rig.heal();
     rig.elect(2);
-    let ballot = rig.status(2).leader.expect("it leads");
+    let ballot = rig.status(2).leader.expect("node 2 leads");
     assert!(ballot.round > 1 << 20, "{ballot}");
 }
 
 #[test]
-fn what_a_voter_promised_where_it_was_does_not_bind_who_answers_where_it_is() {
+fn a_promise_made_at_the_old_address_does_not_count_for_the_new_one() {
     let mut rig = Rig::new(3);
     rig.cut(1, 3);
     rig.elect(1);
     rig.heal();
     rig.pass(200);
-    // Node 1 leads by the promises of 1 and 2. Nobody answers at the new address of 2 yet.
+    // Node 1 leads with promises from 1 and 2. Nothing responds at node 2's new address yet.
     rig.relocate(2, "");
     let change = rig.change(1, &[moved(2, "elsewhere")], true);
     rig.settle_where(|letter| !is_prepare(letter));
     assert_eq!(rig.membership().version, 2);
-    assert!(!changed(&rig, change), "one voter has promised, and one may be somebody else");
+    assert!(!changed(&rig, change), "only one promise counts, because node 2 may now be a different process");
     rig.relocate(2, "elsewhere");
     rig.isolate(3);
     rig.pass(500);
@@ -47,18 +47,18 @@ fn what_a_voter_promised_where_it_was_does_not_bind_who_answers_where_it_is() {
 }
 
 #[test]
-fn a_new_leader_reaches_members_where_they_are_whatever_it_once_accepted() {
+fn a_new_leader_ignores_addresses_that_it_accepted_but_were_never_chosen() {
     let mut rig = led_by(1, 3);
     rig.pass(200);
     rig.relocate(3, "");
-    // Nobody but node 1 hears of the move, and another command takes its place.
+    // Only node 1 accepts the move, and another command is chosen in its slot.
     rig.isolate(1);
     rig.change(1, &[moved(3, "elsewhere")], true);
     rig.elect(2);
     let token = rig.propose(2, b"a");
     rig.pass(1000);
     assert!(happened(&rig, token));
-    // Node 1 leads again, by the promise of node 2, and learns of that command only then.
+    // Node 1 leads again with node 2's promise, and only then learns of that command.
     rig.crash(2);
     rig.restart(2);
     rig.heal();

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_change_that_makes_no_sense_is_refused_by_force_too() {
+fn an_invalid_change_is_rejected_even_if_forced() {
     let mut rig = led_by(1, 3);
     let node = |id| NodeId(id);
     let cases = [
@@ -25,7 +25,7 @@ fn a_change_that_makes_no_sense_is_refused_by_force_too() {
 }
 
 #[test]
-fn a_change_whose_quorum_would_not_answer_is_refused() {
+fn a_change_whose_new_quorum_is_unreachable_is_rejected() {
     let mut rig = led_by(1, 3);
     let token = rig.change(1, &[add(4), promote(4)], false);
     let nodes = vec![NodeId(4)];
@@ -38,7 +38,7 @@ fn a_change_whose_quorum_would_not_answer_is_refused() {
 }
 
 #[test]
-fn a_learner_that_lags_behind_is_not_promoted() {
+fn a_lagging_learner_is_not_promoted() {
     let config = Config { max_window_entries: 1, ..Config::default() };
     let mut rig = Rig::with(3, config);
     rig.elect(1);
@@ -60,7 +60,7 @@ fn a_learner_that_lags_behind_is_not_promoted() {
 }
 
 #[test]
-fn a_change_is_refused_while_another_one_is_under_way() {
+fn a_change_is_rejected_while_another_is_in_progress() {
     let mut rig = led_by(1, 3);
     rig.join(4);
     let first = rig.change(1, &[add(4)], false);

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn nobody_is_told_to_take_over_before_it_is_known_who_may_lead() {
+fn no_takeover_is_sent_while_a_membership_change_is_undecided() {
     let mut rig = led_by(1, 5);
     rig.change(1, &[Change::Demote { node: NodeId(2) }], true);
     rig.transfer(1, Some(2));
@@ -12,7 +12,7 @@ fn nobody_is_told_to_take_over_before_it_is_known_who_may_lead() {
 
 #[test]
 fn new_voters_promises_are_collected_after_a_change() {
-    // W7. Two of the three new voters have chosen something that none of the old ones knows.
+    // Regression W7: two of the three new voters choose a value that none of the old voters knows.
     let mut rig = led_by(1, 3);
     for node in [4, 5] {
         rig.join(node);
@@ -37,7 +37,7 @@ fn new_voters_promises_are_collected_after_a_change() {
     assert!(happened(&rig, chosen));
     rig.crash(4);
     rig.take(|_| true);
-    // Node 3 leads by the old membership, finds the new one and goes on with that.
+    // Node 3 starts under the old membership, discovers the new one, and continues under it.
     rig.heal();
     rig.elect(3);
     rig.propose(3, b"next");
@@ -46,9 +46,10 @@ fn new_voters_promises_are_collected_after_a_change() {
 }
 
 #[test]
-fn an_old_leaders_word_of_a_later_slot_never_wins_over_the_new_members() {
-    // Node 3 proposes for two slots as if the membership had not been changed, and only learner 6 hears it. Its ballot
-    // is higher than the one at which the change was first proposed, and lower than the one at which it is chosen.
+fn an_old_leaders_later_slots_never_override_the_new_members() {
+    // Node 3 proposes for two slots under the old membership, and only learner 6 receives them. Its ballot is
+    // higher than the one at which the change was first proposed, and lower than the one at which it is
+    // chosen.
     let mut rig = led_by(1, 5);
     for node in [6, 7, 8] {
         rig.join(node);
@@ -86,8 +87,8 @@ fn an_old_leaders_word_of_a_later_slot_never_wins_over_the_new_members() {
 }
 
 #[test]
-fn a_lost_disk_has_no_vote_until_it_is_admitted_anew() {
-    // W8.
+fn a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted() {
+    // Regression W8.
     let mut rig = tended(1, 3);
     rig.lose_disk(3);
     rig.crash(2);
@@ -111,12 +112,12 @@ fn a_node_with_a_new_disk_reuses_no_ballot_of_the_old_one() {
     rig.pass(3_000);
     assert_eq!(rig.status(3).standing, Standing::Voter);
     rig.elect(3);
-    let ballot = rig.status(3).leader.expect("it leads");
+    let ballot = rig.status(3).leader.expect("node 3 leads");
     assert!(ballot.round > 1 << 20, "{ballot}");
 }
 
 #[test]
-fn a_node_with_an_empty_disk_leads_nobody_by_the_first_membership() {
+fn a_node_with_an_empty_disk_cannot_win_under_the_initial_membership() {
     let mut rig = tended(1, 3);
     rig.propose(1, b"a");
     rig.pass(200);
@@ -124,7 +125,7 @@ fn a_node_with_an_empty_disk_leads_nobody_by_the_first_membership() {
     rig.crash(1);
     rig.restart(3);
     rig.pass(3_000);
-    assert_eq!(rig.leader(), None, "two disks are gone");
+    assert_eq!(rig.leader(), None, "two of the three disks are unavailable");
     assert_eq!(rig.status(3).standing, Standing::NotAdmitted);
     rig.restart(1);
     rig.pass(5_000);
@@ -133,7 +134,7 @@ fn a_node_with_an_empty_disk_leads_nobody_by_the_first_membership() {
 }
 
 #[test]
-fn a_removed_id_comes_back_with_an_empty_disk() {
+fn a_removed_id_can_rejoin_with_an_empty_disk() {
     let mut rig = tended(1, 3);
     rig.propose(1, b"a");
     let removed = rig.change(1, &[remove(3)], false);
@@ -148,12 +149,12 @@ fn a_removed_id_comes_back_with_an_empty_disk() {
     assert!(changed(&rig, added) && changed(&rig, promoted));
     assert_eq!(rig.status(3).standing, Standing::Voter);
     assert_eq!(rig.applied(3), ["a"]);
-    let member = rig.membership().member(NodeId(3)).expect("it is a member");
+    let member = rig.membership().member(NodeId(3)).expect("node 3 is a member");
     assert!(member.first_round > 1 << 20);
 }
 
 #[test]
-fn a_candidate_that_learns_of_other_members_asks_them_anew() {
+fn a_candidate_that_learns_a_new_membership_starts_a_new_ballot() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     let change = rig.change(1, &[Change::SetPriority { node: NodeId(2), priority: 1 }], false);

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_laggard_behind_the_trim_point_gets_a_snapshot_and_votes_again() {
+fn a_node_behind_the_trim_point_gets_a_snapshot_and_votes_again() {
     let mut rig = behind_the_trim_point(by_hand());
     rig.pass(2_000);
     assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
@@ -26,7 +26,7 @@ fn entries_are_preferred_to_a_snapshot() {
 }
 
 #[test]
-fn chunks_may_be_lost_and_repeated() {
+fn chunks_may_be_lost_and_duplicated() {
     for lost in 0..4 {
         let mut rig = behind_the_trim_point(by_hand());
         let mut chunks = 0;
@@ -46,7 +46,7 @@ fn chunks_may_be_lost_and_repeated() {
 }
 
 #[test]
-fn a_peer_that_cannot_read_its_snapshot_holds_nobody_up() {
+fn a_peer_with_an_unreadable_snapshot_does_not_block_the_transfer() {
     let mut rig = behind_the_trim_point(by_hand());
     rig.make_snapshots_unreadable(2);
     rig.pass(5_000);
@@ -54,7 +54,7 @@ fn a_peer_that_cannot_read_its_snapshot_holds_nobody_up() {
 }
 
 #[test]
-fn a_peer_whose_only_snapshot_cannot_be_read_is_asked_less_and_less() {
+fn fetches_from_peers_with_unreadable_snapshots_back_off() {
     let mut rig = behind_the_trim_point(by_hand());
     rig.make_snapshots_unreadable(1);
     rig.make_snapshots_unreadable(2);
@@ -73,7 +73,7 @@ fn a_peer_whose_only_snapshot_cannot_be_read_is_asked_less_and_less() {
     assert!(!in_step(&rig, 3, 1));
 }
 
-/// Lets n3 fetch so many chunks, and returns who sends them.
+/// Lets n3 fetch `count` chunks and returns the sender.
 fn fetch_chunks(rig: &mut Rig, count: usize) -> u64 {
     let mut sender = None;
     for _ in 0..count {
@@ -94,7 +94,7 @@ fn fetch_chunks(rig: &mut Rig, count: usize) -> u64 {
 }
 
 #[test]
-fn a_sender_that_crashes_and_comes_back_goes_on_where_it_was() {
+fn a_transfer_resumes_after_the_sender_restarts() {
     let mut rig = behind_the_trim_point(by_hand());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
@@ -114,8 +114,8 @@ fn a_sender_that_crashes_and_comes_back_goes_on_where_it_was() {
 }
 
 #[test]
-fn chunks_that_come_later_than_the_receiver_waits_are_taken_all_the_same() {
-    // As when many transfers share the sender's pace.
+fn chunks_that_arrive_after_the_timeout_are_still_accepted() {
+    // This happens when many transfers share the sender's rate limit.
     let mut rig = behind_the_trim_point(by_hand());
     fetch_chunks(&mut rig, 2);
     for _ in 0..20 {
@@ -129,7 +129,7 @@ fn chunks_that_come_later_than_the_receiver_waits_are_taken_all_the_same() {
 }
 
 #[test]
-fn a_fetch_that_goes_on_with_a_peer_whose_snapshot_is_shorter_begins_anew() {
+fn a_fetch_restarts_when_it_switches_to_a_peer_with_a_shorter_snapshot() {
     let mut rig = behind_the_trim_point(by_hand());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
@@ -140,8 +140,8 @@ fn a_fetch_that_goes_on_with_a_peer_whose_snapshot_is_shorter_begins_anew() {
     }
     let mut chunk = chunk.expect("the other peer sends");
     if let Message::SnapshotChunk { data, total, offset, .. } = &mut chunk.message {
-        assert_eq!(*offset, 128, "it goes on where the first one was");
-        // What is answered beyond the end.
+        assert_eq!(*offset, 128, "the fetch resumes at the previous offset");
+        // Simulate the reply to a fetch past the end.
         (*data, *total) = (Bytes::new(), 100);
     }
     rig.take(|_| true);
@@ -150,7 +150,7 @@ fn a_fetch_that_goes_on_with_a_peer_whose_snapshot_is_shorter_begins_anew() {
 }
 
 #[test]
-fn a_sender_that_stays_away_is_replaced() {
+fn a_sender_that_stays_down_is_replaced() {
     let mut rig = behind_the_trim_point(by_hand());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
@@ -159,7 +159,7 @@ fn a_sender_that_stays_away_is_replaced() {
 }
 
 #[test]
-fn a_receiver_that_crashes_begins_anew() {
+fn a_receiver_that_crashes_restarts_the_fetch() {
     let mut rig = behind_the_trim_point(by_hand());
     fetch_chunks(&mut rig, 2);
     rig.crash(3);
@@ -190,13 +190,13 @@ fn a_damaged_snapshot_is_never_installed() {
 }
 
 #[test]
-fn a_crash_between_receiving_and_installing_begins_from_the_snapshot() {
+fn a_crash_between_receiving_and_installing_restarts_from_the_snapshot() {
     let mut rig = behind_the_trim_point(by_hand());
     rig.hold_disk(3);
     rig.pass(2_000);
-    assert_eq!(rig.snapshot(3), Slot(12), "the snapshot is whole");
+    assert_eq!(rig.snapshot(3), Slot(12), "the snapshot is complete");
     rig.crash(3);
-    assert!(rig.disk(3).hard.chosen < Slot(12), "the log does not know of it");
+    assert!(rig.disk(3).hard.chosen < Slot(12), "the log has not recorded the snapshot");
     rig.release_disk(3);
     rig.restart(3);
     assert_eq!((rig.status(3).chosen, rig.applied(3).len()), (Slot(12), 12));
@@ -209,7 +209,8 @@ fn a_crash_between_receiving_and_installing_begins_from_the_snapshot() {
 
 #[test]
 fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
-    // n1 offers a snapshot and n2 is silent; then n2's entries arrive all the same, while n3 still verifies.
+    // n1 offers a snapshot while n2 is unreachable. Then n2's entries arrive while n3 is still verifying the
+    // snapshot.
     let mut rig = led_by(1, 3, by_hand());
     rig.isolate(3);
     write(&mut rig, 1, 10);
@@ -234,7 +235,7 @@ fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
 }
 
 #[test]
-fn a_laggard_catches_up_under_full_load_however_often_snapshots_are_taken() {
+fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
     let config = Config {
         snapshot_entries: 10,
         keep_entries: 5,
@@ -251,7 +252,7 @@ fn a_laggard_catches_up_under_full_load_however_often_snapshots_are_taken() {
     }
     rig.pass_for(&[1, 2, 3], 600);
     rig.heal();
-    // Every message of a snapshot takes long enough for several further snapshots.
+    // Delay each snapshot message long enough for several more snapshots to be taken.
     let of_snapshots = |letter: &Letter| {
         is_chunk(letter) || matches!(letter.message, Message::FetchSnapshot { .. } | Message::Trimmed { .. })
     };
@@ -269,7 +270,7 @@ fn a_laggard_catches_up_under_full_load_however_often_snapshots_are_taken() {
 }
 
 #[test]
-fn own_proposals_that_a_snapshot_covers_end_unknown_and_happen_once() {
+fn local_proposals_covered_by_a_snapshot_are_unknown_and_applied_once() {
     let mut rig = led_by(1, 3, by_hand());
     let token = rig.propose(3, b"from n3");
     rig.settle_where(|letter| matches!(letter.message, Message::Forward { .. }));

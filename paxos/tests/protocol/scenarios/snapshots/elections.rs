@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn an_accept_for_a_slot_that_is_trimmed_already_is_answered() {
+fn an_accept_for_an_already_trimmed_slot_is_acknowledged() {
     let mut rig = led_by(1, 3, by_hand());
     rig.propose(1, b"a");
     let accepts = rig.take(|letter| matches!(letter.message, Message::Accept { .. }));
@@ -13,14 +13,14 @@ fn an_accept_for_a_slot_that_is_trimmed_already_is_answered() {
     assert_eq!(rig.status(2).trimmed, Slot(1));
     rig.deliver(accepts[0].clone());
     let answers = rig.take(|letter| matches!(letter.message, Message::Accepted { .. }));
-    assert_eq!(answers.len(), 1, "else the leader would wait for ever");
+    assert_eq!(answers.len(), 1, "otherwise the leader would wait indefinitely");
 }
 
 #[test]
-fn whoever_has_trimmed_what_a_candidate_lacks_does_not_want_it() {
+fn a_voter_rejects_a_candidate_that_lacks_entries_it_has_trimmed() {
     let mut rig = behind_the_trim_point(by_hand());
     rig.crash(1);
-    // n3 canvasses first, and is told how far behind it is.
+    // n3 starts a pre-vote first, and learns how far behind it is.
     rig.pass_for(&[3], 2_000);
     assert_ne!(rig.status(3).phase, Phase::Leader);
     rig.pass(4_000);
@@ -31,8 +31,8 @@ fn whoever_has_trimmed_what_a_candidate_lacks_does_not_want_it() {
 }
 
 #[test]
-fn a_candidate_fetches_what_its_promises_have_trimmed_before_it_leads() {
-    // n2 says yes to the canvass, and trims before it promises.
+fn a_candidate_fetches_what_its_voters_have_trimmed_before_it_leads() {
+    // n2 grants the pre-vote, and trims before it promises.
     let mut rig = led_by(1, 3, by_hand());
     rig.isolate(3);
     write(&mut rig, 1, 10);
@@ -61,7 +61,7 @@ fn a_candidate_fetches_what_its_promises_have_trimmed_before_it_leads() {
     assert_eq!(rig.ending(token), Some(Ending::Applied(Slot(11))));
 }
 
-/// Without delivering anything.
+/// Takes a snapshot without delivering any messages.
 fn take_snapshot_alone(rig: &mut Rig, node: u64) {
     rig.step(node, Input::TakeSnapshot);
 }

@@ -1,7 +1,7 @@
-//! Directed scenarios of snapshots: taking them, trimming behind them, and catching up by them.
+//! Snapshots: taking them, trimming the log, and catching up from them.
 //!
-//! The [`Rig`] checks the safety invariants on every write and every message, and that what is trimmed is in a durable
-//! snapshot; a violation fails the test with the transcript.
+//! The [`Rig`] checks the safety invariants on every write and message, and that trimmed entries are in a
+//! durable snapshot. A violation fails the test and prints the transcript.
 
 mod catching_up;
 mod elections;
@@ -14,7 +14,7 @@ use paxos::{
     testing::sim::{Ending, Letter, Rig},
 };
 
-/// Snapshots when they are asked for, in small pieces, with nothing of the log kept behind them, nor in memory.
+/// Snapshots only on request and in small chunks, with no log tail retained on disk or in memory.
 fn by_hand() -> Config {
     Config {
         snapshots: true,
@@ -35,7 +35,7 @@ fn led_by(leader: u64, nodes: u64, config: Config) -> Rig {
     rig
 }
 
-/// `count` more commands, each an entry.
+/// Proposes `count` commands, each in its own entry.
 fn write(rig: &mut Rig, node: u64, count: usize) -> Vec<Token> {
     let write_one = |number| {
         let token = rig.propose(node, format!("command {number}").as_bytes());
@@ -51,7 +51,7 @@ fn take_snapshot(rig: &mut Rig, node: u64) -> Slot {
     rig.snapshot(node)
 }
 
-/// n3 is away while n1 and n2 write, and trim it all.
+/// n3 is isolated while n1 and n2 write entries and trim their whole logs.
 fn behind_the_trim_point(config: Config) -> Rig {
     let mut rig = led_by(1, 3, config);
     write(&mut rig, 1, 2);

@@ -1,17 +1,17 @@
 use super::*;
 
 #[test]
-fn a_log_is_trimmed_only_behind_a_durable_snapshot() {
+fn a_log_is_trimmed_only_up_to_a_durable_snapshot() {
     let mut rig = led_by(1, 3, by_hand());
     write(&mut rig, 1, 10);
     rig.hold_snapshots(1);
     take_snapshot(&mut rig, 1);
     write(&mut rig, 1, 2);
     rig.pass(500);
-    assert_eq!(rig.status(1).trimmed, Slot::ZERO, "it is not written yet");
+    assert_eq!(rig.status(1).trimmed, Slot::ZERO, "the snapshot is not durable yet");
     rig.release_snapshots(1);
     write(&mut rig, 1, 1);
-    assert_eq!(rig.disk(1).trimmed, Slot(10), "the snapshot is of slot 10");
+    assert_eq!(rig.disk(1).trimmed, Slot(10), "the snapshot covers slot 10");
     assert_eq!(rig.disk(1).entries.keys().next(), Some(&Slot(11)));
 }
 
@@ -27,7 +27,7 @@ fn snapshots_are_taken_by_count_and_by_bytes() {
 }
 
 #[test]
-fn the_next_snapshot_waits_for_its_gap_unless_a_user_wants_it() {
+fn the_next_snapshot_waits_for_the_minimum_gap_unless_it_is_requested() {
     let mut rig = led_by(1, 1, Config { snapshot_entries: 5, ..by_hand() });
     rig.step(1, Input::SnapshotGap(900));
     write(&mut rig, 1, 7);
@@ -39,7 +39,7 @@ fn the_next_snapshot_waits_for_its_gap_unless_a_user_wants_it() {
 }
 
 #[test]
-fn a_snapshot_that_fails_is_taken_again_later() {
+fn a_failed_snapshot_is_retried_later() {
     let config = Config { snapshot_entries: 5, ..by_hand() };
     let mut rig = led_by(1, 1, config);
     rig.hold_snapshots(1);
@@ -64,7 +64,7 @@ fn a_tail_of_entries_or_of_bytes_is_kept() {
 }
 
 #[test]
-fn trimming_waits_for_a_peer_that_is_behind_but_not_for_one_that_is_far_behind_or_gone() {
+fn trimming_waits_for_a_lagging_peer_unless_it_is_far_behind_or_down() {
     let from_log = |letter: &Letter| {
         let log = matches!(letter.message, Message::Accept { .. } | Message::Learned { .. });
         !log || letter.to != 3
@@ -85,7 +85,7 @@ fn trimming_waits_for_a_peer_that_is_behind_but_not_for_one_that_is_far_behind_o
         rig.step(1, Input::TakeSnapshot);
         assert_eq!(rig.status(1).trimmed, Slot(trimmed), "{max_laggard_entries} {alive}");
         rig.pass(1_000);
-        assert_eq!(rig.status(1).trimmed, Slot(12), "it has caught up, or is not waited for");
+        assert_eq!(rig.status(1).trimmed, Slot(12), "the peer has caught up or is no longer waited for");
     }
 }
 
@@ -102,7 +102,7 @@ fn trimming_can_be_paused_and_resumed() {
 }
 
 #[test]
-fn a_restart_from_snapshot_and_tail_equals_the_run_without() {
+fn a_restart_from_snapshot_and_tail_restores_the_same_state() {
     let mut rig = led_by(1, 3, by_hand());
     rig.propose(2, b"forwarded");
     let forwards = rig.take(|letter| matches!(letter.message, Message::Forward { .. }));
@@ -121,7 +121,7 @@ fn a_restart_from_snapshot_and_tail_equals_the_run_without() {
         rig.restart(node);
     }
     rig.elect(1);
-    // The duplicate filter came back with the snapshot.
+    // The duplicate filter was restored from the snapshot.
     for letter in forwards {
         rig.deliver(letter);
     }
@@ -131,7 +131,7 @@ fn a_restart_from_snapshot_and_tail_equals_the_run_without() {
 }
 
 #[test]
-fn without_a_place_for_snapshots_none_is_taken_and_nothing_is_trimmed() {
+fn without_a_snapshot_store_nothing_is_snapshotted_or_trimmed() {
     let config = Config { snapshots: false, snapshot_entries: 1, ..by_hand() };
     let mut rig = led_by(1, 1, config);
     write(&mut rig, 1, 5);
