@@ -12,7 +12,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// The whole service: every command adds its bytes' number, every reply is the sum.
+/// The whole service: each command is a decimal number to add, and each reply is the new sum.
 #[derive(Clone, Default)]
 struct Counter {
     applied: Slot,
@@ -26,7 +26,8 @@ impl StateMachine for Counter {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for command in chosen.commands {
-            // What cannot be read is rejected, by a reply: on every replica the same.
+            // Reject an invalid command with a reply, not an error, so that all replicas continue
+            // identically.
             let number = std::str::from_utf8(&command.payload).ok().and_then(|text| text.parse::<u64>().ok());
             replies.push(match number {
                 Some(number) => {
@@ -82,7 +83,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut leader = groups[0].leader();
     let ballot = leader.wait_for(Option::is_some).await?.unwrap_or_default();
-    println!("node {} leads with ballot {ballot}; its cable is pulled", ballot.node);
+    println!("node {} leads with ballot {ballot}; isolating it", ballot.node);
     network.isolate(ballot.node);
     for group in groups.iter().filter(|group| group.node() != ballot.node) {
         let reply = group.propose(Bytes::from_static(b"10")).await?;

@@ -1,9 +1,13 @@
-//! A storage of one's own, and the proof that it is right.
+//! How to implement `Storage` and test the implementation.
 //!
-//! `cargo run -p paxos --features testing --example custom_storage` runs the conformance suite on a storage that keeps
-//! everything in one file, rewritten whole with every batch: slow, simple, and sound. Then it kills a process that writes
-//! such a file, and lets the power fail; and it runs simulated clusters on it, whose nodes crash and must find everything
-//! again that they ever said. The tests plant faults in it, a missing sync among them, and see each found.
+//! The example storage keeps everything in one file and rewrites it for every batch: slow, but simple and
+//! correct. `cargo run -p paxos --features testing --example custom_storage` tests it in three ways:
+//!
+//! - It kills a process that is writing, and simulates power failures.
+//! - It runs the conformance suite.
+//! - It runs simulated clusters, whose nodes crash and must recover everything that they acknowledged.
+//!
+//! The tests plant defects in the storage, such as a missing sync, and check that each one is detected.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +32,7 @@ use paxos::{
     },
 };
 
-/// What the file holds, as CBOR behind a checksum.
+/// The file's contents, stored as a checksum followed by CBOR.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 struct Contents {
     identity: Identity,
@@ -40,11 +44,11 @@ struct Contents {
 struct Group {
     hard_state: HardState,
     trimmed: Slot,
-    /// Round and node of the ballot, kind, payload.
+    /// For each slot: the ballot's round and node, the entry kind, and the payload.
     slots: BTreeMap<Slot, (u64, u64, u8, serde_bytes::ByteBuf)>,
 }
 
-/// A deliberate defect, to see whether the suite notices.
+/// A deliberate defect that the test suites must detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(dead_code, reason = "planted by the tests")]
 enum Defect {
@@ -61,19 +65,19 @@ enum Defect {
     SyncsTheFileOnly,
 }
 
-/// The storage.
+/// A storage that keeps everything in one file.
 struct OneFile {
     path: PathBuf,
     contents: Contents,
     is_recovered: bool,
     failed: Option<StorageError>,
     defect: Defect,
-    /// How many times the file will still be written before the disk fails.
+    /// The number of saves that succeed before an injected disk failure.
     saves_left: u64,
 }
 
 impl OneFile {
-    /// Opens the file, or begins a new one.
+    /// Opens the file, or starts an empty store if it does not exist.
     fn open(path: &Path, owner: Owner, defect: Defect) -> Result<Self, StorageError> {
         let found = if defect == Defect::LosesTheLastBatch {
             fs::read(path.with_extension("old")).or_else(|_| fs::read(path))
@@ -116,12 +120,12 @@ impl OneFile {
             return Err(first.poisoned());
         }
         if !self.is_recovered {
-            return Err(StorageError::Misuse("recover comes first".into()));
+            return Err(StorageError::Misuse("recover must be called first".into()));
         }
         Ok(())
     }
 
-    /// Writes everything to a new file, makes it durable, and puts it in the place of the old one.
+    /// Writes everything to a temporary file, syncs it, and renames it over the old one.
     fn save(&mut self) -> io::Result<()> {
         self.saves_left = self.saves_left.checked_sub(1).ok_or_else(|| io::Error::other("injected fault"))?;
         let temporary = self.path.with_extension("new");
@@ -141,7 +145,7 @@ impl OneFile {
         File::open(directory)?.sync_all()
     }
 
-    /// A file that cannot be written is the end of this store.
+    /// Saves the file. A failure poisons the store, so that all later calls fail too.
     fn save_or_fail(&mut self) -> Result<(), StorageError> {
         let Err(error) = self.save() else {
             return Ok(());
@@ -188,20 +192,20 @@ impl OneFile {
         self.contents.groups.entry(id).or_default()
     }
 
-    /// What the contract forbids is refused before anything is changed.
+    /// Rejects a batch that violates the contract, before anything is changed.
     fn check(&self, ops: &[WriteOp]) -> Result<(), StorageError> {
         let mut promises: BTreeMap<GroupId, Ballot> = BTreeMap::new();
         for op in ops {
             let id = op.group();
             match op {
                 WriteOp::Accept { slot: Slot(0), .. } => {
-                    return Err(StorageError::Misuse("slots begin at 1".into()));
+                    return Err(StorageError::Misuse("slots start at 1".into()));
                 }
                 WriteOp::HardState { state, .. } => {
                     let stored = self.contents.groups.get(&id).map(|group| group.hard_state.promised);
                     let promised = promises.entry(id).or_insert(stored.unwrap_or_default());
                     if state.promised < *promised {
-                        return Err(StorageError::Misuse("promises never go down".into()));
+                        return Err(StorageError::Misuse("a promise must never decrease".into()));
                     }
                     *promised = state.promised;
                 }
@@ -217,7 +221,7 @@ impl OneFile {
 
 fn encode(contents: &Contents) -> Vec<u8> {
     let mut bytes = vec![0; 4];
-    ciborium::into_writer(contents, &mut bytes).expect("memory takes everything");
+    ciborium::into_writer(contents, &mut bytes).expect("writing to memory cannot fail");
     let checksum = crc32c::crc32c(&bytes[4..]);
     bytes[..4].copy_from_slice(&checksum.to_le_bytes());
     bytes
@@ -226,7 +230,7 @@ fn encode(contents: &Contents) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Result<Contents, StorageError> {
     let (checksum, body) = bytes
         .split_first_chunk::<4>()
-        .ok_or_else(|| StorageError::Corrupt("the file is cut short".into()))?;
+        .ok_or_else(|| StorageError::Corrupt("the file is truncated".into()))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
         return Err(StorageError::Corrupt("the file has a wrong checksum".into()));
     }
@@ -247,7 +251,7 @@ impl Storage for OneFile {
             return Err(first.poisoned());
         }
         if std::mem::replace(&mut self.is_recovered, true) {
-            return Err(StorageError::Misuse("recover is called once".into()));
+            return Err(StorageError::Misuse("recover must be called only once".into()));
         }
         self.contents.incarnation = next_incarnation(self.contents.incarnation);
         self.save_or_fail()?;
@@ -296,7 +300,7 @@ impl Storage for OneFile {
         let held = self.contents.groups.get(&group).into_iter().flat_map(|group| &group.slots);
         for (slot, record) in held.filter(|(slot, _)| slots.contains(slot)) {
             let accepted = match accepted(record) {
-                // Large payloads stand for damaged ones here.
+                // The defect treats large payloads as if they were damaged.
                 Some(accepted)
                     if self.defect != Defect::ReadsDamageAsAbsence
                         || accepted.entry.payload.len() < 1_000 =>
@@ -322,7 +326,7 @@ impl Storage for OneFile {
     }
 }
 
-/// A place for the suite: a directory of its own, in which the file is opened again and again.
+/// A test location for the suite: a temporary directory in which the store is reopened repeatedly.
 struct OwnDirectory {
     directory: tempfile::TempDir,
     defect: Defect,
@@ -339,7 +343,7 @@ impl Place for OwnDirectory {
         Ok(Box::new(OneFile::open(&self.directory.path().join("store"), owner, self.defect)?))
     }
 
-    /// Optional: lets the suite see what an error at every single write of the file does.
+    /// Optional: lets the suite inject an error at each write of the file in turn.
     fn open_failing(&mut self, owner: Owner, call: u64) -> Option<Result<Box<dyn Storage>, StorageError>> {
         let opened = OneFile::open(&self.directory.path().join("store"), owner, self.defect);
         Some(opened.map(|mut storage| -> Box<dyn Storage> {
@@ -350,13 +354,13 @@ impl Place for OwnDirectory {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // First of all: they start this program again, as the process that writes.
+    // These must run first, because they re-execute this program as the writer process.
     let open = |directory: &Path, owner| OneFile::open(&directory.join("store"), owner, Defect::None);
     kills_lose_nothing(&[], open)?;
-    println!("a process that was killed lost nothing that it had acknowledged");
+    println!("killing the process lost no acknowledged write");
     match power_failures_lose_nothing(&[], open)? {
-        Verdict::Holds => println!("power failures lost nothing either"),
-        Verdict::Skipped(why) => println!("no power failures: {why}"),
+        Verdict::Holds => println!("power failures lost no acknowledged write"),
+        Verdict::Skipped(why) => println!("power failures skipped: {why}"),
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let report = runtime.block_on(run_all(|| OwnDirectory::new(Defect::None)));
@@ -365,10 +369,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err(failure.to_string().into());
     }
     println!("5 simulated clusters lost nothing");
-    if report.failed.is_empty() { Ok(()) } else { Err("the storage is not right".into()) }
+    if report.failed.is_empty() { Ok(()) } else { Err("the storage does not conform".into()) }
 }
 
-/// Runs clusters on the storage: their nodes crash, open it again, and must find what they had made durable.
+/// Runs simulated clusters on the storage. Nodes crash, reopen it, and must find everything that was durable.
 fn simulate(defect: Defect, seeds: u64) -> Option<Failure> {
     let options = Options { nodes: Some(3), storms: Some(1), ..Options::default() };
     (1..=seeds).find_map(|seed| run(seed, &options, &OnStorage(|| OwnDirectory::new(defect))).failure)
@@ -386,11 +390,12 @@ mod tests {
         Defect::None
     ));
 
-    /// What a power failure does to a storage with this defect; `test` is the test that asks.
+    /// The failure that a power loss reveals in a storage with `defect`, or `None` if the check was skipped.
+    /// `test` is the name of the calling test.
     fn after_power_failures(defect: Defect, test: &str) -> Option<String> {
         let this = [test, "--exact", "--nocapture", "--test-threads=1"];
         let open = |directory: &Path, owner| OneFile::open(&directory.join("store"), owner, defect);
-        kills_lose_nothing(&this, open).expect("the system writes later what was not synced");
+        kills_lose_nothing(&this, open).expect("the kernel still writes unsynced data after a kill");
         match power_failures_lose_nothing(&this, open) {
             Ok(Verdict::Holds) => panic!("{defect:?} is not caught"),
             Ok(Verdict::Skipped(_)) => None,
@@ -415,31 +420,31 @@ mod tests {
     }
 
     #[test]
-    fn simulated_clusters_on_the_sound_storage_lose_nothing() {
+    fn simulated_clusters_on_the_correct_storage_lose_nothing() {
         assert_eq!(simulate(Defect::None, 3), None);
     }
 
     #[test]
     fn simulated_clusters_catch_a_storage_that_loses_the_last_batch() {
-        let failure = simulate(Defect::LosesTheLastBatch, 20).expect("the loss is seen");
+        let failure = simulate(Defect::LosesTheLastBatch, 20).expect("the loss is detected");
         assert!(["I5", "storage"].contains(&failure.violation.oracle), "{failure}");
     }
 
     #[test]
     fn simulated_clusters_catch_a_storage_that_tears_batches() {
-        let failure = simulate(Defect::DropsTheSecondGroupOfABatch, 20).expect("the loss is seen");
+        let failure = simulate(Defect::DropsTheSecondGroupOfABatch, 20).expect("the loss is detected");
         assert_eq!(failure.violation.oracle, "I5", "{failure}");
     }
 
     async fn is_caught(defect: Defect, by: &str) {
-        let check = Check::named(by).expect("there is a check of this name");
+        let check = Check::named(by).expect("the check exists");
         assert_eq!(check.run(|| OwnDirectory::new(Defect::None)).await, Ok(()));
         let caught = check.run(|| OwnDirectory::new(defect)).await;
         assert!(caught.is_err(), "{defect:?} is not caught by {by}");
     }
 
     #[tokio::test]
-    async fn the_sound_storage_passes() {
+    async fn the_correct_storage_passes() {
         let report = run_all(|| OwnDirectory::new(Defect::None)).await;
         assert_eq!(report.failed, [], "{report}");
     }
@@ -470,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_storage_that_goes_on_after_an_error_is_caught() {
+    async fn a_storage_that_continues_after_an_error_is_caught() {
         is_caught(Defect::GoesOnAfterAnError, "a_fault_at_any_call_loses_nothing_acknowledged").await;
     }
 }

@@ -1,8 +1,8 @@
-//! A transport of one's own: what there is to write, and how to know that it is right.
+//! How to implement [`Transport`] and test the implementation.
 //!
-//! This one connects nodes of one process by tokio's channels, one per lane. It is small, not fast. Run it with
-//! `cargo run -p paxos --features testing --example custom_transport`: the conformance suite says whether it keeps the
-//! contract of [`Transport`]. Take a call of `state.connect()` out, and the suite says what is missing.
+//! This transport connects nodes in one process with tokio channels, one per lane. It is small rather than
+//! fast. `cargo run -p paxos --features testing --example custom_transport` runs the conformance suite on it.
+//! Remove a call to `state.connect()` to see how the suite reports a violation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,10 @@ use paxos::{
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 
-/// How many frames may wait for a peer, per lane. A bound in bytes would be better.
+/// The maximum number of queued frames per peer and lane. A production transport should bound bytes instead.
 const MAX_QUEUED_FRAMES: usize = 2_000;
 
-/// What all nodes share: who runs, and who is connected to whom.
+/// State shared by all nodes: which are running, and the links between them.
 #[derive(Clone, Default)]
 struct Switchboard(Arc<Mutex<State>>);
 
@@ -33,12 +33,12 @@ struct State {
 struct RunningNode {
     inbox: Inbox,
     peers: BTreeSet<NodeId>,
-    /// Tells the node who is connected. Few, so it needs no bound.
+    /// Delivers connection events to the node. They are rare, so the channel is unbounded.
     events: mpsc::UnboundedSender<Incoming>,
     events_task: JoinHandle<()>,
 }
 
-/// A connection in one direction. Dropping it breaks it.
+/// A one-way connection. Dropping it disconnects.
 struct Link {
     control: mpsc::Sender<Frames>,
     bulk: mpsc::Sender<Frames>,
@@ -58,7 +58,7 @@ impl Switchboard {
 }
 
 impl State {
-    /// Makes the links that are missing and breaks those that should not be, and tells the nodes.
+    /// Creates missing links, removes obsolete ones, and notifies the nodes.
     fn connect(&mut self) {
         let mut wanted = BTreeSet::new();
         for (from, node) in &self.nodes {
@@ -68,7 +68,7 @@ impl State {
         let Self { nodes, links } = self;
         let tell = |node: NodeId, event| {
             if let Some(node) = nodes.get(&node) {
-                // Fails when the node stops at this moment.
+                // Fails only if the node is stopping.
                 let _ = node.events.send(event);
             }
         };
@@ -95,11 +95,12 @@ impl Link {
         let task = tokio::spawn(async move {
             loop {
                 let frames = tokio::select! {
-                    biased; // Control overtakes bulk.
+                    biased; // Control frames have priority over bulk frames.
                     frames = next_control.recv() => frames,
                     frames = next_bulk.recv() => frames,
                 };
-                // To wait here is the backpressure: meanwhile the channels fill, and `send` refuses.
+                // Waiting for `deliver` provides backpressure: the channels fill up, and `send` returns
+                // `Full`.
                 let Some(frames) = frames else { return };
                 if inbox.deliver(Incoming::Frames(frames)).await.is_err() {
                     return;
@@ -149,7 +150,7 @@ impl Transport for Channels {
             Lane::Control => &link.control,
             Lane::Bulk => &link.bulk,
         };
-        // Bytes that came from elsewhere would have to be checked: `Frames::verify`.
+        // Bytes received from a real network would have to be checked with `Frames::verify`.
         lane.try_send(message.to_frames()).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SendError::Full,
             mpsc::error::TrySendError::Closed(_) => SendError::NotConnected,
@@ -173,7 +174,7 @@ impl Transport for Channels {
             };
             node.events_task.abort();
             ending.push(node.events_task);
-            // What others send to this node must not be delivered any more when this function returns.
+            // Nothing may be delivered to this node after `close` returns.
             for ((_, to), link) in &mut state.links {
                 if *to == self.node {
                     link.task.abort();
@@ -183,7 +184,7 @@ impl Transport for Channels {
             state.connect();
         }
         for task in ending {
-            // Ends with the news that it was aborted; only that it has ended matters.
+            // The task was aborted, so ignore the error and only wait for it to finish.
             let _ = task.await;
         }
     }

@@ -1,4 +1,5 @@
-//! A client that repeats its commands at other nodes while one after the other is killed, and is never counted twice.
+//! Exactly-once commands: a client retries on other nodes when its node is killed, and no command is applied
+//! twice.
 //!
 //! `cargo run -p paxos --example exactly_once`
 
@@ -14,7 +15,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// An account. What is paid in twice is wrong, and so is what is not paid in.
+/// An account, whose balance reveals both duplicated and lost payments.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Account {
     balance: u64,
@@ -47,7 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in [1, 2, 3].map(NodeId) {
         let owner = Owner { cluster: ClusterId::from_name("exactly once"), node: id };
         let node = Node::spawn(Config::default(), Memory::volatile(owner), network.transport(id)).await?;
-        // The account knows nothing of sessions.
+        // `Sessions` wraps the account, which needs no session logic of its own.
         let machine = Sessions::new(Typed::new(Account::default()));
         groups.push(node.add_group(GROUP, members.clone(), machine).await?);
         nodes.push(node);
@@ -70,9 +71,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         })
         .collect();
 
-    // The node that the client uses dies, with everything that it has not answered yet.
+    // Kill the node that the client is using, while it has commands in flight.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    println!("node 1 is killed in the middle of it");
+    println!("node 1 is killed with payments in flight");
     drop(nodes.remove(0));
     network.isolate(NodeId(1));
     for client in clients {
@@ -80,7 +81,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     let group = TypedGroup::<Account>::new(groups.remove(1));
     let balance = group.query(Read::Linearizable, &()).await?;
-    println!("{PAYMENTS} payments of 1 were answered; the balance is {balance}");
+    println!("{PAYMENTS} payments of 1 were acknowledged; the balance is {balance}");
     assert_eq!(balance, PAYMENTS);
     for node in nodes {
         node.shutdown().await?;

@@ -1,6 +1,8 @@
-//! Many groups on three nodes of one process: keys are spread over the groups, each with its own log, leader and state,
-//! and all of them share one store and one transport per node. Tells how many commands a second go through, in memory;
-//! or what groups cost that have nothing to do, and how fast all of them have leaders again when a node dies.
+//! Many groups on three nodes in one process. Each group has its own log, leader and state, and all groups on
+//! a node share one store and one transport.
+//!
+//! `load` measures in-memory throughput. `idle` measures the CPU and memory cost of idle groups, and how long
+//! they take to elect new leaders when a node dies.
 //!
 //! `cargo run --release -p paxos --example many_groups [load|idle] [groups] [commands|seconds]`
 
@@ -20,7 +22,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// Commands that each client sends at once.
+/// The number of commands in each batch of a client.
 const BURST: usize = 100;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -51,11 +53,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match &*what {
         "load" => load(groups.unwrap_or(20), amount.unwrap_or(20_000)).await,
         "idle" => idle(groups.unwrap_or(1_000), Duration::from_secs(amount.unwrap_or(10))).await,
-        other => Err(format!("'{other}' is neither load nor idle").into()),
+        other => Err(format!("unknown mode '{other}': expected load or idle").into()),
     }
 }
 
-/// Three nodes with all groups; each group has a leader.
+/// Starts three nodes with `groups` groups, and waits until each group has a leader.
 async fn start(network: &Network, groups: u32) -> Result<Vec<Node>, Box<dyn Error>> {
     let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), "in this process")));
     let mut nodes = Vec::new();
@@ -103,14 +105,14 @@ async fn load(groups: u32, commands: u64) -> Result<(), Box<dyn Error>> {
         done += client.await?;
     }
     let seconds = began.elapsed().as_secs_f64();
-    println!("{done} commands in {seconds:.2} s: {:.0} a second", done as f64 / seconds);
+    println!("{done} commands in {seconds:.2} s: {:.0} per second", done as f64 / seconds);
     for node in nodes {
         node.shutdown().await?;
     }
     Ok(())
 }
 
-/// Sends bursts, each when the one before is answered; returns how many commands were applied.
+/// Sends batches, one at a time, and returns the number of commands applied.
 async fn client(group: Group, commands: usize) -> usize {
     // The number 1 in CBOR.
     let one = Bytes::from_static(&[1]);
@@ -126,13 +128,13 @@ async fn idle(groups: u32, time: Duration) -> Result<(), Box<dyn Error>> {
     let network = Network::new();
     let before = memory_kib();
     let mut nodes = start(&network, groups).await?;
-    // Whatever is done once after an election is over.
+    // Let the one-time work after the elections finish.
     tokio::time::sleep(Duration::from_secs(3)).await;
 
     let (cpu, began) = (cpu_ticks(), Instant::now());
     tokio::time::sleep(time).await;
     if let (Some(before), Some(after)) = (cpu, cpu_ticks()) {
-        // The kernel counts in hundredths of a second.
+        // The kernel counts in hundredths of a second, so ticks per second are a percentage.
         let share = (after - before) as f64 / began.elapsed().as_secs_f64() / 3.0;
         println!("idle: {share:.1} % of a core per node");
     }
@@ -154,15 +156,15 @@ async fn idle(groups: u32, time: Duration) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The processor time that this process has used, in hundredths of a second; known on Linux only.
+/// The CPU time of this process, in hundredths of a second. Linux only.
 fn cpu_ticks() -> Option<u64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The name may hold spaces; the fields after it do not.
+    // The process name may contain spaces, so parse the fields after it.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// The memory that this process holds; known on Linux only.
+/// The resident memory of this process, in KiB. Linux only.
 fn memory_kib() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;

@@ -1,4 +1,5 @@
-//! Two services in one group: accounts, and an audit that counts what is paid, both as of one order.
+//! Two services that share one group, and so one command order: an account, and an audit that counts
+//! payments.
 //!
 //! `cargo run -p paxos --example router`
 
@@ -14,7 +15,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// Adds up what it is told.
+/// A running sum.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Sum(u64);
 
@@ -67,11 +68,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     let unknown = RoutedGroup::new(groups[2].clone(), routes.clone(), MachineId(3));
-    println!("refused at once: {}", unknown.map(drop).unwrap_err());
-    // Past the handle: as a node of another version would propose it.
+    println!("rejected by the handle: {}", unknown.map(drop).unwrap_err());
+    // Bypass the handle, to propose what a node of another version might.
     let answer = groups[2].propose(vec![3, 1].into()).await?;
-    println!("skipped by all: {}", routes.reply(&answer).unwrap_err());
-    println!("and the group goes on: {:?}", account.propose(&[1]).await?);
+    println!("skipped by all replicas: {}", routes.reply(&answer).unwrap_err());
+    println!("the group continues: {:?}", account.propose(&[1]).await?);
     for node in nodes {
         node.shutdown().await?;
     }

@@ -1,23 +1,26 @@
-//! A whole service to copy: named locks that expire, replicated, behind HTTP. Each process is a node.
+//! A complete service to copy: replicated named locks with a TTL, served over HTTP. Each process is one node.
 //!
-//! `paxos::docs::service` in the documentation goes through it. Three nodes on one machine, each in a terminal of its own:
+//! `paxos::docs::service` walks through it. To run three nodes on one machine, each in its own terminal:
 //!
 //! ```text
 //! members=1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103
-//! cargo run -p paxos --example service -- --node 1 --listen 127.0.0.1:7101 --http 127.0.0.1:8101 --data data/1 --members $members
-//! cargo run -p paxos --example service -- --node 2 --listen 127.0.0.1:7102 --http 127.0.0.1:8102 --data data/2 --members $members
-//! cargo run -p paxos --example service -- --node 3 --listen 127.0.0.1:7103 --http 127.0.0.1:8103 --data data/3 --members $members
+//! cargo run -p paxos --example service -- --node 1 --listen 127.0.0.1:7101 \
+//!     --http 127.0.0.1:8101 --data data/1 --members $members
+//! cargo run -p paxos --example service -- --node 2 --listen 127.0.0.1:7102 \
+//!     --http 127.0.0.1:8102 --data data/2 --members $members
+//! cargo run -p paxos --example service -- --node 3 --listen 127.0.0.1:7103 \
+//!     --http 127.0.0.1:8103 --data data/3 --members $members
 //! ```
 //!
 //! ```text
-//! curl -X PUT    'http://127.0.0.1:8101/locks/printer?owner=ann&ttl_ms=60000'   # at any node; again: to keep it
+//! curl -X PUT    'http://127.0.0.1:8101/locks/printer?owner=ann&ttl_ms=60000' # any node; repeat to renew
 //! curl           'http://127.0.0.1:8102/locks/printer'
 //! curl -X DELETE 'http://127.0.0.1:8103/locks/printer?owner=ann'
-//! curl -X POST   'http://127.0.0.1:8101/members/4?address=127.0.0.1:7104'       # node 4, started without --members
-//! curl -X POST   'http://127.0.0.1:8101/members/4/promote'                      # votes when it has caught up
-//! curl -X DELETE 'http://127.0.0.1:8101/members/2'                              # its process ends
+//! curl -X POST   'http://127.0.0.1:8101/members/4?address=127.0.0.1:7104'     # start it without --members
+//! curl -X POST   'http://127.0.0.1:8101/members/4/promote'                    # waits until it has caught up
+//! curl -X DELETE 'http://127.0.0.1:8101/members/2'                            # its process exits
 //! curl -X POST   'http://127.0.0.1:8101/snapshot'
-//! curl           'http://127.0.0.1:8101/status'                                 # and /metrics, for Prometheus
+//! curl           'http://127.0.0.1:8101/status'                               # and /metrics, for Prometheus
 //! ```
 
 use std::{
@@ -43,14 +46,15 @@ use paxos_backends::Wal;
 use paxos_transports::{Tcp, TcpConfig};
 use serde::{Deserialize, Serialize};
 
-// ---- The service: a state, commands, and what they do. No clock, no randomness, no IO.
+// ---- The state machine: state, commands and their effects. No clock, no randomness, no IO.
 
-/// Who holds which lock until when.
+/// The replicated state: the holder and expiry time of each lock.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Locks {
     held: BTreeMap<String, Held>,
-    /// The latest time that a command has told, in milliseconds since 1970: the only clock there is.
+    /// The latest timestamp in any command, in milliseconds since the Unix epoch. This is the machine's only
+    /// clock.
     now_ms: u64,
 }
 
@@ -60,11 +64,11 @@ struct Held {
     until_ms: u64,
 }
 
-/// What is replicated. A node that does not know a field or a variant must not pass over it: it halts, and is upgraded.
+/// A replicated command. A node must not ignore an unknown field or variant: it halts until it is upgraded.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 enum Command {
-    /// Takes a lock, or keeps it for longer. `now_ms` is the clock of the node that was asked.
+    /// Acquires or renews a lock. `now_ms` is the time on the node that received the request.
     Take {
         name: String,
         owner: String,
@@ -79,7 +83,7 @@ enum Command {
 
 impl TypedStateMachine for Locks {
     type Command = Command;
-    /// Who holds the lock then.
+    /// The holder of the lock after the command.
     type Reply = Option<Held>;
     type Query = String;
     type Answer = Option<Held>;
@@ -87,7 +91,7 @@ impl TypedStateMachine for Locks {
     fn apply(&mut self, command: Command) -> Option<Held> {
         match command {
             Command::Take { name, owner, ttl_ms, now_ms } => {
-                // Clocks of nodes differ. Time must not go back, and must be the same on all replicas.
+                // Node clocks differ, but time must be monotonic and identical on all replicas.
                 self.now_ms = self.now_ms.max(now_ms);
                 let now = self.now_ms;
                 self.held.retain(|_, held| held.until_ms > now);
@@ -114,7 +118,7 @@ impl TypedStateMachine for Locks {
     }
 }
 
-// ---- The front: HTTP in, commands and queries out.
+// ---- The HTTP front end, which turns requests into commands and queries.
 
 #[derive(Clone)]
 struct Front {
@@ -124,7 +128,7 @@ struct Front {
 
 type Answer<T> = Result<Json<T>, (StatusCode, String)>;
 
-/// How long a client waits at the most.
+/// The request timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 fn front(front: Front) -> Router {
@@ -174,7 +178,8 @@ async fn look(State(front): State<Front>, Path(name): Path<String>) -> Answer<Op
     front.locks.query(Read::Linearizable, &name).await.map(Json).map_err(refused)
 }
 
-/// What a client is told: whether to come again, and whether its command may have happened.
+/// Maps an error to a status that tells the client whether to retry, and whether the command may have
+/// executed.
 fn refused(error: TypedError) -> (StatusCode, String) {
     let status = match &error {
         TypedError::Malformed(_) => StatusCode::BAD_REQUEST,
@@ -184,14 +189,14 @@ fn refused(error: TypedError) -> (StatusCode, String) {
     (status, format!("{error}\n"))
 }
 
-// ---- For the operator.
+// ---- Administration.
 
 #[derive(Deserialize)]
 struct At {
     address: String,
 }
 
-/// Takes a new node in: it learns, and does not vote yet.
+/// Adds a node as a learner, which replicates the log but does not vote.
 async fn add(
     State(front): State<Front>,
     Path(node): Path<u64>,
@@ -238,11 +243,11 @@ const GROUP: GroupId = GroupId(1);
 
 struct Options {
     node: NodeId,
-    /// Where the other nodes reach this one.
+    /// The address for connections from other nodes.
     listen: String,
     http: String,
     data: PathBuf,
-    /// Who founds the cluster; nobody, for a node that joins one.
+    /// The initial members. Empty for a node that joins an existing cluster.
     members: Membership,
 }
 
@@ -263,7 +268,7 @@ impl Options {
                 .map_or_else(|_| Ok(Membership::default()), |list| members(&list))?,
         };
         match given.keys().next() {
-            Some(unknown) => Err(format!("{unknown} is no option of this program")),
+            Some(unknown) => Err(format!("unknown option {unknown}")),
             None => Ok(options),
         }
     }
@@ -271,7 +276,7 @@ impl Options {
 
 fn node_id(text: &str) -> Result<NodeId, String> {
     let id = text.parse().ok().filter(|id| *id > 0);
-    id.map(NodeId).ok_or_else(|| format!("{text:?} is no node: nodes are numbered from 1 on"))
+    id.map(NodeId).ok_or_else(|| format!("invalid node ID {text:?}: expected a positive integer"))
 }
 
 fn members(list: &str) -> Result<Membership, String> {
@@ -314,7 +319,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // The disk or the state machine has failed. Exit with an error, so that a supervisor notices.
         why = group.wait_halted() => halted = Some(why),
     }
-    // First the clients get their answers, then another node leads, then the files are closed.
+    // Answer pending requests first. `shutdown` then transfers leadership and closes the files.
     drop(stop);
     if tokio::time::timeout(PATIENCE, serving).await.is_err() {
         eprintln!("some clients are still connected");
@@ -327,7 +332,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Ctrl-C, or the signal that service managers and containers send.
+/// Waits for Ctrl-C or SIGTERM.
 async fn asked_to_stop() {
     #[cfg(unix)]
     let terminated = async {

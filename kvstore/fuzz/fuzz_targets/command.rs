@@ -1,5 +1,5 @@
-//! Commands on the log, applied to the key-value state machine: any bytes are a command or a refusal, and every command
-//! has one reply. Only what a newer program wrote halts the machine.
+//! Applies arbitrary log commands to the key-value state machine. Every command gets exactly one reply, and
+//! only a command from a newer version may halt the machine.
 #![no_main]
 
 use bytes::Bytes;

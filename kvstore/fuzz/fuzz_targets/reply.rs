@@ -1,4 +1,4 @@
-//! What a server answers to our own client.
+//! Parses arbitrary server replies as the built-in client does.
 #![no_main]
 
 use bytes::BytesMut;

@@ -1,4 +1,5 @@
-//! What clients send: the same commands come out whether the bytes arrive at once or in two pieces.
+//! Parses arbitrary client requests. The result must be the same whether the bytes arrive at once or in two
+//! reads.
 #![no_main]
 
 use kvstore::resp::{Limits, Parser, ProtocolError};

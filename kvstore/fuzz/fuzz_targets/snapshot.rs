@@ -1,4 +1,5 @@
-//! Snapshots of the key-value state machine: as they come, and with a good magic and checksum.
+//! Restores the key-value state machine from arbitrary snapshots, both raw and with a valid magic and
+//! checksum.
 #![no_main]
 
 use kvstore::machine::Machine;
@@ -14,8 +15,8 @@ fuzz_target!(|data: &[u8]| {
     let mut machine = Machine::default();
     if machine.restore(Slot(1), &mut whole.as_slice()).is_ok() {
         let mut again = Vec::new();
-        let source = machine.snapshot().expect("a restored machine can be frozen");
-        source.write_to(&mut again).expect("memory takes everything");
+        let source = machine.snapshot().expect("a restored machine can be snapshotted");
+        source.write_to(&mut again).expect("writing to memory cannot fail");
         Machine::default()
             .restore(Slot(1), &mut again.as_slice())
             .expect("a snapshot can be read back");

@@ -1,4 +1,4 @@
-//! Payloads of entries: what decodes is encoded again, to the same commands.
+//! Decodes arbitrary entry payloads. Whatever decodes must round-trip to the same commands.
 #![no_main]
 
 use bytes::Bytes;

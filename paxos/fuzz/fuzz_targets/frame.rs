@@ -1,12 +1,12 @@
-//! Frames of peers: as they come, and with a good length and checksum, so that the fields of messages are reached. What
-//! decodes is encoded again and decodes to the same.
+//! Decodes arbitrary peer frames, both raw and with a valid length and checksum, so that the fuzzer reaches
+//! the message fields. Whatever decodes must round-trip.
 #![no_main]
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use paxos::wire::{self, Envelope, Frames, Outgoing, PREFIX_BYTES, Prefix};
 
-/// Makes the bytes a frame: magic, version, length and checksum are right; the rest is given.
+/// Overwrites the magic, version, length and checksum with valid values.
 fn sealed(data: &[u8]) -> Bytes {
     let mut frame = data.to_vec();
     frame.resize(frame.len().max(PREFIX_BYTES), 0);
@@ -38,7 +38,7 @@ fuzz_target!(|data: &[u8]| {
                 group,
                 message,
             };
-            let again = Outgoing::encode(&envelope).expect("what came in a frame fits into one");
+            let again = Outgoing::encode(&envelope).expect("a decoded message fits in a frame");
             let again = again.to_frames();
             assert!(
                 again

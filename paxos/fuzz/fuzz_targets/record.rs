@@ -1,5 +1,5 @@
-//! Records of a store: as they come, and with a good version and checksum, so that the bodies are reached. What decodes
-//! is encoded again to the same bytes.
+//! Decodes arbitrary storage records, both raw and with a valid version and checksum, so that the fuzzer
+//! reaches the bodies. Whatever decodes must round-trip.
 #![no_main]
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use paxos::{
 
 const GROUP: GroupId = GroupId(3);
 
-/// Makes the bytes a record of this place, in a store with the identity zero.
+/// Gives `data` a valid version and checksum for this group and slot, in a store with the all-zero identity.
 fn sealed(data: &[u8], group: GroupId, slot: Slot) -> Vec<u8> {
     let mut record = data.to_vec();
     record.resize(record.len().max(HEADER_BYTES), 0);

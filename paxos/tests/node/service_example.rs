@@ -151,7 +151,7 @@ fn invalid_options_are_named_in_the_error() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     assert!(run(&[]).contains("--node is missing"));
-    assert!(run(&["--node", "0"]).contains("numbered from 1 on"));
+    assert!(run(&["--node", "0"]).contains("expected a positive integer"));
     let all = ["--node", "1", "--listen", "x:1", "--http", "x:2", "--data", "d", "--membres", "1=x:1"];
-    assert!(run(&all).contains("--membres is no option"));
+    assert!(run(&all).contains("unknown option --membres"));
 }
