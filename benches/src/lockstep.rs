@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_of_every_node_are_applied_everywhere() {
+    fn commands_from_every_node_are_applied_everywhere() {
         let mut cluster = Lockstep::new(3, &Config::default());
         let command = Bytes::from_static(b"command");
         for node in 1..=3 {

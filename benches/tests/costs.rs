@@ -32,7 +32,7 @@ fn allocated(work: &mut costs::Work) -> (f64, f64) {
 fn a_batch_costs_one_round_of_messages_and_writes() {
     for window in [1, 64, 1_000] {
         let mut cluster = Lockstep::new(3, &Config::default());
-        let leader = cluster.leader().expect("a cluster begins with a leader");
+        let leader = cluster.leader().expect("a new cluster has a leader");
         let command = Bytes::from_static(b"sixteen byte cmd");
         let mut burst = |times| {
             for _ in 0..times {
@@ -56,7 +56,7 @@ fn allocations_stay_within_the_baseline() {
     let all = costs::all();
     for name in BASELINE.lines().map(name_of) {
         if !all.iter().any(|work| work.name == name) {
-            worse.push(format!("{name}: costs.txt has a row for it, but nothing does it any more"));
+            worse.push(format!("{name}: costs.txt has a row for a workload that no longer exists"));
         }
     }
     for mut work in all {
@@ -71,14 +71,14 @@ fn allocations_stay_within_the_baseline() {
         let is_worse = |now: f64, before: f64| now > before * (1.0 + TOLERANCE) + 0.01;
         if is_worse(count, count_before) || is_worse(bytes, bytes_before) {
             worse.push(format!(
-                "{}: {count:.2} allocations of {bytes:.0} bytes a command, were {count_before} of {bytes_before}",
+                "{}: {count:.2} allocations and {bytes:.0} bytes per command, baseline {count_before} and {bytes_before}",
                 work.name
             ));
         }
     }
     assert!(
         worse.is_empty(),
-        "dearer than before, or other work; if that is meant, run .ci/costs --update:\n{}",
+        "costs have risen or workloads have changed; if this is intended, run .ci/costs --update:\n{}",
         worse.join("\n")
     );
 }

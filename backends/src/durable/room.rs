@@ -118,13 +118,13 @@ mod tests {
         reserve.renew(1);
         assert_eq!(path.exists(), reserve.is_there);
         let again = Reserve::open(store.path(), 1 << 20);
-        assert_eq!(path.exists(), again.is_there, "it is given back on a full disk only");
+        assert_eq!(path.exists(), again.is_there, "the reserve is released only when the disk is full");
     }
 
     #[test]
     fn requiring_more_than_the_free_space_fails() {
         let store = tempfile::tempdir().expect("a temporary directory");
-        require(store.path(), 0).expect("nothing is needed");
+        require(store.path(), 0).expect("zero bytes are always available");
         if directory::room(store.path()).is_some() {
             let refused = require(store.path(), u64::MAX);
             assert!(matches!(refused, Err(StorageError::Full { .. })), "{refused:?}");

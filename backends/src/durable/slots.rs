@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_slot_map_is_a_map(steps in prop::collection::vec(step(), 0..80), first in 0..50_u64, more in 0..50_u64) {
+        fn a_slot_map_behaves_like_a_btree_map(steps in prop::collection::vec(step(), 0..80), first in 0..50_u64, more in 0..50_u64) {
             let mut map = SlotMap::default();
             let mut model = BTreeMap::new();
             for (value, step) in steps.into_iter().enumerate() {

@@ -139,32 +139,28 @@ async fn damaged(tamper: impl FnOnce(&Tampered, Bytes, Bytes)) -> Vec<u64> {
     let group = &recovered.groups[&A];
     assert_eq!(group.hard_state.promised, ballot(2));
     assert_eq!(group.index.len() + group.damaged.len(), 9, "every slot is accounted for");
-    assert!(recovered.groups[&B].damaged.is_empty(), "the other group is sound");
+    assert!(recovered.groups[&B].damaged.is_empty(), "the other group is intact");
     let is_reported = matches!(&recovered.findings[..], [Finding::Damaged { group: A, .. }]);
     assert_eq!(is_reported, !group.damaged.is_empty());
     group.damaged.iter().map(|slot| slot.0).collect()
 }
 
 #[tokio::test]
-async fn an_untouched_store_is_sound() {
+async fn an_untouched_store_is_intact() {
     assert!(damaged(|_, _, _| {}).await.is_empty());
 }
 
 #[tokio::test]
-async fn a_missing_record_is_found() {
+async fn a_missing_record_is_detected() {
     let lost = damaged(|engine, _, _| engine.lose(Key::Slot(A, Slot(7)))).await;
     assert!(lost.contains(&7), "{lost:?}");
     assert!(lost.iter().all(|slot| [3, 4, 7].contains(slot) || *slot < 4), "{lost:?}");
 }
 
 #[tokio::test]
-async fn an_outdated_record_is_found() {
+async fn a_stale_record_is_detected() {
     let lost = damaged(|engine, slot, _| engine.set(Key::Slot(A, Slot(3)), slot)).await;
-    assert_eq!(
-        lost,
-        [1, 2, 3, 4],
-        "any of the slots up to the last that was written twice may be out of date"
-    );
+    assert_eq!(lost, [1, 2, 3, 4], "any slot up to the last overwritten one may be stale");
 }
 
 #[tokio::test]
@@ -180,7 +176,7 @@ async fn only_the_altered_record_is_reported_as_damaged() {
 }
 
 #[tokio::test]
-async fn a_record_in_the_place_of_another_is_damaged() {
+async fn a_misplaced_record_is_reported_as_damaged() {
     let lost = damaged(|engine, _, _| {
         let other = engine.get(Key::Slot(A, Slot(5)));
         engine.set(Key::Slot(A, Slot(6)), other);
@@ -190,7 +186,7 @@ async fn a_record_in_the_place_of_another_is_damaged() {
 }
 
 #[tokio::test]
-async fn an_outdated_or_missing_promise_is_refused() {
+async fn a_stale_or_missing_promise_is_rejected() {
     let outdated = tampered(|engine, _, group| engine.set(Key::Group(A), group)).await;
     assert!(matches!(outdated, Err(StorageError::Corrupt(_))), "{outdated:?}");
     let missing = tampered(|engine, _, _| engine.lose(Key::Group(B))).await;
@@ -198,7 +194,7 @@ async fn an_outdated_or_missing_promise_is_refused() {
 }
 
 #[tokio::test]
-async fn a_store_without_its_own_record_is_refused() {
+async fn a_store_without_its_store_record_is_rejected() {
     let missing = tampered(|engine, _, _| engine.lose(Key::Store)).await;
     assert!(matches!(missing, Err(StorageError::Corrupt(_))), "{missing:?}");
 }
@@ -212,34 +208,34 @@ async fn reading_a_record_damaged_while_the_store_is_open_fails() {
     ] {
         let mut kept = None;
         let opened = tampered(|engine, old, _| kept = Some((engine.clone(), old))).await;
-        let (mut store, _) = opened.expect("a sound store");
-        let (engine, old) = kept.expect("tampering came first");
+        let (mut store, _) = opened.expect("an intact store");
+        let (engine, old) = kept.expect("the callback has run");
         tamper(&engine, old);
         let read = store.read(A, Slot(1)..Slot(9), usize::MAX).await;
         assert!(matches!(read, Err(StorageError::Corrupt(_))), "{read:?}");
-        let others = store.read(A, Slot(4)..Slot(9), usize::MAX).await.expect("the others are sound");
+        let others = store.read(A, Slot(4)..Slot(9), usize::MAX).await.expect("the other slots are intact");
         assert_eq!(others.len(), 5);
     }
 }
 
 #[tokio::test]
-async fn large_trims_are_swept_in_steps_and_completely() {
+async fn large_trims_are_deleted_incrementally_and_completely() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let engine = Tampered::default();
     let (mut store, _) = open(directory.path(), &engine).await.expect("a new store");
     let mut write = async |ops| {
-        store.write(WriteBatch { sync: true, ops }).await.expect("a sound store");
+        store.write(WriteBatch { sync: true, ops }).await.expect("an intact store");
     };
     write((1..=3_500).map(|slot| accept(A, slot, 1)).collect()).await;
     write(vec![WriteOp::Trim { group: A, upto: Slot(3_400) }]).await;
     assert_eq!(*engine.most_deletions.lock().expect("one thread"), 1_000);
     drop(store);
     // The remaining slots are deleted after reopening.
-    let (mut store, recovered) = open(directory.path(), &engine).await.expect("a sound store");
+    let (mut store, recovered) = open(directory.path(), &engine).await.expect("an intact store");
     assert_eq!(recovered.groups[&A].index.len(), 100);
     for _ in 0..4 {
-        store.write(WriteBatch { sync: true, ops: Vec::new() }).await.expect("a sound store");
+        store.write(WriteBatch { sync: true, ops: Vec::new() }).await.expect("an intact store");
     }
-    assert_eq!(engine.len(), 100 + 2, "the entries, their group and the store are left");
+    assert_eq!(engine.len(), 100 + 2, "only the entries, the group record and the store record remain");
     assert_eq!(*engine.most_deletions.lock().expect("one thread"), 1_000);
 }

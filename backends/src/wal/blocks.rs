@@ -169,7 +169,7 @@ mod tests {
         file.write_all_at(&[2; 10], BLOCK_BYTES as u64).expect("not aligned");
         blocks.zeroed(BLOCK_BYTES).fill(3);
         file.write_all_at(blocks.as_slice(), 2 * BLOCK_BYTES as u64).expect("aligned");
-        file.sync_data().expect("a sound disk");
+        file.sync_data().expect("a healthy disk");
         let mut read = vec![0; 3 * BLOCK_BYTES];
         file.read_exact_at(&mut read, 0).expect("three blocks");
         let expected = [vec![1; BLOCK_BYTES], vec![2; 10], vec![1; BLOCK_BYTES - 10], vec![3; BLOCK_BYTES]];

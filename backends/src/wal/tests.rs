@@ -83,7 +83,7 @@ impl Bed {
     async fn write(&mut self, wal: &mut Wal, ops: Vec<WriteOp>) {
         self.model.apply(&ops);
         let written = wal.write(WriteBatch { sync: true, ops }).await;
-        written.expect("a sound disk");
+        written.expect("a healthy disk");
     }
 
     /// Asserts that the store opens without findings and matches the model exactly.
@@ -93,12 +93,12 @@ impl Bed {
 
     /// Like [`is_sound`](Self::is_sound), but returns the findings instead of rejecting them.
     async fn holds_all(&self) -> Vec<Finding> {
-        let (mut wal, recovered) = self.open().await.expect("a sound store");
+        let (mut wal, recovered) = self.open().await.expect("an intact store");
         assert_eq!(self.model.difference(&recovered), None);
         for group in self.model.groups.keys() {
             let all = Slot(1)..Slot::MAX;
             let read = wal.read(*group, all.clone(), usize::MAX).await;
-            assert_eq!(read.expect("sound entries"), self.model.read(*group, all, usize::MAX));
+            assert_eq!(read.expect("intact entries"), self.model.read(*group, all, usize::MAX));
         }
         recovered.findings
     }
@@ -171,13 +171,13 @@ impl Torn {
             bed.write(&mut wal, vec![promise(A, 51)]).await;
         }
         let files = |bed: &Bed, path: &Path| {
-            (fs::read(path).expect("a segment"), fs::read(bed.note()).expect("a note"))
+            (fs::read(path).expect("a segment"), fs::read(bed.note()).expect("the last-commit file"))
         };
         let path = bed.last_frame().0;
         let before = files(&bed, &path);
         let last = vec![accept(A, 52, 300), accept(IDLE, 1, 4_000), promise(A, 60), promise(IDLE, 9)];
         let written = wal.write(WriteBatch { sync: true, ops: last }).await;
-        written.expect("a sound disk");
+        written.expect("a healthy disk");
         let after = files(&bed, &path);
         let (same, at, frame) = bed.last_frame();
         assert_eq!(same, path);
@@ -189,12 +189,12 @@ impl Torn {
         let mut contents = self.after.0[..self.at + bytes].to_vec();
         contents.extend_from_slice(&self.before.0[self.at + bytes..]);
         fs::write(&self.path, contents).expect("a segment");
-        fs::write(self.bed.note(), note).expect("a note");
+        fs::write(self.bed.note(), note).expect("the last-commit file");
     }
 }
 
 #[tokio::test]
-async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
+async fn a_frame_torn_at_any_byte_is_dropped_entirely() {
     for used in [false, true] {
         let torn = Torn::new(used).await;
         let mut reported = 0;
@@ -202,7 +202,7 @@ async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
         let bytes = torn.frame.bytes.len();
         for cut in (0..400).chain((400..bytes).step_by(97)) {
             torn.tear(cut, &torn.before.1);
-            let (_, recovered) = torn.bed.open().await.expect("a torn frame is no damage");
+            let (_, recovered) = torn.bed.open().await.expect("a torn frame is not damage");
             assert_eq!(torn.bed.model.difference(&recovered), None, "cut at byte {cut}");
             match &recovered.findings[..] {
                 [] => assert!(cut < 32, "cut at byte {cut} went unnoticed"),
@@ -214,7 +214,7 @@ async fn a_frame_that_is_torn_at_any_byte_is_dropped_as_a_whole() {
         assert!(reported > 300);
         // The frame is complete, but not yet recorded in `last-commit`.
         torn.tear(bytes, &torn.before.1);
-        let (_, recovered) = torn.bed.open().await.expect("a sound store");
+        let (_, recovered) = torn.bed.open().await.expect("an intact store");
         assert!(recovered.groups[&A].index.contains_key(&Slot(52)));
     }
 }
@@ -224,11 +224,11 @@ async fn a_torn_frame_is_erased_before_anything_is_written() {
     // If the next frame went to another segment, the torn one would end up in the middle of the log.
     let torn = Torn::new(true).await;
     torn.tear(torn.frame.bytes.len() - 1, &torn.before.1);
-    assert_eq!(torn.bed.last_frame().1, torn.at, "header and entries are sound");
+    assert_eq!(torn.bed.last_frame().1, torn.at, "the header and entries are intact");
     let path = torn.bed.directory.path().join("wal");
     let mut log = Log::new(path, 16 << 10, Disk::failing_at(u64::MAX));
     let opening = Opening { identity: torn.bed.identity(), last_synced: torn.frame.position.commit - 1 };
-    let findings = log.load(opening, &mut |_, _| {}).await.expect("a sound disk");
+    let findings = log.load(opening, &mut |_, _| {}).await.expect("a healthy disk");
     assert!(matches!(&findings[..], [Finding::TornTail { .. }]), "{findings:?}");
     assert!(torn.bed.last_frame().1 < torn.at, "the torn frame is still there");
 }
@@ -255,7 +255,7 @@ async fn a_closed_log_has_no_torn_frames() {
     let mut bed = Bed::new(16 << 10);
     let (mut wal, _) = bed.open().await.expect("a new store");
     bed.write(&mut wal, vec![promise(A, 1)]).await;
-    wal.close().await.expect("a sound disk");
+    wal.close().await.expect("a healthy disk");
     drop(wal);
     let (path, at, frame) = bed.last_frame();
     let mut contents = fs::read(&path).expect("a segment");
@@ -269,7 +269,7 @@ async fn a_closed_log_has_no_torn_frames() {
 async fn recycled_segments_do_not_resurrect_old_records() {
     let mut bed = Bed::new(16 << 10);
     for life in 0..6_u64 {
-        let (mut wal, _) = bed.open().await.expect("a sound store");
+        let (mut wal, _) = bed.open().await.expect("an intact store");
         for slot in life * 40 + 1..=life * 40 + 40 {
             let mut ops = vec![accept(A, slot, 2_000), promise(A, slot), trim(A, slot.saturating_sub(5))];
             if slot % 7 == 0 {
@@ -284,15 +284,15 @@ async fn recycled_segments_do_not_resurrect_old_records() {
         drop(wal);
         bed.is_sound().await;
     }
-    let (mut wal, _) = bed.open().await.expect("a sound store");
+    let (mut wal, _) = bed.open().await.expect("an intact store");
     while bed.last_frame().1 > 0 {
         bed.write(&mut wal, vec![promise(A, 1_000)]).await;
     }
     let segments = bed.segments();
-    assert!(segments[0].0 > 20, "no segment was ever let go: {segments:?}");
+    assert!(segments[0].0 > 20, "no segment was ever released: {segments:?}");
     let (number, path) = segments.last().expect("a segment");
     let earlier = (1..*number).any(|earlier| !bed.frames_in(earlier, path).is_empty());
-    assert!(earlier, "the file of the last segment is not a used one");
+    assert!(earlier, "the last segment's file was not recycled");
 }
 
 #[tokio::test]
@@ -305,7 +305,7 @@ async fn entries_are_moved_out_of_a_segment_whose_rest_cannot_be_read() {
     for slot in 1..=200 {
         bed.write(&mut wal, vec![accept(A, slot, 2_000), trim(A, slot)]).await;
         if slot == 5 {
-            assert!(bed.segments().len() > 1, "nothing is written to the first one any more");
+            assert!(bed.segments().len() > 1, "the first segment is no longer written to");
             let file = fs::OpenOptions::new().write(true).open(&first);
             file.and_then(|file| file.set_len(3 * BLOCK_BYTES as u64)).expect("a segment");
         }
@@ -355,7 +355,7 @@ async fn the_first_frame_of_a_segment_has_the_records_of_all_groups() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_any_frame_is_found() {
+async fn a_flipped_bit_in_any_frame_is_detected() {
     let mut bed = Bed::new(32 << 10);
     let (mut wal, _) = bed.open().await.expect("a new store");
     for slot in 1..=24 {
@@ -364,7 +364,7 @@ async fn a_flipped_bit_in_any_frame_is_found() {
         bed.write(&mut wal, ops).await;
     }
     drop(wal);
-    let note = fs::read(bed.note()).expect("a note");
+    let note = fs::read(bed.note()).expect("the last-commit file");
     let original: Vec<_> = bed
         .segments()
         .into_iter()
@@ -380,7 +380,7 @@ async fn a_flipped_bit_in_any_frame_is_found() {
                 fs::remove_file(path).expect("a segment");
             }
         }
-        fs::write(bed.note(), &note).expect("a note");
+        fs::write(bed.note(), &note).expect("the last-commit file");
     };
     let (mut refused, mut reported) = (0, 0);
     for (number, contents, path) in &original {
@@ -401,9 +401,9 @@ async fn a_flipped_bit_in_any_frame_is_found() {
             }
         }
     }
-    assert!(refused > 0 && reported > 100, "{refused} refused, {reported} reported");
+    assert!(refused > 0 && reported > 100, "{refused} rejected, {reported} reported");
     // For most frames, later frames reveal what was lost.
-    assert!(reported > refused, "{refused} refused, {reported} reported");
+    assert!(reported > refused, "{refused} rejected, {reported} reported");
 }
 
 /// Asserts that `recovered` matches the model except for slots reported as damaged, and returns their number.
@@ -471,16 +471,16 @@ async fn buffering_of_unsynced_batches_is_bounded() {
     for slot in 1..=30 {
         let ops = vec![accept(A, slot, 100 << 10)];
         bed.model.apply(&ops);
-        wal.write(WriteBatch { sync: false, ops }).await.expect("a sound disk");
+        wal.write(WriteBatch { sync: false, ops }).await.expect("a healthy disk");
     }
     drop(wal);
-    let (_, recovered) = bed.open().await.expect("a sound store");
+    let (_, recovered) = bed.open().await.expect("an intact store");
     let held = recovered.groups[&A].index.len();
     assert!((20..=30).contains(&held), "{held} of 30 batches were written");
 }
 
 #[tokio::test]
-async fn segments_that_are_too_small_are_misuse() {
+async fn too_small_a_segment_size_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let options = WalOptions::default().segment_bytes(8 << 10);
     let refused = Wal::open_with(directory.path(), OWNER, options).map(drop);

@@ -25,8 +25,8 @@ paxos::storage_conformance!(wal_of_small_segments, SmallSegments::default);
 /// Corrupts `payload` on disk. All these stores keep payloads verbatim but may split long ones, so only a
 /// prefix is searched for.
 fn flip(directory: &Path, payload: &[u8]) -> bool {
-    let is_hit = flip_in_files(directory, &payload[..64]).expect("files that can be written");
-    assert!(is_hit, "the payload is nowhere in {}", directory.display());
+    let is_hit = flip_in_files(directory, &payload[..64]).expect("the files are writable");
+    assert!(is_hit, "the payload was not found in {}", directory.display());
     is_hit
 }
 

@@ -65,7 +65,7 @@ fn traced(
 ) -> (u64, Option<String>, String) {
     let log = tempfile::NamedTempFile::new().expect("a temporary file");
     let mut command = Command::new("strace");
-    let this = std::env::current_exe().expect("this program has a path");
+    let this = std::env::current_exe().expect("the path of the test binary");
     command.arg("-f").args(options).arg("-o").arg(log.path()).arg(this).env(BACKEND, backend.name());
     let arguments = ["crash::writer_process", "--exact", "--nocapture", "--test-threads=1"];
     let output = writer(command, &arguments, directory, Some(batches as u64)).output().expect("strace runs");
@@ -77,7 +77,7 @@ fn traced(
 }
 
 #[test]
-fn every_acknowledged_batch_has_a_sync_of_its_own() {
+fn every_acknowledged_batch_has_its_own_sync() {
     const SYNCS: [&str; 2] = ["-e", "trace=fdatasync,fsync"];
     if !has_strace() {
         return;
@@ -95,7 +95,7 @@ fn every_acknowledged_batch_has_a_sync_of_its_own() {
         assert!(syncs >= batches, "{backend}: {syncs} syncs for {batches} batches");
         assert!(
             syncs <= batches + batches / 10 + 2,
-            "{backend}: {syncs} syncs for {batches} batches, one is enough"
+            "{backend}: {syncs} syncs for {batches} batches, expected one per batch"
         );
     }
 }
@@ -140,9 +140,9 @@ fn a_failed_sync_is_fatal_and_loses_nothing_acknowledged() {
             let inject = format!("inject=fdatasync,fsync:error=EIO:when={at}");
             let options = ["-e", "trace=fdatasync,fsync", "-e", &inject];
             let (acknowledged, error, log) = traced(backend, directory.path(), &options, 200);
-            assert!(log.contains("(INJECTED)"), "{backend}: no sync was made to fail");
+            assert!(log.contains("(INJECTED)"), "{backend}: no sync failure was injected");
             assert!(error.is_some(), "{backend}: a failed sync went unnoticed");
-            assert!(acknowledged > 0, "{backend}: the sync failed too early to tell anything");
+            assert!(acknowledged > 0, "{backend}: the sync failed before any batch was acknowledged");
             let found = left(backend, directory.path());
             assert!(
                 found >= acknowledged && found <= acknowledged + 1,
@@ -166,7 +166,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(directory));
         }
-        skip("no small filesystem can be mounted here");
+        skip("cannot mount a tmpfs");
         None
     }
 }
@@ -184,7 +184,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_full_disk_is_reported_as_such_and_loses_nothing_acknowledged() {
+fn a_full_disk_is_reported_and_loses_nothing_acknowledged() {
     for backend in DURABLE {
         // The larger disk fills up during a compaction or checkpoint.
         for mebibytes in [3, 28] {
@@ -230,5 +230,5 @@ async fn fill(backend: Backend, store: &Path) -> u64 {
         drop(storage.close().await);
         return number - 1;
     }
-    unreachable!("the numbers do not end")
+    unreachable!("the range is unbounded")
 }

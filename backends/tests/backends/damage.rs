@@ -35,7 +35,7 @@ fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
     let mut model = Model::default();
     block_on(async {
         for life in 0..3_u64 {
-            let (mut storage, _) = recover(backend, live.path()).await.expect("a sound store opens");
+            let (mut storage, _) = recover(backend, live.path()).await.expect("an intact store opens");
             for round in 0..12 {
                 let slot = life * 20 + round + 1;
                 let mut ops: Vec<_> =
@@ -51,10 +51,10 @@ fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
                     ops.push(accept(7, 1, 1, payload(7, 1)));
                 }
                 model.apply(&ops);
-                write(&mut *storage, ops).await.expect("a sound store is written");
+                write(&mut *storage, ops).await.expect("the write succeeds");
             }
             if life == 2 && left == Left::Closed {
-                storage.close().await.expect("a sound store closes");
+                storage.close().await.expect("the store closes");
             }
             if life == 2 {
                 copy(live.path(), copied.path());
@@ -110,7 +110,7 @@ fn examine(backend: Backend, directory: &Path, model: &Model, outcomes: &mut Out
                 outcomes.refused += 1;
                 return;
             }
-            Err(error) => panic!("{what}: damage became {error:?}"),
+            Err(error) => panic!("{what}: unexpected error for damage: {error:?}"),
         };
         let damaged = damaged_slots(&recovered, model, what);
         read_all(&mut *storage, &recovered, model, what).await;
@@ -201,7 +201,7 @@ fn every_file(backend: Backend, times: usize, damage: impl Fn(&mut Vec<u8>, usiz
 }
 
 #[test]
-fn a_sound_copy_reads_unaltered() {
+fn an_undamaged_copy_reads_unaltered() {
     for backend in DURABLE {
         let outcomes = every_file(backend, 1, |_, _, _| {});
         assert_eq!((outcomes.refused, outcomes.reported), (0, 0), "{backend}");
@@ -209,7 +209,7 @@ fn a_sound_copy_reads_unaltered() {
 }
 
 #[test]
-fn flipped_bits_are_found() {
+fn flipped_bits_are_detected() {
     for backend in DURABLE {
         let outcomes = every_file(backend, amount("PAXOS_FLIPS", 24), |bytes, time, times| {
             let at = (bytes.len() - 1) * time / (times - 1).max(1);
@@ -220,7 +220,7 @@ fn flipped_bits_are_found() {
 }
 
 #[test]
-fn overwritten_sectors_are_found() {
+fn overwritten_sectors_are_detected() {
     for backend in DURABLE {
         let outcomes = every_file(backend, amount("PAXOS_SECTORS", 12), |bytes, time, times| {
             let at = bytes.len() * time / times;
@@ -242,7 +242,7 @@ fn truncated_files_are_detected() {
 }
 
 #[test]
-fn missing_files_are_found() {
+fn missing_files_are_detected() {
     for backend in DURABLE {
         let (store, model) = a_store(backend, Left::Closed);
         for file in files(store.path()) {
@@ -273,11 +273,11 @@ fn damaged_slots_are_repaired_by_writing_them_again() {
         hit += places.len();
         fs::write(&file, bytes).expect("a writable file");
     }
-    assert!(hit > 0, "the entry is nowhere on the disk");
+    assert!(hit > 0, "the entry was not found on disk");
     block_on(async {
         let opened = recover(backend, store.path()).await;
-        let (mut storage, recovered) = opened.expect("the other entries are sound");
-        let damaged = damaged_slots(&recovered, &model, "one entry hit");
+        let (mut storage, recovered) = opened.expect("the other entries are intact");
+        let damaged = damaged_slots(&recovered, &model, "one damaged entry");
         for (id, group) in &recovered.groups {
             for slot in &group.damaged {
                 let accepted = &model.groups[id].slots[slot];
@@ -290,7 +290,7 @@ fn damaged_slots_are_repaired_by_writing_them_again() {
                 write(&mut *storage, vec![op]).await.expect("a damaged slot can be written");
             }
         }
-        assert_eq!(damaged, 1, "one entry was hit");
+        assert_eq!(damaged, 1, "one entry is damaged");
         drop(storage);
         let (_, repaired) = recover(backend, store.path()).await.expect("the store opens");
         assert_eq!(model.difference(&repaired), None);
@@ -299,7 +299,7 @@ fn damaged_slots_are_repaired_by_writing_them_again() {
 }
 
 #[test]
-fn a_store_that_was_rolled_back_is_refused() {
+fn a_rolled_back_store_is_rejected() {
     for backend in DURABLE {
         let (store, _) = a_store(backend, Left::Crashed);
         let later = tempfile::tempdir().expect("a temporary directory");
@@ -330,7 +330,7 @@ fn records_of_another_store_are_rejected() {
 }
 
 #[test]
-fn another_backend_is_refused() {
+fn a_directory_of_another_backend_is_rejected() {
     let (store, _) = a_store(Backend::Sqlite, Left::Crashed);
     let error = open(Backend::LevelDb, store.path()).map(drop).expect_err("SQLite's directory");
     assert!(matches!(error, StorageError::WrongFormat { .. }), "{error:?}");

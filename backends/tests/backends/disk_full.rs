@@ -36,7 +36,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(directory));
         }
-        skip("no small disk can be mounted here");
+        skip("cannot mount a tmpfs");
         None
     }
 
@@ -51,14 +51,14 @@ impl SmallDisk {
     /// Uses up all remaining space with an unrelated file.
     fn fill(&self) {
         let file = File::options().create(true).append(true).open(self.others());
-        let mut file = file.expect("a file of somebody else");
+        let mut file = file.expect("the filler file opens");
         for piece in [1 << 20, 4 << 10, 1] {
             while file.write_all(&vec![1; piece]).is_ok() {}
         }
     }
 
     fn free(&self) {
-        fs::remove_file(self.others()).expect("the file of somebody else");
+        fs::remove_file(self.others()).expect("the filler file is removed");
     }
 }
 
@@ -87,8 +87,8 @@ fn trim(upto: u64) -> Vec<WriteOp> {
 
 async fn holds(storage: &mut dyn Storage, model: &Model) {
     let all = Slot(1)..Slot::MAX;
-    let read = storage.read(GroupId(0), all.clone(), usize::MAX).await.expect("reads go on");
-    assert!(read == model.read(GroupId(0), all, usize::MAX), "something else is read");
+    let read = storage.read(GroupId(0), all.clone(), usize::MAX).await.expect("reads still work");
+    assert!(read == model.read(GroupId(0), all, usize::MAX), "the entries differ from the model");
 }
 
 /// Writes until the disk is full. Returns the rejected batch and its number.
@@ -98,7 +98,7 @@ async fn write_until_full(storage: &mut dyn Storage, model: &mut Model, from: u6
         match write(storage, ops.clone()).await {
             Ok(()) => model.apply(&ops),
             Err(StorageError::NoRoom { batch, .. }) => {
-                assert_eq!(batch, WriteBatch { sync: true, ops }, "another batch is given back");
+                assert_eq!(batch, WriteBatch { sync: true, ops }, "the error returns the rejected batch");
                 return (number, batch);
             }
             Err(error) => panic!("batch {number}: {error:?}"),
@@ -115,7 +115,7 @@ fn a_full_disk_is_not_fatal_and_loses_nothing() {
             let mut model = Model::default();
             let (mut storage, _) = recover(backend, &disk.store()).await.expect("the store opens");
             for number in 1..=10 {
-                write(&mut *storage, ops(number)).await.expect("there is room");
+                write(&mut *storage, ops(number)).await.expect("there is free space");
                 model.apply(&ops(number));
             }
             let mut next = 11;
@@ -123,12 +123,12 @@ fn a_full_disk_is_not_fatal_and_loses_nothing() {
                 disk.fill();
                 let (number, batch) = write_until_full(&mut *storage, &mut model, next).await;
                 holds(&mut *storage, &model).await;
-                let again = storage.write(batch).await.expect_err("there is still no room");
+                let again = storage.write(batch).await.expect_err("the disk is still full");
                 let StorageError::NoRoom { batch, .. } = again else { panic!("{backend}: {again:?}") };
                 disk.free();
                 model.apply(&batch.ops);
-                storage.write(batch).await.expect("there is room again");
-                write(&mut *storage, trim(number - 5)).await.expect("there is room");
+                storage.write(batch).await.expect("space has been freed");
+                write(&mut *storage, trim(number - 5)).await.expect("there is free space");
                 model.apply(&trim(number - 5));
                 holds(&mut *storage, &model).await;
                 next = number + 1;
@@ -201,25 +201,25 @@ fn snapshots_leave_space_for_the_log_and_the_oldest_is_deleted_first() {
         names.sort_unstable();
         names
     };
-    let newest = || snapshots.newest(GroupId(1)).expect("sound files").newest.map(|header| header.upto.0);
-    save(&snapshots, 1, 8).expect("there is room");
-    save(&snapshots, 2, 8).expect("there is room");
+    let newest = || snapshots.newest(GroupId(1)).expect("intact files").newest.map(|header| header.upto.0);
+    save(&snapshots, 1, 8).expect("there is free space");
+    save(&snapshots, 2, 8).expect("there is free space");
     assert_eq!(held(), [1, 2]);
     // The disk fits only two snapshots, so saving the third and the fourth must delete older ones.
-    save(&snapshots, 3, 8).expect("room is made");
+    save(&snapshots, 3, 8).expect("an older snapshot is deleted");
     assert_eq!(held().last(), Some(&3));
-    save(&snapshots, 4, 8).expect("room is made");
+    save(&snapshots, 4, 8).expect("an older snapshot is deleted");
     assert_eq!(newest(), Some(4));
-    let refused = save(&snapshots, 5, 28).expect_err("it is larger than all that can be free");
+    let refused = save(&snapshots, 5, 28).expect_err("the snapshot is larger than the disk allows");
     assert!(matches!(refused, SnapshotError::Full { .. }), "{refused:?}");
-    assert_eq!((held(), newest()), (vec![4], Some(4)), "the newest one stays");
+    assert_eq!((held(), newest()), (vec![4], Some(4)), "the newest snapshot is kept");
     disk.fill();
-    let refused = save(&snapshots, 6, 1).expect_err("somebody else has taken it all");
+    let refused = save(&snapshots, 6, 1).expect_err("another file has filled the disk");
     assert!(matches!(refused, SnapshotError::Full { .. }), "{refused:?}");
     disk.free();
-    save(&snapshots, 7, 20).expect("there is room again");
+    save(&snapshots, 7, 20).expect("space has been freed");
     let left = paxos::directory::room(&directory).expect("a disk").free;
-    assert!(left >= 2 << 20, "{left} bytes are left to the log");
+    assert!(left >= 2 << 20, "only {left} bytes are left for the log");
     assert_eq!(newest(), Some(7));
     assert_private(&directory, Backend::Wal);
 }
@@ -245,7 +245,7 @@ fn other_users_cannot_read_the_stored_files() {
     fn open_to_all(path: &Path) {
         let is_directory = path.is_dir();
         let mode = if is_directory { 0o755 } else { 0o644 };
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("files of this user");
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("this user owns the files");
         if is_directory {
             for entry in fs::read_dir(path).expect("a directory") {
                 open_to_all(&entry.expect("an entry").path());
@@ -260,7 +260,7 @@ fn other_users_cannot_read_the_stored_files() {
             for _ in 0..2 {
                 let (mut storage, _) = recover(backend, &store).await.expect("the store opens");
                 for number in 1..=100 {
-                    write(&mut *storage, ops(number)).await.expect("there is room");
+                    write(&mut *storage, ops(number)).await.expect("there is free space");
                 }
                 assert_private(&store, backend);
                 drop(storage);

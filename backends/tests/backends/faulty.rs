@@ -14,13 +14,13 @@ use crate::support::{OWNER, accept, block_on, write};
 
 async fn faulty(disk: &MemoryDisk) -> FaultyStorage<Memory> {
     let mut storage = FaultyStorage::new(Memory::open(disk, OWNER).expect("a disk"));
-    storage.recover().await.expect("a sound disk");
+    storage.recover().await.expect("a healthy disk");
     storage
 }
 
 async fn slots(disk: &MemoryDisk) -> Vec<u64> {
     let mut storage = Memory::open(disk, OWNER).expect("a disk");
-    let recovered = storage.recover().await.expect("a sound disk");
+    let recovered = storage.recover().await.expect("a healthy disk");
     let group = recovered.groups.get(&GroupId(1));
     group.map_or_else(Vec::new, |group| group.index.keys().map(|slot| slot.0).collect())
 }
@@ -39,7 +39,7 @@ fn faulty_storage_without_faults_passes_the_suite() {
 }
 
 #[test]
-fn lies_and_flips_are_caught_by_the_suite() {
+fn false_acknowledgements_and_bit_flips_are_caught_by_the_suite() {
     for fault in [Fault::Lie, Fault::Flip] {
         let report = block_on(run_all(|| {
             let disk = MemoryDisk::default();
@@ -100,8 +100,9 @@ fn a_failed_call_poisons_the_store() {
         block_on(async {
             let disk = MemoryDisk::default();
             let mut storage = faulty(&disk).await.at(1, fault);
-            write(&mut storage, vec![entry(1)]).await.expect("the first call is fine");
-            let error = write(&mut storage, vec![entry(2), entry(3)]).await.expect_err("the second is not");
+            write(&mut storage, vec![entry(1)]).await.expect("the first call succeeds");
+            let error =
+                write(&mut storage, vec![entry(2), entry(3)]).await.expect_err("the second call fails");
             assert_eq!(matches!(error, StorageError::Full { .. }), fault == Fault::Full, "{error:?}");
             let read = storage.read(GroupId(1), Slot(1)..Slot(2), 0).await;
             assert!(matches!(read, Err(StorageError::Poisoned(_))), "{read:?}");
@@ -112,18 +113,18 @@ fn a_failed_call_poisons_the_store() {
 }
 
 #[test]
-fn a_power_failure_keeps_a_prefix_of_what_was_not_synced() {
+fn a_power_failure_keeps_a_prefix_of_the_unsynced_writes() {
     let mut kept = std::collections::BTreeSet::new();
     for seed in 0..40 {
         block_on(async {
             let disk = MemoryDisk::default();
             let mut storage = faulty(&disk).await;
-            write(&mut storage, vec![entry(1)]).await.expect("a sound write");
+            write(&mut storage, vec![entry(1)]).await.expect("the write succeeds");
             for slot in 2..=4 {
                 let ops = vec![entry(slot)];
-                storage.write(WriteBatch { sync: false, ops }).await.expect("a sound write");
+                storage.write(WriteBatch { sync: false, ops }).await.expect("the write succeeds");
             }
-            drop(storage.drop_unsynced(seed).await.expect("a sound disk"));
+            drop(storage.drop_unsynced(seed).await.expect("a healthy disk"));
             let held = slots(&disk).await;
             assert_eq!(held, (1..=held.len() as u64).collect::<Vec<_>>());
             kept.insert(held.len());
@@ -138,11 +139,11 @@ fn a_crashed_memory_disk_keeps_synced_batches_and_the_requested_prefix() {
         for kept in 0..=3 {
             let disk = MemoryDisk::default();
             let mut storage = Memory::open(&disk, OWNER).expect("a disk");
-            storage.recover().await.expect("a sound disk");
-            write(&mut storage, vec![entry(1)]).await.expect("a sound write");
+            storage.recover().await.expect("a healthy disk");
+            write(&mut storage, vec![entry(1)]).await.expect("the write succeeds");
             for slot in 2..=4 {
                 let ops = vec![entry(slot)];
-                storage.write(WriteBatch { sync: false, ops }).await.expect("a sound write");
+                storage.write(WriteBatch { sync: false, ops }).await.expect("the write succeeds");
             }
             assert_eq!(disk.unsynced_batches(), 3);
             disk.crash(kept);
@@ -154,7 +155,7 @@ fn a_crashed_memory_disk_keeps_synced_batches_and_the_requested_prefix() {
 }
 
 #[test]
-fn storages_can_be_sent_to_their_thread() {
+fn storages_are_send() {
     fn is_send<T: Send + 'static>() {}
     is_send::<Memory>();
     is_send::<FaultyStorage<Memory>>();

@@ -18,7 +18,7 @@ fn used(backend: Backend) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a temporary directory");
     block_on(async {
         let (mut storage, _) = recover(backend, directory.path()).await.expect("a new store");
-        write(&mut *storage, vec![hard_state(0, 1, 0)]).await.expect("a sound write");
+        write(&mut *storage, vec![hard_state(0, 1, 0)]).await.expect("the write succeeds");
         storage.close().await.expect("the store closes");
     });
     directory
@@ -26,7 +26,7 @@ fn used(backend: Backend) -> tempfile::TempDir {
 
 fn refusal(backend: Backend, directory: &Path, owner: Owner) -> StorageError {
     let opened = paxos_backends::open(backend, directory, owner);
-    opened.map(drop).expect_err("it must be refused")
+    opened.map(drop).expect_err("opening fails")
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn directories_are_created_with_their_parents() {
 }
 
 #[test]
-fn other_clusters_and_nodes_are_told_whose_directory_it_is() {
+fn opening_with_the_wrong_cluster_or_node_names_the_owner() {
     for backend in DURABLE {
         let directory = used(backend);
         let stranger = Owner { cluster: ClusterId(0xBAD), ..OWNER };
@@ -54,11 +54,11 @@ fn other_clusters_and_nodes_are_told_whose_directory_it_is() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
+fn a_newer_format_is_rejected() {
     for backend in DURABLE {
         let directory = used(backend);
         let file = directory.path().join("identity");
-        let text = fs::read_to_string(&file).expect("a text");
+        let text = fs::read_to_string(&file).expect("the identity file");
         let (fields, _) = text.rsplit_once("checksum ").expect("a checksum");
         let (current, next) = (record::VERSION, record::VERSION + 1);
         let newer = fields.replace(&format!("format {current}"), &format!("format {next}"));
@@ -107,7 +107,7 @@ fn a_store_cannot_be_open_twice() {
         let error = refusal(backend, directory.path(), OWNER);
         assert!(matches!(error, StorageError::Locked { .. }), "{error:?}");
         drop(first);
-        open(backend, directory.path()).map(drop).expect("nobody has it open any more");
+        open(backend, directory.path()).map(drop).expect("the lock has been released");
     }
 }
 
@@ -124,9 +124,9 @@ fn holder_process() {
 }
 
 #[test]
-fn a_second_process_is_refused_until_the_first_is_gone() {
+fn a_second_process_is_locked_out_until_the_first_exits() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut holder = Command::new(std::env::current_exe().expect("this program has a path"))
+    let mut holder = Command::new(std::env::current_exe().expect("the path of the test binary"))
         .args(["opening::holder_process", "--exact", "--nocapture"])
         .env(DIRECTORY, directory.path())
         .stdout(Stdio::piped())
@@ -135,8 +135,8 @@ fn a_second_process_is_refused_until_the_first_is_gone() {
     let lines = BufReader::new(holder.stdout.take().expect("piped")).lines();
     let is_holding = lines.map_while(Result::ok).any(|line| line == "holding");
     let error = is_holding.then(|| refusal(Backend::LevelDb, directory.path(), OWNER));
-    holder.kill().expect("it can be killed");
-    holder.wait().expect("it ends");
+    holder.kill().expect("the process is killed");
+    holder.wait().expect("the process exits");
     let error = error.expect("the second process opened the store");
     assert!(matches!(error, StorageError::Locked { .. }), "{error:?}");
     assert!(error.to_string().contains("in use by another process"), "{error}");
@@ -158,12 +158,12 @@ fn a_path_that_cannot_be_a_directory_gives_a_clear_error() {
 }
 
 #[test]
-fn backends_have_names() {
+fn backend_names_round_trip() {
     for backend in Backend::ALL {
         assert_eq!(backend.to_string().parse(), Ok(backend));
-        assert!(backend.is_built_in(), "the tests are built with all of them");
+        assert!(backend.is_built_in(), "the tests are built with all backends");
     }
-    let unknown = "rocksdb".parse::<Backend>().expect_err("there is none of that name");
+    let unknown = "rocksdb".parse::<Backend>().expect_err("there is no such backend");
     assert_eq!(
         unknown.to_string(),
         "there is no storage backend \"rocksdb\"; this program has: memory, wal, leveldb, sqlite"

@@ -88,14 +88,14 @@ fn payload(slot: u64) -> Bytes {
 async fn write_until_power_fails(disk: &Disk, storage: &mut dyn Storage, before: u64, batches: u64) -> bool {
     for slot in before + 1..=before + batches {
         let ops = vec![accept(1, slot, slot, payload(slot)), hard_state(2, slot, 0)];
-        write(storage, ops).await.expect("a sound disk");
+        write(storage, ops).await.expect("a healthy disk");
     }
     if !disk.cut_off() {
         missing("python3");
         return false;
     }
     let refused = write(storage, vec![hard_state(2, before + batches + 1, 0)]).await;
-    assert!(refused.is_err(), "a write without a disk");
+    assert!(refused.is_err(), "writes fail after the power is cut");
     true
 }
 
@@ -113,7 +113,7 @@ fn power_failures_lose_nothing_acknowledged() {
                 let (mut storage, recovered) = recover(backend, &store).await.expect("the store opens");
                 holds(&recovered_index(&recovered), acknowledged, backend.name());
                 let read = storage.read(GroupId(1), Slot(1)..Slot::MAX, usize::MAX).await;
-                for (slot, accepted) in read.expect("sound entries") {
+                for (slot, accepted) in read.expect("intact entries") {
                     assert_eq!(accepted.entry.payload, payload(slot.0), "{backend}, slot {slot}");
                 }
                 write_until_power_fails(&disk, &mut *storage, acknowledged, batches).await
@@ -128,7 +128,7 @@ fn power_failures_lose_nothing_acknowledged() {
         let (_, recovered) = block_on(recover(backend, &disk.path().join("store"))).expect("the store opens");
         holds(&recovered_index(&recovered), acknowledged, backend.name());
         let promised = recovered.groups[&GroupId(2)].hard_state.promised.round;
-        assert!(promised >= acknowledged, "{backend}: the promise went back to {promised}");
+        assert!(promised >= acknowledged, "{backend}: the promise regressed to {promised}");
         assert!(no_damage(&recovered.findings), "{backend}: {:?}", recovered.findings);
     }
 }

@@ -1,6 +1,6 @@
 //! Helpers shared by the tests of the durable backends.
 
-#![allow(dead_code, reason = "every test uses a part of it")]
+#![allow(dead_code, reason = "each test uses only some of the helpers")]
 
 use std::{future::Future, io::Write, path::Path};
 

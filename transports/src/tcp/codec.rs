@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_alone_takes_no_memory() {
+    fn a_declared_length_alone_allocates_no_memory() {
         let mut buffer = BytesMut::from(&frame(1)[..]);
         buffer[3..7].copy_from_slice(&((1 << 20) as u32).to_le_bytes());
         assert!(matches!(take(&mut buffer), Ok(None)));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_expiry_of_a_certificate_is_read_whatever_its_form() {
+    fn certificate_expiry_is_parsed_in_both_time_formats() {
         let key = KeyPair::generate().unwrap();
         for (year, month, day, seconds) in [
             (1999, 12, 31, 946_598_400),

@@ -313,13 +313,13 @@ async fn noticed_by(fault: Fault) -> &'static str {
         (Faulty::new(network.transport(node), fault), String::new())
     })
     .await
-    .expect_err(&format!("{fault:?} was not noticed"));
+    .expect_err(&format!("{fault:?} was not detected"));
     println!("{fault:?}: {violation}");
     violation.scenario
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn planted_faults_are_noticed() {
+async fn planted_faults_are_detected() {
     let whole = "frames_arrive_whole_and_in_order";
     let full = "a_peer_that_reads_nothing_fills_its_queue_and_nothing_waits";
     let burst = "bursts_arrive_among_single_frames_in_order";

@@ -59,7 +59,7 @@ impl Node {
                 Incoming::Disconnected(node) => Disconnected(node.0),
                 Incoming::Frames(frames) => match frames.iter().next().unwrap().message().unwrap() {
                     Message::ReadIndex { token } => Token(token),
-                    other => panic!("nobody sends {other:?}"),
+                    other => panic!("unexpected message {other:?}"),
                 },
             });
         }
@@ -188,7 +188,7 @@ async fn loss_and_duplication_are_determined_by_the_seed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_transport_is_a_crash_that_its_peers_notice() {
+async fn peers_see_a_dropped_transport_as_a_crash() {
     let network = Network::new();
     let [mut one, two, _three] = three(&network).await;
     drop(two);

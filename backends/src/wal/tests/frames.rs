@@ -65,9 +65,9 @@ proptest! {
         let frame = frames.parse(3, &contents, at).expect("the frame");
         prop_assert_eq!(frame.position, position);
         prop_assert_eq!(decoded(&frame), changes);
-        prop_assert!(frames.parse(4, &contents, at).is_none(), "another segment's");
+        prop_assert!(frames.parse(4, &contents, at).is_none(), "a frame of another segment is rejected");
         let other = Frames::new(Identity { storage: StorageId(1), ..Identity::default() });
-        prop_assert!(other.parse(3, &contents, at).is_none(), "another store's");
+        prop_assert!(other.parse(3, &contents, at).is_none(), "a frame of another store is rejected");
     }
 
     #[test]

@@ -11,11 +11,14 @@
 //! - W5: learning lowers a promise. `learning_never_lowers_a_promise`.
 //! - W6: a command that the state machine rejects blocks the group. In `node`,
 //!   `a_machine_that_fails_halts_its_group_only` and
-//!   `commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group`; in `kvstore`, `what_the_machine_does_not_know_is_a_reply`.
-//! - W7: phase 1 is skipped across a membership change.
-//!   `new_voters_promises_are_collected_after_a_change`, `nothing_is_proposed_after_a_membership_entry_until_it_is_chosen`.
+//!   `commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group`.
+//! - W7: phase 1 is skipped across a membership change. `new_voters_promises_are_collected_after_a_change`,
+//!   `nothing_is_proposed_after_a_membership_entry_until_it_is_chosen`.
 //! - W8: votes of non-members count. `votes_of_non_members_are_ignored`,
-//!   `a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted`, `only_one_of_two_changes_to_the_same_version_succeeds`; in `transports`, `nodes_of_two_clusters_never_connect`; in `backends`, `other_clusters_and_nodes_are_told_whose_directory_it_is`.
+//!   `a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted`,
+//!   `only_one_of_two_changes_to_the_same_version_succeeds`; in `transports`,
+//!   `nodes_of_two_clusters_never_connect`; in `backends`,
+//!   `opening_with_the_wrong_cluster_or_node_names_the_owner`.
 //! - W9: a late message grants a lease or confirms a read. `a_duplicated_old_reply_does_not_renew_a_lease`,
 //!   `a_lease_starts_when_the_heartbeat_is_sent`, `a_read_index_reply_to_an_earlier_incarnation_is_ignored`.
 //! - W10: timers use the wall clock, and there is no fencing token. The core takes time as an argument, and
@@ -25,11 +28,13 @@
 //! - W12: equal commands are mistaken for each other. `equal_commands_from_two_nodes_are_both_applied`.
 //! - W13: retiring the leader has no effect. `a_retired_leader_no_longer_leads`.
 //! - W14: a partial or wrong snapshot is installed. `a_damaged_snapshot_is_never_installed`,
-//!   `a_crash_between_receiving_and_installing_restarts_from_the_snapshot`, `a_snapshot_that_the_log_has_overtaken_is_not_installed`.
-//! - W15: every "chosen" message is trusted.
-//!   `a_commit_index_does_not_commit_missing_entries`, `votes_of_non_members_are_ignored`.
+//!   `a_crash_between_receiving_and_installing_restarts_from_the_snapshot`,
+//!   `a_snapshot_that_the_log_has_overtaken_is_not_installed`.
+//! - W15: every "chosen" message is trusted. `a_commit_index_does_not_commit_missing_entries`,
+//!   `votes_of_non_members_are_ignored`.
 //! - W16: a timeout does not say whether the command may have executed.
-//!   `a_cancelled_proposal_that_left_its_node_is_unknown_and_applied_once`, `a_cancelled_proposal_that_never_left_its_node_is_definitely_not_applied`.
+//!   `a_cancelled_proposal_that_left_its_node_is_unknown_and_applied_once`,
+//!   `a_cancelled_proposal_that_never_left_its_node_is_definitely_not_applied`.
 
 use paxos::{
     Slot,

@@ -207,7 +207,7 @@ async fn a_seed_that_never_responds_is_skipped() {
 }
 
 #[tokio::test]
-async fn a_refused_client_is_told_why() {
+async fn a_refused_client_gets_the_reason() {
     let peers_only = bind(Security::default());
     let address = peers_only.local_addr().to_string();
     let storage = Memory::volatile(Owner { cluster: CLUSTER, node: NodeId(1) });

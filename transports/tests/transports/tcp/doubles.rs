@@ -20,7 +20,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        timeout(TIMEOUT, noticed).await.expect("the double is noticed");
+        timeout(TIMEOUT, noticed).await.expect("the duplicate is detected");
     }
 }
 
@@ -36,7 +36,7 @@ async fn a_copy_is_refused_and_stops_sending_while_the_original_continues() {
     copy.joins(&[(1, &first), (2, &second)]);
     copy.knows_of_a_double_of(2).await;
     assert_eq!(copy.tcp.send(NodeId(1), &frame(2, CLUSTER, 1, 1)), Err(SendError::UnknownPeer));
-    assert!(copy.events.is_empty(), "it was never let in");
+    assert!(copy.events.is_empty(), "the copy was never accepted");
     one.knows_of_a_double_of(2).await;
     two.knows_of_a_double_of(2).await;
     let is_here = |node: &Node| node.tcp.doubles()[0].is_here;

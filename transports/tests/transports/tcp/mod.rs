@@ -80,7 +80,10 @@ impl Node {
     }
 
     async fn next(&mut self) -> Incoming {
-        timeout(TIMEOUT, self.events.recv()).await.expect("something happens").expect("the transport lives")
+        timeout(TIMEOUT, self.events.recv())
+            .await
+            .expect("an event arrives")
+            .expect("the transport is running")
     }
 
     /// Waits until exactly `count` connections have been refused.
@@ -95,7 +98,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        timeout(TIMEOUT, refused).await.expect("the stranger is refused");
+        timeout(TIMEOUT, refused).await.expect("the caller is refused");
     }
 }
 
@@ -258,7 +261,7 @@ async fn a_silent_caller_times_out() {
 }
 
 #[tokio::test]
-async fn there_are_no_more_connections_than_allowed() {
+async fn inbound_connections_are_limited() {
     let (mut one, mut two) = two_nodes(|config| config.max_inbound_connections = 3).await;
     let third = caller(&two).await;
     let mut fourth = TcpStream::connect(two.tcp.local_addr()).await.unwrap();
@@ -297,7 +300,7 @@ async fn nodes_of_two_clusters_never_connect() {
 }
 
 #[tokio::test]
-async fn a_wrong_address_is_noticed_and_the_right_one_followed() {
+async fn a_wrong_address_is_rejected_and_a_corrected_one_connects() {
     let mut one = Node::start(1, CLUSTER, |_| {}).await;
     let two = Node::start(2, CLUSTER, |_| {}).await;
     let three = Node::start(3, CLUSTER, |_| {}).await;
@@ -349,7 +352,7 @@ async fn a_crashed_peer_is_detected_before_the_keepalive_timeout() {
 }
 
 #[tokio::test]
-async fn a_peer_that_vanishes_while_its_connections_stay_is_noticed_by_its_silence() {
+async fn a_half_open_connection_is_detected_by_its_silence() {
     let mut one = Node::start(1, CLUSTER, |config| {
         config.silence_timeout = Duration::from_millis(400);
     })
@@ -394,14 +397,14 @@ async fn a_new_connection_from_a_peer_replaces_the_old_one() {
 }
 
 #[tokio::test]
-async fn frames_above_the_bound_are_refused_and_counted() {
+async fn oversized_frames_are_refused_and_counted() {
     let (one, _two) = two_nodes(|config| config.max_frame_bytes = 1_000).await;
     assert_eq!(one.tcp.send(NodeId(2), &frame(1, CLUSTER, 1, 2_000)), Err(SendError::TooLarge));
     assert_eq!(one.tcp.counters(Some(NodeId(2))).refused_sends, 1);
 }
 
 #[tokio::test]
-async fn a_frame_larger_than_the_queue_is_carried_alone() {
+async fn a_frame_larger_than_the_queue_is_sent_alone() {
     let (one, mut two) = two_nodes(|config| config.max_control_queue_bytes = 1_000).await;
     let large = frame(1, CLUSTER, 1, 3 << 20);
     one.tcp.send(NodeId(2), &large).unwrap();

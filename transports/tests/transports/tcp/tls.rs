@@ -204,7 +204,7 @@ async fn an_expired_certificate_is_refused_with_a_clear_error() {
 }
 
 #[tokio::test]
-async fn a_stream_carries_bytes_both_ways_at_once_and_ends() {
+async fn a_tls_stream_is_full_duplex_and_shuts_down_cleanly() {
     let authority = authority();
     let credentials = credentials(&authority, &["localhost"]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -234,7 +234,10 @@ fn no_state_leaks_between_runs() {
 fn the_same_seed_gives_the_same_numbers() {
     let source = "local t = {} for i = 1, 5 do t[i] = math.random(1000) end return t";
     let first = run(&mut Store::default(), source, &[], &[]);
-    assert_eq!(first, "[567, 746, 972, 445, 445]", "on every machine, in every release");
+    assert_eq!(
+        first, "[567, 746, 972, 445, 445]",
+        "the sequence is the same on every machine and in every release"
+    );
     assert_eq!(run(&mut Store::default(), source, &[], &[]), first);
 }
 

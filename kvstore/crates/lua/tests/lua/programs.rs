@@ -28,7 +28,7 @@ pub(crate) fn read(text: &str) -> Vec<Program> {
             _ => source.push(line),
         }
     }
-    assert!(source.iter().all(|line| line.trim().is_empty()), "no reply behind {source:?}");
+    assert!(source.iter().all(|line| line.trim().is_empty()), "no expected reply follows {source:?}");
     programs
 }
 

@@ -289,7 +289,7 @@ fn every_replica_stops_a_program_at_the_same_step() {
     let first = endings(0);
     assert!(
         first.iter().any(Result::is_err) && first.iter().any(Result::is_ok),
-        "some end, some are stopped"
+        "some programs finish and some exhaust their budget"
     );
     assert_eq!(first, endings(17));
 }

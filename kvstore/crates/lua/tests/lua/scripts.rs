@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[test]
-fn a_lock_is_released_by_its_owner_only() {
+fn only_its_owner_can_release_a_lock() {
     let release =
         "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
     let mut store = Store::default();

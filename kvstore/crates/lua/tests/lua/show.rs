@@ -9,7 +9,7 @@ pub(crate) fn show(reply: &[u8]) -> String {
 }
 
 fn line<'r>(rest: &mut &'r [u8]) -> &'r [u8] {
-    let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line has an end");
+    let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line ends with CRLF");
     let line = &rest[..end];
     *rest = &rest[end + 2..];
     line
@@ -17,7 +17,7 @@ fn line<'r>(rest: &mut &'r [u8]) -> &'r [u8] {
 
 fn value(rest: &mut &[u8]) -> String {
     let line = line(rest);
-    let (kind, bytes) = line.split_first().expect("a reply has a kind");
+    let (kind, bytes) = line.split_first().expect("a reply starts with a type byte");
     let text = String::from_utf8_lossy(bytes).into_owned();
     match kind {
         b'+' => format!("status {text}"),
@@ -29,14 +29,14 @@ fn value(rest: &mut &[u8]) -> String {
         b'_' => "nil".to_owned(),
         b'$' | b'=' => {
             let (string, after) = rest.split_at(text.parse().expect("a length"));
-            *rest = after.strip_prefix(b"\r\n").expect("a string has an end");
+            *rest = after.strip_prefix(b"\r\n").expect("a bulk string ends with CRLF");
             let kind = if *kind == b'=' { "verbatim " } else { "" };
             format!("{kind}\"{}\"", string.escape_ascii().to_string().replace("\\'", "'"))
         }
         b'*' => format!("[{}]", several(rest, &text, 1).join(", ")),
         b'~' => format!("set[{}]", sorted(several(rest, &text, 1))),
         b'%' => format!("map[{}]", sorted(several(rest, &text, 2))),
-        other => panic!("unknown kind {other}"),
+        other => panic!("unknown type byte {other}"),
     }
 }
 
