@@ -1,4 +1,4 @@
-//! The manual: pages on one subject each.
+//! The manual, with one page per topic.
 
 #[doc = include_str!("service.md")]
 pub mod service {}
