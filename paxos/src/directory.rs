@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_there_needs_no_parent_that_can_be_synced() {
+    fn an_existing_directory_does_not_need_a_syncable_parent() {
         let directory = tempfile::tempdir().unwrap();
         for kind in [
             ErrorKind::PermissionDenied,
@@ -221,7 +221,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn what_is_created_or_found_is_closed_to_others() {
+    fn new_and_existing_files_are_made_private() {
         use std::os::unix::fs::{PermissionsExt as _, symlink};
         let base = tempfile::tempdir().unwrap();
         let new = base.path().join("new");
@@ -248,12 +248,12 @@ mod tests {
 
         set(&old, 0o1777);
         make_existing_directory_private(&old).unwrap();
-        assert_eq!(mode(&old), 0o1777, "a directory for everybody");
+        assert_eq!(mode(&old), 0o1777, "a sticky directory keeps its mode");
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn room_is_what_the_disk_has_and_can_be_occupied() {
+    fn free_space_is_reported_and_can_be_reserved() {
         let directory = tempfile::tempdir().unwrap();
         let room = room(directory.path()).unwrap();
         assert!(room.free <= room.total && room.total > 0, "{room:?}");
@@ -264,7 +264,7 @@ mod tests {
             assert!(fs::metadata(&file).unwrap().blocks() * 512 >= 1 << 20);
         }
         occupy(&file, u64::MAX >> 2).unwrap_err();
-        assert!(!file.exists(), "what does not fit leaves nothing");
+        assert!(!file.exists(), "a failed reservation leaves no file");
     }
 
     #[test]

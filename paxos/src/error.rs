@@ -28,7 +28,7 @@ pub enum ProposeError {
         retry_after: Duration,
     },
     /// Not executed: the command exceeds the configured size limit.
-    #[error("the command has {bytes} bytes, {max} are allowed")]
+    #[error("the command has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The command's size.
         bytes: usize,
@@ -36,10 +36,10 @@ pub enum ProposeError {
         max: usize,
     },
     /// Not executed: the deadline passed while the command was queued, usually because there was no leader.
-    #[error("no leader took the command before its deadline; it did not happen")]
+    #[error("no leader accepted the command before its deadline; it was not executed")]
     Expired,
     /// Not executed: this node is being removed from the group, or has been. Retry on another member.
-    #[error("this node leaves the group, or has left it; use another one")]
+    #[error("this node is leaving or has left the group; use another node")]
     Leaving,
     /// Not executed: the node is stopping or has halted.
     #[error("the node has stopped: {0}")]
@@ -144,7 +144,7 @@ pub enum ChangeError {
     Stopped(String),
     /// The change may have been applied, or may be applied later. Check the membership's version. Retrying
     /// with the same expected version is safe.
-    #[error("the outcome is unknown; look at the membership, and try again with its version")]
+    #[error("the outcome is unknown; check the membership, and retry with the same expected version")]
     Unknown,
 }
 

@@ -58,9 +58,9 @@
 //!     counters.push(TypedGroup::<Counter>::new(group));
 //!     nodes.push(node);
 //! }
-//! assert_eq!(counters[0].propose(&5).await?, 5); // on any node: it finds the leader
+//! assert_eq!(counters[0].propose(&5).await?, 5); // any node forwards to the leader
 //! assert_eq!(counters[1].propose(&2).await?, 7);
-//! network.isolate(NodeId(1)); // one node of three may go
+//! network.isolate(NodeId(1)); // one of three nodes may fail
 //! assert_eq!(counters[2].propose(&1).await?, 8);
 //! assert_eq!(counters[1].query(Read::Linearizable, &()).await?, 8); // sees every acknowledged write
 //! for node in nodes {

@@ -10,7 +10,8 @@
 //!
 //! ```text
 //! record   = version u8, type u8, kind u8, zero u8, checksum u32, body
-//! checksum = crc32c(cluster u64, node u64, storage u64, group u32, slot u64, version, type, kind, zero, body)
+//! checksum = crc32c(cluster u64, node u64, storage u64, group u32, slot u64, version, type, kind, zero,
+//!                   body)
 //! entry    = ballot round u64, ballot node u64, length u32, payload
 //! damaged  = empty: the slot's entry was lost to damage
 //! group    = promised round u64, promised node u64, chosen u64, membership u64, quarantined at u64,
@@ -71,7 +72,7 @@ pub enum RecordError {
     #[error("wrong checksum")]
     Checksum,
     /// The record is intact but has an unsupported format version.
-    #[error("record format {found}, this program reads {VERSION}")]
+    #[error("unsupported record format {found}, expected {VERSION}")]
     Version {
         /// The record's version.
         found: u8,
@@ -189,7 +190,7 @@ impl Records {
     ) -> u32 {
         let payload = &entry.payload;
         let length = u32::try_from(payload.len())
-            .expect("a payload has travelled in a frame, or fits one: MAX_FRAME_BYTES is far below 4 GiB");
+            .expect("a payload fits in a frame, and MAX_FRAME_BYTES is far below 4 GiB");
         let mut head = begin::<ENTRY_HEADER_BYTES>(RecordType::Entry, entry.kind as u8);
         let mut body = &mut head[HEADER_BYTES..];
         put_ballot(&mut body, ballot);

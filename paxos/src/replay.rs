@@ -46,7 +46,7 @@ pub enum ReplayError {
     #[error(transparent)]
     Machine(#[from] MachineError),
     /// No intact snapshot covers the trimmed part of the log.
-    #[error("the log begins behind slot {trimmed}, and there is no whole snapshot that reaches there")]
+    #[error("the log is trimmed up to slot {trimmed}, and no intact snapshot covers that slot")]
     NoBeginning {
         /// The last trimmed slot.
         trimmed: Slot,

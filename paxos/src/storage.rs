@@ -77,7 +77,7 @@ pub enum Finding {
 pub enum StorageError {
     /// The disk has too little free space for a batch. Nothing was written, and the store remains usable. The
     /// driver retries the returned batch until it fits, so the node behaves as if its disk were slow.
-    #[error("no room on the disk while {doing}: {cause}")]
+    #[error("not enough disk space while {doing}: {cause}")]
     NoRoom {
         /// The batch that was not written.
         batch: WriteBatch,
@@ -131,16 +131,16 @@ pub enum StorageError {
         expected: String,
     },
     /// Another process has the store open.
-    #[error("{directory} is in use by another process; one process may open a data directory")]
+    #[error("{directory} is in use by another process; only one process can open a data directory")]
     Locked {
         /// The store's location.
         directory: String,
     },
     /// The caller violated the contract, for example by writing before `recover`.
-    #[error("storage used wrongly: {0}")]
+    #[error("invalid use of the storage: {0}")]
     Misuse(String),
     /// The store is unusable because of the contained earlier error.
-    #[error("storage is closed since an earlier failure: {0}")]
+    #[error("storage is closed after an earlier failure: {0}")]
     Poisoned(Arc<Self>),
 }
 

@@ -274,18 +274,20 @@ impl fmt::Display for Quarantine {
         match self {
             Self::Diverged { slot } => write!(
                 f,
-                "this replica is quarantined: its running hash or state digest at slot {slot} is not that of a majority, \
-                 so its log or its state was altered (discard the state machine's own files too, if it has any)"
+                "this replica is quarantined: its running hash or state digest at slot {slot} differs from \
+                 the majority's, so its log or state is corrupt (also discard the state machine's own \
+                 files, if any)"
             )?,
             Self::RolledBack { slot } => write!(
                 f,
-                "this replica is quarantined: its store once held everything up to slot {slot} and has gone back to an \
-                 older state"
+                "this replica is quarantined: its store held the log up to slot {slot} but was rolled \
+                 back to an older state"
             )?,
         }
         write!(
             f,
-            "; move the node's data directory away and start the node again, it is admitted anew when it has caught up"
+            "; move the node's data directory away and restart the node, which is readmitted once it has \
+             caught up"
         )
     }
 }

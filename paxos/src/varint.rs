@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_what_is_none_is_refused() {
+    fn numbers_round_trip_and_invalid_encodings_are_refused() {
         for number in [0, 1, 127, 128, 300, 1 << 35, u64::MAX - 1, u64::MAX] {
             let mut bytes = Vec::new();
             put(number, &mut bytes);
@@ -55,6 +55,6 @@ mod tests {
             assert_eq!(rest, [7]);
         }
         assert_eq!(take(&mut &[0xff; 10][..]), None, "more than 64 bits");
-        assert_eq!(take(&mut &[0x80; 20][..]), None, "never ends");
+        assert_eq!(take(&mut &[0x80; 20][..]), None, "unterminated");
     }
 }

@@ -73,11 +73,11 @@ fn an_impossible_transfer_reports_the_reason() {
     cluster.kill(down);
     let (code, told) = verb(&cluster, leader, &["leader", "transfer", "9", "--timeout", "1s"]);
     assert_eq!(code, 3, "{told}");
-    assert!(told.contains("node 9 is no voter of the group"), "{told}");
+    assert!(told.contains("node 9 is not a voter in the group"), "{told}");
     eventually("the leader notices that the node is down", || {
         let to = down.to_string();
         let (code, told) = verb(&cluster, leader, &["leader", "transfer", &to, "--timeout", "3s"]);
-        if code == 1 && told.contains("does not answer the leader") { Ok(()) } else { Err(told) }
+        if code == 1 && told.contains("is not responding to the leader") { Ok(()) } else { Err(told) }
     });
     let (code, told) = verb(&cluster, leader, &["leader", "--group", "7"]);
     assert_eq!(code, 1, "{told}");

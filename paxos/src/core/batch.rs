@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! payload = round u64, node u64, runs
-//! run     = node u64, incarnation u64, first sequence u64, count u32, count x (length u32), the commands' bytes
+//! run     = node u64, incarnation u64, first sequence u64, count u32, count x (length u32), the commands
 //! ```
 //!
 //! The ballot in the payload does not change when a later leader re-proposes the entry, so it is the same on
@@ -140,13 +140,13 @@ mod tests {
     const BALLOT_7: Ballot = Ballot { round: 7, node: NodeId(3) };
 
     #[test]
-    fn runs_of_several_origins_come_back_in_order() {
+    fn runs_from_several_origins_round_trip_in_order() {
         let commands = [
             command(1, 1, 7, b"a"),
             command(1, 1, 8, b""),
             command(2, 9, 1, b"bb"),
             command(1, 1, 10, b"gap"),
-            command(1, 2, 11, b"next life"),
+            command(1, 2, 11, b"restarted"),
         ];
         let entry = encode(BALLOT_7, &commands);
         assert_eq!(entry.kind, EntryKind::Commands);
@@ -154,11 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_cut_anywhere_is_malformed_or_shorter_but_never_panics() {
+    fn a_truncated_batch_is_malformed_or_shorter_but_never_panics() {
         let payload = encode(BALLOT_7, &[command(1, 1, 1, b"abc"), command(2, 1, 1, b"def")]).payload;
         for cut in 0..payload.len() {
             if let Ok(batch) = decode(&payload.slice(..cut)) {
-                assert!(batch.commands.len() < 2, "only a cut between two runs is a batch");
+                assert!(batch.commands.len() < 2, "only a truncation between two runs leaves a valid batch");
             }
         }
     }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_sequence_number_there_is_comes_back() {
+    fn the_maximum_sequence_number_round_trips() {
         let commands = [command(1, 1, u64::MAX - 1, b"a"), command(1, 1, u64::MAX, b"b")];
         let entry = encode(BALLOT_7, &commands);
         assert_eq!(decode(&entry.payload).map(|batch| batch.commands), Ok(commands.to_vec()));

@@ -175,7 +175,7 @@ impl Config {
         let require =
             |holds: bool, field, expected| if holds { Ok(()) } else { Err(ConfigError { field, expected }) };
         let (two_beats, timeout) = (self.heartbeat_interval * 2, self.election_timeout);
-        require(!two_beats.is_zero(), "heartbeat_interval", "longer than nothing")?;
+        require(!two_beats.is_zero(), "heartbeat_interval", "greater than zero")?;
         require(timeout >= two_beats, "election_timeout", "at least twice heartbeat_interval")?;
         let Some(lease) = self.lease else { return Ok(()) };
         let range = "at least twice heartbeat_interval and at most election_timeout";

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_same_for_ever() {
+    fn the_hash_is_stable_across_releases() {
         let payload: Vec<u8> = (0..100).collect();
         let first = extend(begin(GroupId(7)), Slot(1), &entry(payload), 3);
         let second = extend(first, Slot(2), &Entry::NOOP, 0);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_and_everything_beside_the_payload_counts() {
+    fn every_payload_bit_and_every_other_input_affects_the_hash() {
         let (group, slot, payload) = (GroupId(1), Slot(9), vec![0; 75]);
         let mut seen = BTreeSet::new();
         let mut is_new = |hash| seen.insert(hash);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_entries_counts() {
+    fn the_order_of_the_entries_affects_the_hash() {
         let after = |payloads: [u8; 2]| {
             let add = |hash, (slot, byte)| extend(hash, Slot(slot), &entry(vec![byte]), 1);
             (1..).zip(payloads).fold(begin(GroupId(1)), add)

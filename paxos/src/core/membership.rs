@@ -75,7 +75,7 @@ impl Base {
             return false;
         };
         let Some(membership) = Membership::from_entry(&accepted.entry) else {
-            let detail = String::from("a membership that cannot be read or has no voter");
+            let detail = String::from("the membership is malformed or has no voters");
             self.alarm(Alarm::Malformed { slot, detail });
             return false;
         };

@@ -375,7 +375,8 @@ impl Base {
         let upto = snapshot.upto;
         assert!(
             trimmed <= upto || config.snapshots,
-            "the log is trimmed up to slot {trimmed}, but the newest snapshot is of slot {upto}, and none can be fetched"
+            "the log is trimmed up to slot {trimmed}, but the newest snapshot is at slot {upto}, and \
+             snapshots are disabled"
         );
         let log = Log::recovered(start, &snapshot, now);
         Self {

@@ -27,22 +27,22 @@ pub enum Rejection {
 #[non_exhaustive]
 pub enum TransferRejection {
     /// No leader is known.
-    #[error("no leader is known; try again when there is one")]
+    #[error("no leader is known; retry after the election")]
     NoLeader,
     /// The target is not a voter in the group.
-    #[error("node {node} is no voter of the group; name one that is")]
+    #[error("node {node} is not a voter in the group; choose a voter")]
     NotVoter {
         /// The target.
         node: NodeId,
     },
     /// The leader has not heard from the target for an election timeout.
-    #[error("node {node} does not answer the leader; wait until it does, or name another one")]
+    #[error("node {node} is not responding to the leader; retry later or choose another node")]
     NotAlive {
         /// The target.
         node: NodeId,
     },
     /// The target is not ready to lead, usually because it is still replaying its log.
-    #[error("node {node} is still starting; try again later, or name another one")]
+    #[error("node {node} is still starting; retry later or choose another node")]
     NotReady {
         /// The target.
         node: NodeId,
@@ -51,21 +51,21 @@ pub enum TransferRejection {
     #[error("no other voter is alive and ready to lead")]
     NobodyElse,
     /// A transfer to another node is in progress.
-    #[error("leadership is being handed to node {to} already; try again when that is done")]
+    #[error("a leadership transfer to node {to} is in progress; retry when it has finished")]
     UnderWay {
         /// The target of that transfer.
         to: NodeId,
     },
     /// The target did not take over within an election timeout. It may still do so.
-    #[error("the node did not take over in time; the leader goes on")]
+    #[error("the node did not take over in time; the current leader continues")]
     TimedOut,
     /// A node other than the target became leader.
-    #[error("node {node} leads instead")]
+    #[error("node {node} became leader instead")]
     OtherLeader {
         /// The new leader.
         node: NodeId,
     },
     /// Too many transfer requests are pending on this node.
-    #[error("too many requests for a transfer are open; try again later")]
+    #[error("too many transfer requests are pending; retry later")]
     TooMany,
 }

@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_of_bytes_is_kept_to_within_a_part_of_it() {
+    fn the_retained_tail_is_close_to_the_configured_bytes() {
         let mut applied = AppliedBytes::default();
         for slot in 1..=1_000 {
             applied.add(Slot(slot), 10, 3_200);
@@ -319,7 +319,11 @@ mod tests {
         let kept = |upto, bytes| Slot(upto).since(applied.behind(Slot(upto), bytes)) * 10;
         assert!((3_200..=3_500).contains(&kept(1_000, 3_200)), "{}", kept(1_000, 3_200));
         assert!((3_200..=3_500).contains(&kept(800, 3_200)), "{}", kept(800, 3_200));
-        assert_eq!(applied.behind(Slot(1_000), 1_000_000), Slot::ZERO, "unknown: keep all");
+        assert_eq!(
+            applied.behind(Slot(1_000), 1_000_000),
+            Slot::ZERO,
+            "without a sample, the whole log is kept"
+        );
         assert!(applied.points.len() <= 4 * TAIL_POINTS);
     }
 }

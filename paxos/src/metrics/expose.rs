@@ -15,7 +15,7 @@ pub(crate) fn expose(to: &mut Exposition, node: &NodeMetrics, groups: Groups<'_>
             to.value(&[("group", group)], number(metrics));
         }
     }
-    to.family("paxos_proposals_rejected_total", Kind::Counter, "Commands and reads refused");
+    to.family("paxos_proposals_rejected_total", Kind::Counter, "Commands and reads rejected");
     for (group, metrics) in groups {
         for (reason, counter) in metrics.rejected.by_reason() {
             to.value(&[("group", group), ("reason", &reason)], counter.get());
@@ -37,22 +37,19 @@ const NUMBERS: &[Number] = &[
     ("paxos_has_leader", Kind::Gauge, "1 if a leader is known", |m| m.has_leader.get()),
     ("paxos_is_leader", Kind::Gauge, "1 if this node leads", |m| m.is_leader.get()),
     ("paxos_leader_changes_total", Kind::Counter, "Changes of the known leader", |m| m.leader_changes.get()),
-    ("paxos_group_resting", Kind::Gauge, "1 while the group has nothing to do", |m| m.resting.get()),
-    ("paxos_lease_reads_total", Kind::Counter, "Reads that a lease answered", |m| m.lease_reads.get()),
-    (
-        "paxos_lease_fallbacks_total",
-        Kind::Counter,
-        "Reads that asked for a lease and were answered without one",
-        |m| m.lease_fallbacks.get(),
-    ),
+    ("paxos_group_resting", Kind::Gauge, "1 while the group is quiesced", |m| m.resting.get()),
+    ("paxos_lease_reads_total", Kind::Counter, "Reads served under a lease", |m| m.lease_reads.get()),
+    ("paxos_lease_fallbacks_total", Kind::Counter, "Lease reads that fell back to a read index", |m| {
+        m.lease_fallbacks.get()
+    }),
     ("paxos_ballot_round", Kind::Gauge, "Round of the highest ballot promised", |m| m.ballot_round.get()),
-    ("paxos_proposals_pending", Kind::Gauge, "Commands of this node's users waiting or in flight", |m| {
+    ("paxos_proposals_pending", Kind::Gauge, "Local commands that are queued or in flight", |m| {
         m.proposals_pending.get()
     }),
-    ("paxos_proposals_committed_total", Kind::Counter, "Commands of this node's users applied", |m| {
+    ("paxos_proposals_committed_total", Kind::Counter, "Local commands applied", |m| {
         m.proposals_committed.get()
     }),
-    ("paxos_proposals_applied_total", Kind::Counter, "Commands applied, of any node's users", |m| {
+    ("paxos_proposals_applied_total", Kind::Counter, "Commands applied, from any node", |m| {
         m.proposals_applied.get()
     }),
     ("paxos_proposals_failed_total", Kind::Counter, "Commands whose outcome is unknown", |m| {
@@ -61,13 +58,13 @@ const NUMBERS: &[Number] = &[
     (
         "paxos_proposals_limit",
         Kind::Gauge,
-        "Commands of this node's users that may be open at the pace of late",
+        "Limit on pending local commands, derived from recent throughput",
         |m| m.proposals_limit.get(),
     ),
     ("paxos_inflight_bytes", Kind::Gauge, "Bytes of commands waiting or in flight", |m| {
         m.inflight_bytes.get()
     }),
-    ("paxos_commit_index", Kind::Gauge, "Chosen watermark", |m| m.commit_index.get()),
+    ("paxos_commit_index", Kind::Gauge, "Commit index", |m| m.commit_index.get()),
     ("paxos_applied_index", Kind::Gauge, "Last slot applied", |m| m.applied_index.get()),
     ("paxos_apply_lag", Kind::Gauge, "Slots chosen and not yet applied", |m| {
         m.commit_index.get().saturating_sub(m.applied_index.get())
@@ -87,13 +84,16 @@ const NUMBERS: &[Number] = &[
         "Snapshots that could not be saved, read or stored, or were damaged",
         |m| m.snapshot_failures.get(),
     ),
-    ("paxos_dropped_messages_total", Kind::Counter, "Messages of peers dropped by a busy group", |m| {
-        m.dropped_messages.get()
-    }),
+    (
+        "paxos_dropped_messages_total",
+        Kind::Counter,
+        "Incoming messages dropped by an overloaded group",
+        |m| m.dropped_messages.get(),
+    ),
     ("paxos_refused_sends_total", Kind::Counter, "Messages that the transport refused", |m| {
         m.refused_sends.get()
     }),
-    ("paxos_damaged_reads_total", Kind::Counter, "Reads of the store that found damage", |m| {
+    ("paxos_damaged_reads_total", Kind::Counter, "Storage reads that found damaged records", |m| {
         m.damaged_reads.get()
     }),
     (
@@ -105,11 +105,13 @@ const NUMBERS: &[Number] = &[
     ("paxos_repaired_slots_total", Kind::Counter, "Damaged slots of the log that were repaired", |m| {
         m.repaired_slots.get()
     }),
-    ("paxos_alarms_total", Kind::Counter, "Things seen that must never happen", |m| m.alarms.get()),
+    ("paxos_alarms_total", Kind::Counter, "Alarms raised for conditions that should never occur", |m| {
+        m.alarms.get()
+    }),
     (
         "paxos_group_quarantined",
         Kind::Gauge,
-        "1 if this node's replica was found to hold something else than its group",
+        "1 if this replica is quarantined after a divergence or a disk rollback",
         |m| m.quarantined.get(),
     ),
     ("paxos_digests_total", Kind::Counter, "State digests computed for comparison", |m| m.digests.get()),
@@ -122,18 +124,18 @@ const NUMBERS: &[Number] = &[
 type NamedHistogram = (&'static str, &'static str, fn(&GroupMetrics) -> &Histogram);
 
 const HISTOGRAMS: &[NamedHistogram] = &[
-    ("paxos_queue_delay_seconds", "From the call of a command or read until the group takes it in", |m| {
+    ("paxos_queue_delay_seconds", "Time a command or read waits before the group processes it", |m| {
         &m.queue_delay
     }),
-    ("paxos_commit_duration_seconds", "From a proposal's call to its reply", |m| &m.commit_duration),
-    ("paxos_apply_duration_seconds", "One run of the state machine's apply", |m| &m.apply_duration),
-    ("paxos_read_index_duration_seconds", "From a linearizable read's call to its answer", |m| {
-        &m.read_index_duration
+    ("paxos_commit_duration_seconds", "Latency of a proposal, from call to reply", |m| &m.commit_duration),
+    ("paxos_apply_duration_seconds", "Duration of one call to the state machine's apply", |m| {
+        &m.apply_duration
     }),
-    ("paxos_snapshot_save_duration_seconds", "From freezing the state machine to a durable snapshot", |m| {
+    ("paxos_read_index_duration_seconds", "Latency of a linearizable read", |m| &m.read_index_duration),
+    ("paxos_snapshot_save_duration_seconds", "Time from freezing the state to a durable snapshot", |m| {
         &m.snapshot_save_duration
     }),
-    ("paxos_snapshot_install_duration_seconds", "Restoring the state machine from a peer's snapshot", |m| {
+    ("paxos_snapshot_install_duration_seconds", "Time to restore the state from a peer's snapshot", |m| {
         &m.snapshot_install_duration
     }),
     ("paxos_batch_entries", "Commands in each applied entry", |m| &m.batch_entries),
@@ -141,13 +143,13 @@ const HISTOGRAMS: &[NamedHistogram] = &[
 
 fn expose_peers(to: &mut Exposition, groups: Groups<'_>) {
     let peers: Vec<_> = groups.iter().map(|(group, metrics)| (group, metrics.peers())).collect();
-    to.family("paxos_peer_active", Kind::Gauge, "1 if the peer answers the leader (told by the leader)");
+    to.family("paxos_peer_active", Kind::Gauge, "1 if the peer is responding (leader only)");
     for (group, peers) in &peers {
         for (peer, status) in peers {
             to.value(&[("group", group), ("peer", peer)], u8::from(status.alive));
         }
     }
-    to.family("paxos_peer_match_index", Kind::Gauge, "Last slot the peer holds durably (told by the leader)");
+    to.family("paxos_peer_match_index", Kind::Gauge, "Last slot the peer holds durably (leader only)");
     for (group, peers) in &peers {
         for (peer, status) in peers {
             to.value(&[("group", group), ("peer", peer)], status.matched);
@@ -156,20 +158,16 @@ fn expose_peers(to: &mut Exposition, groups: Groups<'_>) {
 }
 
 fn expose_node(to: &mut Exposition, node: &NodeMetrics) {
-    to.family("paxos_log_sync_duration_seconds", Kind::Histogram, "One synced write of the store");
+    to.family("paxos_log_sync_duration_seconds", Kind::Histogram, "Duration of one synced storage write");
     to.histogram(&[], &node.log_sync_duration.snapshot());
-    to.family("paxos_log_sync_writes", Kind::Histogram, "Groups' writes in each synced write of the store");
+    to.family("paxos_log_sync_writes", Kind::Histogram, "Group writes merged into each synced storage write");
     to.histogram(&[], &node.log_sync_writes.snapshot());
     to.family("paxos_log_written_bytes_total", Kind::Counter, "Bytes of entries written to the store");
     to.value(&[], node.log_written_bytes.get());
     let scrub = [
-        ("paxos_scrubbed_bytes_total", "Bytes of entries read in search of damage", &node.scrubbed_bytes),
-        (
-            "paxos_scrub_damaged_slots_total",
-            "Damaged slots found by reading the logs in search of damage",
-            &node.scrub_damaged_slots,
-        ),
-        ("paxos_scrubs_total", "How often all logs were read in search of damage", &node.scrubs),
+        ("paxos_scrubbed_bytes_total", "Bytes of entries read by the scrubber", &node.scrubbed_bytes),
+        ("paxos_scrub_damaged_slots_total", "Damaged slots found by the scrubber", &node.scrub_damaged_slots),
+        ("paxos_scrubs_total", "Completed scrubs of all logs", &node.scrubs),
     ];
     for (name, help, counter) in scrub {
         to.family(name, Kind::Counter, help);
@@ -179,7 +177,7 @@ fn expose_node(to: &mut Exposition, node: &NodeMetrics) {
     to.value(&[("reason", &"malformed")], node.malformed_frames.get());
     to.value(&[("reason", &"stranger")], node.stranger_frames.get());
     to.value(&[("reason", &"unknown_group")], node.unknown_group_frames.get());
-    to.family("paxos_log_waits_for_room", Kind::Gauge, "1 while the log waits for room on its disk");
+    to.family("paxos_log_waits_for_room", Kind::Gauge, "1 while writes wait for free disk space");
     to.value(&[], node.log_waits_for_room.get());
     to.family("paxos_node_halted", Kind::Gauge, "1 if the node has halted");
     to.value(&[], node.halted.get());

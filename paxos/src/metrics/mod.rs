@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_is_what_prometheus_reads() {
+    fn the_output_follows_the_prometheus_text_format() {
         let mut to = Exposition::default();
         to.family("requests_total", Kind::Counter, "Requests");
         to.value(&[], 7);

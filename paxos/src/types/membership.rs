@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_was_founded_twice_is_told_from_one_that_has_exchanged_disks() {
+    fn a_second_bootstrap_is_distinguished_from_replaced_disks() {
         let with = |disks: [(u64, u64); 3]| {
             let mut membership = Membership::new((1..=3).map(|node| Member::voter(NodeId(node), "")));
             for (member, (disk, first_round)) in membership.members.iter_mut().zip(disks) {

@@ -78,7 +78,7 @@ impl Field for Audit {
                 let (at, (digest, (is_stable, cost))) = Field::take(from)?;
                 AuditMessage::Report(round(at), Report { digest, is_stable, cost })
             }
-            _ => return from.refuse("its type is unknown"),
+            _ => return from.refuse("unknown audit type"),
         };
         Some(Self(group, message))
     }

@@ -73,7 +73,7 @@ impl Field for Announcement {
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let (clock_millis, facts) = <(u64, Bytes)>::take(from)?;
         if facts.len() > Self::MAX_FACTS_BYTES {
-            return from.refuse(format!("it announces {} bytes of facts", facts.len()));
+            return from.refuse(format!("an announcement of {} bytes exceeds the limit", facts.len()));
         }
         // Copy, because a long-lived slice would pin the whole receive buffer.
         Some(Self { clock_millis, facts: Bytes::copy_from_slice(&facts) })
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_comes_back_as_it_was_and_is_no_message() {
+    fn a_beat_round_trips_and_is_not_a_protocol_message() {
         let echo = Echo { incarnation: Incarnation(4), sent_micros: 5, held_micros: 6 };
         let said = Announcement { clock_millis: 9, facts: Bytes::from_static(b"facts") };
         for (echo, announcement) in
@@ -168,18 +168,18 @@ mod tests {
 
     /// Release 0.1.0 expects exactly these bytes, and ignores the group field.
     #[test]
-    fn a_beat_alone_is_what_the_first_release_knows() {
+    fn a_plain_beat_has_the_encoding_of_the_first_release() {
         let frame = Outgoing::encode_beat(SENDER, &beat(None)).unwrap().to_bytes();
         let fields = [&[64][..], &7_u64.to_le_bytes(), &8_u64.to_le_bytes(), &[0]].concat();
         assert_eq!(frame[super::super::PREFIX_BYTES..], fields);
     }
 
     #[test]
-    fn facts_that_are_too_long_are_refused() {
+    fn an_oversized_announcement_is_refused() {
         let facts = Bytes::from(vec![0; Announcement::MAX_FACTS_BYTES + 1]);
         let announcement = Announcement { clock_millis: 0, facts };
         let frames = Outgoing::encode_announcing_beat(SENDER, &beat(None), announcement).unwrap().to_frames();
         let refused = frames.iter().next().unwrap().beat().unwrap_err();
-        assert!(refused.to_string().contains("announces 1025 bytes"), "{refused}");
+        assert!(refused.to_string().contains("announcement of 1025 bytes"), "{refused}");
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct FrameReader<'a> {
 impl<'a> FrameReader<'a> {
     /// Creates a reader over `rest`, which must be a subslice of `frame`.
     pub(super) const fn new(frame: &'a Bytes, rest: &'a [u8]) -> Self {
-        Self { frame, rest, message: "nameless", error: None }
+        Self { frame, rest, message: "unknown", error: None }
     }
 
     /// Decodes all remaining bytes as one field.
@@ -49,7 +49,7 @@ impl<'a> FrameReader<'a> {
     pub(super) fn take_all<T: Field>(mut self) -> Result<T, WireError> {
         match T::take(&mut self) {
             Some(field) if self.rest.is_empty() => Ok(field),
-            Some(_) => Err(self.malformed("bytes follow the message")),
+            Some(_) => Err(self.malformed("trailing bytes after the message")),
             None => Err(self.why()),
         }
     }
@@ -58,7 +58,7 @@ impl<'a> FrameReader<'a> {
     #[cold]
     fn why(mut self) -> WireError {
         let told = self.error.take();
-        told.unwrap_or_else(|| self.malformed("it ends too early"))
+        told.unwrap_or_else(|| self.malformed("unexpected end of frame"))
     }
 
     /// Records a decoding error and returns `None`.
@@ -182,7 +182,7 @@ impl Field for EntryKind {
     #[inline]
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let kind = u8::take(from)?;
-        Self::from_byte(kind).or_else(|| from.refuse("an entry is of unknown kind"))
+        Self::from_byte(kind).or_else(|| from.refuse("unknown entry kind"))
     }
 }
 
@@ -325,6 +325,6 @@ fn take_cbor<T: DeserializeOwned>(from: &mut FrameReader<'_>) -> Option<T> {
     let mut scratch = [0; 128];
     match ciborium::de::from_reader_with_buffer(&mut from.rest, &mut scratch) {
         Ok(field) => Some(field),
-        Err(error) => from.refuse(format!("its CBOR cannot be read: {error}")),
+        Err(error) => from.refuse(format!("invalid CBOR: {error}")),
     }
 }

@@ -84,7 +84,7 @@ impl<'a> Frame<'a> {
     /// The frame's sender and group.
     pub fn prefix(&self) -> Prefix {
         Prefix::take(&mut self.from(CHECKSUMMED_FROM))
-            .expect("every frame has a prefix: `frame_length` sees to that")
+            .expect("`frame_length` guarantees that every frame has a prefix")
     }
 
     /// Whether it holds a [`beat`](Self::beat) instead of a [`message`](Self::message).

@@ -66,7 +66,7 @@ mod tests {
     use crate::types::{ClusterId, NodeId, StorageId};
 
     #[test]
-    fn a_letter_comes_back_as_it_was_and_is_no_message() {
+    fn a_peer_message_round_trips_and_is_not_a_protocol_message() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         for letter in [Bytes::new(), Bytes::from_static(b"hello"), Bytes::from(vec![7; 100_000])] {
             let outgoing = Outgoing::encode_letter(sender, letter.clone()).unwrap();

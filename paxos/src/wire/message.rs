@@ -37,7 +37,7 @@ macro_rules! messages {
                     unknown => return from.fail(WireError::UnknownKind(unknown)),
                 };
                 if overflows(&message) {
-                    return from.refuse("its slots, numbers or offsets overflow");
+                    return from.refuse("slot, sequence number or offset overflow");
                 }
                 Some(message)
             }

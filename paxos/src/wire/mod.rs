@@ -92,13 +92,13 @@ pub enum WireError {
     #[error("not a frame: it does not begin with \"Px\"")]
     NotAFrame,
     /// The sender uses a different version of the frame format.
-    #[error("frame of protocol version {found}, this node speaks version {VERSION}")]
+    #[error("frame has protocol version {found}, but this node uses version {VERSION}")]
     Version {
         /// The frame's version.
         found: u8,
     },
     /// The frame exceeds the size limit.
-    #[error("frame of {bytes} bytes, at most {max} are allowed")]
+    #[error("frame of {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The frame's length.
         bytes: usize,
@@ -106,7 +106,7 @@ pub enum WireError {
         max: usize,
     },
     /// The frame's length does not match its header.
-    #[error("frame of {found} bytes tells that it has {told}")]
+    #[error("frame has {found} bytes, but its header declares {told}")]
     Length {
         /// The number of bytes available.
         found: usize,
@@ -114,7 +114,7 @@ pub enum WireError {
         told: usize,
     },
     /// The frame was corrupted in transit.
-    #[error("frame is damaged: its checksum is {told:08x}, its bytes have {found:08x}")]
+    #[error("frame is damaged: expected checksum {told:08x}, computed {found:08x}")]
     Checksum {
         /// The checksum computed from the received bytes.
         found: u32,

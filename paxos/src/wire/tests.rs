@@ -39,7 +39,7 @@ fn encoded(message: Message) -> Bytes {
 fn decode(frame: Bytes) -> Result<Envelope, WireError> {
     let frames = Frames::verify(frame)?;
     let mut frames = frames.iter();
-    let first = frames.next().expect("what is verified has a frame");
+    let first = frames.next().expect("verified bytes hold at least one frame");
     assert!(frames.next().is_none(), "a single frame was given");
     let Prefix { cluster, from, storage, group } = first.prefix();
     first.message().map(|message| Envelope { cluster, from, storage, group, message })
@@ -80,7 +80,7 @@ fn sealed(mut frame: Vec<u8>) -> Bytes {
 }
 
 #[test]
-fn a_frame_looks_as_it_is_described() {
+fn a_frame_has_the_documented_layout() {
     let frame = encoded(Message::ReadIndexReply { token: 5, slot: Some(Slot(0x0102)) });
     let contents = [
         &[0xef, 0xcd, 0xab, 0x89, 0x67, 0x45, 0x23, 0x01][..],
@@ -137,13 +137,13 @@ fn bulk_messages_take_the_bulk_lane() {
 }
 
 #[test]
-fn a_frame_above_the_bound_is_refused_when_encoded() {
+fn encoding_an_oversized_frame_fails() {
     let too_large = Outgoing::encode(&envelope(accept(1, MAX_FRAME_BYTES)));
     assert!(matches!(too_large, Err(WireError::TooLarge { .. })), "{too_large:?}");
 }
 
 #[test]
-fn the_length_is_known_after_seven_bytes_and_strangers_are_refused_before() {
+fn the_length_is_known_after_seven_bytes_and_other_protocols_fail_earlier() {
     let frame = encoded(heartbeat());
     for cut in 0..LENGTH_BYTES {
         assert_eq!(frame_length(&frame[..cut], 1 << 20), Ok(None));
@@ -168,7 +168,7 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn a_cut_or_prolonged_frame_is_refused() {
+fn a_truncated_or_extended_frame_is_refused() {
     let frame = encoded(accept(2, 20));
     for cut in 0..frame.len() {
         assert!(decode(frame.slice(..cut)).is_err(), "cut after {cut}");
@@ -179,7 +179,7 @@ fn a_cut_or_prolonged_frame_is_refused() {
 }
 
 #[test]
-fn frames_may_come_together() {
+fn concatenated_frames_are_verified_together() {
     let alone = [accept(2, 20), heartbeat(), accept(1, 3)].map(encoded);
     let together = Frames::verify(alone.concat().into()).unwrap();
     assert_eq!(together.len(), alone.iter().map(Bytes::len).sum::<usize>());
@@ -200,7 +200,7 @@ fn trailing_bytes_are_refused_even_with_a_good_checksum() {
         let mut longer = encoded(message).to_vec();
         longer.push(0);
         let error = decode(sealed(longer)).unwrap_err();
-        assert!(error.to_string().contains("bytes follow the message"), "{error}");
+        assert!(error.to_string().contains("trailing bytes after the message"), "{error}");
     }
 }
 
@@ -230,7 +230,7 @@ fn a_count_or_a_length_beyond_the_frame_is_refused() {
     // The count follows the kind, the ballot and three slots. The entry's length follows the count and the
     // entry's kind.
     let count = PREFIX_BYTES + 1 + 16 + 3 * 8;
-    for (at, expected) in [(count, "it ends too early"), (count + 5, "a value exceeds the frame")] {
+    for (at, expected) in [(count, "unexpected end of frame"), (count + 5, "a value exceeds the frame")] {
         let mut frame = encoded(accept(1, 20)).to_vec();
         frame[at..at + 4].copy_from_slice(&u32::MAX.to_le_bytes());
         let error = decode(sealed(frame)).unwrap_err();
@@ -239,7 +239,7 @@ fn a_count_or_a_length_beyond_the_frame_is_refused() {
 }
 
 #[test]
-fn a_flag_that_is_none_is_refused() {
+fn an_invalid_boolean_is_refused() {
     let mut frame = encoded(Message::ReadIndexReply { token: 5, slot: None }).to_vec();
     *frame.last_mut().unwrap() = 2;
     let error = decode(sealed(frame)).unwrap_err();
@@ -249,7 +249,7 @@ fn a_flag_that_is_none_is_refused() {
 #[test]
 fn slots_that_overflow_are_refused() {
     let Message::Accept { ballot, start, entries, chosen, .. } = accept(2, 1) else {
-        panic!("an Accept was made");
+        panic!("`accept` builds an Accept");
     };
     let first = Slot::MAX;
     let frame = encoded(Message::Accept { ballot, start, first, entries, chosen });
@@ -257,7 +257,7 @@ fn slots_that_overflow_are_refused() {
 }
 
 #[test]
-fn messages_of_all_kinds_are_tried() {
+fn the_strategy_generates_every_message_kind() {
     let is_known = |kind: &u8| {
         let mut frame = encoded(heartbeat())[..PREFIX_BYTES].to_vec();
         frame.push(*kind);
@@ -273,7 +273,7 @@ fn messages_of_all_kinds_are_tried() {
 
 proptest! {
     #[test]
-    fn every_message_comes_back_as_it_was(
+    fn every_message_round_trips(
         cluster: u64, from: u64, storage: u64, group: u32, message in any_message(),
     ) {
         let envelope = Envelope {

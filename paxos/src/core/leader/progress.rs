@@ -303,13 +303,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_sent_before_the_heartbeat_counts_as_lost() {
+    fn only_entries_sent_before_the_heartbeat_count_as_lost() {
         let mut peer = Progress::new(NodeId(2), Slot(1), 0, Time::default());
         peer.sending.sent(Slot(3), 10, Time::default());
         peer.probe(1, Time::default());
         peer.sending.sent(Slot(5), 10, Time::default());
         peer.heartbeat_answered(1, Slot(3), Time::default());
-        assert_eq!(peer.sending.next, Slot(6), "4 and 5 may still be on the way");
+        assert_eq!(peer.sending.next, Slot(6), "4 and 5 may still be in flight");
         peer.probe(2, Time::default());
         peer.heartbeat_answered(2, Slot(4), Time::default());
         assert_eq!(peer.sending.next, Slot(5), "5 was sent before heartbeat 2 and did not arrive");
@@ -330,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_a_peer_knew_chosen_are_no_votes() {
+    fn slots_up_to_a_peers_commit_index_are_not_votes() {
         let mut peer = Progress::new(NodeId(2), Slot(1), 0, Time::default());
         peer.acknowledged(Slot(9), Slot(4), Time::default());
         assert!(!peer.voted(Slot(4)) && peer.voted(Slot(5)) && peer.voted(Slot(9)) && !peer.voted(Slot(10)));
     }
 
     #[test]
-    fn a_peer_is_as_quick_as_of_late_and_slower_while_an_answer_is_missing() {
+    fn peer_latency_is_a_moving_average_that_grows_while_a_reply_is_overdue() {
         let at = |millis| Time::at(Duration::from_millis(millis));
         let mut peer = Progress::new(NodeId(2), Slot(1), 0, at(0));
         assert_eq!(peer.contact.answers_after(at(0)), Duration::MAX, "it has not answered yet");
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_on_the_next_voters_after_it_and_on_slow_ones_last() {
+    fn a_leader_selects_voters_in_id_order_after_itself_and_slow_ones_last() {
         let order = |leader: u64, millis: [u64; 4]| {
             let takes = |voter: u64| Duration::from_millis(millis[voter as usize - 1]);
             let quickest = (1..=4).filter(|voter| *voter != leader).map(takes).min();
@@ -370,7 +370,11 @@ mod tests {
             voters
         };
         assert_eq!(order(2, [10, 0, 10, 10]), [3, 4, 1]);
-        assert_eq!(order(2, [10, 0, 15, 12]), [3, 4, 1], "nearly as quick is quick enough");
+        assert_eq!(
+            order(2, [10, 0, 15, 12]),
+            [3, 4, 1],
+            "a voter within 1.5 times the quickest counts as fast"
+        );
         assert_eq!(order(2, [10, 0, 30, 16]), [1, 4, 3]);
     }
 }

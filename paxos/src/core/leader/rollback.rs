@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_must_begin_with_all_that_an_earlier_one_held() {
+    fn a_later_incarnation_must_start_with_all_state_reported_earlier() {
         let first = life(1, holding(0, 0), holding(7, 3));
         for began in [holding(7, 3), holding(8, 3), holding(7, 4)] {
             assert_eq!(lost_after(&[first, life(2, began, began)]), None);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_is_later_but_has_no_higher_number_must_do_so_too() {
+    fn a_rollback_is_detected_even_if_the_incarnation_does_not_increase() {
         let first = life(5, holding(1, 1), holding(7, 3));
         for number in [4, 5] {
             for began in [holding(6, 3), holding(7, 2)] {
@@ -146,15 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn a_life_must_not_hold_less_than_it_said() {
+    fn a_rollback_within_one_incarnation_is_detected() {
         let said = |slot| life(5, holding(1, 1), holding(slot, 3));
         assert_eq!(lost_in_turn(&[said(6), said(7), said(8)]), None);
         assert_eq!(lost_in_turn(&[said(6), said(7), said(6)]), Some(holding(7, 3)));
-        assert_eq!(lost_after(&[said(6), said(7), said(6)]), None, "it may be late");
+        assert_eq!(lost_after(&[said(6), said(7), said(6)]), None, "the last reply may be stale");
     }
 
     #[test]
-    fn late_and_repeated_answers_blame_nobody() {
+    fn late_and_duplicated_replies_are_not_mistaken_for_a_rollback() {
         let early = life(1, holding(0, 0), holding(3, 3));
         let late = life(1, holding(0, 0), holding(7, 3));
         let next = life(2, holding(7, 3), holding(7, 3));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_of_before_the_peer_was_a_voter_obliges_it_to_nothing() {
+    fn reports_from_before_the_peer_was_a_voter_are_ignored() {
         let mut peer = ReportedState::since(3);
         let forgotten = life(1, holding(0, 0), holding(7, 3));
         let next = life(2, holding(0, 0), holding(1, 3));

@@ -158,7 +158,7 @@ impl Gate {
 
     /// Records that write `id` and all earlier ones are durable.
     pub(super) fn persisted(&mut self, id: PersistId) {
-        assert!(id < self.building, "only writes that were handed out can be durable");
+        assert!(id < self.building, "only writes that were emitted can be durable");
         self.durable = self.durable.max(id);
         while let Some(write) = self.pending.pop_front_if(|write| write.id <= id) {
             self.pending_bytes -= write.bytes;

@@ -16,7 +16,7 @@ impl Memberships {
 
     /// The latest chosen membership, which is in effect after the commit index.
     pub(super) fn latest(&self) -> &ChosenMembership {
-        self.0.last().expect("the history begins with one membership and never becomes empty")
+        self.0.last().expect("the membership history is never empty")
     }
 
     /// The membership before the latest, or the latest if there is only one.
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_takes_no_membership_for_the_one_of_a_slot_that_it_has_not_replayed() {
+    fn after_a_restart_the_membership_of_earlier_slots_is_unknown() {
         // The snapshot is at slot 10, and the log changed the membership at slots 15 and 16.
         let mut memberships = Memberships::new(chosen(16, 4));
         memberships.begin_with(chosen(4, 2));
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_ahead_of_the_log_brings_its_membership() {
+    fn a_snapshot_ahead_of_the_log_replaces_the_membership() {
         let mut memberships = Memberships::new(chosen(16, 4));
         memberships.begin_with(chosen(20, 5));
         assert_eq!(memberships.latest(), &chosen(20, 5));

@@ -213,7 +213,7 @@ impl Log {
         let latest = memberships.latest();
         assert!(
             hard_state.membership <= latest.at && latest.at <= chosen,
-            "the membership is that of the watermark"
+            "the membership must be the one in effect at the commit index"
         );
         let mut window = Window::new(chosen.next());
         for (slot, accepted) in tail {
@@ -264,7 +264,7 @@ impl Log {
 
     /// Promises `ballot` and writes the promise. Requires `ballot >= promised`.
     pub(super) fn promise(&mut self, ballot: Ballot) {
-        assert!(ballot >= self.promised, "a promise never goes down");
+        assert!(ballot >= self.promised, "the promised ballot never decreases");
         self.promised = ballot;
         self.note_ballot(ballot);
         self.write_hard_state();

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_above_a_skipped_part_stays() {
+    fn skipping_a_prefix_keeps_the_entries_above_it() {
         for (upto, left) in [(2, vec![3, 7]), (5, vec![7]), (9, vec![])] {
             let mut window = window(1, &[1, 3, 7]);
             window.mark_chosen(Slot(1));

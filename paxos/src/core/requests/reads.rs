@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_that_are_cancelled_while_no_quorum_answers_take_no_room() {
+    fn cancelled_reads_do_not_accumulate_without_a_quorum() {
         let mut reads = Reads::new(Incarnation(1));
         for token in (0..1_000).map(Token) {
             reads.open.insert(token);

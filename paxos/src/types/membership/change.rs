@@ -77,7 +77,8 @@ pub enum Change {
 pub enum ChangeRejection {
     /// The change applies to a different version of the membership.
     #[error(
-        "the change is for version {expected} of the membership, the present one is {present}; look at it and try again"
+        "the change is for membership version {expected}, but the current version is {present}; review it \
+         and retry"
     )]
     VersionMismatch {
         /// The version that the caller named.
@@ -86,16 +87,16 @@ pub enum ChangeRejection {
         present: u64,
     },
     /// Another membership change or a leadership transfer is in progress.
-    #[error("another membership change, or a transfer of leadership, is under way; try again in a moment")]
+    #[error("another membership change or a leadership transfer is in progress; retry shortly")]
     UnderWay,
     /// The leader has not yet committed the entries that it inherited from earlier leaders.
-    #[error("the leader is new and still completes what its predecessors began; try again in a moment")]
+    #[error("the new leader is still committing entries from earlier leaders; retry shortly")]
     NotReady,
     /// No leader is known to this node.
     #[error("no leader is known; try again when one has been elected")]
     NoLeader,
     /// The list of changes is empty.
-    #[error("no change was asked for; name at least one")]
+    #[error("the list of changes is empty; specify at least one")]
     NothingToChange,
     /// The node is not a member.
     #[error("node {node} is not a member of the group; list the members and try again")]
@@ -104,13 +105,13 @@ pub enum ChangeRejection {
         node: NodeId,
     },
     /// The node is already a member.
-    #[error("node {node} is a member of the group already; promote it, or choose another id")]
+    #[error("node {node} is already a member of the group; promote it, or choose another id")]
     AlreadyMember {
         /// The node.
         node: NodeId,
     },
     /// The member already has the requested role.
-    #[error("node {node} is a {} already", match .role { Role::Voter => "voter", Role::Learner => "learner" })]
+    #[error("node {node} is already a {}", match .role { Role::Voter => "voter", Role::Learner => "learner" })]
     WrongRole {
         /// The member.
         node: NodeId,
@@ -121,15 +122,13 @@ pub enum ChangeRejection {
     #[error("the group would be left without a voter; add and promote another node first")]
     LastVoter,
     /// The address is empty, or longer than [`MAX_ADDRESS_BYTES`].
-    #[error("the address of node {node} must have 1 to {MAX_ADDRESS_BYTES} bytes")]
+    #[error("the address of node {node} must be 1 to {MAX_ADDRESS_BYTES} bytes long")]
     BadAddress {
         /// The node whose address is invalid.
         node: NodeId,
     },
     /// Another member has that address.
-    #[error(
-        "node {node} cannot be where node {by} is; give the address where node {node} itself talks to the others"
-    )]
+    #[error("node {node} cannot use the address of node {by}; specify the peer address of node {node}")]
     AddressTaken {
         /// The node for which the address was given.
         node: NodeId,
@@ -144,7 +143,7 @@ pub enum ChangeRejection {
     },
     /// Voters of the new membership are unreachable, so the change could stall the group.
     #[error(
-        "{} would have to vote, but the leader does not hear from there; start what is down, or force the change",
+        "the new membership needs voters that are unreachable ({}); start them or force the change",
         list(nodes)
     )]
     Unreachable {
@@ -153,7 +152,7 @@ pub enum ChangeRejection {
     },
     /// Voters of the new membership are lagging, so the group could stall until they catch up.
     #[error(
-        "{} would have to vote, but has not caught up; wait until it has, or force the change",
+        "the new membership needs voters that have not caught up ({}); wait or force the change",
         list(nodes)
     )]
     Behind {
@@ -313,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_was_forgotten_reuses_no_ballot_either() {
+    fn a_node_id_that_is_no_longer_listed_as_removed_does_not_reuse_ballots() {
         let step = |present: &Membership, change| {
             let next = present.changed(&[change], 7);
             next.expect("the change is valid")
@@ -325,7 +324,7 @@ mod tests {
             present = step(&present, add(node));
             present = step(&present, Change::Remove { node: NodeId(node) });
         }
-        assert!(!present.removed.contains(&NodeId(2)), "it is forgotten");
+        assert!(!present.removed.contains(&NodeId(2)), "the id was evicted from `removed`");
         present = step(&present, add(last));
         present = step(&present, add(2));
         let member = present.member(NodeId(2)).expect("it was added");

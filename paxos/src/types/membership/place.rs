@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_known_by_any_of_its_spellings() {
+    fn different_spellings_of_an_address_are_equal() {
         for (one, other) in [
             ("10.0.0.1:7101", "10.0.0.1:7101"),
             ("10.0.0.1:7101", "[::ffff:10.0.0.1]:7101"),
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn other_places_and_what_is_no_host_and_port_are_not_mixed_up() {
+    fn different_endpoints_and_opaque_addresses_are_not_equal() {
         for (one, other) in [
             ("10.0.0.1:7101", "10.0.0.1:7102"),
             ("10.0.0.1:7101", "10.0.0.2:7101"),

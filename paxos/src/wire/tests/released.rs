@@ -15,14 +15,14 @@ fn frame(hex: &str) -> Bytes {
 fn recorded() -> impl Iterator<Item = (Bytes, &'static str)> {
     RELEASED
         .lines()
-        .map(|line| line.split_once(' ').expect("a frame, a space, and what it says"))
+        .map(|line| line.split_once(' ').expect("each line is a frame, a space and its decoded form"))
         .map(|(hex, says)| (frame(hex), says))
 }
 
 /// Decodes a frame, and returns its debug form and its current encoding.
 fn read(bytes: Bytes) -> (String, Bytes) {
     let frames = Frames::verify(bytes).unwrap();
-    let frame = frames.iter().next().expect("what is verified has a frame");
+    let frame = frames.iter().next().expect("verified bytes hold at least one frame");
     let Prefix { cluster, from, storage, group } = frame.prefix();
     let sender = Identity { cluster, node: from, storage };
     let (says, again) = if frame.is_letter() {
@@ -46,7 +46,7 @@ fn read(bytes: Bytes) -> (String, Bytes) {
 }
 
 #[test]
-fn frames_of_releases_are_read_and_written_as_they_were() {
+fn frames_from_releases_round_trip_byte_for_byte() {
     for (bytes, says) in recorded() {
         assert_eq!(read(bytes.clone()), (says.to_string(), bytes));
     }
@@ -59,7 +59,7 @@ fn frames_of_every_kind_are_recorded() {
         let mut frame = encoded(heartbeat())[..PREFIX_BYTES].to_vec();
         frame.push(*kind);
         let frames = Frames::verify(sealed(frame)).unwrap();
-        let frame = frames.iter().next().expect("what is verified has a frame");
+        let frame = frames.iter().next().expect("verified bytes hold at least one frame");
         !frame.is_beat() && !frame.is_letter() && frame.message() == Err(WireError::UnknownKind(*kind))
     };
     let known: BTreeSet<u8> = (0..=u8::MAX).filter(|kind| !unknown(kind)).collect();
