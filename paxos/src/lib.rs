@@ -123,7 +123,12 @@ pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;
 #[cfg(feature = "std")]
+mod persistent;
+#[cfg(feature = "std")]
 pub mod record;
+#[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+mod recovery;
 #[cfg(feature = "std")]
 pub mod replay;
 #[cfg(feature = "runtime")]
@@ -154,6 +159,7 @@ pub use self::{
 };
 #[cfg(feature = "std")]
 pub use self::{
+    persistent::{Persistent, Provenance},
     snapshot::{FileSnapshots, MemorySnapshots, SnapshotError, SnapshotStore},
     state_machine::*,
     storage::{Storage, StorageError},

@@ -10,7 +10,9 @@ use alloc::{
 
 use crate::{
     core::batch,
-    snapshot::{SnapshotError, SnapshotStore},
+    persistent::Persistent,
+    recovery,
+    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
     types::{Accepted, EntryKind, GroupId, Slot},
@@ -55,6 +57,7 @@ pub enum ReplayError {
 
 /// Replays a group's stored state into `machine`, which must not have applied anything. `recovered` is the
 /// group's part of the result of [`Storage::recover`].
+/// A [`Persistent`] machine is the exception: it is given the node's database, and continues from there.
 pub async fn replay(
     storage: &mut impl Storage,
     snapshots: &impl SnapshotStore,
@@ -62,13 +65,7 @@ pub async fn replay(
     recovered: &RecoveredGroup,
     machine: &mut impl StateMachine,
 ) -> Result<Replayed, ReplayError> {
-    let newest = snapshots.newest(group)?.newest.unwrap_or_default();
-    if newest.upto < recovered.trimmed {
-        return Err(ReplayError::NoBeginning { trimmed: recovered.trimmed });
-    }
-    if newest.upto > Slot::ZERO {
-        machine.restore(newest.upto, &mut *snapshots.open(group, newest.upto)?)?;
-    }
+    let newest = start(snapshots, group, recovered.trimmed, machine)?;
     let (mut upto, mut origins) = (newest.upto, newest.origins);
     let last = recovered.index.keys().next_back().copied().unwrap_or_default().max(upto);
     let mut gap = None;
@@ -104,7 +101,9 @@ pub async fn replay(
                     payload: command.payload,
                 }));
             }
-            machine.apply(Chosen { upto: slot, commands: &commands }, &mut Vec::new())?;
+            if slot > machine.applied() {
+                machine.apply(Chosen { upto: slot, commands: &commands }, &mut Vec::new())?;
+            }
             upto = slot;
         }
         if upto == before {
@@ -112,5 +111,29 @@ pub async fn replay(
             break;
         }
     }
-    Ok(Replayed { upto, chosen: recovered.hard_state.chosen, last, gap })
+    Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
+}
+
+/// Brings the machine to the checkpoint or snapshot behind which the log continues, and returns its header.
+fn start(
+    snapshots: &impl SnapshotStore,
+    group: GroupId,
+    trimmed: Slot,
+    machine: &mut impl StateMachine,
+) -> Result<SnapshotHeader, ReplayError> {
+    let provenance = machine.persistent().and_then(Persistent::provenance);
+    if let Some(own) = provenance.filter(|provenance| provenance.group == group)
+        && let Some(checkpoints) = snapshots.checkpoints()
+        && let Some(header) = recovery::reopen::<ReplayError>(checkpoints, own, trimmed, machine)?
+    {
+        return Ok(header);
+    }
+    let newest = snapshots.newest(group)?.newest.unwrap_or_default();
+    if newest.upto < trimmed {
+        return Err(ReplayError::NoBeginning { trimmed });
+    }
+    if newest.upto > machine.applied() {
+        machine.restore(newest.upto, &mut *snapshots.open(group, newest.upto)?)?;
+    }
+    Ok(newest)
 }

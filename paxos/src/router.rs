@@ -39,6 +39,7 @@
 //!   stay retired for as long as a snapshot that holds it may come up.
 //! - A snapshot that lacks a machine, or holds one that the router does not know, is refused with the reason.
 
+mod checkpoint;
 mod group;
 mod reader;
 mod snapshot;
@@ -59,6 +60,7 @@ pub use self::group::RoutedGroup;
 use self::{reader::Readers, snapshot::Frozen};
 use crate::{
     error::{ProposeError, ReadError},
+    persistent::Persistent,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
         StateMachine,
@@ -209,10 +211,10 @@ impl Router {
     #[must_use]
     pub fn added_machine(self, id: MachineId, machine: impl StateMachine) -> Self {
         let mut empty = Vec::new();
-        let is_empty = machine.applied() == Slot::ZERO;
-        let written = machine.snapshot().map(|source| source.write_to(&mut empty).is_ok());
-        let empty = (is_empty && written == Ok(true)).then_some(empty);
-        let mut router = self.with(id, Box::new(machine), empty);
+        let is_empty = machine.reaches() == Slot::ZERO;
+        let is_written =
+            is_empty && machine.snapshot().is_ok_and(|source| source.write_to(&mut empty).is_ok());
+        let mut router = self.with(id, Box::new(machine), is_written.then_some(empty));
         router.machines.entry(id).and_modify(|routed| routed.is_added = true);
         router
     }
@@ -240,9 +242,24 @@ impl Router {
             replies: Vec::new(),
         };
         assert!(self.machines.insert(id, routed).is_none(), "two machines have the id {id}");
+        self.note_applied();
+        self
+    }
+
+    fn note_applied(&mut self) {
         let applied = self.machines.values().map(|routed| routed.machine.applied()).min();
         self.applied = applied.unwrap_or_default();
-        self
+    }
+
+    fn check_at_one_slot(&self) -> Result<(), MachineError> {
+        let reaches = self.reaches();
+        if reaches != self.applied {
+            return Err(MachineError(format!(
+                "a machine on disk holds the slots up to {reaches}, and others those up to {} only",
+                self.applied
+            )));
+        }
+        Ok(())
     }
 
     /// What is needed to address the machines, once they are all there.
@@ -353,6 +370,11 @@ impl StateMachine for Router {
         durable.min().unwrap_or_default()
     }
 
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.machines.values_mut().find_map(|routed| routed.machine.persistent())?;
+        Some(self)
+    }
+
     fn may_block(&self) -> bool {
         self.machines.values().any(|routed| routed.machine.may_block())
     }
@@ -390,13 +412,7 @@ impl StateMachine for Router {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        let reaches = self.reaches();
-        if reaches != self.applied {
-            return Err(MachineError(format!(
-                "a machine on disk holds the slots up to {reaches}, and others those up to {} only",
-                self.applied
-            )));
-        }
+        self.check_at_one_slot()?;
         let frozen = self.machines.iter().map(|(id, routed)| {
             let source = routed.machine.snapshot();
             source.map(|source| (*id, source)).map_err(|error| error.of(*id))
@@ -405,7 +421,7 @@ impl StateMachine for Router {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
-        self.restore_machines(upto, from)?;
+        self.read_parts(upto, from, |_| false, |routed, part| routed.machine.restore(upto, part))?;
         self.applied = upto;
         Ok(())
     }

@@ -24,7 +24,7 @@ pub use self::{
     files::FileSnapshots,
     memory::MemorySnapshots,
     read_back::ReadBack,
-    store::{Chunk, Found, Received, SnapshotError, SnapshotStore},
+    store::{CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotStore},
 };
 use crate::types::{ChosenMembership, GroupId, Incarnation, NodeId, ProposalId, Slot};
 

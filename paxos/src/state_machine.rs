@@ -4,7 +4,10 @@ use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
-use crate::types::{Ballot, ProposalId, Slot};
+use crate::{
+    persistent::Persistent,
+    types::{Ballot, ProposalId, Slot},
+};
 
 /// A command that is chosen and must be applied now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,7 +131,8 @@ impl DigestSource for u64 {
 /// Never: a slot twice in one life, or one below [`applied`](Self::applied); a command that was proposed once and is
 /// in the log twice (the copy is left out); any call after an error or a panic of [`apply`](Self::apply) or
 /// [`restore`](Self::restore); a call while another one is under way;
-/// [`snapshot`](Self::snapshot) in the middle of a run; [`restore`](Self::restore) to a slot that is applied already.
+/// [`snapshot`](Self::snapshot) in the middle of a run; [`restore`](Self::restore) to a slot that is applied already,
+/// unless the machine is [`Persistent`].
 ///
 /// # Calls
 ///
@@ -168,6 +172,13 @@ pub trait StateMachine: Send + 'static {
     /// The last slot whose effects survive a crash of the process. Machines in memory keep the default.
     fn durable(&self) -> Slot {
         Slot::ZERO
+    }
+
+    /// A machine that keeps its state in a database implements [`Persistent`] and returns `Some(self)`. Its log is
+    /// then trimmed without copying the state, and its database cannot be mistaken for that of another log. The
+    /// answer must not change during the machine's lifetime.
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        None
     }
 
     /// Whether [`apply`](Self::apply) or [`query`](Self::query) may take long or wait for a disk, a lock or a
@@ -246,6 +257,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn durable(&self) -> Slot {
         (**self).durable()
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        (**self).persistent()
     }
 
     fn may_block(&self) -> bool {

@@ -43,6 +43,9 @@ impl Loading {
 
 impl Base {
     pub(super) fn on_learn(&mut self, from: NodeId, first: Slot, upto: Slot) {
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.note_learner(from, first.previous(), self.now);
+        }
         let upto = upto.min(self.log.chosen());
         if first > upto || first == Slot::ZERO {
             return;
@@ -64,7 +67,7 @@ impl Base {
     fn can_teach(&mut self, peer: NodeId, first: Slot) -> bool {
         let is_trimmed = first <= self.log.trimmed();
         if is_trimmed && !self.lacks_snapshot() {
-            self.send(peer, Message::Trimmed { snapshot: self.snapshots.newest() });
+            self.send(peer, Message::Trimmed { snapshot: self.offered_snapshot() });
         } else if is_trimmed || self.log.damage.has(first) {
             self.teach(peer, first, Vec::new());
         } else {
@@ -81,6 +84,9 @@ impl Base {
 
     /// Applies chosen entries for as long as they are in memory.
     pub(super) fn apply_chosen(&mut self) {
+        if self.distrusts_state() {
+            return;
+        }
         while self.applying.applied() < self.log.chosen() && self.applying.may_apply() {
             let slot = self.applying.applied().next();
             let Some(accepted) = self.log.get(slot).cloned() else {

@@ -152,6 +152,8 @@ pub enum Message {
         /// The slot of the snapshot.
         upto: Slot,
         /// The size of the snapshot in bytes, or zero if the sender no longer has it.
+        /// Two more values come without data: `u64::MAX` while the sender is writing a snapshot, and
+        /// `u64::MAX - 1` if its log ends below `upto`.
         total: u64,
         /// The byte offset of the chunk.
         offset: u64,

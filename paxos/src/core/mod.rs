@@ -32,6 +32,8 @@
 //! start of the log if it has none, because duplicate detection depends on the earlier entries. If the state
 //! machine is further ahead, the driver skips the entries that it has already applied.
 //!
+//! **Checkpoints** replace most snapshots if the state machine is on disk: see [`Replica::use_checkpoints`].
+//!
 //! **Snapshots** are used only if the driver stores them ([`Config::snapshots`]).
 //!
 //! **Crash recovery**: the driver builds a new replica from the stored state with [`Replica::new`].
@@ -47,7 +49,7 @@
 //! | pending requests of local clients | `requests` |
 //! | current leader and election timer | `follower` |
 //! | applied index and duplicate detection | `apply` |
-//! | local snapshots, and peers that still need the log they cover | `snapshots` |
+//! | local snapshots, and peers that still need the log they cover | `snapshots`, `checkpoints` |
 //! | pending reads from storage | `loading` |
 //! | hints about memberships not yet learned from the log | `membership` |
 //! | requests to peers for missing or damaged entries | `catch_up` |
@@ -76,6 +78,7 @@ mod apply;
 mod audit;
 pub mod batch;
 mod catch_up;
+mod checkpoints;
 mod config;
 mod election;
 #[cfg(feature = "testing")]
@@ -343,6 +346,7 @@ impl Replica {
             leader.tell_watermark(base);
             Next::Stay
         });
+        self.base.tend_checkpoints();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
             self.base.trim(&peers.unwrap_or_default());
@@ -363,6 +367,8 @@ impl Replica {
             base.questions_deadline(),
             base.transfers_deadline(),
             base.catch_up_deadline(),
+            base.checkpoints_deadline(),
+            base.foreign_at().filter(|at| *at > base.now),
         ];
         times.into_iter().flatten().min()
     }

@@ -4,11 +4,14 @@
 //! one chunk at a time, so it is never sent more than it can store, and it retries lost chunks. A snapshot is
 //! installed only after the driver has verified all of it and made it durable.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+};
 
 use bytes::Bytes;
 
-use super::{Base, io::Output, message::Message};
+use super::{Base, catch_up::NoChunk, checkpoints::Checkpoints, io::Output, message::Message};
 use crate::planted;
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
@@ -20,7 +23,7 @@ const MAX_READERS: usize = 64;
 /// The local snapshots, and the peers that still need the entries they cover.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Snapshots {
-    /// The slot of the newest durable local snapshot.
+    /// The slot of the newest durable snapshot or checkpoint: the log may be trimmed up to here.
     newest: Slot,
     /// The slot of the snapshot that the driver is saving.
     saving: Option<Slot>,
@@ -37,6 +40,8 @@ pub(super) struct Snapshots {
     /// An event may have made more of the log trimmable.
     is_trim_due: bool,
     readers: BTreeMap<NodeId, Reader>,
+    /// Set if the state machine is on disk.
+    pub(super) checkpoints: Option<Box<Checkpoints>>,
 }
 
 /// A peer that is catching up from this node.
@@ -69,6 +74,21 @@ impl Snapshots {
     pub(super) fn begin_after(&mut self, newest: Slot) {
         self.newest = newest;
         self.count_from(newest);
+        self.note_full(newest);
+    }
+
+    fn note_full(&mut self, upto: Slot) {
+        if let Some(checkpoints) = &mut self.checkpoints {
+            checkpoints.note_full(upto);
+        }
+    }
+
+    pub(super) const fn saving(&self) -> Option<Slot> {
+        self.saving
+    }
+
+    pub(super) const fn applied_bytes(&self) -> u64 {
+        self.applied.total
     }
 
     /// Restarts the entry and byte counts for the next snapshot at `slot`.
@@ -104,10 +124,17 @@ impl Snapshots {
 }
 
 impl Base {
-    /// Whether no local snapshot covers the trimmed part of the log, so that the state below it is lost on
-    /// this node.
+    /// Whether the state is lost on this node: no local snapshot covers the trimmed part of the log, or the
+    /// state machine's database cannot be trusted.
     pub(super) fn lacks_snapshot(&self) -> bool {
-        self.snapshots.newest() < self.log.trimmed()
+        self.snapshots.newest() < self.log.trimmed() || self.distrusts_state()
+    }
+
+    /// The snapshot to offer a peer that needs trimmed entries. If it is a checkpoint, fetching it starts a full one.
+    pub(super) fn offered_snapshot(&self) -> Slot {
+        let checkpoints = self.snapshots.checkpoints.as_ref();
+        let full = checkpoints.and_then(|checkpoints| checkpoints.usable_full(self.log.trimmed()));
+        full.unwrap_or(self.snapshots.newest)
     }
 
     /// Trims the entries that are no longer needed. `peers` is empty unless this node leads.
@@ -128,7 +155,9 @@ impl Base {
         let by_entries = Slot(newest.0.saturating_sub(self.config.keep_entries));
         let by_bytes = self.snapshots.applied.behind(newest, self.config.keep_bytes);
         let limit = by_entries.max(by_bytes).min(newest);
-        let mut needed = limit;
+        let checkpoints = self.snapshots.checkpoints.as_ref();
+        let pinned = checkpoints.and_then(|checkpoints| checkpoints.pinned(self.log.trimmed()));
+        let mut needed = pinned.map_or(limit, |pinned| pinned.min(limit));
         let mut wait_for = |has: Slot| {
             if has >= self.log.trimmed() && limit.since(has) <= self.config.max_laggard_entries {
                 needed = needed.min(has);
@@ -168,15 +197,7 @@ impl Base {
     }
 
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
-        let newest = self.snapshots.newest;
-        if newest < upto && upto <= self.applying.applied() && self.snapshots.saving.is_none() {
-            // The peer needs a newer snapshot than any here. Take one, which its retry will find.
-            return self.on_take_snapshot();
-        }
-        if newest == Slot::ZERO {
-            return;
-        }
-        let upto = if upto == Slot::ZERO { newest } else { upto };
+        let Some(upto) = self.snapshot_for(from, upto) else { return };
         self.note_reader(from, upto, true);
         let max_bytes = self.config.snapshot_chunk_bytes;
         if let Some(reader) = self.snapshots.readers.get_mut(&from)
@@ -187,7 +208,33 @@ impl Base {
         }
     }
 
+    /// Which snapshot to read for a peer that asked for the one at `upto`, or for the newest if that is zero.
+    fn snapshot_for(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
+        let is_on_disk = self.snapshots.checkpoints.is_some();
+        if (is_on_disk || self.distrusts_state()) && self.is_beyond_log(upto) {
+            self.send(peer, NoChunk::BeyondLog.message(upto));
+            return None;
+        }
+        if is_on_disk {
+            return self.snapshot_on_demand(peer, upto);
+        }
+        let newest = self.snapshots.newest;
+        if newest < upto && upto <= self.applying.applied() && self.snapshots.saving.is_none() {
+            // The peer needs a newer snapshot than any here. Take one, which its retry will find.
+            self.on_take_snapshot();
+            return None;
+        }
+        (newest > Slot::ZERO).then_some(if upto == Slot::ZERO { newest } else { upto })
+    }
+
+    fn is_beyond_log(&self, slot: Slot) -> bool {
+        slot > self.log.last().max(self.log.known()) && self.log.damage.first_from(slot).is_none()
+    }
+
     pub(super) fn on_chunk_loaded(&mut self, to: NodeId, upto: Slot, total: u64, offset: u64, data: Bytes) {
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.note_chunk(upto, total);
+        }
         if let Some(reader) = self.snapshots.readers.get_mut(&to) {
             reader.loading = false;
         }
@@ -237,13 +284,15 @@ impl Base {
         self.take_snapshot_if_due();
     }
 
-    fn take_snapshot_if_due(&mut self) {
+    pub(super) fn take_snapshot_if_due(&mut self) {
         let applied = self.applying.applied();
         let own = &mut self.snapshots;
         if !self.config.snapshots || own.saving.is_some() {
             return;
         }
-        if applied <= own.newest {
+        let is_urgent =
+            own.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.is_due(applied, self.now));
+        if applied <= own.newest && !is_urgent {
             own.is_wanted = false;
             return;
         }
@@ -252,7 +301,7 @@ impl Base {
         let reached = |count: u64, limit: u64| limit > 0 && count >= limit;
         let due = bytes >= own.gap
             && (reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes));
-        if !own.is_wanted && (!due || self.is_newest_fetched()) {
+        if !own.is_wanted && !is_urgent && (!due || self.is_newest_fetched()) {
             return;
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
@@ -270,6 +319,9 @@ impl Base {
         };
         self.snapshots.saving = Some(applied);
         self.snapshots.count_from(applied);
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.begin_save();
+        }
         self.outputs.push_back(Output::TakeSnapshot(header));
         if planted::is("trim_before_snapshot") {
             self.snapshots.note_newest(applied);
@@ -286,22 +338,54 @@ impl Base {
     /// `max_laggard_entries`. Otherwise the peer could repeatedly finish a fetch only to find the following
     /// entries trimmed.
     fn is_newest_fetched(&self) -> bool {
+        if self.snapshots.checkpoints.is_some() {
+            // A checkpoint displaces no snapshot.
+            return false;
+        }
         let newest = self.snapshots.newest;
         let bounded = self.applying.applied().since(newest) <= self.config.max_laggard_entries;
         let mut readers = self.snapshots.readers.values();
         bounded && readers.any(|reader| reader.fetches && reader.has == newest && self.is_recent(reader))
     }
 
+    /// A full snapshot of this node is durable.
     pub(super) fn on_snapshot_taken(&mut self, upto: Slot) {
+        self.snapshots.note_full(upto);
+        self.on_saved(upto);
+    }
+
+    /// A peer's snapshot is durable here, but is not installed, because the log has it all.
+    pub(super) fn on_spare_snapshot(&mut self, upto: Slot) {
+        match &mut self.snapshots.checkpoints {
+            Some(checkpoints) => checkpoints.note_full(upto),
+            None => self.on_saved(upto),
+        }
+    }
+
+    /// A snapshot or a checkpoint is durable.
+    pub(super) fn on_saved(&mut self, upto: Slot) {
         if upto <= self.applying.applied() {
             self.snapshots.note_newest(upto);
         }
         self.end_saving(upto);
     }
 
+    pub(super) fn on_save_failed(&mut self, upto: Slot) {
+        if self.snapshots.saving == Some(upto)
+            && let Some(checkpoints) = &mut self.snapshots.checkpoints
+        {
+            checkpoints.delay_retry(self.now, self.config.election_timeout);
+        }
+        self.end_saving(upto);
+    }
+
     /// Records that saving a snapshot has succeeded or failed, and starts the next one if it is due.
-    pub(super) fn end_saving(&mut self, upto: Slot) {
-        self.snapshots.saving.take_if(|saving| *saving == upto);
+    fn end_saving(&mut self, upto: Slot) {
+        if self.snapshots.saving.take_if(|saving| *saving == upto).is_some()
+            && let Some(checkpoints) = &mut self.snapshots.checkpoints
+        {
+            checkpoints.end_save();
+        }
         self.take_snapshot_if_due();
     }
 }

@@ -95,6 +95,12 @@ pub(super) enum Event {
         began: Instant,
         result: Result<u64, SnapshotError>,
     },
+    /// A checkpoint of the group is durable, with so many bytes, or not.
+    CheckpointSaved {
+        upto: Slot,
+        began: Instant,
+        result: Result<u64, SnapshotError>,
+    },
     /// A piece of a snapshot for a peer.
     ChunkLoaded {
         request: ChunkRequest,

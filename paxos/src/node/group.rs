@@ -352,6 +352,7 @@ impl Group {
     /// Saves a snapshot of what is applied on this node now, or later, and returns as of which slot it is; at once if the
     /// newest one is as new as that. Snapshots are taken automatically too: see
     /// [`snapshot_entries`](crate::core::Config::snapshot_entries). Takes as long as writing one takes.
+    /// For a [`Persistent`](crate::Persistent) machine it saves a checkpoint, which holds no copy of the database.
     ///
     /// # Errors
     ///

@@ -13,6 +13,8 @@ use super::{
 };
 use crate::{
     core::{ChosenEntry, Token},
+    persistent::Provenance,
+    recovery,
     snapshot::SnapshotHeader,
     state_machine::{ApplyCommand, Chosen, MachineError, ParallelReader, SnapshotSource, StateMachine},
     types::Slot,
@@ -274,6 +276,12 @@ impl Machine {
     pub(super) fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, String> {
         let machine = self.inner.as_ref().ok_or("it is being restored")?;
         caught("snapshot panicked", || machine.snapshot())?.map_err(|error| error.0)
+    }
+
+    /// Starts a checkpoint of a persistent machine.
+    pub(super) fn checkpoint(&mut self, own: Provenance) -> Result<Box<dyn SnapshotSource>, String> {
+        let machine = self.inner.as_deref_mut().ok_or("it is being restored")?;
+        caught("checkpoint panicked", || recovery::checkpoint(machine, own))?.map_err(|error| error.0)
     }
 
     /// The run's proposers are answered: its allocations are used again.

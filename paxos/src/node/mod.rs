@@ -153,6 +153,10 @@ pub enum NodeError {
     /// The state machine failed.
     #[error(transparent)]
     Machine(#[from] MachineError),
+    /// The state machine's database does not belong to the group's log. It has not been changed; the text says how to
+    /// bootstrap a group from it.
+    #[error("{0}")]
+    ForeignState(String),
     /// The configuration, or the call, makes no sense.
     #[error("{0}")]
     Configuration(String),

@@ -2,7 +2,7 @@
 
 use std::{
     boxed::Box,
-    format, io,
+    io,
     string::{String, ToString},
     sync::Arc,
     time::Duration,
@@ -16,6 +16,8 @@ use tokio::{
 
 use super::{Clock, Config, caught, machine::AnyMachine};
 use crate::{
+    persistent::Provenance,
+    recovery,
     snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::SnapshotSource,
     types::{GroupId, NodeId, Slot, Time},
@@ -157,24 +159,37 @@ pub(super) fn save(
     })
 }
 
+/// Saves a checkpoint, and reads it back as [`save`] does. Returns its size in bytes.
+pub(super) fn save_checkpoint(
+    store: &dyn SnapshotStore,
+    header: &SnapshotHeader,
+    source: Box<dyn SnapshotSource>,
+    cancel: Cancel,
+) -> Result<u64, SnapshotError> {
+    let SnapshotHeader { group, upto, .. } = *header;
+    call(|| {
+        let store =
+            store.checkpoints().ok_or_else(|| SnapshotError::Off("the store keeps no checkpoints".into()))?;
+        store.save_checkpoint(header, Box::new(Cancellable { inner: source, cancel }))?;
+        let saved = store.open_checkpoint(group)?.filter(|(saved, _)| saved == header);
+        let (_, mut state) = saved.ok_or(SnapshotError::Missing { group, upto })?;
+        io::copy(&mut state, &mut io::sink())
+            .map_err(|error| SnapshotError::io("reading a new checkpoint back", error))
+    })
+}
+
 /// Replaces a machine's state by a snapshot. After an error the machine is gone: its state is nobody's.
 pub(super) fn restore(
     store: &dyn SnapshotStore,
-    group: GroupId,
+    own: Provenance,
     upto: Slot,
     mut machine: Box<dyn AnyMachine>,
     cancel: &Cancel,
 ) -> Result<Box<dyn AnyMachine>, String> {
     caught("restore panicked", || {
-        let inner = store.open(group, upto).map_err(|error| error.to_string())?;
+        let inner = store.open(own.group, upto).map_err(|error| error.to_string())?;
         let mut from = Cancellable { inner, cancel: cancel.clone() };
-        machine.restore(upto, &mut from).map_err(|error| error.to_string())?;
-        match machine.applied() {
-            applied if applied == upto => Ok(()),
-            applied => {
-                Err(format!("applied() is {applied} after restoring slot {upto}; it must be that slot"))
-            }
-        }
+        recovery::restore(&mut *machine, own, upto, &mut from).map_err(|error| error.to_string())
     })??;
     Ok(machine)
 }

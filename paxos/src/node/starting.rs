@@ -1,5 +1,6 @@
 //! Starting a node, and starting its groups.
 
+mod bootstrap;
 mod doubles;
 
 use std::{
@@ -8,20 +9,22 @@ use std::{
     format,
     string::String,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
+    time::Duration,
     vec,
     vec::Vec,
 };
 
 use tokio::{
     sync::{Semaphore, oneshot, watch},
-    time::Instant,
+    task::spawn_blocking,
+    time::{Instant, sleep},
 };
 
 use super::{
     Clock, Environment, FRAME_HEADROOM, Group, GroupStatus, Halt, Node, NodeBuilder, NodeError, Served,
     admission::{Admission, Admissions, Weight},
     caught, discovery,
-    driver::Driver,
+    driver::{Driver, Unconfirmed},
     durable::Durable,
     event::Event,
     inbox::InboxRoom,
@@ -33,14 +36,17 @@ use super::{
     router::Router,
     scrub,
     shared::{Routes, Shared},
-    snapshots::{Cancel, NodeSnapshots, restore},
+    snapshots::NodeSnapshots,
     storage::{self, Job},
     worker::Workers,
 };
 use crate::{
     core::{Replica, Start},
+    error::ReadError,
     metrics::{GroupMetrics, NodeMetrics},
-    snapshot::{Found, SnapshotHeader},
+    persistent::Provenance,
+    recovery::{self, BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
+    snapshot::{Found, SnapshotHeader, SnapshotStore},
     state_machine::{MachineError, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
     transport::{self, Transport},
@@ -53,6 +59,26 @@ const MAX_RESPONDERS: usize = 1_024;
 /// As of which slot the newest whole snapshot is; zero without one.
 fn newest_slot(found: &Found) -> Slot {
     found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
+}
+
+impl From<OpenError> for NodeError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Foreign(why) => Self::ForeignState(why),
+            OpenError::Snapshot(error) => error.into(),
+            OpenError::Machine(error) => error.into(),
+        }
+    }
+}
+
+/// For a machine without a provenance that starts ahead of its log: obtains a read index, so that the driver halts the
+/// group if the machine is ahead of that too, even if no user ever calls this node.
+async fn confirm_history(group: Group, pause: Duration) {
+    while let Err(ReadError::Expired | ReadError::NotLeader { .. } | ReadError::Overloaded { .. }) =
+        group.read_barrier().await
+    {
+        sleep(pause).await;
+    }
 }
 
 /// Groups look whether the node has halted at the beginning of each turn, and would not begin one for that alone.
@@ -160,6 +186,10 @@ impl Node {
     /// is no help: which commands have been applied, and who the members are, is in the snapshot and the log only. Damaged
     /// entries of the log are no hindrance, nor are snapshots that are lost while others have theirs: both are repaired from
     /// the peers while the group takes part as far as it can.
+    ///
+    /// [`NodeError::ForeignState`] if the database of a [`Persistent`](crate::Persistent) machine does not belong to this
+    /// group; see [`bootstrap_group`](Self::bootstrap_group). A database that is missing, outdated, or has outlived this
+    /// node's log is repaired from the peers.
     pub async fn add_group<M: StateMachine>(
         &self,
         group: GroupId,
@@ -196,22 +226,85 @@ impl Node {
         membership: Membership,
         machine: M,
     ) -> Result<Group, NodeError> {
+        let (_changing, recovered) = self.reserve_group(group)?;
+        let (own, log) = (Provenance::new(self.environment.identity, group), LogState::of(&recovered));
+        let began = Instant::now();
+        let before = machine.applied();
+        let open = move |store: Option<&dyn SnapshotStore>, machine: &mut dyn StateMachine| {
+            recovery::open(store, own, log, machine)
+        };
+        let (machine, opened) = self.prepare_machine(group, Box::new(machine), open).await?;
+        let node = self.environment.identity.node;
+        for (upto, detail) in &opened.found.damaged {
+            tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
+        }
+        if machine.applied() != before && !opened.is_checkpoint {
+            tracing::info!(
+                %group, %node, upto = %machine.applied(), millis = began.elapsed().as_millis() as u64,
+                "the state machine is restored from a snapshot"
+            );
+        }
+        self.start_replica(group, membership, &recovered, machine, opened).await
+    }
+
+    /// Keeps other calls from adding or removing the group, and returns what the store holds of it.
+    fn reserve_group(&self, group: GroupId) -> Result<(Changing, Arc<RecoveredGroup>), NodeError> {
         self.environment.halt.check()?;
-        let _changing = Changing::begin(&self.changes, group, false)?;
+        let changing = Changing::begin(&self.changes, group, false)?;
         if lock(&self.groups).contains_key(&group) {
             let why = format!("group {group} was added already; use Node::group for its handle");
             return Err(NodeError::Configuration(why));
         }
-        let recovered = lock(&self.recovered).get(&group).cloned().unwrap_or_default();
-        let (machine, found) = self.restore_machine(group, Box::new(machine)).await?;
-        let mut damaged = recovered.damaged.iter().copied().collect();
-        let in_force = self.load_membership(group, &membership, &recovered, &found, &mut damaged).await?;
-        let newest = newest_slot(&found);
-        if newest < recovered.trimmed {
-            self.report_lost_state(group, recovered.trimmed, &found, &in_force.membership)?;
+        Ok((changing, lock(&self.recovered).get(&group).cloned().unwrap_or_default()))
+    }
+
+    /// Runs `prepare` with the snapshot store and the machine, on a thread where it may block.
+    async fn prepare_machine(
+        &self,
+        group: GroupId,
+        mut machine: Box<dyn AnyMachine>,
+        prepare: impl FnOnce(Option<&dyn SnapshotStore>, &mut dyn StateMachine) -> Result<Opened, OpenError>
+        + Send
+        + 'static,
+    ) -> Result<(Box<dyn AnyMachine>, Opened), NodeError> {
+        let store = self.environment.snapshots.as_ref().map(|snapshots| snapshots.store.clone());
+        let may_block = store.is_some() || machine.persistent().is_some();
+        let job = move || {
+            let opened = caught("the state machine or the snapshot store panicked", || {
+                prepare(store.as_deref(), &mut *machine)
+            });
+            let opened = opened
+                .map_err(|why| MachineError(format!("group {group} could not be started: {why}")))??;
+            Ok((machine, opened))
+        };
+        if may_block && self.environment.config.storage_thread {
+            spawn_blocking(job).await.map_err(|_| self.environment.stopped())?
+        } else {
+            job()
         }
-        let tail =
-            self.load_tail(group, &recovered, recovered.hard_state.chosen.max(newest), &mut damaged).await?;
+    }
+
+    /// Starts the replica for a machine that has been matched with the log.
+    async fn start_replica(
+        &self,
+        group: GroupId,
+        membership: Membership,
+        recovered: &RecoveredGroup,
+        mut machine: Box<dyn AnyMachine>,
+        Opened { found, is_checkpoint, distrusted }: Opened,
+    ) -> Result<Group, NodeError> {
+        let mut damaged = recovered.damaged.iter().copied().collect();
+        let in_force = self.load_membership(group, &membership, recovered, &found, &mut damaged).await?;
+        let newest = newest_slot(&found);
+        let is_persistent = machine.persistent().is_some();
+        if let Some(slot) = distrusted {
+            self.report_distrusted_state(group, slot, &in_force.membership)?;
+        } else if newest < recovered.trimmed {
+            let database = is_persistent.then(|| machine.reaches());
+            self.report_lost_state(group, recovered.trimmed, &found, database, &in_force.membership)?;
+        }
+        let chosen = recovered.hard_state.chosen.max(newest);
+        let tail = self.load_tail(group, recovered, chosen, &mut damaged).await?;
         self.tell_damage(group, &damaged, &in_force);
         let start = Start {
             group,
@@ -227,8 +320,16 @@ impl Node {
         };
         let now = self.environment.clock.now();
         let config = self.environment.replica_config.clone();
-        let replica = caught("the recovered state contradicts itself", || Replica::new(config, start, now))
-            .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
+        let mut replica =
+            caught("the recovered state contradicts itself", || Replica::new(config, start, now))
+                .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
+        let snapshots = self.environment.snapshots.as_ref();
+        if is_persistent && snapshots.is_some_and(|snapshots| snapshots.store.checkpoints().is_some()) {
+            replica.use_checkpoints(is_checkpoint);
+        }
+        if let Some(slot) = distrusted {
+            replica.distrust_state(slot);
+        }
         // Only now: after an error, or if the call is cancelled, the next try needs it.
         lock(&self.recovered).remove(&group);
         let in_force = replica.status(now).membership;
@@ -236,7 +337,13 @@ impl Node {
             self.environment.update_peers(|book| book.hear_of(group, membership));
         }
         self.environment.update_peers(|book| book.put_in_force(group, in_force));
-        Ok(self.begin(group, replica, Machine::new(machine), &found))
+        let needs_confirmation = !is_persistent && machine.reaches() > chosen;
+        let (unconfirmed, machine) = Unconfirmed::new(machine, chosen, distrusted.is_some());
+        let group = self.begin(group, replica, Machine::new(machine), unconfirmed, &found);
+        if needs_confirmation {
+            tokio::spawn(confirm_history(group.clone(), self.environment.config.replica.election_timeout));
+        }
+        Ok(group)
     }
 
     fn tell_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
@@ -255,34 +362,30 @@ impl Node {
         }
     }
 
-    /// Brings a machine that is behind the newest whole snapshot up to it. Also returns which snapshots were found.
-    async fn restore_machine(
+    /// Whether this node is the only member, so that nobody can send it a snapshot.
+    fn is_alone(&self, in_force: &Membership) -> bool {
+        let members = &in_force.members;
+        !members.is_empty() && members.iter().all(|member| member.node == self.environment.identity.node)
+    }
+
+    /// The database, at `slot`, was written from another log: that is an error, unless a peer can replace it.
+    fn report_distrusted_state(
         &self,
         group: GroupId,
-        mut machine: Box<dyn AnyMachine>,
-    ) -> Result<(Box<dyn AnyMachine>, Found), NodeError> {
-        let Some(snapshots) = &self.environment.snapshots else { return Ok((machine, Found::default())) };
-        let node = self.environment.identity.node;
-        let found = snapshots.try_run(move |store| store.newest(group)).await?;
-        for (upto, detail) in &found.damaged {
-            tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
+        slot: Slot,
+        in_force: &Membership,
+    ) -> Result<(), NodeError> {
+        let identity = self.environment.identity;
+        if self.is_alone(in_force) {
+            let what = format!("is at slot {slot} of another log, and the group has no other member");
+            return Err(recovery::foreign(Provenance::new(identity, group), &what).into());
         }
-        let newest = newest_slot(&found);
-        if machine.applied() < newest {
-            let began = Instant::now();
-            let restored =
-                snapshots.run(move |store| restore(store, group, newest, machine, &Cancel::default()));
-            machine = restored.await.unwrap_or_else(|| Err("its thread is gone".into())).map_err(|why| {
-                NodeError::Machine(MachineError(format!(
-                    "group {group} could not be restored from its snapshot as of slot {newest}: {why}"
-                )))
-            })?;
-            tracing::info!(
-                %group, %node, upto = %newest, millis = began.elapsed().as_millis() as u64,
-                "the state machine is restored from a snapshot"
-            );
-        }
-        Ok((machine, found))
+        tracing::error!(
+            %group, node = %identity.node, %slot,
+            "the database was written from another log; it is not used until a peer's snapshot has replaced it. \
+             If no peer has the group's state: {BOOTSTRAP_ADVICE}"
+        );
+        Ok(())
     }
 
     /// No snapshot of this node reaches the log any more: that is an error, unless others may have one.
@@ -291,9 +394,15 @@ impl Node {
         group: GroupId,
         trimmed: Slot,
         found: &Found,
+        database: Option<Slot>,
         in_force: &Membership,
     ) -> Result<(), StorageError> {
         let what = match (&self.environment.snapshots, &found.newest) {
+            (Some(_), _) if let Some(slot) = database => format!(
+                "and the database, at slot {slot}, is older than the last checkpoint, or that checkpoint is lost; start \
+                 the node with the database and the snapshot directory that it had. If no other member has the state, \
+                 move the data directory away and call Node::bootstrap_group, which gives up the later slots"
+            ),
             (None, _) => String::from(
                 "and the node has no snapshot store; start it with the one that it had (Node::builder(..).snapshots(..))",
             ),
@@ -311,9 +420,8 @@ impl Node {
             why.push(format!("the snapshot as of slot {upto} is damaged: {detail}"));
         }
         let error = StorageError::Corrupt(why.join("; "));
-        let (node, members) = (self.environment.identity.node, &in_force.members);
-        let is_alone = !members.is_empty() && members.iter().all(|member| member.node == node);
-        if self.environment.snapshots.is_none() || is_alone {
+        let node = self.environment.identity.node;
+        if self.environment.snapshots.is_none() || self.is_alone(in_force) {
             return Err(error);
         }
         tracing::error!(%group, %node, %error, "the state is lost; the other nodes are asked for a snapshot");
@@ -394,7 +502,14 @@ impl Node {
     }
 
     /// Everything is read: the group has turns from now on.
-    fn begin(&self, id: GroupId, replica: Replica, machine: Machine, snapshots: &Found) -> Group {
+    fn begin(
+        &self,
+        id: GroupId,
+        replica: Replica,
+        machine: Machine,
+        unconfirmed: Unconfirmed,
+        snapshots: &Found,
+    ) -> Group {
         let config = &self.environment.config;
         let metrics = GroupMetrics::default();
         metrics.snapshot_failures.add(snapshots.damaged.len() as u64);
@@ -432,7 +547,8 @@ impl Node {
             change_timeout: config.change_timeout,
         });
         let (has_ended, ended) = oneshot::channel();
-        let driver = Driver::new(self.environment.clone(), group.clone(), replica, machine, has_ended);
+        let driver =
+            Driver::new(self.environment.clone(), group.clone(), replica, machine, unconfirmed, has_ended);
         let seat = worker.seat(group.clone(), driver);
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");

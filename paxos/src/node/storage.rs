@@ -72,6 +72,8 @@ pub(super) enum Done {
     Group(Arc<Shared>, PersistId),
     /// Whoever removes the group.
     Removed(oneshot::Sender<()>),
+    /// A write for a group that has not been started.
+    Written(oneshot::Sender<()>),
 }
 
 impl Write {
@@ -419,6 +421,7 @@ impl<S: Storage> Server<S> {
                     outbox.forget_unsigned();
                     let _ = reply.send(());
                 }
+                Done::Written(reply) => _ = reply.send(()),
                 Done::Group(group, id) => {
                     outbox.frames.extend(acknowledgement);
                     outbox.sign(group.clone());

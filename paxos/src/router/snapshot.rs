@@ -11,7 +11,7 @@ use std::{
     vec::Vec,
 };
 
-use super::{MachineId, Router};
+use super::{MachineId, Routed, Router};
 use crate::{
     state_machine::{MachineError, SnapshotSource},
     types::Slot,
@@ -107,7 +107,7 @@ fn read_u32(from: &mut dyn Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-fn cannot_read(error: io::Error) -> MachineError {
+pub(super) fn cannot_read(error: io::Error) -> MachineError {
     MachineError(format!("cannot read the router's snapshot: {error}"))
 }
 
@@ -136,10 +136,17 @@ fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
 }
 
 impl Router {
-    pub(super) fn restore_machines(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+    /// Gives each machine its part with `read`. An added machine without a part is emptied, unless it `may_stay`.
+    pub(super) fn read_parts(
+        &mut self,
+        upto: Slot,
+        from: &mut dyn Read,
+        may_stay: impl Fn(&Routed) -> bool,
+        read: impl Fn(&mut Routed, &mut dyn Read) -> Result<(), MachineError>,
+    ) -> Result<(), MachineError> {
         let ids = read_ids(from)?;
-        self.fits(&ids)?;
-        for (id, routed) in &mut self.machines {
+        self.fits(&ids, &may_stay)?;
+        for (id, routed) in self.machines.iter_mut().filter(|(_, routed)| !may_stay(routed)) {
             if let (Some(empty), false) = (&routed.empty, ids.contains(id)) {
                 let emptied = routed.machine.restore(upto, &mut &empty[..]);
                 emptied.map_err(|error| error.of(*id))?;
@@ -148,7 +155,7 @@ impl Router {
         for id in ids {
             let mut part = Part::new(from);
             if let Some(routed) = self.machines.get_mut(&id) {
-                routed.machine.restore(upto, &mut part).map_err(|error| error.of(id))?;
+                read(routed, &mut part).map_err(|error| error.of(id))?;
             }
             // A machine need not have read its part to the end.
             io::copy(&mut part, &mut io::sink()).map_err(cannot_read)?;
@@ -156,7 +163,7 @@ impl Router {
         Ok(())
     }
 
-    fn fits(&self, ids: &[MachineId]) -> Result<(), MachineError> {
+    fn fits(&self, ids: &[MachineId], may_stay: impl Fn(&Routed) -> bool) -> Result<(), MachineError> {
         for id in ids {
             if !self.machines.contains_key(id) && !self.retired.contains(id) {
                 return Err(MachineError(format!(
@@ -166,7 +173,7 @@ impl Router {
             }
         }
         let mut lacking = self.machines.iter().filter(|(id, _)| !ids.contains(id));
-        match lacking.find(|(_, routed)| routed.empty.is_none()) {
+        match lacking.find(|(_, routed)| routed.empty.is_none() && !may_stay(routed)) {
             Some((id, _)) => Err(MachineError(format!(
                 "the snapshot lacks machine {id}; if it is older than that machine, declare it an added one"
             ))),

@@ -37,12 +37,17 @@
 //! # The machine inside
 //!
 //! It is given its own bytes of each command, with the slot, ballot (the fencing token) and proposer as they were, and a
-//! run of commands as one run. It must keep its state in memory: a state on disk would survive a crash that the
-//! sessions do not survive, so [`apply`](StateMachine::apply) refuses to work for a machine that says it has
-//! [durable](StateMachine::durable) state. Queries go to it unchanged. The limits must be the same on all replicas;
-//! a snapshot that was taken under others is refused.
+//! run of commands as one run. Queries go to it unchanged. The limits must be the same on all replicas; a snapshot
+//! that was taken under others is refused.
+//!
+//! A machine that keeps its state on disk must be [`Persistent`]; otherwise its state would survive a crash that the
+//! sessions do not, and [`apply`](StateMachine::apply) fails. The sessions are then saved with each checkpoint. After
+//! a restart, the commands between the checkpoint and the database's slot pass through the session table without
+//! being executed again. Their replies are lost, so this replica answers a retry of one with
+//! [`ReplyDropped`](Answer::ReplyDropped).
 
 mod answers;
+mod checkpoint;
 #[cfg(feature = "runtime")]
 mod client;
 mod pages;
@@ -65,6 +70,7 @@ pub use self::wire::{Answer, Call, Command, SessionId};
 use self::{
     answers::Answers,
     replies::Replies,
+    snapshot::Tables,
     table::{Step, Table},
 };
 #[cfg(feature = "runtime")]
@@ -74,6 +80,7 @@ pub use self::{
     typed::TypedSessionClient,
 };
 use crate::{
+    persistent::Persistent,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
         StateMachine,
@@ -132,14 +139,15 @@ impl<M: StateMachine> Sessions<M> {
     }
 
     /// Sessions with these limits round this machine.
-    pub fn with_limits(machine: M, limits: Limits) -> Self {
+    pub fn with_limits(mut machine: M, limits: Limits) -> Self {
         let limits = Limits {
             max_sessions: limits.max_sessions.max(1),
             max_window: limits.max_window.max(1),
             ..limits
         };
         Self {
-            applied: machine.applied(),
+            // The table starts empty, wherever the database is.
+            applied: if machine.persistent().is_some() { Slot::ZERO } else { machine.applied() },
             machine,
             limits,
             table: Table::new(limits),
@@ -198,15 +206,55 @@ impl<M: StateMachine> Sessions<M> {
         }
     }
 
+    /// `None` while the table is behind the database.
+    fn table_digest(&self) -> Option<u64> {
+        (self.machine.applied() == self.applied).then_some(self.hash)
+    }
+
     const fn mix(&mut self, what: u64) {
         self.hash = (self.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
+    /// Brings the table up to `upto` with commands whose effects the database may already hold.
+    fn replay(
+        &mut self,
+        upto: Slot,
+        commands: &[ApplyCommand],
+        replies: &mut Vec<Bytes>,
+    ) -> Result<(), MachineError> {
+        for command in commands {
+            self.decide(command);
+        }
+        // The parts of a `Router` may be at different slots: some still need the commands.
+        let applied = self.machine.applied();
+        if applied < upto {
+            self.commands.retain(|command| command.slot > applied);
+            self.run_machine(upto)?;
+            self.inner_replies.clear();
+        }
+        for step in &mut self.steps {
+            match *step {
+                Step::Execute { place, sequence, acked } => *step = Step::Repeat { place, sequence, acked },
+                Step::Bare => *step = Step::Answer(Answer::ReplyDropped),
+                _ => {}
+            }
+        }
+        self.finish_run(upto, replies);
+        Ok(())
+    }
+
+    fn finish_run(&mut self, upto: Slot, replies: &mut Vec<Bytes>) {
+        self.answer(replies);
+        self.steps.clear();
+        self.commands.clear();
+        self.applied = upto;
+    }
+
     fn run_machine(&mut self, upto: Slot) -> Result<(), MachineError> {
-        if self.machine.durable() > Slot::ZERO {
+        if self.machine.durable() > Slot::ZERO && self.machine.persistent().is_none() {
             return Err(MachineError::new(
                 "the machine inside of Sessions keeps its state on disk, but sessions live in memory: after a crash, retries \
-                 would be executed twice. Use a machine that keeps its state in memory",
+                 would be executed twice. Implement paxos::Persistent for it",
             ));
         }
         let commands = &self.commands;
@@ -258,19 +306,32 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.reaches().max(self.applied)
     }
 
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.machine.persistent()?;
+        Some(self)
+    }
+
     fn may_block(&self) -> bool {
         self.machine.may_block()
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        for command in chosen.commands {
+        let mut commands = chosen.commands;
+        let held = self.machine.reaches().min(chosen.upto);
+        if held > self.applied && self.machine.persistent().is_some() {
+            let (replayed, rest) =
+                commands.split_at(commands.partition_point(|command| command.slot <= held));
+            self.replay(held, replayed, replies)?;
+            if held == chosen.upto {
+                return Ok(());
+            }
+            commands = rest;
+        }
+        for command in commands {
             self.decide(command);
         }
         self.run_machine(chosen.upto)?;
-        self.answer(replies);
-        self.steps.clear();
-        self.commands.clear();
-        self.applied = chosen.upto;
+        self.finish_run(chosen.upto, replies);
         Ok(())
     }
 
@@ -287,23 +348,25 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        snapshot::freeze(self)
+        Ok(snapshot::freeze(self, self.machine.snapshot()?))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        snapshot::restore(self, from)?;
+        let tables = Tables::read_from(from, self.limits)?;
         self.machine.restore(upto, from)?;
-        self.applied = upto;
+        tables.install(self, upto);
         Ok(())
     }
 
     /// The sessions and the machine inside, if that has a digest.
     fn digest(&self) -> Option<u64> {
-        Some(combine_digests(self.machine.digest()?, self.hash))
+        let sessions = self.table_digest()?;
+        Some(combine_digests(self.machine.digest()?, sessions))
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        Some(Box::new(FrozenDigest { machine: self.machine.freeze_digest()?, sessions: self.hash }))
+        let sessions = self.table_digest()?;
+        Some(Box::new(FrozenDigest { machine: self.machine.freeze_digest()?, sessions }))
     }
 
     fn digest_is_stable(&self) -> bool {

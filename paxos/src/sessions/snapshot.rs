@@ -26,7 +26,8 @@ use super::{
 };
 use crate::{
     planted,
-    state_machine::{MachineError, SnapshotSource, StateMachine},
+    state_machine::{MachineError, SnapshotSource},
+    types::Slot,
     varint,
 };
 
@@ -46,15 +47,14 @@ struct Frozen {
     machine: Box<dyn SnapshotSource>,
 }
 
-pub(super) fn freeze<M: StateMachine>(
-    sessions: &Sessions<M>,
-) -> Result<Box<dyn SnapshotSource>, MachineError> {
+/// Freezes the sessions; `machine` is written after them.
+pub(super) fn freeze<M>(sessions: &Sessions<M>, machine: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
     let table = if planted::is("session_table_not_in_snapshot") {
         &Table::new(sessions.limits)
     } else {
         &sessions.table
     };
-    Ok(Box::new(Frozen {
+    Box::new(Frozen {
         limits: sessions.limits,
         clock_ms: table.clock_ms,
         opening: table.opening,
@@ -62,8 +62,8 @@ pub(super) fn freeze<M: StateMachine>(
         hash: sessions.hash,
         sessions: table.sessions.clone(),
         replies: sessions.replies.sessions.clone(),
-        machine: sessions.machine.snapshot()?,
-    }))
+        machine,
+    })
 }
 
 impl Frozen {
@@ -122,11 +122,8 @@ impl SnapshotSource for Frozen {
     }
 }
 
-/// Reads the sessions, and leaves `from` where the machine's own snapshot begins.
-pub(super) fn restore<M: StateMachine>(
-    sessions: &mut Sessions<M>,
-    from: &mut dyn Read,
-) -> Result<(), MachineError> {
+/// Reads the encoded tables, and leaves `from` where the machine's own snapshot begins.
+fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
     let cannot_read = |error: io::Error| MachineError(format!("cannot read the sessions' snapshot: {error}"));
     let mut header = [0; 4 + 1 + 8];
     from.read_exact(&mut header).map_err(cannot_read)?;
@@ -149,22 +146,31 @@ pub(super) fn restore<M: StateMachine>(
     if bytes.len() as u64 != length {
         return Err(MachineError::new("the sessions' snapshot is cut off"));
     }
-    let tables = Tables::read(&bytes, sessions.limits)?;
-    sessions.hash = tables.hash;
-    sessions.table = tables.table;
-    sessions.replies = tables.replies;
-    sessions.steps.clear();
-    sessions.commands.clear();
-    Ok(())
+    Ok(bytes)
 }
 
-struct Tables {
+pub(super) struct Tables {
     hash: u64,
     table: Table,
     replies: Replies,
 }
 
 impl Tables {
+    /// Reads the sessions, and leaves `from` where the machine's own snapshot begins.
+    pub(super) fn read_from(from: &mut dyn Read, limits: Limits) -> Result<Self, MachineError> {
+        Self::read(&read_encoded(from)?, limits)
+    }
+
+    /// Replaces the state of `sessions` by these tables, which were frozen at `upto`.
+    pub(super) fn install<M>(self, sessions: &mut Sessions<M>, upto: Slot) {
+        sessions.applied = upto;
+        sessions.hash = self.hash;
+        sessions.table = self.table;
+        sessions.replies = self.replies;
+        sessions.steps.clear();
+        sessions.commands.clear();
+    }
+
     fn read(mut bytes: &[u8], limits: Limits) -> Result<Self, MachineError> {
         let from = &mut bytes;
         let taken = Limits {

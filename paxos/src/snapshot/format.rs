@@ -315,6 +315,11 @@ pub(super) fn verify(from: impl Read, group: GroupId, upto: Slot) -> io::Result<
     Ok(header)
 }
 
+/// The slot that the header names.
+pub(super) fn slot_of(from: impl Read) -> io::Result<Slot> {
+    Ok(Decoder::new(from).header()?.upto)
+}
+
 /// How many bytes from the beginning on are good, of a snapshot that need not be complete.
 pub(super) fn verified_bytes(from: impl Read) -> u64 {
     let mut decoder = Decoder::new(from);

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
+    CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
     files::KEEP,
     format::{self as encoding, Decoder},
     progress::Progress,
@@ -39,6 +39,7 @@ struct Held {
     /// As for files: those of which a piece was read since some were last dropped.
     read: BTreeSet<Slot>,
     partial: Option<Partial>,
+    checkpoint: Option<(Slot, Bytes)>,
 }
 
 #[derive(Debug)]
@@ -122,6 +123,13 @@ impl Held {
     }
 }
 
+fn encode(header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<Bytes, SnapshotError> {
+    let mut bytes = Vec::new();
+    encoding::encode(header, source, &mut bytes)
+        .map_err(|error| error.when(|| "writing to memory".into()))?;
+    Ok(bytes.into())
+}
+
 fn unreadable(group: GroupId, upto: Slot, error: io::Error) -> SnapshotError {
     encoding::finding(group, upto, &error)
         .unwrap_or_else(|| SnapshotError::io("reading a snapshot in memory", error))
@@ -141,12 +149,10 @@ impl SnapshotStore for MemorySnapshots {
     }
 
     fn save(&self, header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<(), SnapshotError> {
-        let mut bytes = Vec::new();
-        encoding::encode(header, source, &mut bytes)
-            .map_err(|error| error.when(|| "writing to memory".into()))?;
+        let bytes = encode(header, source)?;
         let mut groups = self.groups();
         let held = groups.entry(header.group).or_default();
-        held.add(header.upto, bytes.into(), self.keep);
+        held.add(header.upto, bytes, self.keep);
         held.partial.take_if(|partial| partial.progress.upto <= header.upto);
         Ok(())
     }
@@ -192,6 +198,44 @@ impl SnapshotStore for MemorySnapshots {
 
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
         self.groups().remove(&group);
+        Ok(())
+    }
+
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        Some(self)
+    }
+}
+
+impl CheckpointStore for MemorySnapshots {
+    fn save_checkpoint(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        let bytes = encode(header, source)?;
+        let mut groups = self.groups();
+        let held = groups.entry(header.group).or_default();
+        held.checkpoint = Some((header.upto, bytes));
+        held.partial.take_if(|partial| partial.progress.upto <= header.upto);
+        Ok(())
+    }
+
+    fn open_checkpoint(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<(SnapshotHeader, Box<dyn io::Read + Send>)>, SnapshotError> {
+        let Some((upto, bytes)) = self.groups().get(&group).and_then(|held| held.checkpoint.clone()) else {
+            return Ok(None);
+        };
+        let opened = Decoder::open(Cursor::new(bytes), group, upto);
+        let (state, header) = opened.map_err(|error| unreadable(group, upto, error))?;
+        Ok(Some((header, Box::new(state))))
+    }
+
+    fn remove_snapshots(&self, group: GroupId, upto: Slot) -> Result<(), SnapshotError> {
+        if let Some(held) = self.groups().get_mut(&group) {
+            held.whole.retain(|slot, _| *slot > upto);
+        }
         Ok(())
     }
 }

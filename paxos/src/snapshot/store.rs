@@ -73,6 +73,36 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// Drops everything that is kept for the group; on return that is durable. After an error anything of it may be left,
     /// or come back after a crash.
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError>;
+
+    /// A store that implements [`CheckpointStore`] returns `Some(self)`. With any other store, a
+    /// [`Persistent`](crate::Persistent) machine is copied periodically, like one in memory.
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        None
+    }
+}
+
+/// A [`SnapshotStore`] that also keeps one checkpoint per group, for [`Persistent`](crate::Persistent) machines.
+///
+/// A checkpoint has the form of a snapshot, but holds only the state that is not in the machine's database. The
+/// methods of [`SnapshotStore`] never return it; [`remove_group`](SnapshotStore::remove_group) deletes it.
+pub trait CheckpointStore {
+    /// Replaces the group's checkpoint, whatever its slot; on return the new one is durable. An error or a crash
+    /// leaves the old one or the new one. Never called while [`save`](SnapshotStore::save) runs for the group.
+    fn save_checkpoint(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError>;
+
+    /// The header and the machine's bytes of the group's checkpoint, after verifying all of it:
+    /// [`SnapshotError::Damaged`] if that fails.
+    fn open_checkpoint(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<(SnapshotHeader, Box<dyn io::Read + Send>)>, SnapshotError>;
+
+    /// Deletes the group's full snapshots at or below `upto`. They may come back after a crash.
+    fn remove_snapshots(&self, group: GroupId, upto: Slot) -> Result<(), SnapshotError>;
 }
 
 /// What a store holds for a group.
@@ -244,5 +274,9 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Box<S> {
 
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
         (**self).remove_group(group)
+    }
+
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        (**self).checkpoints()
     }
 }

@@ -18,6 +18,7 @@ mod list;
 mod machines;
 mod membership;
 mod overload;
+mod persistent;
 mod proposals;
 mod queries;
 mod router;

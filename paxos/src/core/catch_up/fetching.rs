@@ -4,6 +4,7 @@ use alloc::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
+use super::NoChunk;
 use crate::core::{Base, alarm::Alarm, io::Output, message::Message, status::FetchStatus};
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
@@ -33,6 +34,9 @@ pub(super) struct Fetching {
     failures: u32,
     /// The slot of the last snapshot offered by a peer while this replica had no snapshot store.
     stranded: Slot,
+    /// The peer whose snapshot was installed last, and until when no other is fetched. That peer has pinned the
+    /// log behind its snapshot, while the others have trimmed it and would each copy their whole state if asked.
+    donor: Option<(NodeId, Time)>,
 }
 
 /// The partial snapshot that the driver may hold, and the peer last asked for it. A new fetch resumes from
@@ -77,6 +81,7 @@ impl Base {
     /// Handles a peer's reply that it has trimmed the requested entries.
     pub(crate) fn on_trimmed(&mut self, from: NodeId, snapshot: Slot) {
         let is_ahead = snapshot > self.log.chosen();
+        self.catch_up.fetching.donor.take_if(|(donor, _)| is_ahead && *donor == from);
         if self.config.snapshots {
             self.on_damaged_trimmed(from, snapshot);
             if is_ahead {
@@ -89,6 +94,17 @@ impl Base {
             }
             self.catch_up.fetching.stranded = snapshot;
         }
+    }
+
+    /// A peer has supplied missing entries.
+    pub(super) fn note_taught_by(&mut self, peer: NodeId) {
+        if self.catch_up.fetching.donor.is_some_and(|(donor, _)| donor == peer) {
+            self.rely_on(peer);
+        }
+    }
+
+    fn rely_on(&mut self, donor: NodeId) {
+        self.catch_up.fetching.donor = Some((donor, self.now.plus(self.config.election_timeout * 4)));
     }
 
     /// The slot of a peer's snapshot that this replica needs but cannot store.
@@ -106,7 +122,8 @@ impl Base {
     /// `for_damage` holds additional offers from peers that were asked for repairs. Returns false if no
     /// useful snapshot was offered or the backoff has not ended.
     pub(super) fn begin_fetch(&mut self, for_damage: BTreeMap<NodeId, Slot>) -> bool {
-        if self.now < self.catch_up.fetching.not_before {
+        let Fetching { not_before, donor, .. } = self.catch_up.fetching;
+        if self.now < not_before || donor.is_some_and(|(_, until)| self.now < until) {
             return false;
         }
         let mut offers = core::mem::take(&mut self.catch_up.missing.offers);
@@ -132,7 +149,11 @@ impl Base {
     /// If no local snapshot covers the trimmed part of the log, asks each peer in turn for one that does.
     pub(crate) fn seek_lost_snapshot(&mut self) {
         let fetching = &self.catch_up.fetching;
-        if !self.lacks_snapshot() || fetching.open.is_some() || self.now < fetching.not_before {
+        if !self.lacks_snapshot()
+            || self.protects_state()
+            || fetching.open.is_some()
+            || self.now < fetching.not_before
+        {
             return;
         }
         let teachers = self.teachers(None);
@@ -142,7 +163,13 @@ impl Base {
         };
         self.catch_up.fetching.sought = Some(peer);
         // A peer with a newer snapshot replies that it lacks this one, and is then asked for its newest.
-        self.open_fetch(Fetch::new(peer, self.log.trimmed(), 0));
+        self.open_fetch(Fetch::new(peer, self.lowest_replacement(), 0));
+    }
+
+    /// The lowest slot of a snapshot that can replace lost state.
+    fn lowest_replacement(&self) -> Slot {
+        let distrusted = self.catch_up.distrust.as_ref().map(|distrust| distrust.slot);
+        self.log.trimmed().max(distrusted.unwrap_or_default())
     }
 
     fn open_fetch(&mut self, fetch: Fetch) {
@@ -153,7 +180,10 @@ impl Base {
 
     /// Whether this replica needs a peer's snapshot at slot `upto`.
     fn is_wanted(&self, upto: Slot) -> bool {
-        let in_place_of_lost = self.lacks_snapshot() && upto >= self.log.trimmed();
+        let in_place_of_lost = self.lacks_snapshot() && upto >= self.lowest_replacement();
+        if self.distrusts_state() {
+            return in_place_of_lost && !self.protects_state();
+        }
         upto > self.log.chosen() || in_place_of_lost || self.is_repaired_by(upto)
     }
 
@@ -199,6 +229,11 @@ impl Base {
         offset: u64,
         data: Bytes,
     ) {
+        match NoChunk::from_total(total) {
+            Some(NoChunk::Preparing) => return self.on_preparing(from),
+            Some(NoChunk::BeyondLog) => return self.on_beyond_log(from, upto),
+            Some(NoChunk::Gone) | None => {}
+        }
         let is_wanted = self.is_wanted(upto);
         let Partial { peer, upto: begun, bytes } = self.catch_up.fetching.partial;
         if self.catch_up.fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted
@@ -243,12 +278,29 @@ impl Base {
         self.ask_for_chunk();
     }
 
+    /// The peer is alive and writes its snapshot, which may take minutes: the fetch keeps asking.
+    fn on_preparing(&mut self, from: NodeId) {
+        if let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.peer == from) {
+            fetch.unanswered = 0;
+        }
+    }
+
+    /// The peer's log ends below the snapshot that it was asked for: the next peer is asked.
+    fn on_beyond_log(&mut self, from: NodeId, upto: Slot) {
+        let fetching = &mut self.catch_up.fetching;
+        if fetching.open.take_if(|fetch| (fetch.peer, fetch.upto) == (from, upto)).is_some() {
+            fetching.not_before = self.now.plus(self.config.heartbeat_interval);
+            self.catch_up.missing.begin_anew();
+            self.note_peer_behind(from, upto);
+        }
+    }
+
     /// Handles the failure to save a local snapshot or to store a fetched one.
     pub(crate) fn on_snapshot_failed(&mut self, upto: Slot) {
         if self.catch_up.fetching.open.as_ref().is_some_and(|fetch| fetch.upto == upto) {
             self.fail_fetch();
         }
-        self.end_saving(upto);
+        self.on_save_failed(upto);
     }
 
     /// Abandons the fetch. Another peer is tried after a backoff.
@@ -304,11 +356,14 @@ impl Base {
     pub(crate) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
         let fetching = &mut self.catch_up.fetching;
-        if fetching.open.take_if(|fetch| fetch.upto == upto).is_some() {
+        if let Some(fetch) = fetching.open.take_if(|fetch| fetch.upto == upto) {
             fetching.partial = Partial::default();
             fetching.failed = None;
             fetching.failures = 0;
             self.catch_up.missing.begin_anew();
+            if self.snapshots.checkpoints.is_some() {
+                self.rely_on(fetch.peer);
+            }
         }
         if header.group != self.log.group() {
             return;
@@ -316,7 +371,7 @@ impl Base {
         if self.is_wanted(upto) || planted::is("install_moves_back") {
             self.install(header);
         } else {
-            self.on_snapshot_taken(upto);
+            self.on_spare_snapshot(upto);
         }
     }
 
@@ -327,6 +382,7 @@ impl Base {
         }
         self.applying.install(upto, origins, hash);
         self.loading.forget();
+        self.catch_up.distrust = None;
         self.snapshots.begin_after(upto);
         self.outputs.push_back(Output::InstallSnapshot { upto });
         self.end_covered_proposals(upto);

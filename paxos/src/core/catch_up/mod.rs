@@ -22,14 +22,17 @@
 //!   fetched from a peer. Until then this node still votes on the slots in its log, but cannot serve the lost
 //!   ones, and its state machine waits.
 
+mod distrust;
 mod fetching;
+mod no_chunk;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
 
-use self::fetching::Fetching;
+pub(super) use self::no_chunk::NoChunk;
+use self::{distrust::Distrust, fetching::Fetching};
 use super::{Base, log::NewlyChosen, message::Message, next::Next};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
@@ -43,6 +46,7 @@ pub(super) struct CatchUp {
     /// The last slot for which `Alarm::Undecidable` was raised.
     undecidable: Option<Slot>,
     fetching: Fetching,
+    distrust: Option<Distrust>,
 }
 
 /// A request for entries that is sent to each peer in turn until one supplies them.
@@ -144,6 +148,7 @@ impl Base {
         if !newly.is_empty() {
             self.catch_up.missing.close();
             self.log.note_source(from);
+            self.note_taught_by(from);
             self.acknowledge();
         }
         (newly, is_other)

@@ -58,6 +58,7 @@ impl Driver {
                 self.step(now, Input::ChangeMembership { token, expected, changes, force });
             }
             Event::SnapshotSaved { upto, began, result } => self.snapshot_saved(now, upto, began, result),
+            Event::CheckpointSaved { upto, began, result } => self.checkpoint_saved(now, upto, began, result),
             Event::ChunkLoaded { request, chunk } => self.chunk_loaded(now, request, chunk),
             Event::ChunkStored { upto, stored } => self.chunk_stored(now, upto, stored),
             Event::Restored { upto, machine } => self.restored(now, upto, machine)?,

@@ -11,6 +11,7 @@ macro_rules! log {
 mod answers;
 mod applying;
 mod audit;
+mod foreign;
 mod intake;
 mod outputs;
 mod reads;
@@ -21,6 +22,7 @@ use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc,
 
 use tokio::{sync::oneshot, time::Instant};
 
+pub(super) use self::foreign::Unconfirmed;
 use self::{audit::Computation, reads::Reads, snapshots::SnapshotWork};
 use super::{
     Environment,
@@ -102,6 +104,7 @@ pub(super) struct Driver {
     command_limiter: Limiter,
     read_limiter: Limiter,
     snapshots: SnapshotWork,
+    unconfirmed: Unconfirmed,
     /// The group has a part in the present turn, or left something for the next one.
     pub(super) is_busy: bool,
     /// Peers to which the transport refused a message in the last turn.
@@ -119,12 +122,14 @@ impl Driver {
         shared: Arc<Shared>,
         replica: Replica,
         machine: Machine,
+        unconfirmed: Unconfirmed,
         ended: oneshot::Sender<Infallible>,
     ) -> Self {
         let config = &environment.config;
         let now = shared.clock.now();
         let limiter = |max| Limiter::new(config.target_delay, max, now);
         let status = replica.status(now);
+        let uses_checkpoints = replica.wants_checkpoint();
         if status.damaged > 0 {
             shared.metrics.damaged_reads.increment();
         }
@@ -146,7 +151,8 @@ impl Driver {
             holds_apply: false,
             waiting: Waiting::default(),
             reads: Reads::default(),
-            snapshots: SnapshotWork::new(status.snapshot),
+            snapshots: SnapshotWork::new(status.snapshot, uses_checkpoints),
+            unconfirmed,
             is_busy: false,
             refused: BTreeSet::new(),
             refreshed: None,
@@ -172,8 +178,13 @@ impl Driver {
         self.tend_audit(now);
         loop {
             while let Some(output) = self.replica.poll() {
+                self.check_history(&output)?;
                 self.carry_out(turn, output)?;
             }
+            if self.replica.is_state_foreign() {
+                return Err(self.reject_state());
+            }
+            self.remove_obsolete_snapshots();
             if !self.shared.durable.wake_for(self.replica.awaits()) {
                 return Ok(());
             }

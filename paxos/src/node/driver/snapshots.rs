@@ -22,6 +22,7 @@ use crate::{
         request::Responder,
         snapshots::{self, Cancel, ChunkRequest},
     },
+    persistent::Provenance,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
     types::{Slot, Time},
@@ -41,6 +42,7 @@ type SaveReply = Responder<Result<Slot, SnapshotError>>;
 /// What a group is doing about snapshots.
 #[derive(Default)]
 pub(super) struct SnapshotWork {
+    uses_checkpoints: bool,
     /// Why the group takes none.
     off: Option<String>,
     /// What was wrong with the last one, if it could not be read back.
@@ -60,8 +62,9 @@ pub(super) struct SnapshotWork {
 }
 
 impl SnapshotWork {
-    pub(super) fn new(newest: Slot) -> Self {
+    pub(super) fn new(newest: Slot, uses_checkpoints: bool) -> Self {
         let mut work = Self::default();
+        work.uses_checkpoints = uses_checkpoints;
         work.newest = newest;
         work
     }
@@ -131,14 +134,27 @@ impl Driver {
         let upto = header.upto;
         let (snapshots, source) = match (self.environment.snapshots.clone(), self.freeze(upto)) {
             (Some(snapshots), Ok(source)) => (snapshots, source),
+            (_, Err(error @ SnapshotError::Source(_))) => {
+                return self.save_failed(self.shared.clock.now(), upto, &error);
+            }
             (_, Err(error)) => return self.snapshot_failed(upto, &error),
             (None, _) => return self.snapshot_failed(upto, &SnapshotError::Off("there is no store".into())),
         };
         let (cancel, began) = (self.snapshots.cancel.clone(), Instant::now());
+        let is_checkpoint = self.replica.wants_checkpoint();
         self.spawn_blocking(move || {
-            let result = snapshots::save(&*snapshots.store, &header, source, cancel);
-            Event::SnapshotSaved { upto, began, result }
+            if is_checkpoint {
+                let result = snapshots::save_checkpoint(&*snapshots.store, &header, source, cancel);
+                Event::CheckpointSaved { upto, began, result }
+            } else {
+                let result = snapshots::save(&*snapshots.store, &header, source, cancel);
+                Event::SnapshotSaved { upto, began, result }
+            }
         });
+    }
+
+    fn provenance(&self) -> Provenance {
+        Provenance::new(self.environment.identity, self.shared.id)
     }
 
     fn freeze(&mut self, upto: Slot) -> Result<Box<dyn SnapshotSource>, SnapshotError> {
@@ -148,6 +164,13 @@ impl Driver {
         if !self.machine.is_at(upto) {
             // It, or a part of it, was ahead of the log when it was started, or it is being restored.
             return Err(SnapshotError::Unready { upto });
+        }
+        if self.snapshots.uses_checkpoints {
+            // A database may be busy for a moment. Unlike a machine without snapshots, it is asked again.
+            let own = self.provenance();
+            let is_checkpoint = self.replica.wants_checkpoint();
+            let source = if is_checkpoint { self.machine.checkpoint(own) } else { self.machine.snapshot() };
+            return source.map_err(SnapshotError::Source);
         }
         self.machine.snapshot().map_err(|why| {
             log!(
@@ -169,28 +192,68 @@ impl Driver {
         began: Instant,
         result: Result<u64, SnapshotError>,
     ) {
-        match result {
-            Ok(bytes) => {
-                let took = began.elapsed();
-                self.shared.metrics.snapshot_save_duration.record(took);
-                log!(info, self, %upto, bytes, millis = took.as_millis() as u64, "snapshot saved");
-                self.snapshots.newest = self.snapshots.newest.max(upto);
-                self.snapshots.unreadable = None;
-                self.step(now, Input::SnapshotGap(gap_behind(bytes)));
-                self.step(now, Input::SnapshotTaken { upto });
-                self.answer_wanted(now);
-            }
-            Err(error) => {
-                self.note_snapshot_failure(now, upto, &error, "a snapshot could not be saved");
-                if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
-                    // The state would be lost with the log. The next one is tried all the same: it may be another state.
-                    self.shared.metrics.alarms.increment();
-                    log!(error, self, %upto, %error, "alarm: the state machine's snapshot is of no use, so the log is kept, and grows");
-                    self.snapshots.unreadable = Some(error.to_string());
-                }
-                self.snapshot_failed(upto, &error);
-            }
+        let bytes = match result {
+            Ok(bytes) => bytes,
+            Err(error) => return self.save_failed(now, upto, &error),
+        };
+        let took = began.elapsed();
+        self.shared.metrics.snapshot_save_duration.record(took);
+        log!(info, self, %upto, bytes, millis = took.as_millis() as u64, "snapshot saved");
+        if !self.snapshots.uses_checkpoints {
+            self.step(now, Input::SnapshotGap(gap_behind(bytes)));
         }
+        self.step(now, Input::SnapshotTaken { upto });
+        self.note_saved(now, upto);
+    }
+
+    pub(super) fn checkpoint_saved(
+        &mut self,
+        now: Time,
+        upto: Slot,
+        began: Instant,
+        result: Result<u64, SnapshotError>,
+    ) {
+        let bytes = match result {
+            Ok(bytes) => bytes,
+            Err(error) => return self.save_failed(now, upto, &error),
+        };
+        log!(info, self, %upto, bytes, millis = began.elapsed().as_millis() as u64, "checkpoint saved");
+        self.step(now, Input::SnapshotGap(gap_behind(bytes)));
+        self.replica.checkpoint_taken(now, upto);
+        self.note_saved(now, upto);
+    }
+
+    fn note_saved(&mut self, now: Time, upto: Slot) {
+        self.snapshots.newest = self.snapshots.newest.max(upto);
+        self.snapshots.unreadable = None;
+        self.answer_wanted(now);
+    }
+
+    fn save_failed(&mut self, now: Time, upto: Slot, error: &SnapshotError) {
+        self.note_snapshot_failure(now, upto, error, "a snapshot could not be saved");
+        if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
+            // The state would be lost with the log. The next one is tried all the same: it may be another state.
+            self.shared.metrics.alarms.increment();
+            log!(error, self, %upto, %error, "alarm: the state machine's snapshot is of no use, so the log is kept, and grows");
+            self.snapshots.unreadable = Some(error.to_string());
+        }
+        self.snapshot_failed(upto, error);
+    }
+
+    /// Deletes the full snapshots that have served their transfers. After a failure, the next deletion or the
+    /// next start removes them.
+    pub(super) fn remove_obsolete_snapshots(&mut self) {
+        let Some(upto) = self.replica.take_obsolete_snapshots() else { return };
+        let Some(snapshots) = self.environment.snapshots.clone() else { return };
+        let (group, node) = (self.shared.id, self.shared.node);
+        self.snapshots.jobs().spawn(async move {
+            let removed = snapshots.try_run(move |store| {
+                store.checkpoints().map_or(Ok(()), |checkpoints| checkpoints.remove_snapshots(group, upto))
+            });
+            if let Err(error) = removed.await {
+                tracing::warn!(%group, %node, %upto, %error, "an obsolete snapshot could not be deleted");
+            }
+        });
     }
 
     fn snapshot_failed(&mut self, upto: Slot, error: &SnapshotError) {
@@ -290,11 +353,13 @@ impl Driver {
         }
         let Some(snapshots) = &self.environment.snapshots else { return };
         let Some(machine) = self.machine.send_away() else { return };
+        let machine = self.unconfirmed.distrusted.take().unwrap_or(machine);
         log!(info, self, %upto, "restoring the state machine from a snapshot");
         self.snapshots.restoring = Some((upto, Instant::now()));
-        let (store, group, cancel) = (snapshots.store.clone(), self.shared.id, self.snapshots.cancel.clone());
+        let (store, own, cancel) =
+            (snapshots.store.clone(), self.provenance(), self.snapshots.cancel.clone());
         self.spawn_blocking(move || {
-            let machine = snapshots::restore(&*store, group, upto, machine, &cancel);
+            let machine = snapshots::restore(&*store, own, upto, machine, &cancel);
             Event::Restored { upto, machine }
         });
     }

@@ -1,5 +1,6 @@
 //! Snapshots in files.
 
+mod checkpoint;
 mod disk;
 mod names;
 mod room;
@@ -27,7 +28,7 @@ use self::{
     names::{Kind, Name},
 };
 use super::{
-    Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
+    CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
     format::{self as encoding, Decoder},
     progress::Progress,
 };
@@ -46,6 +47,7 @@ pub(super) const KEEP: usize = 2;
 /// ```text
 /// lock                                  locked by the process that has the store open
 /// group-<id>/<slot>.snapshot            whole and durable
+/// group-<id>/checkpoint                 the last checkpoint of a persistent machine
 /// group-<id>/<slot>.saving              being written; removed when the store is opened
 /// group-<id>/<slot>-<bytes>.partial     what has come so far of a peer's; goes on after a restart
 /// group-<id>/<slot>.damaged             was found damaged, and set aside
@@ -213,6 +215,27 @@ impl FileSnapshots {
         Ok(())
     }
 
+    /// Runs `save`, which writes a temporary file at the given path and renames it, and cleans up after it.
+    fn save_by(
+        &self,
+        header: &SnapshotHeader,
+        save: impl FnOnce(&Shelf, &Path) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        self.check_poison()?;
+        let shelf = self.shelf(header.group);
+        self.make(&shelf)?;
+        let path = shelf.path(Name::saving(header.upto));
+        let saved = save(&shelf, &path);
+        match &saved {
+            Ok(()) => self.drop_overtaken(&shelf, header.upto),
+            // What is left is removed when the store is opened.
+            Err(_) => {
+                let _ = self.disk.remove(&path);
+            }
+        }
+        saved
+    }
+
     fn write_file(
         &self,
         shelf: &Shelf,
@@ -318,21 +341,10 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn save(&self, header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<(), SnapshotError> {
-        self.check_poison()?;
-        let shelf = self.shelf(header.group);
-        self.make(&shelf)?;
-        let path = shelf.path(Name::saving(header.upto));
-        let saved = self
-            .write_file(&shelf, &path, header, source)
-            .and_then(|()| self.publish(&shelf, &path, header.upto));
-        match &saved {
-            Ok(()) => self.drop_overtaken(&shelf, header.upto),
-            // What is left is removed when the store is opened.
-            Err(_) => {
-                let _ = self.disk.remove(&path);
-            }
-        }
-        saved
+        self.save_by(header, |shelf, path| {
+            self.write_file(shelf, path, header, source)?;
+            self.publish(shelf, path, header.upto)
+        })
     }
 
     fn open(&self, group: GroupId, upto: Slot) -> Result<Box<dyn Read + Send>, SnapshotError> {
@@ -389,6 +401,10 @@ impl SnapshotStore for FileSnapshots {
         lock(&self.shelves).remove(&group);
         self.disk.remove_directory(&shelf.directory).map_err(failed("removing", &shelf.directory))?;
         self.sync_or_poison(&self.directory)
+    }
+
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        Some(self)
     }
 }
 

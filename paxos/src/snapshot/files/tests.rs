@@ -17,7 +17,7 @@ use std::{
 use tempfile::{TempDir, tempdir};
 
 use super::{
-    super::{Received, SnapshotError, SnapshotHeader, SnapshotStore},
+    super::{CheckpointStore, Received, SnapshotError, SnapshotHeader, SnapshotStore},
     Chunk, FileSnapshots,
     disk::{Disk, SYNC_BYTES, Step},
 };
@@ -136,6 +136,51 @@ fn a_crash_at_any_step_leaves_all_or_nothing() {
             assert!(at > 20, "only {at} steps were made to fail");
             return;
         }
+    }
+}
+
+fn save_checkpoint(store: &FileSnapshots, upto: u64) -> Result<(), SnapshotError> {
+    let header = SnapshotHeader { group: GROUP, upto: Slot(upto), ..SnapshotHeader::default() };
+    store.save_checkpoint(&header, Box::new(State(upto)))
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_the_old_checkpoint_or_the_new_one() {
+    for at in 0.. {
+        let directory = tempdir().unwrap();
+        save_checkpoint(&FileSnapshots::open(directory.path()).unwrap(), 1).unwrap();
+        let (disk, _) = failing(at, true, io::ErrorKind::Other);
+        let saved = FileSnapshots::open_on(disk, directory.path().into())
+            .and_then(|store| save_checkpoint(&store, 2));
+        let store = FileSnapshots::open(directory.path()).unwrap();
+        let (header, mut from) = store.open_checkpoint(GROUP).unwrap().unwrap();
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes).unwrap();
+        assert!(bytes == state(header.upto.0), "step {at}");
+        assert_eq!(names(directory.path()), BTreeSet::from(["checkpoint".to_owned()]), "step {at}");
+        if saved.is_ok() {
+            assert_eq!((header.upto, newest(&store)), (Slot(2), None));
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_checkpoint_outlives_the_snapshots_and_its_damage_is_reported() {
+    let directory = tempdir().unwrap();
+    let store = FileSnapshots::open(directory.path()).unwrap();
+    save(&store, 1).unwrap();
+    save_checkpoint(&store, 1).unwrap();
+    save(&store, 2).unwrap();
+    store.remove_snapshots(GROUP, Slot(1)).unwrap();
+    assert_eq!((names(directory.path()).len(), newest(&store)), (2, Some(2)));
+    let path = directory.path().join("group-1/checkpoint");
+    let whole = fs::read(&path).unwrap();
+    for at in [0, 20, whole.len() - 1] {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        assert!(matches!(store.open_checkpoint(GROUP), Err(SnapshotError::Damaged { .. })), "byte {at}");
     }
 }
 

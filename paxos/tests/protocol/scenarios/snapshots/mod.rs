@@ -5,6 +5,7 @@
 
 mod catching_up;
 mod elections;
+mod on_demand;
 mod taking;
 
 use bytes::Bytes;

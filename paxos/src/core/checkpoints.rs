@@ -1,0 +1,259 @@
+//! Checkpoints, for state machines that keep their state on disk.
+//!
+//! A checkpoint is a snapshot header without the state. It allows trimming, but cannot be sent to a peer. A
+//! full snapshot exists only for a transfer:
+//!
+//! 1. A peer asks for a snapshot. While it is being written, the peer is answered [`NoChunk::Preparing`].
+//! 2. The log behind the snapshot is pinned until the peer has fetched both.
+//! 3. A checkpoint follows every full snapshot, whether taken or installed. When that is durable and no peer
+//!    is fetching, the snapshot is obsolete.
+
+use alloc::collections::BTreeMap;
+use core::{mem, time::Duration};
+
+use super::{Base, Replica, catch_up::NoChunk};
+use crate::types::{NodeId, Slot, Time};
+
+/// Further peers are served without pinning the log.
+const MAX_TRANSFERS: usize = 64;
+
+/// A transfer may pin this many bytes of log, or [`PINNED_PER_SNAPSHOT_BYTE`] times its snapshot if that is
+/// more. A peer that falls further behind is too slow ever to catch up.
+const MIN_PINNED_BYTES: u64 = 1 << 30;
+const PINNED_PER_SNAPSHOT_BYTE: u64 = 4;
+
+/// Election timeouts between a failed save and the next one that is not periodic.
+const RETRY_TIMEOUTS: u32 = 8;
+
+/// The state of a replica that takes checkpoints.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Checkpoints {
+    /// The slot of the last durable checkpoint.
+    last: Slot,
+    /// The newest full snapshot in the store.
+    full: Option<Full>,
+    /// A peer waits for a full snapshot that has not been started.
+    wants_full: bool,
+    /// The save in progress is a full snapshot.
+    saves_full: bool,
+    retry_at: Time,
+    transfers: BTreeMap<NodeId, Transfer>,
+    /// Not yet reported by [`Replica::take_obsolete_snapshots`].
+    obsolete: Option<Slot>,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Full {
+    upto: Slot,
+    /// Unknown until the first chunk is read.
+    bytes: Option<u64>,
+}
+
+/// A peer that fetches a snapshot from this node, and then the log behind it.
+#[derive(Clone, Debug, Hash)]
+struct Transfer {
+    /// The peer needs the log above this slot.
+    has: Slot,
+    is_installed: bool,
+    began_at: Time,
+    heard_at: Time,
+    /// The applied slot, and the count of applied bytes, when the transfer began.
+    began_with: (Slot, u64),
+}
+
+impl Transfer {
+    /// Before it installs the snapshot, the peer is silent while it syncs and verifies it. That takes time in
+    /// proportion to the snapshot's size, as the transfer did.
+    fn expires_at(&self, election_timeout: Duration) -> Time {
+        let verification =
+            if self.is_installed { Duration::ZERO } else { self.heard_at.since(self.began_at) };
+        self.heard_at.plus(election_timeout * 4 + verification)
+    }
+
+    /// Estimates the size of the log above `has`, from the average entry since the transfer began.
+    fn pinned_bytes(&self, applied: Slot, applied_bytes: u64) -> u64 {
+        let (slot, bytes) = self.began_with;
+        let per_entry = (applied_bytes - bytes) / applied.since(slot).max(1);
+        per_entry.saturating_mul(applied.since(self.has))
+    }
+}
+
+impl Checkpoints {
+    /// The log above this slot is needed by a transfer. Transfers that need trimmed entries are beyond help.
+    pub(super) fn pinned(&self, trimmed: Slot) -> Option<Slot> {
+        self.transfers.values().map(|transfer| transfer.has).filter(|has| *has >= trimmed).min()
+    }
+
+    /// The full snapshot, if the log continues behind it.
+    pub(super) fn usable_full(&self, trimmed: Slot) -> Option<Slot> {
+        self.full.map(|full| full.upto).filter(|upto| *upto >= trimmed)
+    }
+
+    /// Whether a save is due regardless of how much was applied since the last one.
+    pub(super) fn is_due(&self, applied: Slot, now: Time) -> bool {
+        self.wants_full || (now >= self.retry_at && self.uncovered_full().is_some_and(|upto| upto <= applied))
+    }
+
+    /// The full snapshot, if no checkpoint has followed it yet.
+    fn uncovered_full(&self) -> Option<Slot> {
+        self.full.map(|full| full.upto).filter(|upto| *upto > self.last)
+    }
+
+    pub(super) fn begin_save(&mut self) {
+        self.saves_full = mem::take(&mut self.wants_full);
+    }
+
+    pub(super) fn end_save(&mut self) {
+        self.saves_full = false;
+    }
+
+    pub(super) fn delay_retry(&mut self, now: Time, election_timeout: Duration) {
+        self.retry_at = now.plus(election_timeout * RETRY_TIMEOUTS);
+    }
+
+    /// A full snapshot is durable in the store.
+    pub(super) fn note_full(&mut self, upto: Slot) {
+        if self.full.is_none_or(|full| full.upto <= upto) {
+            self.full = Some(Full { upto, bytes: None });
+        }
+    }
+
+    /// A chunk of a snapshot of `total` bytes was read. Zero means that the snapshot is unreadable, so the
+    /// next request makes a new one.
+    pub(super) fn note_chunk(&mut self, upto: Slot, total: u64) {
+        match &mut self.full {
+            Some(full) if full.upto == upto && total > 0 => full.bytes = Some(total),
+            Some(full) if full.upto == upto => self.full = None,
+            _ => {}
+        }
+    }
+
+    /// A peer that has everything up to `has` asks for entries.
+    pub(super) fn note_learner(&mut self, peer: NodeId, has: Slot, now: Time) {
+        if let Some(transfer) = self.transfers.get_mut(&peer).filter(|transfer| has >= transfer.has) {
+            *transfer = Transfer { has, is_installed: true, heard_at: now, ..*transfer };
+        }
+    }
+
+    fn max_pinned_bytes(&self) -> u64 {
+        let bytes = self.full.and_then(|full| full.bytes).filter(|_| !self.saves_full);
+        match bytes {
+            Some(bytes) => bytes.saturating_mul(PINNED_PER_SNAPSHOT_BYTE).max(MIN_PINNED_BYTES),
+            // The size is not known yet; the time to write the snapshot bounds the log.
+            None if self.transfers.values().any(|transfer| !transfer.is_installed) => u64::MAX,
+            None => MIN_PINNED_BYTES,
+        }
+    }
+}
+
+impl Base {
+    /// Decides which snapshot serves a peer that asked for the one at `upto`, or for any if that is zero.
+    /// `None` if there is none yet: the peer has then been answered.
+    pub(super) fn snapshot_on_demand(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
+        let (applied, trimmed, lacks_state) =
+            (self.applying.applied(), self.log.trimmed(), self.lacks_snapshot());
+        let checkpoints = self.snapshots.checkpoints.as_mut()?;
+        let served = match checkpoints.full {
+            // The store says whether it still has an older one.
+            Some(full) if upto > Slot::ZERO => Some(upto).filter(|upto| *upto <= full.upto),
+            _ => checkpoints.usable_full(trimmed),
+        };
+        if served.is_none() {
+            let can_save = self.config.snapshots && !lacks_state && self.now >= checkpoints.retry_at;
+            if !can_save || applied < upto.max(Slot(1)) {
+                self.send(peer, NoChunk::Gone.message(upto));
+                return None;
+            }
+            checkpoints.wants_full |= !checkpoints.saves_full;
+            self.send(peer, NoChunk::Preparing.message(upto));
+        }
+        self.note_transfer(peer, served);
+        served
+    }
+
+    /// A peer fetches the snapshot at this slot, or waits for one.
+    fn note_transfer(&mut self, peer: NodeId, upto: Option<Slot>) {
+        let (now, applied) = (self.now, self.applying.applied());
+        let began_with = (applied, self.snapshots.applied_bytes());
+        let has = upto.unwrap_or_else(|| self.snapshots.saving().unwrap_or(applied));
+        let Some(Checkpoints { transfers, .. }) = self.snapshots.checkpoints.as_deref_mut() else { return };
+        let new = Transfer { has, is_installed: false, began_at: now, heard_at: now, began_with };
+        if let Some(transfer) = transfers.get_mut(&peer) {
+            *transfer = Transfer { began_at: transfer.began_at, began_with: transfer.began_with, ..new };
+        } else if transfers.len() < MAX_TRANSFERS {
+            transfers.insert(peer, new);
+        }
+    }
+
+    /// Ends transfers, gives up a full snapshot that is no longer needed, and starts a save that is due.
+    pub(super) fn tend_checkpoints(&mut self) {
+        if self.snapshots.checkpoints.is_none() {
+            return;
+        }
+        let (now, timeout) = (self.now, self.config.election_timeout);
+        let (applied, applied_bytes) = (self.applying.applied(), self.snapshots.applied_bytes());
+        let Some(checkpoints) = &mut self.snapshots.checkpoints else { return };
+        let (count, max_bytes) = (checkpoints.transfers.len(), checkpoints.max_pinned_bytes());
+        checkpoints.transfers.retain(|_, transfer| {
+            now < transfer.expires_at(timeout) && transfer.pinned_bytes(applied, applied_bytes) <= max_bytes
+        });
+        let is_fetched = checkpoints.transfers.values().any(|transfer| !transfer.is_installed);
+        if !is_fetched && !checkpoints.saves_full && checkpoints.uncovered_full().is_none() {
+            checkpoints.obsolete = checkpoints.obsolete.max(checkpoints.full.take().map(|full| full.upto));
+        }
+        if checkpoints.transfers.len() < count {
+            self.snapshots.trim_soon();
+        }
+        self.take_snapshot_if_due();
+    }
+
+    pub(super) fn checkpoints_deadline(&self) -> Option<Time> {
+        let checkpoints = self.snapshots.checkpoints.as_ref()?;
+        let transfers = checkpoints.transfers.values();
+        let retry_at = checkpoints.uncovered_full().map(|_| checkpoints.retry_at).filter(|at| *at > self.now);
+        transfers.map(|transfer| transfer.expires_at(self.config.election_timeout)).chain(retry_at).min()
+    }
+}
+
+/// The calls of a driver whose state machine is [`Persistent`](crate::Persistent).
+impl Replica {
+    /// Makes this replica trim its log behind checkpoints, and take full snapshots only for peers. To be called
+    /// before the first [`step`](Self::step); `starts_from_checkpoint` says whether
+    /// [`Start::snapshot`](super::Start::snapshot) was the header of a checkpoint.
+    pub fn use_checkpoints(&mut self, starts_from_checkpoint: bool) {
+        let newest = self.base.snapshots.newest();
+        let checkpoints = self.base.snapshots.checkpoints.insert(Default::default());
+        if starts_from_checkpoint {
+            checkpoints.last = newest;
+        } else if newest > Slot::ZERO {
+            checkpoints.note_full(newest);
+        }
+    }
+
+    /// Whether the open [`Output::TakeSnapshot`](super::Output::TakeSnapshot) asks for a checkpoint. If so, it
+    /// is answered by [`checkpoint_taken`](Self::checkpoint_taken) or
+    /// [`Input::SnapshotFailed`](super::Input::SnapshotFailed).
+    pub fn wants_checkpoint(&self) -> bool {
+        self.base.snapshots.checkpoints.as_ref().is_some_and(|checkpoints| !checkpoints.saves_full)
+    }
+
+    /// Reports that the checkpoint at `upto` is durable. Counts as a [`step`](Self::step).
+    pub fn checkpoint_taken(&mut self, now: Time, upto: Slot) {
+        let base = &mut self.base;
+        if base.log.quarantine().is_some() {
+            return;
+        }
+        base.now = base.now.max(now);
+        base.unsettled = true;
+        if let Some(checkpoints) = &mut base.snapshots.checkpoints {
+            checkpoints.last = checkpoints.last.max(upto);
+        }
+        base.on_saved(upto);
+    }
+
+    /// The full snapshots up to the returned slot are no longer needed, and the driver should delete them. To
+    /// be asked after polling; each slot is returned once.
+    pub fn take_obsolete_snapshots(&mut self) -> Option<Slot> {
+        self.base.snapshots.checkpoints.as_mut()?.obsolete.take()
+    }
+}

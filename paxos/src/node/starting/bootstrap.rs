@@ -1,0 +1,115 @@
+//! Starting a new group from existing state.
+
+use std::{boxed::Box, format, string::String, sync::Arc, vec};
+
+use tokio::sync::oneshot;
+
+use super::super::{
+    Group, Node, NodeError,
+    snapshots::{self, Cancel},
+    storage::{Done, Job, Write},
+};
+use crate::{
+    persistent::Provenance,
+    recovery::{self, LogState, OpenError, Opened},
+    snapshot::{Found, Origins, SnapshotHeader, SnapshotStore},
+    state_machine::{Chosen, MachineError, StateMachine},
+    storage::RecoveredGroup,
+    types::{Ballot, ChosenMembership, GroupId, HardState, Member, Membership, WriteOp},
+};
+
+impl Node {
+    /// Starts a new group from the state that `machine` already holds: the database of a service that was not
+    /// replicated so far, a backup, or state loaded into memory.
+    ///
+    /// This node, reachable at `address`, becomes the only member, and the log begins behind that state, so
+    /// every later member receives it as a snapshot. Start the others with empty machines and
+    /// [`join_group`](Self::join_group), and add them with [`Group::change_membership`]. Restart this node with
+    /// `join_group` too.
+    ///
+    /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
+    /// data directories and databases away.
+    ///
+    /// # Errors
+    ///
+    /// If the node has no snapshot store, if its log already knows the group, or if the state cannot be saved.
+    /// After an error or a crash, the group has either been created or the call can be repeated.
+    pub async fn bootstrap_group<M: StateMachine>(
+        &self,
+        group: GroupId,
+        address: impl Into<String>,
+        machine: M,
+    ) -> Result<Group, NodeError> {
+        let (_changing, recovered) = self.reserve_group(group)?;
+        if !LogState::of(&recovered).is_empty {
+            return Err(NodeError::Configuration(format!(
+                "group {group} cannot be bootstrapped: this node already has a log for it. Restart it with \
+                 Node::join_group, or move the data directory away to start a new group"
+            )));
+        }
+        if self.environment.snapshots.is_none() {
+            return Err(NodeError::Configuration(format!(
+                "group {group} cannot be bootstrapped without a snapshot store; give the node one with \
+                 Node::builder(..).snapshots(..)"
+            )));
+        }
+        let identity = self.environment.identity;
+        // The slot after the state stands for the entry of the first membership.
+        let upto = machine.reaches().next();
+        let membership = Membership::new([Member::voter(identity.node, address)]);
+        let header = SnapshotHeader {
+            group,
+            upto,
+            membership: ChosenMembership { at: upto, ballot: Ballot::ZERO, membership: membership.clone() },
+            origins: Origins::default(),
+            // Differs between two bootstraps, so that their logs never pass for one. Zero would mean unknown.
+            hash: identity.storage.0 | 1,
+        };
+        let own = Provenance::new(identity, group);
+        let (machine, opened) = self
+            .prepare_machine(group, Box::new(machine), move |store, machine| {
+                store.map_or_else(|| Ok(Opened::default()), |store| save_first(store, own, header, machine))
+            })
+            .await?;
+
+        // The group exists once this write is durable.
+        let hard_state = HardState { chosen: upto, membership: upto, ..HardState::default() };
+        let recovered = Arc::new(RecoveredGroup { hard_state, trimmed: upto, ..RecoveredGroup::default() });
+        super::lock(&self.recovered).insert(group, recovered.clone());
+        let ops = vec![WriteOp::HardState { group, state: hard_state }, WriteOp::Trim { group, upto }];
+        let (done, written) = oneshot::channel();
+        self.environment.storage.send(Job::Write(vec![Write::new(group, ops, true, Done::Written(done))]));
+        written.await.map_err(|_| self.environment.stopped())?;
+        tracing::info!(%group, node = %identity.node, slot = %upto, "group bootstrapped from existing state");
+        self.start_replica(group, membership, &recovered, machine, opened).await
+    }
+}
+
+/// Advances the machine to the header's slot, and saves the checkpoint or snapshot that the log begins behind.
+fn save_first(
+    store: &dyn SnapshotStore,
+    own: Provenance,
+    header: SnapshotHeader,
+    machine: &mut dyn StateMachine,
+) -> Result<Opened, OpenError> {
+    let upto = header.upto;
+    // Snapshots without a log are left over from another group with this id, or from an interrupted bootstrap.
+    store.remove_group(header.group)?;
+    machine.apply(Chosen { upto, commands: &[] }, &mut vec![])?;
+    let applied = machine.applied();
+    if applied != upto {
+        let why = format!("applied() is {applied} after a run up to slot {upto}; it must be that slot");
+        return Err(MachineError(why).into());
+    }
+    if let Some(database) = machine.persistent() {
+        database.set_provenance(own)?;
+    }
+    let is_checkpoint = store.checkpoints().is_some() && machine.persistent().is_some();
+    if is_checkpoint {
+        snapshots::save_checkpoint(store, &header, recovery::checkpoint(machine, own)?, Cancel::default())?;
+    } else {
+        snapshots::save(store, &header, machine.snapshot()?, Cancel::default())?;
+    }
+    let found = Found { newest: Some(header), ..Found::default() };
+    Ok(Opened { found, is_checkpoint, distrusted: None })
+}

@@ -1,0 +1,234 @@
+//! Matches a state machine with its log when a group starts: decides whether the machine's own state can be
+//! trusted, and reopens it from a checkpoint or restores it from a snapshot. Everything here may block.
+
+use alloc::{boxed::Box, format, string::String};
+use std::io::{self, Read, Write};
+
+use crate::{
+    persistent::Provenance,
+    snapshot::{CheckpointStore, Found, SnapshotError, SnapshotHeader, SnapshotStore},
+    state_machine::{MachineError, SnapshotSource, StateMachine},
+    storage::RecoveredGroup,
+    types::Slot,
+};
+
+/// Ends every message that rejects a database.
+pub(crate) const BOOTSTRAP_ADVICE: &str = "To start a new group from this state, call Node::bootstrap_group on one \
+    node with an empty data directory, and let the others join with empty state. To take the group's state \
+    instead, move the database away and start the node again";
+
+/// What the store holds of a group's log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogState {
+    /// The store knows nothing of the group.
+    pub(crate) is_empty: bool,
+    pub(crate) trimmed: Slot,
+}
+
+impl LogState {
+    pub(crate) fn of(recovered: &RecoveredGroup) -> Self {
+        Self { is_empty: *recovered == RecoveredGroup::default(), trimmed: recovered.trimmed }
+    }
+}
+
+/// Where a replica starts.
+#[derive(Debug, Default)]
+pub(crate) struct Opened {
+    /// The checkpoint or snapshot that the machine has reached, and the damaged ones that were skipped.
+    pub(crate) found: Found,
+    pub(crate) is_checkpoint: bool,
+    /// The machine holds state up to this slot that came from another log of the group. It must not be read
+    /// or applied to until a peer's snapshot has replaced it.
+    pub(crate) distrusted: Option<Slot>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    /// The database does not belong to the group. It has not been changed.
+    #[error("{0}")]
+    Foreign(String),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Machine(#[from] MachineError),
+}
+
+/// Prepares a machine for the log identified by `own`.
+pub(crate) fn open(
+    store: Option<&dyn SnapshotStore>,
+    own: Provenance,
+    log: LogState,
+    machine: &mut dyn StateMachine,
+) -> Result<Opened, OpenError> {
+    let reaches = machine.reaches();
+    let Some(database) = machine.persistent() else {
+        return open_snapshot(store, own, Found::default(), machine);
+    };
+    let stored = database.provenance();
+    if let Some(other) = stored.filter(|stored| !stored.is_same_group(own)) {
+        return Err(foreign(own, &describe(other)));
+    }
+    // Without a provenance, a database beside a log was written before its machine became `Persistent`.
+    let is_trusted = reaches == Slot::ZERO || (!log.is_empty && stored.is_none_or(|stored| stored == own));
+    if !is_trusted {
+        return open_distrusted(store, own, log, machine);
+    }
+    database.set_provenance(own)?;
+    let mut found = Found::default();
+    if let Some(checkpoints) = store.and_then(SnapshotStore::checkpoints) {
+        match reopen(checkpoints, own, log.trimmed, machine) {
+            Ok(None) => {}
+            Ok(newest) => {
+                // No transfer survives a restart.
+                checkpoints.remove_snapshots(own.group, Slot::MAX)?;
+                found.newest = newest;
+                return Ok(Opened { found, is_checkpoint: true, distrusted: None });
+            }
+            Err(OpenError::Snapshot(SnapshotError::Damaged { upto, detail, .. })) => {
+                found.damaged.push((upto, detail));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    open_snapshot(store, own, found, machine)
+}
+
+/// Reopens the machine from the checkpoint. Returns its header if the replica can start from it: it belongs to
+/// this log, the log continues behind it, and the database has reached it.
+pub(crate) fn reopen<E: From<SnapshotError> + From<MachineError>>(
+    checkpoints: &dyn CheckpointStore,
+    own: Provenance,
+    trimmed: Slot,
+    machine: &mut dyn StateMachine,
+) -> Result<Option<SnapshotHeader>, E> {
+    let (Some(database), Some((header, mut from))) =
+        (machine.persistent(), checkpoints.open_checkpoint(own.group)?)
+    else {
+        return Ok(None);
+    };
+    let mut provenance = [0; Provenance::BYTES];
+    from.read_exact(&mut provenance).map_err(|error| SnapshotError::io("reading a checkpoint", error))?;
+    let (group, upto) = (own.group, header.upto);
+    if provenance != own.to_bytes() || upto < trimmed {
+        return Ok(None);
+    }
+    database.reopen(upto, &mut from).map_err(|MachineError(why)| {
+        MachineError(format!("group {group} could not be reopened from its checkpoint at slot {upto}: {why}"))
+    })?;
+    Ok((machine.applied() >= upto).then_some(header))
+}
+
+/// Restores a machine that is behind the newest full snapshot.
+fn open_snapshot(
+    store: Option<&dyn SnapshotStore>,
+    own: Provenance,
+    mut found: Found,
+    machine: &mut dyn StateMachine,
+) -> Result<Opened, OpenError> {
+    if let Some(store) = store {
+        let Found { newest, damaged } = store.newest(own.group)?;
+        if let Some(header) = newest.as_ref().filter(|header| machine.applied() < header.upto) {
+            restore_from(store, own, header.upto, machine)?;
+        }
+        found.newest = newest;
+        found.damaged.extend(damaged);
+    }
+    Ok(Opened { found, ..Opened::default() })
+}
+
+/// Handles a database of this group that was not written from this log.
+fn open_distrusted(
+    store: Option<&dyn SnapshotStore>,
+    own: Provenance,
+    log: LogState,
+    machine: &mut dyn StateMachine,
+) -> Result<Opened, OpenError> {
+    let reaches = machine.reaches();
+    let Some(store) = store else {
+        return Err(foreign(own, "was written from another log, and the node has no snapshot store"));
+    };
+    // A crash interrupted the installation of this snapshot.
+    let found = store.newest(own.group)?;
+    if let Some(header) = found.newest.as_ref().filter(|header| header.upto >= reaches) {
+        restore_from(store, own, header.upto, machine)?;
+        return Ok(Opened { found, ..Opened::default() });
+    }
+    if let Some(database) = machine.persistent() {
+        let stored = database.provenance();
+        if log.is_empty && stored.is_none_or(|stored| stored.identity.node != own.identity.node) {
+            let what =
+                format!("is at slot {reaches}, but it was not written on this node and the log is empty");
+            return Err(foreign(own, &what));
+        }
+        if stored == Some(own) {
+            // The group was removed from this disk. The next start will find a log that is not empty.
+            database.set_provenance(own.detached())?;
+        }
+    }
+    Ok(Opened { found: Found { newest: None, ..found }, is_checkpoint: false, distrusted: Some(reaches) })
+}
+
+fn describe(other: Provenance) -> String {
+    if other == Provenance::IMPORTED {
+        return "holds data that was not written by this group".into();
+    }
+    format!("was written by group {} of cluster {}", other.group, other.identity.cluster)
+}
+
+/// Rejects a database; `what` continues the sentence "the database ...".
+pub(crate) fn foreign(own: Provenance, what: &str) -> OpenError {
+    let (group, cluster) = (own.group, own.identity.cluster);
+    OpenError::Foreign(format!(
+        "the database given to group {group} of cluster {cluster} {what}. {BOOTSTRAP_ADVICE}"
+    ))
+}
+
+fn restore_from(
+    store: &dyn SnapshotStore,
+    own: Provenance,
+    upto: Slot,
+    machine: &mut dyn StateMachine,
+) -> Result<(), MachineError> {
+    let group = own.group;
+    let from = store.open(group, upto).map_err(|error| MachineError(format!("{error}")));
+    from.and_then(|mut from| restore(machine, own, upto, &mut from)).map_err(|MachineError(why)| {
+        MachineError(format!(
+            "group {group} could not be restored from its snapshot as of slot {upto}: {why}"
+        ))
+    })
+}
+
+/// Replaces the machine's state by a snapshot, and ties the result to this log.
+pub(crate) fn restore(
+    machine: &mut dyn StateMachine,
+    own: Provenance,
+    upto: Slot,
+    from: &mut dyn Read,
+) -> Result<(), MachineError> {
+    machine.restore(upto, from)?;
+    let applied = machine.applied();
+    if applied != upto {
+        return Err(MachineError(format!(
+            "applied() is {applied} after restoring slot {upto}; it must be that slot"
+        )));
+    }
+    machine.persistent().map_or(Ok(()), |database| database.set_provenance(own))
+}
+
+/// Starts a checkpoint. It begins with the provenance, because it may outlive the log that it was taken for.
+pub(crate) fn checkpoint(
+    machine: &mut dyn StateMachine,
+    own: Provenance,
+) -> Result<Box<dyn SnapshotSource>, MachineError> {
+    let database = machine.persistent().ok_or_else(|| MachineError::new("it is no longer persistent"))?;
+    Ok(Box::new(Stamped(own, database.checkpoint()?)))
+}
+
+struct Stamped(Provenance, Box<dyn SnapshotSource>);
+
+impl SnapshotSource for Stamped {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        to.write_all(&self.0.to_bytes())?;
+        self.1.write_to(to)
+    }
+}

@@ -1,0 +1,84 @@
+//! A router with at least one persistent machine.
+//!
+//! Its checkpoint has the format of its [snapshot](super::snapshot). Each machine's part begins with a byte that
+//! says whether the machine's checkpoint or its full snapshot follows.
+
+use std::{
+    boxed::Box,
+    format,
+    io::{self, Read, Write},
+};
+
+use super::{
+    Routed, Router,
+    snapshot::{Frozen, cannot_read},
+};
+use crate::{
+    persistent::{Persistent, Provenance},
+    state_machine::{MachineError, SnapshotSource},
+    types::Slot,
+};
+
+const SNAPSHOT: u8 = 0;
+const CHECKPOINT: u8 = 1;
+
+struct Tagged(u8, Box<dyn SnapshotSource>);
+
+impl SnapshotSource for Tagged {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        to.write_all(&[self.0])?;
+        self.1.write_to(to)
+    }
+}
+
+impl Routed {
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(match self.machine.persistent() {
+            Some(database) => Tagged(CHECKPOINT, database.checkpoint()?),
+            None => Tagged(SNAPSHOT, self.machine.snapshot()?),
+        }))
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+        let mut tag = [0];
+        from.read_exact(&mut tag).map_err(cannot_read)?;
+        match tag {
+            [SNAPSHOT] if self.machine.applied() < upto => self.machine.restore(upto, from),
+            [SNAPSHOT] => Ok(()),
+            // A machine that is no longer persistent stays behind, and is restored from a peer.
+            [CHECKPOINT] => self.machine.persistent().map_or(Ok(()), |database| database.reopen(upto, from)),
+            [tag] => Err(MachineError(format!("its part of the checkpoint has the unknown kind {tag}"))),
+        }
+    }
+}
+
+impl Persistent for Router {
+    fn provenance(&mut self) -> Option<Provenance> {
+        let parts = self.machines.values_mut().filter_map(|routed| routed.machine.persistent()?.provenance());
+        parts.reduce(Provenance::combine)
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        for (id, routed) in &mut self.machines {
+            if let Some(database) = routed.machine.persistent() {
+                database.set_provenance(provenance).map_err(|error| error.of(*id))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.check_at_one_slot()?;
+        let parts = self.machines.iter_mut().map(|(id, routed)| {
+            routed.checkpoint().map(|source| (*id, source)).map_err(|error| error.of(*id))
+        });
+        Ok(Box::new(Frozen(parts.collect::<Result<_, _>>()?)))
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+        let has_reached = |routed: &Routed| routed.machine.applied() >= upto;
+        self.read_parts(upto, from, has_reached, |routed, part| routed.reopen(upto, part))?;
+        self.note_applied();
+        Ok(())
+    }
+}

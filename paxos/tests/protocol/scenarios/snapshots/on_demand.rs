@@ -1,0 +1,114 @@
+//! A full snapshot that a replica with checkpoints takes for a peer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use paxos::{
+    ChosenMembership, GroupId, HardState, Identity, Incarnation, Member, Membership, NodeId, Slot,
+    SnapshotHeader, StorageId, Time,
+    core::{Input, Message, Output, Replica, Start},
+};
+
+const CHECKPOINT: Slot = Slot(10);
+const DONOR: usize = 0;
+const FETCHER: usize = 1;
+
+/// A donor whose log is trimmed behind a checkpoint, and an empty peer. Only catch-up messages are delivered.
+struct Pair {
+    replicas: [Replica; 2],
+    now: Time,
+    /// Whether each save that the donor asked for was a checkpoint.
+    saves: Vec<bool>,
+    chunk_reads: Vec<Slot>,
+}
+
+fn replica(node: usize, upto: Slot) -> Replica {
+    let members = Membership::new((1..=3).map(|node| Member::voter(NodeId(node), "")));
+    let membership = ChosenMembership::first(members);
+    let header = SnapshotHeader { upto, membership: membership.clone(), ..SnapshotHeader::default() };
+    let start = Start {
+        group: GroupId::default(),
+        identity: Identity { node: NodeId(node as u64 + 1), ..Identity::default() },
+        incarnation: Incarnation(1),
+        seed: 1,
+        membership,
+        hard_state: HardState { chosen: upto, ..HardState::default() },
+        trimmed: upto,
+        tail: Vec::new(),
+        damaged: Vec::new(),
+        snapshot: (upto > Slot::ZERO).then_some(header),
+    };
+    let mut replica = Replica::new(super::by_hand(), start, Time::default());
+    replica.use_checkpoints(true);
+    replica
+}
+
+impl Pair {
+    fn new() -> Self {
+        let replicas = [replica(DONOR, CHECKPOINT), replica(FETCHER, Slot::ZERO)];
+        let mut pair = Self { replicas, now: Time::default(), saves: Vec::new(), chunk_reads: Vec::new() };
+        pair.deliver(
+            DONOR,
+            Message::Learned { from: CHECKPOINT.next(), entries: Vec::new(), chosen: CHECKPOINT },
+        );
+        pair
+    }
+
+    fn deliver(&mut self, from: usize, message: Message) {
+        let input = Input::Message { from: NodeId(from as u64 + 1), storage: StorageId::default(), message };
+        self.step(1 - from, input);
+    }
+
+    fn step(&mut self, node: usize, input: Input) {
+        self.replicas[node].step(self.now, input);
+        while let Some(output) = self.replicas[node].poll() {
+            match output {
+                Output::Send { to, message } if !to.contains(&NodeId(3)) => self.deliver(node, message),
+                Output::TakeSnapshot(_) => self.saves.push(self.replicas[node].wants_checkpoint()),
+                Output::LoadChunk { upto, .. } => self.chunk_reads.push(upto),
+                _ => {}
+            }
+        }
+    }
+
+    fn pass(&mut self, nodes: &[usize], seconds: u32) {
+        for _ in 0..10 * seconds {
+            self.now = self.now.plus(Duration::from_millis(100));
+            for node in nodes {
+                self.step(*node, Input::Tick);
+            }
+        }
+    }
+
+    fn is_fetching(&self) -> bool {
+        self.replicas[FETCHER].status(self.now).fetch.is_some()
+    }
+}
+
+#[test]
+fn a_fetch_waits_for_as_long_as_the_snapshot_is_being_written() {
+    let mut pair = Pair::new();
+    pair.pass(&[DONOR, FETCHER], 1);
+    for _ in 0..600 {
+        assert!(pair.is_fetching());
+        pair.pass(&[DONOR, FETCHER], 1);
+    }
+    assert_eq!((&pair.saves[..], &pair.chunk_reads[..]), (&[false][..], &[][..]));
+    pair.step(DONOR, Input::SnapshotTaken { upto: CHECKPOINT });
+    pair.pass(&[DONOR, FETCHER], 1);
+    assert_eq!((&pair.saves[..], &pair.chunk_reads[..]), (&[false][..], &[CHECKPOINT][..]));
+}
+
+#[test]
+fn a_snapshot_is_kept_for_a_silent_peer_in_proportion_to_the_length_of_its_transfer() {
+    let mut pair = Pair::new();
+    pair.pass(&[DONOR, FETCHER], 60);
+    pair.step(DONOR, Input::SnapshotTaken { upto: CHECKPOINT });
+    pair.pass(&[DONOR, FETCHER], 1);
+    let data = Bytes::from_static(b"whole");
+    pair.step(DONOR, Input::ChunkLoaded { to: NodeId(2), upto: CHECKPOINT, total: 5, offset: 0, data });
+    pair.pass(&[DONOR], 50);
+    assert_eq!(pair.replicas[DONOR].take_obsolete_snapshots(), None);
+    pair.pass(&[DONOR], 20);
+    assert_eq!(pair.replicas[DONOR].take_obsolete_snapshots(), Some(CHECKPOINT));
+}
