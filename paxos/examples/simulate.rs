@@ -2,12 +2,13 @@
 
 use std::{env, process::ExitCode};
 
-use paxos::testing::sim::{Checking, HELP, Retrying, command_line_with};
+use paxos::testing::sim::{Checking, HELP, OnDisk, Retrying, command_line_with};
 
 const MORE_HELP: &str = "
 Additional options:
 
     --sessions       clients use sessions and retry their commands at other nodes
+    --on-disk        the state machine keeps its state in a simulated database
     --plant NAME     plant a bug (needs a build with --cfg paxos_planted)";
 
 /// The command that starts this program.
@@ -16,7 +17,7 @@ const PROGRAM: &str = "cargo run --release -p paxos --features testing --example
 fn main() -> ExitCode {
     let mut program = String::from(PROGRAM);
     let mut arguments = Vec::new();
-    let mut sessions = false;
+    let (mut sessions, mut on_disk) = (false, false);
     let mut words = env::args().skip(1);
     while let Some(word) = words.next() {
         match word.as_str() {
@@ -24,7 +25,11 @@ fn main() -> ExitCode {
                 println!("{HELP}\n{MORE_HELP}");
                 return ExitCode::SUCCESS;
             }
-            "--sessions" => sessions = true,
+            "--sessions" | "--on-disk" => {
+                sessions |= word == "--sessions";
+                on_disk |= word == "--on-disk";
+                program.extend([" ", &word]);
+            }
             "--plant" => {
                 let name = words.next().unwrap_or_default();
                 if let Err(problem) = plant(&name) {
@@ -36,10 +41,12 @@ fn main() -> ExitCode {
             _ => arguments.push(word),
         }
     }
-    if sessions {
-        command_line_with(&(program + " --sessions"), arguments.into_iter(), &Retrying)
-    } else {
-        command_line_with(&program, arguments.into_iter(), &Checking)
+    let arguments = arguments.into_iter();
+    match (sessions, on_disk) {
+        (false, false) => command_line_with(&program, arguments, &Checking),
+        (true, false) => command_line_with(&program, arguments, &Retrying),
+        (false, true) => command_line_with(&program, arguments, &OnDisk(Checking)),
+        (true, true) => command_line_with(&program, arguments, &OnDisk(Retrying)),
     }
 }
 

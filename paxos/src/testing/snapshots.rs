@@ -1,4 +1,4 @@
-//! The conformance suite for [`SnapshotStore`].
+//! The conformance suite for [`SnapshotStore`] and [`CheckpointStore`](crate::snapshot::CheckpointStore).
 //!
 //! One macro call in a test file turns every check into a test:
 //!
@@ -51,7 +51,14 @@ macro_rules! ensure {
     };
 }
 
+mod checkpoints;
 mod fixture;
+
+use self::checkpoints::{
+    a_checkpoint_is_never_served_as_a_snapshot, a_checkpoint_replaces_the_previous_one_whatever_its_slot,
+    a_failed_checkpoint_leaves_the_previous_one, removing_a_group_removes_only_its_checkpoint,
+    removing_snapshots_spares_newer_ones_and_the_checkpoint,
+};
 
 use self::fixture::{
     A, B, Failing, Fixture, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
@@ -442,4 +449,9 @@ suite! { ($)
     a_snapshot_of_something_else_is_refused,
     a_transfer_does_not_touch_what_is_there,
     threads_may_save_send_and_receive_at_once,
+    a_checkpoint_replaces_the_previous_one_whatever_its_slot,
+    a_failed_checkpoint_leaves_the_previous_one,
+    a_checkpoint_is_never_served_as_a_snapshot,
+    removing_snapshots_spares_newer_ones_and_the_checkpoint,
+    removing_a_group_removes_only_its_checkpoint,
 }

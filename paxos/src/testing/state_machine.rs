@@ -1,5 +1,7 @@
 //! The conformance suite for [`StateMachine`]: checks the contract that replication relies on.
 //!
+//! Use [`check`] for a machine in memory, and [`check_on_disk`] or [`check_database`] for one on disk.
+//!
 //! ```
 //! # use bytes::Bytes;
 //! # use paxos::{typed::{Typed, TypedStateMachine}, testing::state_machine::check};
@@ -15,6 +17,8 @@
 //! check(|| Typed::new(Service::default()), &commands, &queries).unwrap();
 //! ```
 
+mod on_disk;
+
 use std::{
     boxed::Box,
     format,
@@ -25,6 +29,7 @@ use std::{
 
 use bytes::Bytes;
 
+pub use self::on_disk::{check_database, check_on_disk};
 use crate::{
     state_machine::{ApplyCommand, Chosen, SnapshotSource, StateMachine},
     types::{Ballot, Incarnation, NodeId, ProposalId, Slot},
@@ -47,43 +52,8 @@ pub fn check<M: StateMachine>(
 ) -> Result<(), String> {
     let log = Log::new(commands);
     let check = Check { new: &new, log: &log, queries };
-    check.a_new_machine_is_empty()?;
-    let reference = check.run_length_does_not_matter()?;
-    check.queries_change_nothing(&reference)?;
-    for cut in [0, 1, log.entries.len() / 2, log.entries.len()] {
-        check.a_snapshot_equals_the_log_up_to_it(&reference, cut)?;
-    }
-    check.a_truncated_snapshot_causes_no_panic()
-}
-
-/// Like [`check`], for a machine that keeps its state on disk. `open` opens the same state each time, and
-/// `clear` empties it while it is closed. Also drops the machine repeatedly and continues with a reopened
-/// one, as a node does after a crash.
-///
-/// # Errors
-///
-/// Describes the first violation: what was expected and what happened.
-pub fn check_on_disk<M: StateMachine>(
-    open: impl Fn() -> M,
-    clear: impl Fn(),
-    commands: &[Bytes],
-    queries: &[Bytes],
-) -> Result<(), String> {
-    let log = Log::new(commands);
-    let check = Check { new: &open, log: &log, queries };
-    clear();
-    check.a_new_machine_is_empty()?;
-    clear();
-    let mut machine = open();
-    let replies = Check::<M>::run_all(&mut machine, &log.entries, 1)?;
-    let reference = Reference { replies, view: check.view(&machine)? };
-    drop(machine);
-    for length in [1, 4, 9] {
-        clear();
-        check.resumes_after_each_restart(&reference, length)?;
-    }
-    clear();
-    Ok(())
+    let reference = check.applying()?;
+    check.snapshots(&reference)
 }
 
 struct Entry {
@@ -135,10 +105,14 @@ struct View {
 struct Reference {
     /// The replies to each entry.
     replies: Vec<Vec<Bytes>>,
+    /// The final state.
     view: View,
+    /// The state at each slot, starting with zero.
+    views: Vec<View>,
 }
 
 struct Check<'a, M> {
+    /// Creates an empty machine. Only one exists at a time, because machines on disk share their files.
     new: &'a dyn Fn() -> M,
     log: &'a Log,
     queries: &'a [Bytes],
@@ -198,10 +172,32 @@ impl<M: StateMachine> Check<'_, M> {
         expect("durable() of a new machine", &Slot::ZERO, &machine.durable())
     }
 
+    /// Runs the checks that need only `apply` and `query`, and returns the expected results.
+    fn applying(&self) -> Result<Reference, String> {
+        self.a_new_machine_is_empty()?;
+        let reference = self.run_length_does_not_matter()?;
+        self.queries_change_nothing(&reference)?;
+        let mut machine = (self.new)();
+        let mut views = std::vec![self.view(&machine)?];
+        for entry in self.log.entries.chunks(1) {
+            Self::run(&mut machine, entry)?;
+            views.push(self.view(&machine)?);
+        }
+        Ok(Reference { views, ..reference })
+    }
+
+    fn snapshots(&self, reference: &Reference) -> Result<(), String> {
+        for cut in [0, 1, self.log.entries.len() / 2, self.log.entries.len()] {
+            self.a_snapshot_equals_the_log_up_to_it(reference, cut)?;
+        }
+        self.a_truncated_snapshot_causes_no_panic()
+    }
+
     fn run_length_does_not_matter(&self) -> Result<Reference, String> {
         let mut machine = (self.new)();
         let replies = Self::run_all(&mut machine, &self.log.entries, 1)?;
-        let reference = Reference { replies, view: self.view(&machine)? };
+        let reference = Reference { replies, view: self.view(&machine)?, views: Vec::new() };
+        drop(machine);
         for length in [1, 2, 5, self.log.entries.len()] {
             let mut machine = (self.new)();
             let replies = Self::run_all(&mut machine, &self.log.entries, length)?;
@@ -209,39 +205,6 @@ impl<M: StateMachine> Check<'_, M> {
             self.same_tail(&what, &reference, 0, &replies, &machine)?;
         }
         Ok(reference)
-    }
-
-    /// Drops the machine after each run, and applies again whatever was not durable.
-    fn resumes_after_each_restart(&self, reference: &Reference, length: usize) -> Result<(), String> {
-        let entries = &self.log.entries;
-        let last = entries.last().map_or(Slot::ZERO, |entry| entry.slot);
-        let mut reached = Slot::ZERO;
-        loop {
-            let mut machine = (self.new)();
-            let start = machine.applied();
-            expect("durable() of a newly opened machine", &start, &machine.durable())?;
-            if start < reached {
-                return Err(format!(
-                    "the machine starts at slot {start}, but had reported slot {reached} as durable"
-                ));
-            }
-            let rest = entries.split_at(start.0 as usize).1;
-            let run = rest.split_at(length.min(rest.len())).0;
-            let replies = Self::run_all(&mut machine, run, 1)?;
-            let expected = reference.replies.iter().skip(start.0 as usize).take(run.len());
-            for ((expected, entry), replies) in expected.zip(run).zip(&replies) {
-                expect(&format!("after a restart, the replies at slot {}", entry.slot), expected, replies)?;
-            }
-            if machine.applied() == last {
-                return expect("after several restarts, the state", &reference.view, &self.view(&machine)?);
-            }
-            let durable = machine.durable();
-            if durable == reached && run.len() < rest.len() && durable < machine.applied() {
-                // It syncs less often than it was restarted, so it would never make progress.
-                return self.resumes_after_each_restart(reference, length * 2);
-            }
-            reached = durable;
-        }
     }
 
     fn queries_change_nothing(&self, reference: &Reference) -> Result<(), String> {
@@ -261,22 +224,22 @@ impl<M: StateMachine> Check<'_, M> {
         let mut origin = (self.new)();
         Self::run_all(&mut origin, head, 4)?;
         let at_cut = self.view(&origin)?;
-        let frozen = Self::freeze(&origin)?;
+        let bytes = write(Self::freeze(&origin)?)?;
         let late = Self::freeze(&origin)?;
         expect("the state after snapshot()", &at_cut, &self.view(&origin)?)?;
-        let bytes = write(frozen)?;
         let replies = Self::run_all(&mut origin, tail, 4)?;
         let what = format!("after a snapshot at slot {upto}, ");
         self.same_tail(&what, reference, cut, &replies, &origin)?;
         let late = write(late)?;
+        drop(origin);
 
-        let mut used = (self.new)();
-        Self::run_all(&mut used, &self.log.entries, 4)?;
-        for (how, mut machine, bytes) in [
-            ("restored into a new machine", (self.new)(), &bytes),
-            ("restored into a machine with another state", used, &bytes),
-            ("written after more had been applied", (self.new)(), &late),
+        for (how, applied_before, bytes) in [
+            ("restored into a new machine", &[][..], &bytes),
+            ("restored into a machine with another state", &self.log.entries[..], &bytes),
+            ("written after more had been applied", &[][..], &late),
         ] {
+            let mut machine = (self.new)();
+            Self::run_all(&mut machine, applied_before, 4)?;
             let what = format!("from a snapshot at slot {upto}, {how}, ");
             caught("restore", || machine.restore(upto, &mut &bytes[..]))?
                 .map_err(|error| format!("{what}restore failed: {error}"))?;
@@ -291,6 +254,7 @@ impl<M: StateMachine> Check<'_, M> {
         let mut machine = (self.new)();
         Self::run_all(&mut machine, &self.log.entries, 4)?;
         let bytes = write(Self::freeze(&machine)?)?;
+        drop(machine);
         for length in [0, bytes.len() / 2, bytes.len().saturating_sub(1)] {
             let mut machine = (self.new)();
             // Detecting the truncation is optional, because the node verifies snapshots itself.

@@ -2,6 +2,7 @@
 //!
 //! `PAXOS_SEEDS` overrides the number of seeds. The `simulate` example is faster for long runs.
 
+mod on_disk;
 mod typed_services;
 
 use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};

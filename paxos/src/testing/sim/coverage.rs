@@ -156,6 +156,16 @@ events! {
     #[non_exhaustive]
     MachineEvent:
     HaltedOnAlteredEntry = "a state machine halted on an entry that the simulator had altered",
+    CheckpointTaken = "a checkpoint was taken",
+    ReopenedFromCheckpoint = "a machine was reopened from its checkpoint",
+    EntrySkipped = "an entry was skipped because the database already held it",
+    ReplayedThroughSessions = "an entry that the database already held was replayed through the session table",
+    CrashedInCheckpoint = "a node crashed during a checkpoint",
+    CrashedInRestore = "a node crashed while restoring its database",
+    OlderDatabasePutBack = "an older copy of a database was put back",
+    DatabaseLost = "a database was lost",
+    DatabaseDistrusted = "a node started with a database from another log",
+    SnapshotRemoved = "a full snapshot was deleted after its transfers",
 }
 
 /// How often each event occurred.

@@ -1,9 +1,12 @@
 //! A simulated snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
 
+mod at_start;
+
 use std::{collections::BTreeMap, vec::Vec};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub(super) use self::at_start::FilesAtStart;
 use crate::{snapshot::SnapshotHeader, types::Slot};
 
 const MAX_CHUNKS: usize = 32;
@@ -13,6 +16,9 @@ const MAX_CHUNKS: usize = 32;
 pub(super) struct Files {
     whole: BTreeMap<Slot, Bytes>,
     partial: Option<Partial>,
+    checkpoint: Option<(SnapshotHeader, Bytes)>,
+    /// False if the machine's database is behind the checkpoint, or may be.
+    is_checkpoint_usable: bool,
 }
 
 /// A snapshot that is being received.
@@ -36,6 +42,26 @@ pub(super) enum Stored {
 impl Files {
     pub(super) fn newest(&self) -> Slot {
         self.whole.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// The last slot whose state the node can recover without its log.
+    pub(super) fn covered(&self) -> Slot {
+        let checkpoint = self.checkpoint.as_ref().filter(|_| self.is_checkpoint_usable);
+        self.newest().max(checkpoint.map_or(Slot::ZERO, |(header, _)| header.upto))
+    }
+
+    pub(super) fn save_checkpoint(&mut self, header: SnapshotHeader, machine: Bytes) {
+        self.checkpoint = Some((header, machine));
+        self.is_checkpoint_usable = true;
+    }
+
+    pub(super) const fn set_checkpoint_usable(&mut self, is_usable: bool) {
+        self.is_checkpoint_usable = is_usable;
+    }
+
+    /// Deletes the full snapshots at or below `upto`.
+    pub(super) fn remove_snapshots(&mut self, upto: Slot) {
+        self.whole.retain(|slot, _| *slot > upto);
     }
 
     /// The header and the machine's bytes of the newest snapshot.
@@ -107,9 +133,10 @@ impl Files {
         self.partial.is_some()
     }
 
-    /// Loses the snapshots above slot `kept`.
+    /// Loses the snapshots and the checkpoint above slot `kept`.
     pub(super) fn lose_above(&mut self, kept: Slot) {
         self.whole.retain(|upto, _| *upto <= kept);
+        self.checkpoint.take_if(|(header, _)| header.upto > kept);
         self.partial = None;
     }
 

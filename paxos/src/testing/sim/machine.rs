@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::random::Random;
 use crate::{
     state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
-    testing::storage::Place,
+    testing::{database::Database, storage::Place},
     types::Slot,
 };
 
@@ -18,6 +18,13 @@ pub trait Workload: Sync {
 
     /// Creates an empty machine.
     fn machine(&self) -> Self::Machine;
+
+    /// Empty files for a [`Persistent`](crate::Persistent) machine, for example an
+    /// [`InDirectory`](crate::testing::database::InDirectory). Replicas then open their machines there, and
+    /// [`machine`](Self::machine) is used only to explain failures. By default machines are in memory.
+    fn database(&self) -> Option<Box<dyn Database<Self::Machine>>> {
+        None
+    }
 
     /// Generates a command. Include `unique` in it if you can: ordering is checked more strictly for commands
     /// that occur only once.

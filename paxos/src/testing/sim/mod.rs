@@ -23,6 +23,19 @@
 //! Your machine must accept empty commands, which [`Fault::Oddities`] proposes. It may fail or panic on an
 //! entry that [`Fault::Alteration`] has corrupted: the node then halts, and the run continues.
 //!
+//! # Testing a state machine on disk
+//!
+//! For a [`Persistent`](crate::Persistent) machine, also implement [`Workload::database`]. Replicas then keep
+//! their files across restarts, and start through the same recovery code as a real node. The simulator adds:
+//!
+//! | fault | with the class |
+//! |---|---|
+//! | a crash loses unsynced commits, or interrupts a checkpoint or a restore | any that crashes a node |
+//! | an older copy of the database is put back | [`Fault::Damage`] |
+//! | the database is lost but not the log, or the log but not the database | [`Fault::LostDisk`] |
+//!
+//! [`OnDisk`] runs the built-in workloads this way.
+//!
 //! # Testing your storage
 //!
 //! To run your [`Storage`](crate::Storage) underneath the simulated disks, give [`OnStorage`] the same
@@ -87,6 +100,7 @@ mod files;
 mod history;
 mod machine;
 mod network;
+mod on_disk;
 mod oracle;
 pub(in crate::testing) mod random;
 mod rig;
@@ -112,6 +126,7 @@ pub use self::{
     disk::DiskState,
     faults::{Fault, FaultSet},
     machine::{Auditor, Checking, Ledger, OnStorage, PayloadKind, Script, Workload},
+    on_disk::{DiskLedger, OnDisk},
     oracle::{Oracle, Violation},
     random::Random,
     rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},

@@ -10,7 +10,10 @@ use super::{
     machine::{Auditor, Checking, Ledger, Script, Workload},
     random::Random,
 };
-use crate::sessions::{Answer, Call, Command, Limits, SessionId, Sessions};
+use crate::{
+    sessions::{Answer, Call, Command, Limits, SessionId, Sessions},
+    state_machine::StateMachine,
+};
 
 /// Clients that use [sessions](crate::sessions) on the machine of the [default workload](Checking). The
 /// limits are small, so that sessions expire, are evicted and drop replies.
@@ -25,11 +28,15 @@ const LIMITS: Limits = Limits {
     max_reply_bytes: 1_200,
 };
 
+pub(super) fn with_sessions<M: StateMachine>(machine: M) -> Sessions<M> {
+    Sessions::with_limits(machine, LIMITS)
+}
+
 impl Workload for Retrying {
     type Machine = Sessions<Ledger>;
 
     fn machine(&self) -> Self::Machine {
-        Sessions::with_limits(Ledger::default(), LIMITS)
+        with_sessions(Ledger::default())
     }
 
     /// A command outside any session.

@@ -168,6 +168,7 @@ struct DurableSum {
     sum: u64,
     runs: u64,
     forgets_slot: bool,
+    snapshot_panics: bool,
 }
 
 impl StateMachine for DurableSum {
@@ -199,6 +200,7 @@ impl StateMachine for DurableSum {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        assert!(!self.snapshot_panics, "not implemented");
         Err(MachineError::new("none"))
     }
 
@@ -207,11 +209,19 @@ impl StateMachine for DurableSum {
     }
 }
 
-fn on_disk(forgets_slot: bool) -> Result<(), String> {
+fn on_disk(forgets_slot: bool, snapshot_panics: bool) -> Result<(), String> {
     let disk = std::sync::Arc::new(Mutex::new((Slot::ZERO, 0)));
     let open = || {
         let (slot, sum) = *disk.lock().unwrap();
-        DurableSum { disk: disk.clone(), durable: slot, applied: slot, sum, runs: 0, forgets_slot }
+        DurableSum {
+            disk: disk.clone(),
+            durable: slot,
+            applied: slot,
+            sum,
+            runs: 0,
+            forgets_slot,
+            snapshot_panics,
+        }
     };
     let commands: Vec<_> = (0..40_u8).map(|index| Bytes::from(vec![index; index.into()])).collect();
     check_on_disk(open, || *disk.lock().unwrap() = (Slot::ZERO, 0), &commands, &[Bytes::new()])
@@ -219,7 +229,22 @@ fn on_disk(forgets_slot: bool) -> Result<(), String> {
 
 #[test]
 fn a_machine_on_disk_must_resume_at_its_durable_slot() {
-    assert_eq!(on_disk(false), Ok(()));
-    let found = on_disk(true).unwrap_err();
+    assert_eq!(on_disk(false, false), Ok(()));
+    let found = on_disk(true, false).unwrap_err();
     assert!(found.contains("had reported slot"), "{found}");
+}
+
+#[test]
+fn a_machine_on_disk_whose_snapshot_panics_fails() {
+    assert_eq!(on_disk(false, true), Err("snapshot panicked: not implemented".into()));
+}
+
+#[test]
+fn snapshot_faults_are_found_in_machines_on_disk_too() {
+    let commands: Vec<_> = (0..40_u8).map(|index| Bytes::from(vec![index])).collect();
+    let findings = |fault| check_on_disk(Tally::with(fault), || {}, &commands, &[Bytes::new()]);
+    assert_eq!(findings(Fault::None), Ok(()));
+    for fault in [Fault::ForgottenField, Fault::ThawedSnapshot, Fault::RestoreAdds] {
+        assert!(findings(fault).is_err_and(|found| found.contains("from a snapshot")));
+    }
 }

@@ -57,6 +57,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
         self.others_make_progress(victim, group)?;
         self.replace_disk(victim)?;
+        self.create_databases(victim);
         self.nodes[victim].altered = false;
         self.start(victim)?;
         self.align()?;
@@ -89,7 +90,7 @@ impl<W: Workload> Cluster<'_, W> {
         self.crash(victim)?;
         let node = &self.nodes[victim];
         let state = node.disk.durable.group(group_id(group));
-        let snapshot = node.files[group].newest();
+        let snapshot = node.files[group].covered();
         let commands = state.entries.iter().filter(|(slot, held)| {
             snapshot < **slot && **slot <= state.hard.chosen && held.entry.kind == EntryKind::Commands
         });

@@ -16,7 +16,7 @@ use crate::{
     core::{ChosenEntry, Rejection, Token},
     state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
     testing::sim::{
-        coverage::Event as Sometimes,
+        coverage::{Event as Sometimes, MachineEvent},
         faults::Fault,
         machine::{PayloadKind, Workload},
         oracle::{Violation, ensure},
@@ -40,6 +40,20 @@ impl<W: Workload> Cluster<'_, W> {
             chosen.slot,
             instance.applied
         );
+        ensure!(
+            !instance.is_distrusted,
+            "I4",
+            "{id} applies slot {} to a database from another log",
+            chosen.slot
+        );
+        if chosen.slot <= instance.machine.applied() {
+            instance.applied = chosen.slot;
+            self.coverage.record_machine(MachineEvent::EntrySkipped);
+            return self.answer_reads(node, group);
+        }
+        if chosen.slot <= instance.machine.reaches() {
+            self.coverage.record_machine(MachineEvent::ReplayedThroughSessions);
+        }
         let commands: Vec<ApplyCommand> = chosen
             .commands
             .iter()
@@ -118,7 +132,10 @@ impl<W: Workload> Cluster<'_, W> {
     /// Occasionally replaces a machine with a copy restored from its snapshot, which must be
     /// indistinguishable.
     fn swap_snapshot(&mut self, node: usize, group: usize) -> Check {
-        if !self.plan.faults.has(Fault::SnapshotSwap) || !self.random.chance(5) {
+        if !self.plan.faults.has(Fault::SnapshotSwap)
+            || self.nodes[node].is_on_disk()
+            || !self.random.chance(5)
+        {
             return Ok(());
         }
         self.coverage.record(Sometimes::SnapshotSwapped);

@@ -49,8 +49,7 @@ impl<W: Workload> Cluster<'_, W> {
         }
         for group in 0..self.groups.len() {
             let trimmed = self.nodes[victim].disk.durable.group(group_id(group)).trimmed;
-            let mut slots = (1..=trimmed.0).map(Slot);
-            if trimmed == Slot::ZERO || !slots.all(|slot| self.can_spare(victim, group, slot)) {
+            if trimmed == Slot::ZERO || !self.can_spare_state(victim, group) {
                 continue;
             }
             self.trace(|| format!("-- n{} loses its snapshots of group {}", victim + 1, group + 1));
@@ -59,6 +58,12 @@ impl<W: Workload> Cluster<'_, W> {
             let acceptor = self.nodes[victim].acceptor();
             self.groups[group].oracle.lost_snapshots(acceptor, Slot::ZERO);
         }
+    }
+
+    /// Whether the other voters can replace the state that this node holds in place of its trimmed log.
+    pub(super) fn can_spare_state(&self, victim: usize, group: usize) -> bool {
+        let trimmed = self.nodes[victim].disk.durable.group(group_id(group)).trimmed;
+        (1..=trimmed.0).all(|slot| self.can_spare(victim, group, Slot(slot)))
     }
 
     fn slots_to_damage(&mut self, victim: usize, group: usize) -> Vec<Slot> {
@@ -104,7 +109,7 @@ impl<W: Workload> Cluster<'_, W> {
             node.filter(|node| node.id != self.nodes[victim].id && voter.admits(node.storage)).is_some_and(
                 |node| {
                     let disk = node.disk.durable.group(group_id(group));
-                    let covered = slot <= disk.trimmed && node.files[group].newest() >= disk.trimmed;
+                    let covered = slot <= disk.trimmed && node.files[group].covered() >= disk.trimmed;
                     let held = covered || disk.entries.contains_key(&slot);
                     !disk.damaged.contains(&slot) && (held || is_later)
                 },

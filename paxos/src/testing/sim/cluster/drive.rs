@@ -210,7 +210,7 @@ impl<W: Workload> Cluster<'_, W> {
         let acceptor = self.nodes[node].acceptor();
         let node_id = acceptor.0;
         let mut overwritten = false;
-        let newest = self.nodes[node].files[group].newest();
+        let newest = self.nodes[node].files[group].covered();
         let now = self.nodes[node].clock(self.now);
         let instance = self.nodes[node].instance(group);
         let chosen = instance.map_or(Slot::ZERO, |instance| instance.replica.status(now).chosen);

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::Cluster;
 use crate::{
     core::ChosenEntry,
+    sessions::Answer,
     state_machine::{ApplyCommand, Chosen, StateMachine},
     testing::sim::{
         machine::{PayloadKind, Workload},
@@ -49,13 +50,21 @@ impl<W: Workload> Cluster<'_, W> {
             return Ok(());
         };
         let (digest, snapshot) = (instance.machine.digest(), instance.snapshot);
+        // While the database is ahead of the rest of the machine, replies are lost and there is no digest.
+        if instance.machine.reaches() > slot {
+            return Ok(());
+        }
+        // A replica that reopened its database may have lost replies that its peers still cache for retries.
+        let dropped = self.nodes[node].is_on_disk().then(|| Answer::ReplyDropped.encode());
+        let is_dropped = |reply: &Bytes| dropped.as_ref() == Some(reply);
         let first = self.groups[group].history.applied(id, chosen, replies, digest)?;
         let who = match snapshot {
             Slot::ZERO => format!("{id}"),
             _ => format!("{id} (restored at slot {snapshot})"),
         };
         let mut pairs = first.replies.iter().zip(replies).zip(&chosen.commands);
-        let differing = pairs.find(|((one, other), _)| one != other);
+        let differing =
+            pairs.find(|((one, other), _)| one != other && !is_dropped(one) && !is_dropped(other));
         let detail = if let Some(((one, other), command)) = differing {
             format!(
                 "two replicas reply differently to one command, at slot {slot}\n    \

@@ -5,6 +5,7 @@ mod apply;
 mod calm;
 mod clients;
 mod damage;
+mod databases;
 mod drive;
 mod explain;
 mod leadership;
@@ -384,6 +385,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             for output in outputs {
                 self.execute(node, group, output)?;
             }
+            self.tend_snapshots(node, group)?;
             self.end_round(node, group, now, ticked)?;
         }
         self.sync(node);
@@ -393,7 +395,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
     /// Checks the replica's status, and schedules its next tick.
     fn end_round(&mut self, node: usize, group: usize, now: Time, ticked: bool) -> Result<(), Violation> {
         let (id, lateness) = (self.nodes[node].id, self.plan.tick_lateness);
-        let newest = self.nodes[node].files[group].newest();
+        let newest = self.nodes[node].files[group].covered();
         let (acceptor, altered) = (self.nodes[node].acceptor(), self.nodes[node].altered);
         let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());

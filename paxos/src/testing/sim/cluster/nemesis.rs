@@ -60,6 +60,7 @@ impl<W: Workload> Cluster<'_, W> {
         let plan = self.plan.clone();
         self.trace(|| format!("{plan:?}"));
         for node in 0..self.nodes.len() {
+            self.create_databases(node);
             self.start(node)?;
         }
         for _ in 0..self.plan.storms {

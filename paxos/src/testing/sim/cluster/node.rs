@@ -11,13 +11,14 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{CLUSTER, Cluster};
+use super::{CLUSTER, Cluster, databases::NodeDatabase};
 use crate::{
     core::{
         Config, Input, Message, Output, PersistId, Phase, Replica, Start, Status, Token,
         address_book::AddressBook,
         peers::{Beat, Change, Peers},
     },
+    recovery::Opened,
     snapshot::SnapshotHeader,
     state_machine::SnapshotSource,
     testing::sim::{
@@ -56,6 +57,13 @@ pub(super) struct Source {
     pub(super) leader: Option<Ballot>,
 }
 
+/// A snapshot or a checkpoint that is being written.
+pub(super) struct Saving {
+    pub(super) header: SnapshotHeader,
+    pub(super) source: Box<dyn SnapshotSource>,
+    pub(super) is_checkpoint: bool,
+}
+
 /// One group on a running node: its replica, its state machine and the driver's state.
 pub(super) struct Instance<M> {
     pub(super) replica: Replica,
@@ -70,8 +78,9 @@ pub(super) struct Instance<M> {
     pub(super) snapshot: Slot,
     pub(super) reads: Vec<(Slot, Token, Option<Ballot>)>,
     pub(super) status: Status,
-    /// The snapshot being written.
-    pub(super) saving: Option<(SnapshotHeader, Box<dyn SnapshotSource>)>,
+    pub(super) saving: Option<Saving>,
+    /// The database came from another log, so the next snapshot replaces it whatever its slot.
+    pub(super) is_distrusted: bool,
     pub(super) installs: Installs,
     /// The replica has reported that it is drained, and has accepted no command since.
     pub(super) is_drained: bool,
@@ -105,6 +114,8 @@ pub(super) struct Node<M> {
     clock_base: u64,
     clock_rate: u64,
     pub(super) process: Option<Process<M>>,
+    /// One per group, or none if the machine is in memory. Dropped after the machines in `process`.
+    pub(super) databases: Vec<NodeDatabase<M>>,
     pub(super) paused: bool,
     pub(super) slow_disk: bool,
     pub(super) full_disk: bool,
@@ -126,6 +137,7 @@ impl<M> Node<M> {
             clock_base,
             clock_rate,
             process: None,
+            databases: Vec::new(),
             paused: false,
             slow_disk: false,
             full_disk: false,
@@ -237,7 +249,8 @@ impl<W: Workload> Cluster<'_, W> {
     ) -> Result<Instance<W::Machine>, Violation> {
         self.observe_damage_at_start(node, group);
         let seed = self.random.bits();
-        let (machine, snapshot) = self.restored_machine(node, group)?;
+        let (machine, Opened { found, is_checkpoint, distrusted }) = self.open_machine(node, group)?;
+        let snapshot = found.newest;
         let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
         let Node { id, storage, disk, .. } = &self.nodes[node];
         let now = self.nodes[node].clock(self.now);
@@ -263,7 +276,13 @@ impl<W: Workload> Cluster<'_, W> {
             damaged: state.damaged.iter().copied().collect(),
             snapshot,
         };
-        let replica = Replica::new(self.plan.config.clone(), start, now);
+        let mut replica = Replica::new(self.plan.config.clone(), start, now);
+        if self.nodes[node].is_on_disk() && self.plan.config.snapshots {
+            replica.use_checkpoints(is_checkpoint);
+        }
+        if let Some(slot) = distrusted {
+            replica.distrust_state(slot);
+        }
         let status = replica.status(now);
         self.require_unless_altered(node, oracle.status(*id, &status, None))?;
         ensure!(
@@ -282,6 +301,7 @@ impl<W: Workload> Cluster<'_, W> {
             reads: Vec::new(),
             status,
             saving: None,
+            is_distrusted: distrusted.is_some(),
             installs: Installs::default(),
             is_drained: false,
             source: None,
@@ -290,9 +310,10 @@ impl<W: Workload> Cluster<'_, W> {
 
     /// Kills a node. Its disk keeps a random prefix of the unsynced writes.
     pub(super) fn crash(&mut self, node: usize) -> Check {
-        if self.nodes[node].process.take().is_none() {
+        let Some(process) = self.nodes[node].process.take() else {
             return Ok(());
-        }
+        };
+        self.crash_databases(node, process)?;
         let Node { id, disk, files, store, .. } = &mut self.nodes[node];
         let id = *id;
         let unsynced = disk.unsynced().len();
@@ -329,6 +350,7 @@ impl<W: Workload> Cluster<'_, W> {
     pub(super) fn crash_for_a_while(&mut self, node: usize) -> Check {
         self.coverage.record_if(self.nodes[node].leads_any(), Sometimes::LeaderCrashed);
         self.crash(node)?;
+        self.damage_databases(node);
         self.restart_later(node);
         Ok(())
     }

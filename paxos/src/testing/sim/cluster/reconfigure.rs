@@ -220,6 +220,10 @@ impl<W: Workload> Cluster<'_, W> {
         let id = self.nodes[victim].id;
         self.trace(|| std::format!("-- n{id} loses its disk"));
         self.replace_disk(victim)?;
+        // A database that outlives its log can only be replaced by a snapshot.
+        if self.nodes[victim].is_on_disk() && (!self.plan.config.snapshots || self.random.chance(400)) {
+            self.create_databases(victim);
+        }
         let joins = self.random.chance(400);
         self.nodes[victim].joins = joins;
         self.coverage.record_if(joins, Sometimes::DiskLostAndJoined);
@@ -227,7 +231,7 @@ impl<W: Workload> Cluster<'_, W> {
         Ok(())
     }
 
-    /// Kills a node and gives it an empty disk.
+    /// Kills a node, and empties its log and its snapshot store. Its databases are kept.
     pub(super) fn replace_disk(&mut self, victim: usize) -> Check {
         self.crash(victim)?;
         let Node { disk, files, storage, .. } = &mut self.nodes[victim];

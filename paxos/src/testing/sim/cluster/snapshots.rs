@@ -7,14 +7,15 @@ use bytes::Bytes;
 use super::{
     Cluster,
     apply::{call_machine, write_source},
-    node::{Node, Source},
+    node::{Node, Saving, Source},
 };
 use crate::{
     core::{Input, Message, Output},
+    recovery,
     snapshot::SnapshotHeader,
     state_machine::StateMachine,
     testing::sim::{
-        coverage::Event as Sometimes,
+        coverage::{Event as Sometimes, MachineEvent},
         event::{Event, Work},
         faults::{Fault, MS, SECOND},
         files::Stored,
@@ -115,7 +116,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     fn freeze(&mut self, node: usize, group: usize, header: SnapshotHeader) -> Check {
-        let id = self.nodes[node].id;
+        let (id, own) = (self.nodes[node].id, self.nodes[node].provenance(group));
         let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
@@ -126,16 +127,36 @@ impl<W: Workload> Cluster<'_, W> {
             header.upto,
             instance.applied
         );
-        let source = call_machine(id, || instance.machine.snapshot())?;
-        instance.saving = Some((header, source));
+        if instance.machine.reaches() > header.upto {
+            // The database is still ahead of the log.
+            self.input(node, group, Input::SnapshotFailed { upto: header.upto });
+            return Ok(());
+        }
+        let is_checkpoint = instance.replica.wants_checkpoint();
+        let machine = &mut instance.machine;
+        let source = call_machine(id, || {
+            if is_checkpoint { recovery::checkpoint(machine, own) } else { machine.snapshot() }
+        })?;
+        instance.saving = Some(Saving { header, source, is_checkpoint });
         self.do_later(node, group, self.plan.snapshot_mean, Work::Save);
+        if is_checkpoint {
+            self.crash_during(node, self.plan.snapshot_mean, 30);
+        }
         Ok(())
+    }
+
+    /// Sometimes crashes a node while its database does work that takes about `mean`.
+    fn crash_during(&mut self, node: usize, mean: u64, permille: u64) {
+        if self.nodes[node].is_on_disk() && self.goes_wrong(permille) {
+            let delay = self.random.below(mean / 2);
+            self.after(delay, Event::StrikeNode { node, fault: Fault::Crash });
+        }
     }
 
     fn save(&mut self, node: usize, group: usize) -> Check {
         let id = self.nodes[node].id;
         let saving = self.nodes[node].instance_mut(group).and_then(|instance| instance.saving.take());
-        let Some((header, source)) = saving else {
+        let Some(Saving { header, source, is_checkpoint }) = saving else {
             return Ok(());
         };
         let upto = header.upto;
@@ -145,6 +166,18 @@ impl<W: Workload> Cluster<'_, W> {
             return Ok(());
         }
         let bytes = write_source(id, source)?;
+        if is_checkpoint {
+            self.coverage.record_machine(MachineEvent::CheckpointTaken);
+            self.trace(|| format!("n{id}{} checkpoint {upto} is durable", self.tag(group)));
+            self.nodes[node].files[group].save_checkpoint(header, bytes.into());
+            let now = self.nodes[node].clock(self.now);
+            if let Some(instance) = self.nodes[node].instance_mut(group) {
+                instance.replica.checkpoint_taken(now, upto);
+            }
+            // Schedules the poll that must follow.
+            self.input(node, group, Input::Tick);
+            return Ok(());
+        }
         self.coverage.record(Sometimes::SnapshotTaken);
         self.nodes[node].files[group].save(&header, &bytes, self.plan.keep_snapshots);
         self.input(node, group, Input::SnapshotTaken { upto });
@@ -165,8 +198,13 @@ impl<W: Workload> Cluster<'_, W> {
             instance.applied,
             if file.is_some() { "there" } else { "not there" }
         );
-        instance.installs.restoring = file.map(|file| (upto, file));
         instance.installs.installed_in = round;
+        if upto <= instance.machine.applied() && !instance.is_distrusted {
+            // The database already holds everything in the snapshot.
+            instance.applied = upto;
+            return self.answer_reads(node, group);
+        }
+        instance.installs.restoring = file.map(|file| (upto, file));
         let leader = instance.status.leader;
         let moved = instance.source.take().is_some_and(|source| source.leader != leader);
         self.coverage.record(Sometimes::SnapshotInstalled);
@@ -179,22 +217,24 @@ impl<W: Workload> Cluster<'_, W> {
             self.after(1, Event::StrikeNode { node, fault });
         }
         self.do_later(node, group, mean, Work::Restore);
+        self.crash_during(node, mean, 600);
         Ok(())
     }
 
     fn restore(&mut self, node: usize, group: usize) -> Check {
-        let id = self.nodes[node].id;
+        let (id, own) = (self.nodes[node].id, self.nodes[node].provenance(group));
         let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());
         };
         let Some((upto, file)) = instance.installs.restoring.take() else {
             return Ok(());
         };
-        call_machine(id, || instance.machine.restore(upto, &mut &file[..]))?;
+        call_machine(id, || recovery::restore(&mut instance.machine, own, upto, &mut &file[..]))?;
+        instance.is_distrusted = false;
         instance.applied = upto;
         instance.snapshot = upto;
         let digest = instance.machine.digest();
-        self.same_as_applied(id, group, upto, digest)?;
+        self.state_matches_log(node, group, upto, digest)?;
         while let Some(instance) = self.nodes[node].instance_mut(group)
             && instance.installs.restoring.is_none()
             && let Some(output) = instance.installs.backlog.pop_front()
@@ -204,15 +244,47 @@ impl<W: Workload> Cluster<'_, W> {
         self.answer_reads(node, group)
     }
 
-    /// I8: a restored machine has the same state as the machines that applied the log up to that slot.
-    fn same_as_applied(&mut self, id: NodeId, group: usize, upto: Slot, digest: Option<u64>) -> Check {
+    /// I8: a restored or reopened machine has the same state as those that applied the log up to its slot.
+    pub(super) fn state_matches_log(
+        &mut self,
+        node: usize,
+        group: usize,
+        upto: Slot,
+        digest: Option<u64>,
+    ) -> Check {
+        let id = self.nodes[node].id;
         if self.groups[group].history.restored(id, upto, digest)? {
             return Ok(());
+        }
+        if self.nodes[node].is_on_disk() {
+            let detail = format!(
+                "the database of {id} reports slot {upto}, but differs from the replicas that applied that slot; \
+                 the state and applied() must be committed atomically, in apply and in restore"
+            );
+            return Err(Violation::new("I8", detail));
         }
         let detail = format!(
             "{id} restored a snapshot of slot {upto}, but differs from the replicas that applied that slot"
         );
         Err(self.dispute(group, upto, detail))
+    }
+
+    /// Makes the calls that the driver of an on-disk machine makes after polling.
+    pub(super) fn tend_snapshots(&mut self, node: usize, group: usize) -> Check {
+        let id = self.nodes[node].id;
+        let Some(instance) = self.nodes[node].instance_mut(group) else {
+            return Ok(());
+        };
+        ensure!(
+            !instance.replica.is_state_foreign(),
+            "repair",
+            "{id} rejects a database that its group wrote"
+        );
+        if let Some(upto) = instance.replica.take_obsolete_snapshots() {
+            self.coverage.record_machine(MachineEvent::SnapshotRemoved);
+            self.nodes[node].files[group].remove_snapshots(upto);
+        }
+        Ok(())
     }
 
     /// Records coverage for a snapshot message, and may disturb the transfer.
@@ -249,31 +321,5 @@ impl<W: Workload> Cluster<'_, W> {
         let fault = Fault::Crash;
         let event = node.map_or(Event::Strike { group }, |node| Event::StrikeNode { node, fault });
         self.after(delay, event);
-    }
-
-    /// Creates the machine of a starting replica. Also returns the header of the snapshot that it was
-    /// restored from.
-    pub(super) fn restored_machine(
-        &mut self,
-        node: usize,
-        group: usize,
-    ) -> Result<(W::Machine, Option<SnapshotHeader>), Violation> {
-        let id = self.nodes[node].id;
-        let mut machine = self.workload.machine();
-        let Some((header, file)) = self.nodes[node].files[group].open_newest() else {
-            return Ok((machine, None));
-        };
-        call_machine(id, || machine.restore(header.upto, &mut &file[..]))?;
-        ensure!(
-            machine.applied() == header.upto,
-            "machine",
-            "{id}: a machine restored from a snapshot of {} says that it applied {}",
-            header.upto,
-            machine.applied()
-        );
-        self.same_as_applied(id, group, header.upto, machine.digest())?;
-        let trace = format!("{id} begins from its snapshot of {}", header.upto);
-        self.trace(|| trace);
-        Ok((machine, Some(header)))
     }
 }
