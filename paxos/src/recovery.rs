@@ -74,23 +74,27 @@ pub(crate) fn open(
         return open_distrusted(store, own, log, machine);
     }
     database.set_provenance(own)?;
-    let mut found = Found::default();
+    let (mut checkpoint, mut found) = (None, Found::default());
     if let Some(checkpoints) = store.and_then(SnapshotStore::checkpoints) {
         match reopen(checkpoints, own, log.trimmed, machine) {
-            Ok(None) => {}
-            Ok(newest) => {
-                // No transfer survives a restart.
-                checkpoints.remove_snapshots(own.group, Slot::MAX)?;
-                found.newest = newest;
-                return Ok(Opened { found, is_checkpoint: true, distrusted: None });
-            }
+            Ok(header) => checkpoint = header,
             Err(OpenError::Snapshot(SnapshotError::Damaged { upto, detail, .. })) => {
                 found.damaged.push((upto, detail));
             }
             Err(error) => return Err(error),
         }
+        if let Some(header) = &checkpoint {
+            // No transfer survives a restart. A newer snapshot stays: the crash interrupted its installation,
+            // or came before the checkpoint that follows it.
+            checkpoints.remove_snapshots(own.group, header.upto)?;
+        }
     }
-    open_snapshot(store, own, found, machine)
+    let mut opened = open_snapshot(store, own, found, machine)?;
+    if opened.found.newest.is_none() {
+        opened.is_checkpoint = checkpoint.is_some();
+        opened.found.newest = checkpoint;
+    }
+    Ok(opened)
 }
 
 /// Reopens the machine from the checkpoint. Returns its header if the replica can start from it: it belongs to

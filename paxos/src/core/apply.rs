@@ -8,7 +8,7 @@ use super::{
     audit::History,
     batch,
     io::{ChosenCommand, ChosenEntry, Output, Token},
-    report::Checkpoint,
+    report::{Checkpoint, Holding},
 };
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, ProposalId, Slot};
@@ -24,6 +24,8 @@ pub(super) struct Applying {
     is_stuck: bool,
     /// Applying is suspended while the state machine is restored.
     is_held: bool,
+    /// See [`Replica::apply_after_first_write`](super::Replica::apply_after_first_write).
+    pub(super) needs_log: bool,
     /// On a leader: the peers whose clients are waiting for commands that have just been applied here.
     awaited_at: Vec<NodeId>,
 }
@@ -33,7 +35,7 @@ impl Applying {
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
         let history = History::after(Checkpoint { slot: upto, hash });
-        Self { origins, history, is_stuck: false, is_held: false, awaited_at: Vec::new() }
+        Self { origins, history, is_stuck: false, is_held: false, needs_log: false, awaited_at: Vec::new() }
     }
 
     pub(super) const fn hold(&mut self, is_held: bool) {
@@ -66,6 +68,11 @@ impl Applying {
 }
 
 impl Base {
+    /// Whether applying waits because the store still holds nothing of this group.
+    pub(super) fn awaits_first_write(&self) -> bool {
+        self.applying.needs_log && self.log.holds() == Holding::default()
+    }
+
     /// Emits the chosen entry at `slot`, which must follow the applied index. Returns false if applying has
     /// to stop.
     pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) -> bool {

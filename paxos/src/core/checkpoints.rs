@@ -8,7 +8,7 @@
 //! 3. A checkpoint follows every full snapshot, whether taken or installed. When that is durable and no peer
 //!    is fetching, the snapshot is obsolete.
 
-use alloc::collections::BTreeMap;
+use alloc::{boxed::Box, collections::BTreeMap};
 use core::{mem, time::Duration};
 
 use super::{Base, Replica, catch_up::NoChunk};
@@ -135,6 +135,11 @@ impl Checkpoints {
         }
     }
 
+    fn drop_slow_transfers(&mut self, applied: Slot, applied_bytes: u64) {
+        let max_bytes = self.max_pinned_bytes();
+        self.transfers.retain(|_, transfer| transfer.pinned_bytes(applied, applied_bytes) <= max_bytes);
+    }
+
     fn max_pinned_bytes(&self) -> u64 {
         let bytes = self.full.and_then(|full| full.bytes).filter(|_| !self.saves_full);
         match bytes {
@@ -193,10 +198,9 @@ impl Base {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let (applied, applied_bytes) = (self.applying.applied(), self.snapshots.applied_bytes());
         let Some(checkpoints) = &mut self.snapshots.checkpoints else { return };
-        let (count, max_bytes) = (checkpoints.transfers.len(), checkpoints.max_pinned_bytes());
-        checkpoints.transfers.retain(|_, transfer| {
-            now < transfer.expires_at(timeout) && transfer.pinned_bytes(applied, applied_bytes) <= max_bytes
-        });
+        let count = checkpoints.transfers.len();
+        checkpoints.transfers.retain(|_, transfer| now < transfer.expires_at(timeout));
+        checkpoints.drop_slow_transfers(applied, applied_bytes);
         let is_fetched = checkpoints.transfers.values().any(|transfer| !transfer.is_installed);
         if !is_fetched && !checkpoints.saves_full && checkpoints.uncovered_full().is_none() {
             checkpoints.obsolete = checkpoints.obsolete.max(checkpoints.full.take().map(|full| full.upto));
@@ -217,12 +221,19 @@ impl Base {
 
 /// The calls of a driver whose state machine is [`Persistent`](crate::Persistent).
 impl Replica {
+    /// Makes this replica apply nothing while its store holds nothing of the group. Otherwise a crash could
+    /// leave a database next to an empty log, which looks like a database from another log. To be called before
+    /// the first [`step`](Self::step).
+    pub const fn apply_after_first_write(&mut self) {
+        self.base.applying.needs_log = true;
+    }
+
     /// Makes this replica trim its log behind checkpoints, and take full snapshots only for peers. To be called
     /// before the first [`step`](Self::step); `starts_from_checkpoint` says whether
     /// [`Start::snapshot`](super::Start::snapshot) was the header of a checkpoint.
     pub fn use_checkpoints(&mut self, starts_from_checkpoint: bool) {
         let newest = self.base.snapshots.newest();
-        let checkpoints = self.base.snapshots.checkpoints.insert(Default::default());
+        let checkpoints = self.base.snapshots.checkpoints.insert(Box::default());
         if starts_from_checkpoint {
             checkpoints.last = newest;
         } else if newest > Slot::ZERO {
@@ -255,5 +266,35 @@ impl Replica {
     /// be asked after polling; each slot is returned once.
     pub fn take_obsolete_snapshots(&mut self) -> Option<Slot> {
         self.base.snapshots.checkpoints.as_mut()?.obsolete.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const SNAPSHOT: Slot = Slot(100);
+
+    /// Whether a transfer still pins the log after this many entries of 1 MiB.
+    fn pins(snapshot_mib: Option<u64>, entries: u64) -> bool {
+        let mut checkpoints = Checkpoints::default();
+        checkpoints.note_full(SNAPSHOT);
+        if let Some(mib) = snapshot_mib {
+            checkpoints.note_chunk(SNAPSHOT, mib * MIB);
+        }
+        let (began_at, heard_at) = Default::default();
+        let transfer =
+            Transfer { has: SNAPSHOT, is_installed: false, began_at, heard_at, began_with: (SNAPSHOT, 0) };
+        checkpoints.transfers.insert(NodeId(2), transfer);
+        checkpoints.drop_slow_transfers(Slot(SNAPSHOT.0 + entries), entries * MIB);
+        checkpoints.pinned(Slot::ZERO) == Some(SNAPSHOT)
+    }
+
+    #[test]
+    fn a_transfer_pins_one_gibibyte_of_log_or_four_times_its_snapshot() {
+        assert!(pins(Some(1), 1_024) && !pins(Some(1), 1_025));
+        assert!(pins(Some(1_000), 4_000) && !pins(Some(1_000), 4_001));
+        assert!(pins(None, 100_000), "the size of the snapshot is not known yet");
     }
 }

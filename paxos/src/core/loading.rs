@@ -84,7 +84,7 @@ impl Base {
 
     /// Applies chosen entries for as long as they are in memory.
     pub(super) fn apply_chosen(&mut self) {
-        if self.distrusts_state() {
+        if self.distrusts_state() || self.awaits_first_write() {
             return;
         }
         while self.applying.applied() < self.log.chosen() && self.applying.may_apply() {

@@ -208,6 +208,7 @@ impl Replica {
                 }
             }
             Input::Persisted(id) => {
+                base.unsettled |= base.awaits_first_write();
                 base.log.persisted(id);
                 while let Some(released) = self.base.log.gate.released() {
                     self.release(released);
@@ -317,7 +318,7 @@ impl Replica {
             }
             _ => true,
         };
-        self.base.log.awaits(self.base.disk_lags(), waits)
+        self.base.log.awaits(self.base.disk_lags() || self.base.awaits_first_write(), waits)
     }
 
     /// Turns the stepped inputs into outputs. It runs once per cycle, so that inputs share entries, messages

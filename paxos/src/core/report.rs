@@ -55,6 +55,7 @@ pub struct Pulse {
 }
 
 /// The running hash at a slot. Replicas compare it to check that they have applied the same entries.
+/// It is unrelated to the checkpoints of a state machine that keeps its state on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Checkpoint {
     /// The last slot that the hash covers.

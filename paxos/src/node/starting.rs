@@ -324,8 +324,11 @@ impl Node {
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))
                 .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
         let snapshots = self.environment.snapshots.as_ref();
-        if is_persistent && snapshots.is_some_and(|snapshots| snapshots.store.checkpoints().is_some()) {
-            replica.use_checkpoints(is_checkpoint);
+        if is_persistent {
+            replica.apply_after_first_write();
+            if snapshots.is_some_and(|snapshots| snapshots.store.checkpoints().is_some()) {
+                replica.use_checkpoints(is_checkpoint);
+            }
         }
         if let Some(slot) = distrusted {
             replica.distrust_state(slot);

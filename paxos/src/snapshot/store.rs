@@ -96,6 +96,7 @@ pub trait CheckpointStore {
 
     /// The header and the machine's bytes of the group's checkpoint, after verifying all of it:
     /// [`SnapshotError::Damaged`] if that fails.
+    #[allow(clippy::type_complexity)]
     fn open_checkpoint(
         &self,
         group: GroupId,

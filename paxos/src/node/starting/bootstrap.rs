@@ -30,6 +30,9 @@ impl Node {
     /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
     /// data directories and databases away.
     ///
+    /// Slots continue after the machine's, but ballots start again. A machine that stores ballots as fencing
+    /// tokens must not compare those of the old group with those of the new one.
+    ///
     /// # Errors
     ///
     /// If the node has no snapshot store, if its log already knows the group, or if the state cannot be saved.

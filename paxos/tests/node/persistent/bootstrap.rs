@@ -6,7 +6,7 @@ use paxos::{Change, Node, NodeError, NodeId, Provenance, Slot, StateMachine};
 
 use super::{Cluster, Database, database::Contents, eventually, rows};
 use crate::{
-    cluster::{GROUP, config},
+    cluster::{GROUP, config, members},
     doubles::{Disk, Network},
     list::List,
 };
@@ -75,4 +75,27 @@ async fn bootstrap_is_refused_over_an_existing_log_and_without_a_snapshot_store(
     let node = Node::spawn(config(), Disk::new(1), Network::default().transport()).await.unwrap();
     let refused = node.bootstrap_group(GROUP, "node-1", Database::default()).await;
     assert!(matches!(refused, Err(NodeError::Configuration(why)) if why.contains("snapshot store")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_bootstrap_starts_no_group_and_can_be_repeated() {
+    let imported =
+        Contents { applied: Slot::ZERO, rows: rows(0..50), provenance: Some(Provenance::IMPORTED) };
+    let (mut cluster, database) = (Cluster::new(), Database::with(imported));
+    database.file().fails_checkpoints = true;
+    cluster.spawn(1).await.bootstrap_group(GROUP, "node-1", database.clone()).await.unwrap_err();
+    cluster.crash(1).await;
+    let alone = cluster.spawn(1).await.add_group(GROUP, members([1]), database.clone()).await;
+    assert!(matches!(alone, Err(NodeError::ForeignState(_))), "{alone:?}");
+
+    // The checkpoint is saved, but the log's first write is lost.
+    database.file().fails_checkpoints = false;
+    cluster.nodes[&1].bootstrap_group(GROUP, "node-1", database.clone()).await.unwrap();
+    cluster.crash(1).await;
+    cluster.host(1).disk = Disk::new(1);
+
+    cluster.spawn(1).await.bootstrap_group(GROUP, "node-1", database).await.unwrap();
+    cluster.add_voter(2, Database::default()).await;
+    cluster.write(2, 50..52).await;
+    cluster.assert_rows(0..52).await;
 }

@@ -157,3 +157,23 @@ async fn offline_replay_continues_from_the_database() {
     assert_eq!((replayed.upto, replayed.gap), (replayed.last, None));
     assert_eq!(host.database.contents().rows, rows(0..110));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_was_interrupted_is_repeated_without_another_transfer() {
+    for keeps_old_state in [false, true] {
+        let mut cluster = Cluster::with_rows(30).await;
+        cluster.crash(3).await;
+        sleep(Duration::from_secs(3)).await;
+        cluster.write(1, 30..200).await;
+        let old = cluster.hosts[&3].database.contents();
+        cluster.hosts[&3].database.file().fails_restores = true;
+        cluster.start(3).await.unwrap().wait_halted().await;
+        cluster.crash(3).await;
+
+        cluster.host(3).database = if keeps_old_state { Database::with(old) } else { Database::default() };
+        cluster.start(3).await.unwrap();
+        assert_eq!(cluster.hosts[&3].database.file().restores, 1);
+        cluster.assert_rows(0..200).await;
+        assert_eq!(cluster.snapshots_taken(), 1);
+    }
+}

@@ -1,6 +1,7 @@
 //! A persistent machine on a simulated database file.
 
 use std::{
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::{self, Read, Write},
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -22,6 +23,9 @@ pub(super) struct File {
     pub(super) snapshots: u32,
     pub(super) restores: u32,
     pub(super) fails_snapshots: bool,
+    pub(super) fails_checkpoints: bool,
+    /// A restore empties the database and then fails.
+    pub(super) fails_restores: bool,
 }
 
 /// Appends each command as a row, and replies with the number of rows. Clones share the file.
@@ -80,6 +84,14 @@ impl StateMachine for Database {
         self.file().contents.rows.join(" ").into()
     }
 
+    fn digest(&self) -> Option<u64> {
+        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.file().contents.rows))
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        true
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         let mut file = self.file();
         file.snapshots += 1;
@@ -92,6 +104,10 @@ impl StateMachine for Database {
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         let dump = io::read_to_string(from).map_err(|error| MachineError::new(error.to_string()))?;
         let mut file = self.file();
+        if file.fails_restores {
+            file.contents = Contents::default();
+            return Err(MachineError::new("the disk is full"));
+        }
         file.restores += 1;
         file.contents =
             Contents { applied: upto, rows: dump.lines().map(String::from).collect(), provenance: None };
@@ -111,6 +127,9 @@ impl Persistent for Database {
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        if self.file().fails_checkpoints {
+            return Err(MachineError::new("the disk is full"));
+        }
         Ok(Box::new(self.clone()))
     }
 }

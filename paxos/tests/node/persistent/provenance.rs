@@ -172,3 +172,28 @@ async fn any_machine_that_is_ahead_of_its_group_halts_instead_of_swallowing_writ
         assert!(why.contains("started at slot 404") && why.contains("bootstrap_group"), "{why}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_distrusted_database_is_compared_only_after_a_snapshot_has_replaced_it() {
+    let mut cluster = Cluster::with_rows(50).await;
+    cluster.crash(3).await;
+    cluster.lose_log(3);
+    cluster.hosts[&3].database.file().contents.rows.push("from another history".into());
+    let fail_snapshots = |cluster: &Cluster, fails| {
+        cluster.hosts.values().for_each(|host| host.database.file().fails_snapshots = fails);
+    };
+    fail_snapshots(&cluster, true);
+    let group = cluster.start(3).await.unwrap();
+    cluster.group(1).compare_digests();
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!((group.digest_comparison().borrow().clone(), group.halted()), (None, None));
+
+    fail_snapshots(&cluster, false);
+    eventually(async || group.digest_comparison().borrow().clone().filter(|it| it.equal.len() == 2)).await;
+
+    // The placeholder's digest was not stable, but the restored machine's is.
+    cluster.hosts[&3].database.file().contents.rows.push("diverged".into());
+    cluster.write(1, 50..51).await;
+    let why = eventually(async || group.halted()).await;
+    assert!(why.contains("quarantine"), "{why}");
+}

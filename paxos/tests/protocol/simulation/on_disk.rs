@@ -1,6 +1,6 @@
 //! State machines on disk survive every fault of their databases.
 
-use paxos::testing::sim::{Checking, Coverage, MachineEvent, OnDisk, Retrying, run};
+use paxos::testing::sim::{Checking, Coverage, MachineEvent, OnDisk, Options, Retrying, run};
 
 use super::{passing_runs, seeds, short_runs};
 
@@ -37,4 +37,11 @@ fn the_same_seed_gives_the_same_run_on_disk() {
         let [first, second] = [(); 2].map(|()| run(seed, &short_runs(), &OnDisk(Retrying)));
         assert_eq!(first, second);
     }
+}
+
+/// In this run a node without a snapshot store crashes between learning its first entries and syncing them.
+#[test]
+fn a_database_is_never_written_before_its_log_exists() {
+    let options = Options { groups: Some(1), ..Options::default() };
+    assert_eq!(run(843, &options, &OnDisk(Retrying)).failure, None);
 }

@@ -72,7 +72,6 @@ impl<W: Workload> Cluster<'_, W> {
         );
         let state = disk.durable.group(group_id(group));
         let log = LogState { is_empty: *state == DiskState::default(), trimmed: state.trimmed };
-        let newest_full = files[group].newest();
         let store = FilesAtStart::new(core::mem::take(&mut files[group]));
         let opened = call_machine(id, || {
             let store = self.plan.config.snapshots.then_some(&store as &dyn SnapshotStore);
@@ -90,10 +89,6 @@ impl<W: Workload> Cluster<'_, W> {
         if let Some(header) = opened.found.newest.as_ref().filter(|_| opened.is_checkpoint) {
             self.coverage.record_machine(MachineEvent::ReopenedFromCheckpoint);
             ensure!(header.upto >= log.trimmed, "I7", "{id} starts from a checkpoint behind its trimmed log");
-            if newest_full > header.upto {
-                // Recovery discards a newer full snapshot as long as the log continues from the checkpoint.
-                self.groups[group].oracle.lost_snapshots(self.nodes[node].acceptor(), header.upto);
-            }
         }
         if applied > Slot::ZERO && applied == reaches && !self.nodes[node].altered {
             self.state_matches_log(node, group, applied, machine.digest())?;

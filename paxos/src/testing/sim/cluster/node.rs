@@ -277,8 +277,11 @@ impl<W: Workload> Cluster<'_, W> {
             snapshot,
         };
         let mut replica = Replica::new(self.plan.config.clone(), start, now);
-        if self.nodes[node].is_on_disk() && self.plan.config.snapshots {
-            replica.use_checkpoints(is_checkpoint);
+        if self.nodes[node].is_on_disk() {
+            replica.apply_after_first_write();
+            if self.plan.config.snapshots {
+                replica.use_checkpoints(is_checkpoint);
+            }
         }
         if let Some(slot) = distrusted {
             replica.distrust_state(slot);
