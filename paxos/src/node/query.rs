@@ -11,7 +11,12 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{caught, lock, machine::AnyMachine};
+use super::{
+    caught,
+    driver::{Placeholder, UNAVAILABLE},
+    lock,
+    machine::AnyMachine,
+};
 use crate::{
     core::Token,
     state_machine::{ParallelReader, QueryError, StateMachine},
@@ -34,6 +39,9 @@ pub(super) struct Inspection(Arc<Mutex<Option<Box<Inspect>>>>);
 impl Inspection {
     pub(super) fn new<M: StateMachine>(inspect: impl FnOnce(&M) + Send + 'static) -> Self {
         let inspect = |machine: &dyn Any| {
+            if machine.is::<Placeholder>() {
+                return Err(QueryError::new(UNAVAILABLE));
+            }
             machine.downcast_ref().map(inspect).ok_or_else(|| {
                 QueryError(format!(
                     "the group's state machine is not a `{}`; name the exact type that the group was started \

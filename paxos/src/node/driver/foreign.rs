@@ -66,11 +66,12 @@ impl Driver {
 
 /// Stands in for a distrusted machine. The replica applies nothing before it installs a snapshot, so only stale
 /// reads get here.
-struct Placeholder {
+pub(in crate::node) struct Placeholder {
     may_block: bool,
 }
 
-const UNAVAILABLE: &str = "the database was written from another log, and awaits a snapshot from a peer";
+pub(in crate::node) const UNAVAILABLE: &str =
+    "the database was written from another log, and awaits a snapshot from a peer";
 
 impl StateMachine for Placeholder {
     fn applied(&self) -> Slot {

@@ -22,7 +22,7 @@ use std::{collections::BTreeSet, convert::Infallible, string::String, sync::Arc,
 
 use tokio::{sync::oneshot, time::Instant};
 
-pub(super) use self::foreign::Unconfirmed;
+pub(super) use self::foreign::{Placeholder, UNAVAILABLE, Unconfirmed};
 use self::{audit::Computation, reads::Reads, snapshots::SnapshotWork};
 use super::{
     Environment,

@@ -93,6 +93,8 @@ async fn a_node_that_lost_its_log_does_not_use_its_database_until_a_peer_has_rep
         cluster.network.cut_off(3);
         let group = cluster.start(3).await.unwrap();
         group.query(Read::Stale { at_least: Slot::ZERO }, Bytes::new()).await.unwrap_err();
+        let inspected = group.inspect(Read::Stale { at_least: Slot::ZERO }, |_: &Database| ()).await;
+        assert!(inspected.unwrap_err().to_string().contains("awaits a snapshot"));
         cluster.network.reconnect(3);
         cluster.assert_rows(0..count).await;
         cluster.write(3, count..count + 30).await;

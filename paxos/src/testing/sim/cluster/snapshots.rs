@@ -140,7 +140,7 @@ impl<W: Workload> Cluster<'_, W> {
         instance.saving = Some(Saving { header, source, is_checkpoint });
         self.do_later(node, group, self.plan.snapshot_mean, Work::Save);
         if is_checkpoint {
-            self.crash_during(node, self.plan.snapshot_mean, 30);
+            self.crash_during(node, self.plan.snapshot_mean, 200);
         }
         Ok(())
     }

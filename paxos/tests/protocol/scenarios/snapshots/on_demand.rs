@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::{
-    ChosenMembership, GroupId, HardState, Identity, Incarnation, Member, Membership, NodeId, Slot,
-    SnapshotHeader, StorageId, Time,
+    Accepted, Ballot, ChosenMembership, Entry, GroupId, HardState, Identity, Incarnation, Member, Membership,
+    NodeId, Slot, SnapshotHeader, StorageId, Time,
     core::{Input, Message, Output, Replica, Start},
 };
 
@@ -111,4 +111,20 @@ fn a_snapshot_is_kept_for_a_silent_peer_in_proportion_to_the_length_of_its_trans
     assert_eq!(pair.replicas[DONOR].take_obsolete_snapshots(), None);
     pair.pass(&[DONOR], 20);
     assert_eq!(pair.replicas[DONOR].take_obsolete_snapshots(), Some(CHECKPOINT));
+}
+
+#[test]
+fn nothing_is_applied_to_a_database_before_the_first_write_of_its_log_is_durable() {
+    let (mut replica, now) = (replica(FETCHER, Slot::ZERO), Time::default());
+    replica.apply_after_first_write();
+    let entries = vec![Accepted { ballot: Ballot { round: 1, node: NodeId(1) }, entry: Entry::NOOP }];
+    let message = Message::Learned { from: Slot(1), entries, chosen: Slot(1) };
+    replica.step(now, Input::Message { from: NodeId(1), storage: StorageId::default(), message });
+    let applies = |replica: &mut Replica| {
+        std::iter::from_fn(|| replica.poll()).filter(|output| matches!(output, Output::Apply(_))).count()
+    };
+    assert_eq!(applies(&mut replica), 0);
+    let write = replica.awaits().expect("the replica waits for the write");
+    replica.step(now, Input::Persisted(write));
+    assert_eq!(applies(&mut replica), 1);
 }
