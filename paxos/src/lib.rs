@@ -84,6 +84,7 @@
 //! | [`replay`] | offline recovery of the state from one node's storage after a loss of quorum |
 //! | [`wire`], [`record`] | the network frame format and the on-disk record format |
 //! | [`core`](mod@core) | the protocol as a deterministic `no_std` state machine, without IO, clocks or threads |
+//! | [`peers`], [`address_book`] | the failure detector and peer addresses that the groups of a node share (`no_std`) |
 //! | [`testing`] | conformance suites for the traits and a seeded cluster simulator (feature `testing`) |
 //! | [`docs`] | the manual: [writing a service](docs::service), [architecture](docs::architecture), [protocol](docs::protocol), [testing](docs::testing), [performance](docs::performance) |
 //!
@@ -104,6 +105,7 @@ extern crate alloc;
 #[cfg(feature = "std")]
 extern crate std;
 
+pub mod address_book;
 pub mod core;
 #[cfg(feature = "std")]
 #[doc(hidden)]
@@ -111,6 +113,7 @@ pub mod directory;
 #[cfg(all(doc, feature = "runtime"))]
 pub mod docs;
 mod error;
+pub mod peers;
 #[cfg(paxos_planted)]
 pub mod planted;
 #[cfg(not(paxos_planted))]

@@ -61,7 +61,7 @@ impl Base {
         self.outputs.push_back(Output::Leader(leader));
         self.redirect_requests();
         if let Some(leader) = leader {
-            self.nodes.failed_handovers.remove(&leader.node);
+            self.nodes.on_new_leader(leader.node);
         }
     }
 

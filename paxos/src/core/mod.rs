@@ -72,7 +72,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod acceptor;
-pub mod address_book;
 mod alarm;
 mod apply;
 mod audit;
@@ -95,7 +94,6 @@ mod membership;
 mod message;
 mod next;
 mod nodes;
-pub mod peers;
 mod promises;
 mod rejection;
 mod report;
@@ -137,6 +135,18 @@ use self::{
     snapshots::Snapshots,
 };
 use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "moved to `paxos::address_book`")]
+pub mod address_book {
+    pub use crate::address_book::*;
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "moved to `paxos::peers`")]
+pub mod peers {
+    pub use crate::peers::*;
+}
 
 /// One replica of one group. See the [driver contract](self).
 #[derive(Clone, Debug, Hash)]
@@ -246,10 +256,10 @@ impl Replica {
             Input::TakeSnapshot => base.on_take_snapshot(),
             Input::SnapshotTaken { upto } => base.on_snapshot_taken(upto),
             Input::SnapshotFailed { upto } => base.on_snapshot_failed(upto),
-            Input::SnapshotGap(bytes) => base.snapshots.gap = bytes,
+            Input::SnapshotGap(bytes) => base.snapshots.set_gap(bytes),
             Input::HoldApply(is_held) => base.applying.hold(is_held),
             Input::PauseTrimming(is_paused) => base.snapshots.pause_trimming(is_paused),
-            Input::HurryTo(nodes) => base.nodes.hurried = nodes,
+            Input::HurryTo(nodes) => base.nodes.set_urgent(nodes),
             Input::SnapshotsOff => base.on_snapshots_off(),
             Input::ChunkLoaded { to, upto, total, offset, data } => {
                 base.on_chunk_loaded(to, upto, total, offset, data);

@@ -1,25 +1,25 @@
-//! What this replica knows of the other nodes, whoever leads.
+//! What this replica knows about the other nodes. Unlike a leader's view of its peers, it survives role changes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
 
-use crate::types::NodeId;
+use crate::types::{Membership, NodeId};
 
-/// Which nodes live, as the driver has said; nothing is known of those in neither set. Kept up to date in
-/// [`waking`](super::waking).
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Nodes {
-    pub(super) alive: BTreeSet<NodeId>,
-    pub(super) silent: BTreeSet<NodeId>,
-    /// Those that can be reached, but were not heard since: they may not know yet where this node is, or that it is.
-    pub(super) unheard: BTreeSet<NodeId>,
-    /// How many hand-overs to each member have come to nothing since it led: over several leaderships, because a
-    /// hand-over that fails may end one.
-    pub(super) failed_handovers: BTreeMap<NodeId, u32>,
-    /// The nodes on which somebody waits for everything that is chosen.
-    pub(super) hurried: Vec<NodeId>,
+    /// Liveness, as reported by the driver. A node is in at most one of the two sets, and in neither until the
+    /// first report.
+    alive: BTreeSet<NodeId>,
+    silent: BTreeSet<NodeId>,
+    /// Connected, but not heard from since. Such a node may not know this node's address, or that it exists.
+    unheard: BTreeSet<NodeId>,
+    /// Failed leadership transfers to each member since it last led. Kept across ballots, because a failed
+    /// transfer can end this node's leadership.
+    failed_transfers: BTreeMap<NodeId, u32>,
+    /// The nodes that must learn of each chosen entry immediately; see [`Input::HurryTo`](super::Input::HurryTo).
+    urgent: Vec<NodeId>,
 }
 
 impl Nodes {
@@ -27,8 +27,54 @@ impl Nodes {
         self.alive.contains(&node)
     }
 
-    /// Whether a group may rest without this node: it is gone.
-    pub(super) fn is_excused(&self, node: NodeId) -> bool {
-        self.silent.contains(&node) && !self.unheard.contains(&node)
+    pub(super) fn is_unheard(&self, node: NodeId) -> bool {
+        self.unheard.contains(&node)
+    }
+
+    /// Whether the node is known to be down, so that the group may quiesce without it.
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
+        self.silent.contains(&node) && !self.is_unheard(node)
+    }
+
+    pub(super) fn on_connected(&mut self, node: NodeId) {
+        self.unheard.insert(node);
+    }
+
+    pub(super) fn on_disconnected(&mut self, node: NodeId) {
+        self.unheard.remove(&node);
+    }
+
+    /// Returns whether the node did not count as alive before.
+    pub(super) fn on_alive(&mut self, node: NodeId) -> bool {
+        self.silent.remove(&node);
+        self.unheard.remove(&node);
+        self.alive.insert(node)
+    }
+
+    pub(super) fn on_silent(&mut self, node: NodeId) {
+        self.alive.remove(&node);
+        self.silent.insert(node);
+    }
+
+    pub(super) fn failed_transfers(&self, to: NodeId) -> u32 {
+        self.failed_transfers.get(&to).copied().unwrap_or(0)
+    }
+
+    /// Also forgets former members, which bounds the map.
+    pub(super) fn on_transfer_failed(&mut self, to: NodeId, members: &Membership) {
+        self.failed_transfers.retain(|node, _| members.member(*node).is_some());
+        *self.failed_transfers.entry(to).or_default() += 1;
+    }
+
+    pub(super) fn on_new_leader(&mut self, leader: NodeId) {
+        self.failed_transfers.remove(&leader);
+    }
+
+    pub(super) fn urgent(&self) -> &[NodeId] {
+        &self.urgent
+    }
+
+    pub(super) fn set_urgent(&mut self, nodes: Vec<NodeId>) {
+        self.urgent = nodes;
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Snapshots {
     begun: Slot,
     begun_bytes: u64,
     /// Minimum bytes of entries applied between automatic snapshots.
-    pub(super) gap: u64,
+    gap: u64,
     /// A snapshot was explicitly requested.
     is_wanted: bool,
     applied: AppliedBytes,
@@ -106,6 +106,10 @@ impl Snapshots {
     fn note_newest(&mut self, upto: Slot) {
         self.newest = self.newest.max(upto);
         self.is_trim_due = true;
+    }
+
+    pub(super) const fn set_gap(&mut self, bytes: u64) {
+        self.gap = bytes;
     }
 
     pub(super) const fn trim_soon(&mut self) {

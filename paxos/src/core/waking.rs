@@ -43,7 +43,7 @@ impl Replica {
         }
         // Even if the peer counts as alive: it may have restarted before the failure detector noticed, and
         // may then stay silent.
-        self.base.nodes.unheard.insert(peer);
+        self.base.nodes.on_connected(peer);
         if self.base.leads() && !self.base.nodes.is_alive(peer) {
             self.wake();
         }
@@ -51,7 +51,7 @@ impl Replica {
 
     /// Handles a lost connection. If the peer was the leader, it may be down, so an election starts early.
     pub(super) fn on_disconnected(&mut self, peer: NodeId) {
-        self.base.nodes.unheard.remove(&peer);
+        self.base.nodes.on_disconnected(peer);
         if let Role::Leader(leader) = &mut self.role {
             leader.pause(peer);
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {
@@ -61,22 +61,19 @@ impl Replica {
     }
 
     pub(super) fn on_peer_alive(&mut self, peer: NodeId) {
-        self.base.nodes.silent.remove(&peer);
-        self.base.nodes.unheard.remove(&peer);
-        let is_back = self.base.nodes.alive.insert(peer);
+        let is_back = self.base.nodes.on_alive(peer);
         if is_back && self.base.leads() && !planted::is("returning_peer_wakes_nobody") {
             self.wake();
         }
     }
 
     pub(super) fn on_peer_silent(&mut self, peer: NodeId) {
-        self.base.nodes.alive.remove(&peer);
-        self.base.nodes.silent.insert(peer);
+        self.base.nodes.on_silent(peer);
         if !self.is_resting() {
             return;
         }
         if let Role::Leader(leader) = &self.role {
-            if !leader.hears_quorum(&self.base) || self.base.nodes.unheard.contains(&peer) {
+            if !leader.hears_quorum(&self.base) || self.base.nodes.is_unheard(peer) {
                 self.wake();
             }
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {

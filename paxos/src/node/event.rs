@@ -13,8 +13,9 @@ use super::{
     status::GroupStatus,
 };
 use crate::{
-    core::{Message, Token, peers::Change},
+    core::{Message, Token},
     error::{ChangeError, TransferError},
+    peers::Change,
     snapshot::{Chunk, Received, SnapshotError},
     types::{self, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Report, Round},

@@ -22,7 +22,7 @@ use super::{
     shared::{Routes, Shared},
 };
 use crate::{
-    core::peers::{self, Announcement, Change, Peers},
+    peers::{self, Announcement, Change, Peers},
     types::{Incarnation, NodeId},
     wire::{Frame, Outgoing, WireError},
 };

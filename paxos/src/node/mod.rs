@@ -76,6 +76,26 @@ use tokio::{
     time::Instant,
 };
 
+use self::{
+    liveness::Liveness,
+    removing::UnfinishedGroups,
+    router::Router,
+    shared::Routes,
+    worker::{Seat, Workers},
+};
+use crate::{
+    address_book::AddressBook,
+    core::Config as ReplicaConfig,
+    metrics::NodeMetrics,
+    peers::Announcement,
+    snapshot::SnapshotError,
+    state_machine::MachineError,
+    storage::{Finding, RecoveredGroup, Storage, StorageError},
+    transport::{Peer, Transport, TransportError},
+    types::{GroupId, Identity, Incarnation, NodeId, Time},
+    wire::Outgoing,
+};
+
 pub use self::{
     audit::DigestComparison,
     builder::NodeBuilder,
@@ -86,24 +106,6 @@ pub use self::{
     request::{Answers, Read},
     status::{GroupStatus, InSync, Obstacle},
 };
-use self::{
-    liveness::Liveness,
-    removing::UnfinishedGroups,
-    router::Router,
-    shared::Routes,
-    worker::{Seat, Workers},
-};
-use crate::{
-    core::{Config as ReplicaConfig, address_book::AddressBook, peers::Announcement},
-    metrics::NodeMetrics,
-    snapshot::SnapshotError,
-    state_machine::MachineError,
-    storage::{Finding, RecoveredGroup, Storage, StorageError},
-    transport::{Peer, Transport, TransportError},
-    types::{GroupId, Identity, Incarnation, NodeId, Time},
-    wire::Outgoing,
-};
-
 /// What a frame may need beside commands, in bytes: the other fields, and the lengths in a full batch.
 const FRAME_HEADROOM: usize = 1 << 20;
 
@@ -323,15 +325,15 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// It has more than [`MAX_FACTS_BYTES`](crate::core::peers::Announcement::MAX_FACTS_BYTES); what was announced before
+    /// It has more than [`MAX_METADATA_BYTES`](crate::peers::Announcement::MAX_METADATA_BYTES); what was announced before
     /// stays.
     pub fn announce(&self, facts: impl Into<Bytes>) -> Result<(), NodeError> {
         let facts = facts.into();
-        if facts.len() > Announcement::MAX_FACTS_BYTES {
+        if facts.len() > Announcement::MAX_METADATA_BYTES {
             return Err(NodeError::Configuration(format!(
                 "a node cannot announce {} bytes with every beat; keep it below {}",
                 facts.len(),
-                Announcement::MAX_FACTS_BYTES + 1
+                Announcement::MAX_METADATA_BYTES + 1
             )));
         }
         *lock(&self.environment.liveness.facts) = facts;

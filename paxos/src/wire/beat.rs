@@ -5,7 +5,6 @@
 //! 0.1.0 writes 0 there and ignores the field.
 
 use alloc::format;
-
 use bytes::Bytes;
 
 use super::{
@@ -14,7 +13,7 @@ use super::{
     writer::FrameWriter,
 };
 use crate::{
-    core::peers::{Announcement, Beat},
+    peers::{Announcement, Beat},
     types::{GroupId, Identity},
 };
 
@@ -72,7 +71,7 @@ impl Field for Announcement {
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let (clock_millis, facts) = <(u64, Bytes)>::take(from)?;
-        if facts.len() > Self::MAX_FACTS_BYTES {
+        if facts.len() > Self::MAX_METADATA_BYTES {
             return from.refuse(format!("an announcement of {} bytes exceeds the limit", facts.len()));
         }
         // Copy, because a long-lived slice would pin the whole receive buffer.
@@ -136,7 +135,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        core::peers::Echo,
+        peers::Echo,
         types::{ClusterId, Incarnation, NodeId, StorageId},
     };
 
@@ -176,7 +175,7 @@ mod tests {
 
     #[test]
     fn an_oversized_announcement_is_refused() {
-        let facts = Bytes::from(vec![0; Announcement::MAX_FACTS_BYTES + 1]);
+        let facts = Bytes::from(vec![0; Announcement::MAX_METADATA_BYTES + 1]);
         let announcement = Announcement { clock_millis: 0, facts };
         let frames = Outgoing::encode_announcing_beat(SENDER, &beat(None), announcement).unwrap().to_frames();
         let refused = frames.iter().next().unwrap().beat().unwrap_err();

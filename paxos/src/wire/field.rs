@@ -2,14 +2,14 @@
 //! lengths and tags precede their data. Complex, rarely sent types use CBOR.
 
 use alloc::{format, string::String, vec::Vec};
-use core::time::Duration;
-
 use bytes::Bytes;
+use core::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Envelope, INLINE_BYTES, Prefix, WireError, writer::FrameWriter};
 use crate::{
-    core::{Checkpoint, Holding, Life, Pulse, Reported, TransferRejection, peers::Echo},
+    core::{Checkpoint, Holding, Life, Pulse, Reported, TransferRejection},
+    peers::Echo,
     types::{
         Accepted, Ballot, Change, ChangeRejection, ClusterId, Entry, EntryKind, GroupId, Incarnation,
         Membership, NodeId, Slot, StorageId,

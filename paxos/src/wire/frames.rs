@@ -8,8 +8,8 @@ use super::{
     field::{Field, FrameReader},
     letter::{self, Letter},
 };
-use crate::core::{
-    Message,
+use crate::{
+    core::Message,
     peers::{Announcement, Beat},
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::core::peers::Announcement;
+use paxos::peers::Announcement;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
@@ -26,7 +26,7 @@ async fn peers_know_a_nodes_announcement_until_it_stops() {
     cluster.nodes[&2].announce("short of room").unwrap();
     sleep(Duration::from_millis(200)).await;
     assert_eq!(announced(&cluster)[0].as_deref(), Some("short of room"));
-    let refused = cluster.nodes[&2].announce(vec![0; Announcement::MAX_FACTS_BYTES + 1]).unwrap_err();
+    let refused = cluster.nodes[&2].announce(vec![0; Announcement::MAX_METADATA_BYTES + 1]).unwrap_err();
     assert!(refused.to_string().contains("keep it below"), "{refused}");
 
     cluster.crash(2).await;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use paxos::{
     GroupId, Node, NodeId, ProposeError, Slot,
-    core::peers::Beat,
     node::{Config, PeerEvent},
+    peers::Beat,
 };
 use tokio::time::sleep;
 

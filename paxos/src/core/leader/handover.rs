@@ -193,9 +193,7 @@ impl Leader {
         // Paused proposals can resume.
         base.unsettled = true;
         if let Some(transfer) = self.handover.open.take() {
-            let failed = &mut base.nodes.failed_handovers;
-            failed.retain(|node, _| base.log.members().member(*node).is_some());
-            *failed.entry(transfer.to).or_default() += 1;
+            base.nodes.on_transfer_failed(transfer.to, base.log.members());
         }
         base.transfer_failed(self.ballot);
         if !self.handover.is_released || base.config.lease.is_none() {
@@ -224,7 +222,7 @@ impl Leader {
         let Some(node) = preferred else {
             return;
         };
-        let doublings = base.nodes.failed_handovers.get(&node).copied().unwrap_or(0).min(MAX_DOUBLINGS);
+        let doublings = base.nodes.failed_transfers(node).min(MAX_DOUBLINGS);
         let patience = base.config.election_timeout * (PATIENCE << doublings);
         if base.now.since(self.handover.preferred_since) >= patience {
             self.handover.preferred_since = base.now;

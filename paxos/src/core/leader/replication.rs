@@ -111,7 +111,7 @@ impl Leader {
 
     /// Sends each peer the entries that are due. Peers at the same position share one message.
     pub(crate) fn replicate(&mut self, base: &mut Base) {
-        for node in &base.nodes.hurried {
+        for node in base.nodes.urgent() {
             if let Some(peer) = self.peers.get_mut(*node) {
                 peer.sending.awaits = true;
             }
@@ -215,7 +215,7 @@ impl Leader {
             self.tell_soon(node);
         }
         if self.delays.tell_at.is_some() {
-            base.nodes.hurried.iter().for_each(|node| self.tell_soon(*node));
+            base.nodes.urgent().iter().for_each(|node| self.tell_soon(*node));
         }
         let users_wait = self.peers.iter().any(|peer| peer.is_told_now);
         if !users_wait && self.delays.tell_at.is_none() {

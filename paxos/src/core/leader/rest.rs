@@ -51,7 +51,7 @@ impl Leader {
     fn all_in_step(&self, base: &Base) -> bool {
         self.peers.iter().all(|peer| {
             let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
-            base.nodes.is_excused(peer.node) || in_step
+            base.nodes.is_down(peer.node) || in_step
         }) || planted::is("rests_before_its_peers_know")
     }
 
@@ -78,7 +78,7 @@ impl Leader {
     fn rest_if_all_do(&mut self, base: &Base) {
         let Some(asked_in) = self.rest.asked_in else { return };
         let mut awake = self.peers.iter().filter(|peer| peer.contact.rests_in < asked_in);
-        let all_rest = awake.all(|peer| base.nodes.is_excused(peer.node));
+        let all_rest = awake.all(|peer| base.nodes.is_down(peer.node));
         if self.is_idle(base) && (all_rest || planted::is("rests_before_its_peers_know")) {
             self.rest.is_resting = true;
         }

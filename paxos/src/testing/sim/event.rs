@@ -1,13 +1,14 @@
 //! The simulator's event queue.
 
-use core::cmp::Reverse;
 use std::{collections::BinaryHeap, vec::Vec};
 
 use bytes::Bytes;
+use core::cmp::Reverse;
 
 use super::faults::Fault;
 use crate::{
-    core::{Input, Message, Token, peers::Beat},
+    core::{Input, Message, Token},
+    peers::Beat,
     types::{NodeId, Slot, StorageId},
 };
 

@@ -1,6 +1,5 @@
 //! Simulated nodes: starting, crashing and failure detection.
 
-use core::time::Duration;
 use std::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
@@ -10,14 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use core::time::Duration;
 
 use super::{CLUSTER, Cluster, databases::NodeDatabase};
 use crate::{
-    core::{
-        Config, Input, Message, Output, PersistId, Phase, Replica, Start, Status, Token,
-        address_book::AddressBook,
-        peers::{Beat, Change, Peers},
-    },
+    address_book::AddressBook,
+    core::{Config, Input, Message, Output, PersistId, Phase, Replica, Start, Status, Token},
+    peers::{Beat, Change, Peers},
     recovery::Opened,
     snapshot::SnapshotHeader,
     state_machine::SnapshotSource,

@@ -9,7 +9,8 @@ use super::super::{
     files::Files,
 };
 use crate::{
-    core::{Input, Replica, Token, address_book::AddressBook},
+    address_book::AddressBook,
+    core::{Input, Replica, Token},
     snapshot::SnapshotHeader,
     types::{GroupId, Slot},
 };

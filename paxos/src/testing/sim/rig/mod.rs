@@ -6,7 +6,6 @@ mod host;
 mod network;
 mod snapshots;
 
-use core::{fmt::Write, time::Duration};
 use std::{
     collections::{BTreeMap, BTreeSet},
     format,
@@ -15,12 +14,21 @@ use std::{
 };
 
 use bytes::Bytes;
+use core::{fmt::Write, time::Duration};
 
-use super::{oracle::Oracle, oracle::Violation, trace};
+use self::{
+    host::{GROUP, Host},
+    snapshots::thaw,
+};
+use super::{
+    oracle::{Oracle, Violation},
+    trace,
+};
 use crate::{
+    address_book::AddressBook,
     core::{
         Alarm, Config, Input, Message, Output, Phase, Rejection, Replica, Start, Status, Token,
-        TransferRejection, address_book::AddressBook,
+        TransferRejection,
     },
     types::{
         Change, ChangeRejection, ClusterId, Identity, Incarnation, Member, Membership, NodeId, Slot,
@@ -29,11 +37,6 @@ use crate::{
 };
 
 pub use self::disks::{DiskCopy, NodeCopy};
-use self::{
-    host::{GROUP, Host},
-    snapshots::thaw,
-};
-
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {

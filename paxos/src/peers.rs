@@ -1,77 +1,85 @@
-//! Which nodes can be heard: one small beat per pair of nodes and interval, whatever the number of groups they share.
+//! The failure detector: one small heartbeat per pair of nodes and interval, however many groups they share.
 //!
-//! Pure, like the rest of the core. A driver owns one [`Peers`] per node, calls [`Peers::tick`] when
-//! [`Peers::deadline`] says so, sends what that returns, hands in the beats that arrive, and tells all of its replicas
-//! of every [`Change`] ([`Input::PeerAlive`], [`Input::PeerSilent`]). A replica that is made later is told what holds
-//! then ([`Peers::known`]).
+//! Pure, like the [`core`](crate::core). A driver owns one [`Peers`] per node. It calls [`Peers::tick`] at
+//! [`Peers::deadline`], sends the returned heartbeats, passes in those that arrive, and forwards every
+//! [`Change`] to all of its replicas ([`Input::PeerAlive`], [`Input::PeerSilent`]). A replica that starts
+//! later is initialized from [`Peers::known`].
 //!
-//! Beats can carry an [`Announcement`]. Nodes of the first release know none, so each node shows in its beats that it
-//! takes them, and is sent one only as long as its present life has shown that.
+//! A heartbeat can carry an [`Announcement`]. Release 0.1.0 does not understand those, so a peer is sent one
+//! only after its current incarnation has advertised support in its own heartbeats.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
 
-use super::Input;
-use crate::types::{Incarnation, NodeId, Time};
+use crate::{
+    core::Input,
+    types::{Incarnation, NodeId, Time},
+};
 
-/// What one node says to another, now and then, as long as it lives.
+/// A heartbeat from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Beat {
-    /// The sender's life.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// When it was sent, in microseconds of the sender's clock: larger for each beat of a life.
+    /// The send time in microseconds on the sender's clock. Strictly increasing within an incarnation.
     pub sent_micros: u64,
-    /// The last beat that the sender has of the receiver.
+    /// The last heartbeat that the sender received from the receiver.
     pub echo: Option<Echo>,
 }
 
-/// What a beat says of the last one that came the other way.
+/// Identifies the last heartbeat received in the opposite direction, to measure the round-trip time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Echo {
-    /// [`Beat::incarnation`] of that one.
+    /// [`Beat::incarnation`] of the echoed heartbeat.
     pub incarnation: Incarnation,
-    /// [`Beat::sent_micros`] of that one.
+    /// [`Beat::sent_micros`] of the echoed heartbeat.
     pub sent_micros: u64,
-    /// How long ago it came, in microseconds.
+    /// Microseconds between receiving that heartbeat and sending this echo.
     pub held_micros: u64,
 }
 
-/// What a node says of itself with its beats.
+/// Metadata that a node attaches to its heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Announcement {
-    /// What its wall clock showed when the beat was sent, in milliseconds since 1970.
+    /// The sender's wall clock at the send time, in milliseconds since the Unix epoch.
     pub clock_millis: u64,
-    /// What the service on it says of itself, in at most [`MAX_FACTS_BYTES`](Self::MAX_FACTS_BYTES).
+    /// Application-defined metadata, at most [`MAX_METADATA_BYTES`](Self::MAX_METADATA_BYTES) long.
     pub facts: Bytes,
 }
 
 impl Announcement {
-    /// The most that a service may say of itself, in bytes.
-    pub const MAX_FACTS_BYTES: usize = 1024;
+    /// The size limit of the application-defined metadata.
+    pub const MAX_METADATA_BYTES: usize = 1024;
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `MAX_METADATA_BYTES`")]
+    pub const MAX_FACTS_BYTES: usize = Self::MAX_METADATA_BYTES;
 }
 
-/// What a node has found out about a peer.
+/// A change in a peer's liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The peer is heard.
+    /// Heartbeats from the peer are arriving.
     Alive(NodeId),
-    /// The peer has not been heard for as long as the silence may last, or was started anew: then `Alive` follows.
+    /// The peer has timed out or restarted. After a restart, `Alive` follows immediately.
     Silent(NodeId),
 }
 
-/// What is known of one peer.
+/// The failure detector's view of one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerHealth {
-    /// Whether the peer is heard; `None` before there was time to.
+    /// Whether the peer is alive. `None` until its first heartbeat or timeout.
     pub alive: Option<bool>,
-    /// The peer's life, if it was ever heard.
+    /// The peer's incarnation. `None` until its first heartbeat.
     pub incarnation: Option<Incarnation>,
-    /// How long ago it was last heard.
+    /// The time since its last heartbeat.
     pub heard_before: Option<Duration>,
-    /// How long a beat and its echo were on their way, without the time that the peer held it; smoothed over about the
-    /// last eight.
+    /// The round-trip time, excluding the time that the peer held the echo. A moving average over about eight
+    /// samples.
     pub round_trip: Option<Duration>,
 }
 
@@ -87,41 +95,44 @@ impl From<Change> for Input {
 #[derive(Clone, Debug, Default)]
 struct Peer {
     alive: Option<bool>,
-    /// The last beat, and when it came.
+    /// The last heartbeat and its arrival time.
     last: Option<(Beat, Time)>,
-    /// When it was last heard, or when this node began to listen; later if this node was held up.
+    /// The start of the timeout: the last heartbeat, or when monitoring began. Moved forward when this node
+    /// stalls.
     quiet_since: Time,
     round_trip: Option<Duration>,
-    /// Whether its present life has shown that it takes announcements.
+    /// Whether the peer's current incarnation has advertised support for announcements.
     takes_announcements: bool,
-    /// The last one of its present life, with its clock.
+    /// The latest metadata and clock estimate of the peer's current incarnation.
     announced: Option<(Bytes, WallClock)>,
 }
 
-/// What a peer's wall clock shows when this node's clock reads zero, in microseconds: between these two.
+/// Bounds on the offset of a peer's wall clock from this node's monotonic clock, in microseconds.
 #[derive(Clone, Copy, Debug)]
 struct WallClock {
-    /// When this was known.
+    /// When the bounds were computed.
     at: Time,
     earliest: i128,
-    /// Unknown as long as nothing has gone there and back.
+    /// `None` until a round trip has completed.
     latest: Option<i128>,
 }
 
-/// A clock gains or loses at most one second in this many: 500 ppm, which is also the most that a system slews it by.
+/// Clocks drift by at most 1 / `DRIFT`. That is 500 ppm, also the highest rate at which NTP slews a clock.
 const DRIFT: u32 = 2_000;
 
 impl WallClock {
-    /// It showed this when a message left that has come in now. The message was not longer on its way than this.
+    /// The bounds from a heartbeat that was sent at `clock_millis`, arrived `now`, and took at most
+    /// `longest`.
     fn new(clock_millis: u64, now: Time, longest: Option<Duration>) -> Self {
         let earliest = i128::from(clock_millis) * 1_000 - i128::from(micros(now));
-        // Its last millisecond may have been nearly over.
+        // `clock_millis` was rounded down by up to a millisecond.
         let latest = longest.map(|longest| earliest + 1_000 + i128::from(whole_micros(longest)));
         Self { at: now, earliest, latest }
     }
 
-    /// Intersects this estimate with a newer one, so that the quickest message counts; takes the newer one alone if the
-    /// clock was set in between. The two nodes' clocks drift apart, so the older estimate widens with time.
+    /// Intersects these bounds with newer ones, so that the fastest message determines the result. The older
+    /// bounds are first widened by the possible drift. If the two are disjoint, the peer's clock was stepped
+    /// and only the newer ones count.
     fn and_then(self, newer: Self) -> Self {
         let drift = i128::from(whole_micros(newer.at.since(self.at) / DRIFT));
         let earliest = newer.earliest.max(self.earliest - drift);
@@ -133,9 +144,9 @@ impl WallClock {
         }
     }
 
-    /// Bounds on what it shows at `now`, since 1970.
+    /// Bounds on the peer's wall clock at `now`, since the Unix epoch.
     fn bounds(self, now: Time) -> Option<RangeInclusive<Duration>> {
-        // One more for readings that are rounded to whole microseconds.
+        // The extra microsecond covers rounding.
         let drift = i128::from(whole_micros(now.since(self.at) / DRIFT)) + 1;
         let at = |offset: i128| {
             let micros = (offset + i128::from(micros(now))).max(0);
@@ -151,7 +162,7 @@ impl WallClock {
 }
 
 impl Peer {
-    /// Its life is over, as far as anybody can tell: the next one may be of another release.
+    /// The peer may come back running another release, so its announcements are forgotten.
     fn fell_silent(&mut self) {
         self.alive = Some(false);
         self.takes_announcements = false;
@@ -159,7 +170,7 @@ impl Peer {
     }
 }
 
-/// A node's view of its peers.
+/// A node's failure detector.
 #[derive(Clone, Debug)]
 pub struct Peers {
     incarnation: Incarnation,
@@ -170,13 +181,13 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Nobody is known yet. A beat goes to every peer each `interval`; a peer that is not heard for `max_silence` is
-    /// silent.
+    /// Creates a detector without peers. It sends each peer a heartbeat every `interval`, and reports a peer
+    /// as silent after `max_silence` without one.
     pub const fn new(incarnation: Incarnation, interval: Duration, max_silence: Duration, now: Time) -> Self {
         Self { incarnation, interval, max_silence, ticked_at: now, watched: BTreeMap::new() }
     }
 
-    /// Watches these nodes from now on, and no others.
+    /// Replaces the set of monitored nodes.
     pub fn watch(&mut self, nodes: impl IntoIterator<Item = NodeId>, now: Time) {
         let mut before = core::mem::take(&mut self.watched);
         for node in nodes {
@@ -185,7 +196,7 @@ impl Peers {
         }
     }
 
-    /// A beat has come in. Old ones and those of nodes that are not watched say nothing.
+    /// Handles an incoming heartbeat. Ignores duplicates, reordered ones, and those from unmonitored nodes.
     pub fn heard(&mut self, from: NodeId, beat: Beat, now: Time) -> Vec<Change> {
         let mut changes = Vec::new();
         let Some(peer) = self.watched.get_mut(&from) else {
@@ -212,12 +223,13 @@ impl Peers {
         changes
     }
 
-    /// A beat that was [`heard`](Self::heard) just now shows that its sender takes announcements, and may carry one.
+    /// Records that the sender of `beat` supports announcements, and stores the one that it sent, if any.
+    /// Call this right after [`heard`](Self::heard).
     pub fn announced(&mut self, from: NodeId, beat: Beat, announcement: Option<Announcement>, now: Time) {
         let Some(peer) = self.watched.get_mut(&from) else {
             return;
         };
-        // A late beat, which was passed over, tells nothing.
+        // Skip a reordered heartbeat, which `heard` has ignored.
         if peer.last.is_some_and(|(last, _)| last == beat) {
             peer.takes_announcements = true;
             if let Some(Announcement { clock_millis, facts }) = announcement {
@@ -228,19 +240,21 @@ impl Peers {
         }
     }
 
-    /// The connection to a peer broke: when the next one is made, another release may be at the other end.
+    /// Stops sending announcements to a peer whose connection broke, because it may reconnect running another
+    /// release.
     pub fn disconnected(&mut self, peer: NodeId) {
         if let Some(peer) = self.watched.get_mut(&peer) {
             peer.takes_announcements = false;
         }
     }
 
-    /// Whether a beat to this peer may carry an announcement.
+    /// Whether a heartbeat to this peer may carry an announcement.
     pub fn takes_announcements(&self, peer: NodeId) -> bool {
         self.watched.get(&peer).is_some_and(|peer| peer.takes_announcements)
     }
 
-    /// What each peer that is heard has announced last in its present life, its clock moved on until now.
+    /// The latest announcement from the current incarnation of each live peer, with its clock extrapolated to
+    /// `now`.
     pub fn announcements(&self, now: Time) -> BTreeMap<NodeId, Announcement> {
         let announced = |(node, peer): (&NodeId, &Peer)| {
             let (facts, clock) = peer.announced.as_ref()?;
@@ -249,25 +263,27 @@ impl Peers {
         self.watched.iter().filter_map(announced).collect()
     }
 
-    /// Bounds on each peer's wall clock at `now`, since 1970, for the peers with which a round trip has completed. Unlike
-    /// the estimate in [`announcements`](Self::announcements) they hold however long the heartbeats were delayed.
+    /// Bounds on each peer's wall clock at `now`, since the Unix epoch, for the peers with which a round trip
+    /// has completed. Unlike the estimate in [`announcements`](Self::announcements), they hold however long
+    /// the heartbeats were delayed.
     pub fn wall_clocks(&self, now: Time) -> BTreeMap<NodeId, RangeInclusive<Duration>> {
         let bounds = |(node, peer): (&NodeId, &Peer)| Some((*node, peer.announced.as_ref()?.1.bounds(now)?));
         self.watched.iter().filter_map(bounds).collect()
     }
 
-    /// What to send now, and who has fallen silent. Does nothing before [`deadline`](Self::deadline).
+    /// Returns the heartbeats to send and the peers that have timed out. Does nothing before
+    /// [`deadline`](Self::deadline).
     pub fn tick(&mut self, now: Time) -> (Vec<(NodeId, Beat)>, Vec<Change>) {
         if now < self.deadline() {
             return (Vec::new(), Vec::new());
         }
-        // While this node was held up it heard nobody, and what they said may still wait.
-        let held_up = now.since(self.ticked_at).saturating_sub(self.interval * 2);
+        // Do not count a stall of this node against its peers: their heartbeats may still be queued.
+        let stalled = now.since(self.ticked_at).saturating_sub(self.interval * 2);
         self.ticked_at = now;
         let mut beats = Vec::new();
         let mut changes = Vec::new();
         for (node, peer) in &mut self.watched {
-            peer.quiet_since = peer.quiet_since.plus(held_up);
+            peer.quiet_since = peer.quiet_since.plus(stalled);
             if peer.alive != Some(false) && now.since(peer.quiet_since) >= self.max_silence {
                 peer.fell_silent();
                 changes.push(Change::Silent(*node));
@@ -288,7 +304,7 @@ impl Peers {
         self.ticked_at.plus(self.interval)
     }
 
-    /// What holds now of the peers of whom anything is known, for a replica that has missed the changes.
+    /// The current liveness of all peers for which it is known, to initialize a new replica.
     pub fn known(&self) -> impl Iterator<Item = Change> {
         self.watched.iter().filter_map(|(node, peer)| {
             let change = if peer.alive? { Change::Alive } else { Change::Silent };
@@ -296,7 +312,7 @@ impl Peers {
         })
     }
 
-    /// What is known of each peer.
+    /// The health of each monitored peer.
     pub fn health(&self, now: Time) -> BTreeMap<NodeId, PeerHealth> {
         let health = |peer: &Peer| PeerHealth {
             alive: peer.alive,
@@ -308,7 +324,7 @@ impl Peers {
     }
 }
 
-/// How long a beat of this life and the one that came back were on their way together.
+/// The round-trip time measured by the echo in `back`, if it echoes a heartbeat of this incarnation.
 fn round_trip(back: Beat, incarnation: Incarnation, now: Time) -> Option<Duration> {
     let echo = back.echo.filter(|echo| echo.incarnation == incarnation)?;
     let away = micros(now).checked_sub(echo.sent_micros)?;
@@ -325,7 +341,6 @@ fn whole_micros(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     const PEER: NodeId = NodeId(2);
@@ -345,7 +360,7 @@ mod tests {
         peers
     }
 
-    /// A beat of the peer's first life that was sent at once in answer to one that left here at `left`.
+    /// An immediate reply from the peer's first incarnation to a heartbeat that was sent at `left`.
     fn answer(left: u64, sent_millis: u64) -> Beat {
         let echo = Echo { incarnation: Incarnation(7), sent_micros: left * 1_000, held_micros: 0 };
         Beat { echo: Some(echo), ..beat(1, sent_millis) }
@@ -362,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_alive_from_its_first_beat_until_it_has_been_silent_for_long_enough() {
+    fn a_peer_is_alive_from_its_first_heartbeat_until_it_times_out() {
         let mut peers = watching();
         assert_eq!(peers.heard(PEER, beat(1, 50), at(100)), [Change::Alive(PEER)]);
         assert_eq!(peers.heard(PEER, beat(1, 150), at(200)), []);
@@ -372,23 +387,23 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_was_never_heard_falls_silent_too() {
+    fn a_peer_that_never_sent_a_heartbeat_times_out() {
         assert_eq!(changes_until(&mut watching(), 100, 1_000), [Change::Silent(PEER)]);
     }
 
     #[test]
-    fn late_and_repeated_beats_are_no_sign_of_life() {
+    fn reordered_and_duplicate_heartbeats_are_ignored() {
         let mut peers = watching();
         peers.heard(PEER, beat(2, 50), at(100));
         let silent = changes_until(&mut peers, 200, 1_000);
         assert_eq!(silent, [Change::Silent(PEER)]);
         assert_eq!(peers.heard(PEER, beat(2, 50), at(1_000)), []);
-        assert_eq!(peers.heard(PEER, beat(1, 900), at(1_000)), [], "of an earlier life");
+        assert_eq!(peers.heard(PEER, beat(1, 900), at(1_000)), [], "from an earlier incarnation");
         assert_eq!(peers.health(at(1_000))[&PEER].alive, Some(false));
     }
 
     #[test]
-    fn a_peer_that_was_started_anew_is_silent_for_a_moment() {
+    fn a_restarted_peer_is_reported_silent_and_then_alive() {
         let mut peers = watching();
         peers.heard(PEER, beat(1, 50), at(100));
         let expected = [Change::Silent(PEER), Change::Alive(PEER)];
@@ -396,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_held_up_blames_nobody() {
+    fn a_local_stall_does_not_time_out_peers() {
         let mut peers = watching();
         peers.heard(PEER, beat(1, 50), at(100));
         peers.tick(at(100));
@@ -405,37 +420,38 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_announces_holds_for_its_present_life() {
-        let facts = |peers: &Peers| {
+    fn an_announcement_is_valid_for_one_incarnation() {
+        let metadata = |peers: &Peers| {
             let mut announced = peers.announcements(at(1_000));
             announced.remove(&PEER).map(|announcement| announcement.facts)
         };
         let mut peers = watching();
         let first = beat(1, 50);
         peers.heard(PEER, first, at(100));
-        assert!(!peers.takes_announcements(PEER), "it has not shown that it does");
+        assert!(!peers.takes_announcements(PEER), "it has not advertised support");
         peers.announced(PEER, first, None, at(100));
-        assert!(peers.takes_announcements(PEER) && facts(&peers).is_none());
+        assert!(peers.takes_announcements(PEER) && metadata(&peers).is_none());
         hear_announce(&mut peers, beat(1, 150), 5_000, "a", at(200));
         hear_announce(&mut peers, first, 5_000, "late", at(210));
-        assert_eq!(facts(&peers).unwrap(), "a");
-        assert_eq!(peers.announcements(at(700))[&PEER].clock_millis, 5_500, "its clock goes on");
+        assert_eq!(metadata(&peers).unwrap(), "a");
+        assert_eq!(peers.announcements(at(700))[&PEER].clock_millis, 5_500, "its clock is extrapolated");
         peers.disconnected(PEER);
         assert!(!peers.takes_announcements(PEER));
-        assert_eq!(facts(&peers).unwrap(), "a", "a connection can break without a reason");
+        assert_eq!(metadata(&peers).unwrap(), "a", "a disconnect is not a restart");
 
         peers.heard(PEER, beat(2, 10), at(300));
-        assert!(facts(&peers).is_none() && !peers.takes_announcements(PEER), "it was started anew");
+        assert!(metadata(&peers).is_none() && !peers.takes_announcements(PEER), "it restarted");
         hear_announce(&mut peers, beat(2, 20), 5_000, "b", at(400));
-        assert_eq!(facts(&peers).unwrap(), "b");
+        assert_eq!(metadata(&peers).unwrap(), "b");
         changes_until(&mut peers, 500, 1_500);
-        assert!(facts(&peers).is_none() && !peers.takes_announcements(PEER), "it fell silent");
+        assert!(metadata(&peers).is_none() && !peers.takes_announcements(PEER), "it timed out");
     }
 
     #[test]
-    fn a_slow_message_does_not_set_a_peers_clock() {
+    fn a_delayed_heartbeat_does_not_skew_the_clock_estimate() {
         let mut peers = watching();
-        // A beat leaves here, takes so long, is answered at once, and the answer takes so long; the peer's clock is ahead.
+        // One round trip: sent at `left`, with the delays `there` and `back`, to a peer whose clock is
+        // `ahead`.
         let mut hear = |left: u64, there: u64, back: u64, ahead: u64| {
             let (answered, now) = (left + there, left + there + back);
             hear_announce(&mut peers, answer(left, answered), ahead + answered, "", at(now));
@@ -444,27 +460,27 @@ mod tests {
         let ahead = 1_000_000_000;
         assert_eq!(hear(100, 300, 300, ahead), ahead);
         assert_eq!(hear(800, 1, 1, ahead), ahead);
-        assert_eq!(hear(900, 1, 300, ahead), ahead, "by the last message alone it is 150 ms behind");
-        assert_eq!(hear(1_300, 300, 1, ahead), ahead, "or ahead");
-        assert_eq!(hear(1_700, 1, 1, ahead + 5_000), ahead + 5_000, "it was set");
-        assert_eq!(hear(1_800, 1, 1, 7), 7, "and set back");
+        assert_eq!(hear(900, 1, 300, ahead), ahead, "the last sample alone is 150 ms behind");
+        assert_eq!(hear(1_300, 300, 1, ahead), ahead, "the last sample alone is 150 ms ahead");
+        assert_eq!(hear(1_700, 1, 1, ahead + 5_000), ahead + 5_000, "the clock was stepped forward");
+        assert_eq!(hear(1_800, 1, 1, 7), 7, "the clock was stepped back");
     }
 
     #[test]
-    fn a_clock_that_runs_faster_is_followed_over_a_slow_link() {
+    fn a_drifting_clock_is_tracked_over_a_slow_link() {
         let mut peers = watching();
-        // 100 ms there and 100 ms back, ten times a second, for three hours; it gains 50 us in a second.
+        // Three hours of heartbeats with 100 ms of delay each way, from a clock that gains 50 us per second.
         let shows = |now: u64| 1_000_000_000 + now + now / 20_000;
         for answered in (200..10_800_000).step_by(100) {
             let now = at(answered + 100);
             hear_announce(&mut peers, answer(answered - 100, answered), shows(answered), "", now);
-            let taken_for = peers.announcements(now)[&PEER].clock_millis;
-            assert!(taken_for.abs_diff(shows(answered + 100)) <= 2, "{taken_for} at {answered}");
+            let estimate = peers.announcements(now)[&PEER].clock_millis;
+            assert!(estimate.abs_diff(shows(answered + 100)) <= 2, "{estimate} at {answered}");
         }
     }
 
     #[test]
-    fn the_round_trip_leaves_out_what_the_peer_waited() {
+    fn the_round_trip_time_excludes_the_peers_hold_time() {
         let (mut one, mut other) = (watching(), watching());
         other.watch([NodeId(1)], at(0));
         let (sent, _) = one.tick(at(100));

@@ -1,43 +1,45 @@
-//! Whom a node has to be able to reach, and where, whatever the number of groups it takes part in.
+//! The addresses of a node's peers, across all of its groups.
 //!
-//! Pure, like the rest of the core. A driver owns one [`AddressBook`] per node, tells it of every
-//! [`Output::Membership`](super::Output::Membership) and [`Output::Peers`](super::Output::Peers) of its replicas, and
-//! has its transport reach what the book says then. A replica can send to nobody else: so a node that joins is mute
-//! until somebody tells it who the members are.
+//! Pure, like the [`core`](crate::core). A driver owns one [`AddressBook`] per node, feeds it every
+//! [`Output::Membership`](crate::core::Output::Membership) and [`Output::Peers`](crate::core::Output::Peers)
+//! of its replicas, and passes the resulting addresses to its transport. A replica can send only to those
+//! addresses, so a joining node cannot send anything until it has learned who the members are.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use crate::types::{GroupId, Member, Membership, NodeId};
 
-/// How many former members are still reached.
+/// How many former members stay reachable.
 const MAX_DEPARTED: usize = 16;
 
-/// The members of a node's groups, and where they are.
+/// The members of a node's groups, and their addresses.
 ///
-/// Whatever is told to it, it says whether that has changed who is to be reached or watched, or where. A node may have
-/// very many groups with the same few members: adding one of those costs no more than looking at its members.
+/// Every update returns whether [`members`](Self::members) or [`reached`](Self::reached) changed. A node may
+/// have many groups with the same few members, so adding such a group only costs a lookup per member.
 #[derive(Clone, Debug, Default)]
 pub struct AddressBook {
     in_force: BTreeMap<GroupId, Membership>,
-    /// Later ones, which may come into force.
-    heard_of: BTreeMap<GroupId, Membership>,
-    /// Former members and their last addresses, the latest last: those that have left, or have asked after leaving, in this
-    /// life of the node. They stay reachable so that they can be told.
+    /// Newer memberships that may still take effect.
+    pending: BTreeMap<GroupId, Membership>,
+    /// Former members and their last addresses, oldest first: nodes that left, or that contacted this node
+    /// after leaving, since it started. They stay reachable so that they can learn of their removal.
     departed: Vec<(NodeId, String)>,
-    /// Where nodes may be, whatever the memberships say.
+    /// Addresses that override those in the memberships.
     hints: BTreeMap<NodeId, String>,
-    /// What follows from all of this.
+    /// Derived from the fields above by `refresh`.
     members: BTreeMap<NodeId, String>,
     reached: BTreeMap<NodeId, String>,
 }
 
 impl AddressBook {
-    /// This membership of the group is in force on this node.
+    /// Records the membership that is now in effect for `group` on this node.
     pub fn put_in_force(&mut self, group: GroupId, membership: Membership) -> bool {
-        // A node that catches up passes through old memberships, whose members may be anywhere now.
+        // A node that is catching up replays old memberships, whose addresses may be out of date.
         let is_over = |heard: &Membership| heard.version <= membership.version;
-        if self.heard_of.get(&group).is_some_and(is_over) {
-            self.heard_of.remove(&group);
+        if self.pending.get(&group).is_some_and(is_over) {
+            self.pending.remove(&group);
         } else if !self.in_force.contains_key(&group) && self.has_all_of(&membership) {
             self.in_force.insert(group, membership);
             return false;
@@ -50,7 +52,7 @@ impl AddressBook {
 
     fn replace(&mut self, before: Membership, membership: &Membership) {
         let address = |of: &Membership, node| of.member(node).map(|member| member.address.clone());
-        // What the cluster says of a node that moves is newer than what was found out.
+        // An address change in the membership is newer than any hint for that node.
         self.hints.retain(|node, _| address(&before, *node) == address(membership, *node));
         let has_left = |member: &Member| membership.member(member.node).is_none();
         for member in before.members.into_iter().filter(has_left) {
@@ -58,7 +60,7 @@ impl AddressBook {
         }
     }
 
-    /// This node is no member any more, and asks from there.
+    /// Records that the former member `node` has contacted this node from `address`.
     pub fn note_departed(&mut self, node: NodeId, address: String) -> bool {
         self.depart(node, address);
         self.refresh()
@@ -75,19 +77,19 @@ impl AddressBook {
         self.departed.drain(..surplus);
     }
 
-    /// These nodes may be there, whatever the memberships say; replaces earlier hints.
+    /// Sets addresses that override those in the memberships. Replaces all earlier hints.
     pub fn set_hints(&mut self, hints: BTreeMap<NodeId, String>) -> bool {
         self.hints = hints;
         self.refresh()
     }
 
-    /// Forgets the hints of all other nodes.
+    /// Keeps only the hints for the nodes that match the predicate.
     pub fn keep_hints(&mut self, of: impl Fn(NodeId) -> bool) -> bool {
         self.hints.retain(|node, _| of(*node));
         self.refresh()
     }
 
-    /// Whether the node `own` takes part in a group with others, or in one whose members it does not know yet.
+    /// Whether node `own` is in a group that has other members, or whose members it does not know yet.
     pub fn needs_peers(&self, own: NodeId) -> bool {
         let has_others = |membership: &Membership| {
             let mut members = membership.members.iter();
@@ -96,32 +98,33 @@ impl AddressBook {
         self.in_force.values().any(has_others)
     }
 
-    /// This membership of the group may come into force, or is in force elsewhere: it is the last one heard of.
+    /// Records the latest known membership of `group` that is not yet in effect on this node.
     pub fn hear_of(&mut self, group: GroupId, membership: Membership) -> bool {
-        self.heard_of.insert(group, membership);
+        self.pending.insert(group, membership);
         self.refresh()
     }
 
-    /// The node does not take part in the group any more.
+    /// Forgets a group that this node no longer hosts.
     pub fn forget(&mut self, group: GroupId) -> bool {
-        self.heard_of.remove(&group);
+        self.pending.remove(&group);
         self.in_force.remove(&group);
         self.refresh()
     }
 
-    /// The members of all groups, this node perhaps among them, and their addresses: whom to watch.
+    /// The members of all groups, possibly including this node, with their addresses. These are the nodes
+    /// that the failure detector monitors.
     pub const fn members(&self) -> &BTreeMap<NodeId, String> {
         &self.members
     }
 
-    /// The members of all groups, the last ones that have left, which may ask or have something to learn from, and whoever
-    /// hints name: whom to reach.
+    /// The nodes that the transport connects to: all members, nodes with a hint, and recently removed
+    /// members, which may still send requests or hold entries that this node needs.
     pub const fn reached(&self) -> &BTreeMap<NodeId, String> {
         &self.reached
     }
 
-    /// Whether all of its members, present and former, are known already at the same addresses: then it changes nothing,
-    /// whichever group has the last word on where a node is.
+    /// Whether all current and former members are already known at the same addresses. If so, adding the
+    /// membership changes nothing, regardless of which group's address takes precedence.
     fn has_all_of(&self, membership: &Membership) -> bool {
         let is_in = |all: &BTreeMap<NodeId, String>, member: &Member| {
             all.get(&member.node).is_some_and(|address| *address == member.address)
@@ -131,12 +134,12 @@ impl AddressBook {
         members.all(|member| is_in(&self.members, member)) && left.all(|member| is_in(&self.reached, member))
     }
 
-    /// Recomputes `members` and `reached`; returns whether they have changed.
+    /// Recomputes `members` and `reached`, and returns whether either changed.
     fn refresh(&mut self) -> bool {
-        let all = || self.in_force.values().chain(self.heard_of.values());
-        let places = |member: &Member| (member.node, member.address.clone());
-        let members: BTreeMap<NodeId, String> = all().flat_map(|of| &of.members).map(places).collect();
-        let left = all().flat_map(|of| &of.left).map(places);
+        let all = || self.in_force.values().chain(self.pending.values());
+        let entry = |member: &Member| (member.node, member.address.clone());
+        let members: BTreeMap<NodeId, String> = all().flat_map(|of| &of.members).map(entry).collect();
+        let left = all().flat_map(|of| &of.left).map(entry);
         let mut reached: BTreeMap<NodeId, String> = left.chain(self.departed.iter().cloned()).collect();
         reached.extend(members.clone());
         reached.extend(self.hints.clone());
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_of_holds_until_it_or_a_later_one_is_in_force() {
+    fn a_pending_membership_overrides_addresses_until_it_or_a_later_one_takes_effect() {
         let mut book = book(membership(1, &[(1, "old")]));
         book.hear_of(GROUP, membership(3, &[(1, "new")]));
         book.put_in_force(GROUP, membership(2, &[(1, "older")]));
@@ -181,17 +184,17 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_left_is_reached_and_not_watched() {
+    fn a_removed_member_is_reachable_but_not_monitored() {
         let mut book = book(membership(1, &[(1, "a"), (2, "b")]));
         book.put_in_force(GROUP, membership(2, &[(1, "a")]));
         assert_eq!(address(&book, 2).as_deref(), Some("b"));
         assert_eq!(book.members().len(), 1);
         book.put_in_force(GROUP, membership(3, &[(1, "a"), (2, "c")]));
-        assert_eq!(address(&book, 2).as_deref(), Some("c"), "it came back elsewhere");
+        assert_eq!(address(&book, 2).as_deref(), Some("c"), "it rejoined at another address");
     }
 
     #[test]
-    fn nodes_that_left_before_a_node_joined_are_reached_too() {
+    fn members_removed_before_this_node_joined_are_reachable() {
         let mut next = membership(2, &[(2, "b")]);
         next.left = membership(1, &[(1, "a")]).members;
         let book = book(next);
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn few_of_those_that_have_left_are_remembered() {
+    fn the_number_of_former_members_is_bounded() {
         let mut book = AddressBook::default();
         for node in 1..=100 {
             let address = format!("n{node}");
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_known_members_changes_nothing_and_another_address_does() {
+    fn an_update_reports_a_change_only_if_an_address_changed() {
         let mut book = book(membership(1, &[(1, "a"), (2, "b")]));
         assert!(!book.put_in_force(GroupId(2), membership(1, &[(1, "a"), (2, "b")])));
         assert!(!book.put_in_force(GroupId(2), membership(2, &[(1, "a"), (2, "b")])));
@@ -224,11 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn whatever_happens_in_whatever_order_the_conclusions_are_those_of_all_that_holds() {
+    fn derived_addresses_are_current_after_any_sequence_of_updates() {
         let other = GroupId(2);
         let mut departing = membership(3, &[(1, "a")]);
         departing.left = membership(1, &[(2, "c")]).members;
-        let acts: [&dyn Fn(&mut AddressBook) -> bool; 8] = [
+        let updates: [&dyn Fn(&mut AddressBook) -> bool; 8] = [
             &|book| book.put_in_force(GROUP, membership(1, &[(1, "a"), (2, "b")])),
             &|book| book.put_in_force(GROUP, departing.clone()),
             &|book| book.put_in_force(other, membership(2, &[(1, "a"), (2, "c")])),
@@ -238,14 +241,14 @@ mod tests {
             &|book| book.note_departed(NodeId(2), "c".into()),
             &|book| book.forget(GROUP),
         ];
-        for sequence in 0..acts.len().pow(4) {
+        for sequence in 0..updates.len().pow(4) {
             let mut book = AddressBook::default();
             for at in 0..4 {
                 let before = (book.members.clone(), book.reached.clone());
-                let said = acts[sequence / acts.len().pow(at) % acts.len()](&mut book);
+                let reported = updates[sequence / updates.len().pow(at) % updates.len()](&mut book);
                 let after = (book.members.clone(), book.reached.clone());
-                assert_eq!(said, before != after, "act {at} of {sequence}");
-                assert!(!book.refresh(), "act {at} of {sequence} left something out");
+                assert_eq!(reported, before != after, "update {at} of {sequence}");
+                assert!(!book.refresh(), "update {at} of {sequence} left stale addresses");
             }
         }
     }
