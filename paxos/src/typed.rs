@@ -1,7 +1,7 @@
-//! Typed commands, replies and queries over the engine's bytes, in CBOR.
+//! Typed commands, replies and queries, encoded as CBOR.
 //!
-//! The state of a service is a plain serializable value, so its snapshot writes itself. Services with large states or
-//! a wire format of their own implement [`StateMachine`] directly.
+//! The state of a service is a plain serializable value, so snapshots need no code. A service with a large
+//! state or its own wire format implements [`StateMachine`] directly.
 //!
 //! ```
 //! use paxos::typed::{Typed, TypedStateMachine};
@@ -37,33 +37,32 @@
 //! # let _: &dyn paxos::StateMachine = &machine;
 //! ```
 //!
-//! # What the types must keep to
+//! # Requirements on types
 //!
-//! What `serde` writes of a value must be all of it, and must come back as the same value:
+//! Every value must survive a round trip through `serde` unchanged:
 //!
-//! - *Skipped fields* (`#[serde(skip)]`) are lost with every restart. Keep there only what neither
-//!   [`apply`](TypedStateMachine::apply) nor [`query`](TypedStateMachine::query) depends on: a cache, a channel. A field
-//!   that is left out now and then (`skip_serializing_if`) needs a `default` that is just what is left out.
-//! - *Untagged enums* come back as the first variant that fits.
-//! - *`Some(None)` and `Some(())`* come back in states, replies and answers. In a command they are refused, since older
-//!   nodes take them for `None`; so is `Some(Some(None))` anywhere.
-//! - *Depth*: states may be nested 4 096 levels deep, everything else 256 levels. What is as deep as that must also be
-//!   cloned and dropped, on a stack of 2 MiB as a rule.
-//! - *Text and bytes* may have any length. In a command those that are read as borrowed ones (`deserialize_str`; types
-//!   like `Url` do that) may have 4 096 bytes; `String` and `Vec<u8>` have no such limit.
-//! - Keys of maps may be of any type, and floats keep every bit.
+//! - *Skipped fields* (`#[serde(skip)]`) are lost on restart. Use them only for data that neither
+//!   [`apply`](TypedStateMachine::apply) nor [`query`](TypedStateMachine::query) depends on, such as a cache.
+//!   A field with `skip_serializing_if` needs a `default` that equals the skipped value.
+//! - *Untagged enums* decode as the first variant that matches.
+//! - *`Some(None)` and `Some(())`* are preserved in states, queries and results, but rejected in commands.
+//!   `Some(Some(None))` is rejected everywhere.
+//! - *Nesting* is limited to 4,096 levels in states and 256 levels elsewhere. A value must also be shallow
+//!   enough to clone and drop on a normal thread, whose stack is usually 2 MiB.
+//! - *Strings* may have any length, except that in a command, those that are deserialized by reference
+//!   (`deserialize_str`, which types like `Url` use) are limited to 4,096 bytes. `String` and `Vec<u8>` are not.
+//! - Map keys may have any type, and floats keep every bit.
 //!
-//! Nobody has to remember all of this. A *command* that would come back as another one, or not at all, is refused when it
-//! is proposed. A *state* is read back and compared while its snapshot is written: if it is not the same, the snapshot
-//! fails, the log is kept, and [`GroupStatus::snapshots_off`](crate::node::GroupStatus::snapshots_off) and an alarm say
-//! why. What `serde` does not show, nobody can compare but the type itself:
-//! [`is_same`](TypedStateMachine::is_same) does that.
+//! These rules are checked at run time. A *command* that does not round-trip is rejected when it is proposed.
+//! A *state* is read back and compared while its snapshot is written. If it differs, the snapshot fails, the
+//! log is kept, and an alarm and [`GroupStatus::snapshots_off`](crate::node::GroupStatus::snapshots_off) give
+//! the reason. To also compare what `serde` does not see, implement [`is_same`](TypedStateMachine::is_same).
 //!
-//! # Other versions of the service
+//! # Upgrading a service
 //!
-//! A command that this version cannot read, while another one has written it, halts the group on this node: replicas
-//! that pass it over would hold another state than those that know it. Upgrade the node and start it again. So, new
-//! commands are proposed only when all nodes know them; [`docs::service`](crate::docs::service) shows how.
+//! A node that cannot decode a command from another version halts the group locally, because skipping the
+//! command would make its replica diverge. Upgrade that node and restart it. To avoid this, propose new
+//! commands only once all nodes support them; [`docs::service`](crate::docs::service) shows how.
 
 mod codec;
 mod group;
@@ -91,141 +90,170 @@ use crate::{
     types::Slot,
 };
 
-/// A service with typed commands. The value itself is the whole state: what `serde` skips is lost in a snapshot. See
-/// [what the types must keep to](self#what-the-types-must-keep-to).
+/// A service with typed commands. The value itself is the whole state, so fields that `serde` skips are lost
+/// in a snapshot; see the [requirements on types](self#requirements-on-types).
 ///
-/// As deterministic as [`StateMachine`] demands.
+/// It must be deterministic, like any [`StateMachine`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
     note = "implement `paxos::typed::TypedStateMachine` for it; it must be `Clone`, `Serialize`, `Deserialize` and `Send` too"
 )]
 pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
-    /// What is replicated.
+    /// A replicated write.
     type Command: Serialize + DeserializeOwned;
-    /// What a command is answered with.
+    /// The result of a command.
     type Reply: Serialize + DeserializeOwned;
-    /// What is asked without a change.
+    /// A read.
     type Query: Serialize + DeserializeOwned;
-    /// What a query is answered with.
+    /// The result of a query.
     type Answer: Serialize + DeserializeOwned;
 
-    /// Applies one command. What the service rejects is a reply too.
+    /// Applies one command. A rejected command gets a reply too.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// Answers from the state as it is.
+    /// Answers a query from the current state.
     fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// As [`StateMachine::try_query`].
+    /// See [`StateMachine::try_query`].
     fn try_query(&self, query: Self::Query) -> Result<Self::Answer, QueryError> {
         Ok(self.query(query))
     }
 
-    /// Whether a state that was read back from a snapshot is this one; a snapshot is kept only if it is. All that `serde`
-    /// writes of both has been compared before this is asked, so the default says yes. `self == read_back` also finds
-    /// fields that `serde` skips, and untagged enums that come back as another variant. It is asked on another thread,
-    /// while the service goes on.
+    /// Whether the state that was read back from a new snapshot equals this one. If not, the snapshot is
+    /// discarded.
+    ///
+    /// The serialized forms have already been compared, so the default returns true. `self == read_back` also
+    /// catches skipped fields, and untagged enums that decode as another variant. Runs on another thread
+    /// while the service continues.
     fn is_same(&self, read_back: &Self) -> bool {
         let _ = read_back;
         true
     }
 
-    /// As [`StateMachine::may_block`].
+    /// See [`StateMachine::may_block`].
     fn may_block(&self) -> bool {
         false
     }
 
-    /// A digest of the state, for comparing replicas at the same slot. The default is [`digest`] of the whole
-    /// state, computed when replicas compare digests or somebody asks for the [status](crate::Group::status).
-    /// The group waits for it, so a large state should maintain one incrementally, or return `None`.
+    /// A digest of the state, for comparing replicas at the same slot. The default is the [`digest`] of the
+    /// whole state, computed when replicas compare digests or the [status](crate::Group::status) is
+    /// requested. The group waits for it, so a large state should maintain one incrementally, or return
+    /// `None`.
     fn digest(&self) -> Option<u64> {
         digest(self)
     }
 
-    /// As [`StateMachine::digest_is_stable`]. The default digest changes when the state gains a field, so
+    /// See [`StateMachine::digest_is_stable`]. The default digest changes when the state gains a field, so
     /// return true only with a [`digest`](Self::digest) of your own.
     fn digest_is_stable(&self) -> bool {
         false
     }
 }
 
-/// A hash over all that `serde` writes of a value, the same on every machine; `None` if it cannot be written. The order of
-/// elements does not count, since hash maps and sets have none.
+/// A platform-independent hash of a value's serialized form, or `None` if it cannot be serialized. Element
+/// order is ignored, because hash maps and sets have none.
 pub fn digest(value: &impl Serialize) -> Option<u64> {
     codec::digest(value, SHALLOW).ok()
 }
 
-/// Makes a [`StateMachine`] of a [`TypedStateMachine`].
+/// Adapts a [`TypedStateMachine`] to [`StateMachine`].
 #[derive(Clone, Debug, Default)]
 pub struct Typed<M> {
     state: M,
     applied: Slot,
-    passed_over: BTreeSet<Slot>,
-    /// Of the state as it is, once somebody has asked for it.
+    skipped: BTreeSet<Slot>,
+    /// The cached digest of the current state.
     digest: OnceLock<Option<u64>>,
 }
 
 impl<M: TypedStateMachine> Typed<M> {
-    /// A machine in memory that begins with this state, the same on every node.
+    /// An in-memory machine with this initial state, which must be the same on every node.
     pub const fn new(state: M) -> Self {
-        Self { state, applied: Slot::ZERO, passed_over: BTreeSet::new(), digest: OnceLock::new() }
+        Self { state, applied: Slot::ZERO, skipped: BTreeSet::new(), digest: OnceLock::new() }
     }
 
-    /// Passes over commands in these slots that no version of the service can read; their proposers hear so, and nothing
-    /// changes. Without this they halt the group on every node. It must be the same on all nodes, until a snapshot has
-    /// what comes behind those slots.
+    /// Skips commands in these slots that no version of the service can decode, and that would otherwise halt
+    /// the group on every node. Their proposers get an error and the state is unchanged. All nodes must be
+    /// given the same slots until a snapshot covers them.
     #[must_use]
-    pub fn pass_over(mut self, slots: impl IntoIterator<Item = Slot>) -> Self {
-        self.passed_over.extend(slots);
+    pub fn skip_slots(mut self, slots: impl IntoIterator<Item = Slot>) -> Self {
+        self.skipped.extend(slots);
         self
     }
 
-    /// The state as it is.
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `skip_slots`")]
+    #[must_use]
+    pub fn pass_over(self, slots: impl IntoIterator<Item = Slot>) -> Self {
+        self.skip_slots(slots)
+    }
+
+    /// The current state.
     pub const fn state(&self) -> &M {
         &self.state
     }
 
-    fn run(&mut self, command: &ApplyCommand) -> Result<Said<M::Reply>, MachineError> {
+    fn run(&mut self, command: &ApplyCommand) -> Result<Outcome<M::Reply>, MachineError> {
         match read_command(&command.payload) {
-            Ok(known) => Ok(Said::Ok(self.state.apply(known))),
-            // Garbage to every version: it changes nothing, on every replica the same.
-            Err(why) if !codec::is_value(&command.payload) => Ok(Said::Err(why.to_string())),
-            Err(why) if self.passed_over.contains(&command.slot) => Ok(Said::Err(why.to_string())),
+            Ok(decoded) => Ok(Outcome::Ok(self.state.apply(decoded))),
+            // Not CBOR, so every version rejects it and the replicas stay equal.
+            Err(why) if !codec::is_value(&command.payload) => Ok(Outcome::Err(why.to_string())),
+            Err(why) if self.skipped.contains(&command.slot) => Ok(Outcome::Err(why.to_string())),
             Err(why) => Err(MachineError(format!(
                 "slot {slot} holds a command that this version of the service cannot read ({why}): start a version that \
-                 can; if there is none, let all nodes pass it over, with `Typed::pass_over([Slot({slot})])`",
+                 can; if none exists, skip it on all nodes with `Typed::skip_slots([Slot({slot})])`",
                 slot = command.slot
             ))),
         }
     }
 }
 
-/// What became of a command or a query.
+/// The outcome of a command or query, as sent to the caller.
 #[derive(Serialize, Deserialize)]
-enum Said<R> {
+enum Outcome<R> {
     Ok(R),
-    /// It was not understood, and changed nothing.
+    /// The request could not be decoded and changed nothing.
     Err(String),
-    /// It was applied, but the reply cannot be written.
+    /// The command was applied, but its reply cannot be encoded.
     Lost(String),
 }
 
-impl<R: Serialize> Said<R> {
+impl<R: Serialize> Outcome<R> {
     fn encode(&self) -> Bytes {
-        let said = codec::encode(self).or_else(|why| codec::encode(&Said::<()>::Lost(why.to_string())));
-        said.unwrap_or_default().into()
+        let encoded = codec::encode(self).or_else(|why| codec::encode(&Outcome::<()>::Lost(why.to_string())));
+        encoded.unwrap_or_default().into()
     }
 }
 
-/// Reads a command as all nodes must, those of older versions too.
+/// Encodes a command, and checks that it decodes to the same value.
+fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, Fault> {
+    // The digest comes first because it enforces the nesting limit, which ciborium's serializer lacks.
+    let digest = codec::digest(command, SHALLOW)?;
+    let mut bytes = Vec::new();
+    ciborium::into_writer(command, &mut bytes).map_err(|error| Fault::new(error.to_string()))?;
+    if !matches_digest(command, digest, &read_command(&bytes)?, SHALLOW)? {
+        return Err(Fault::new(
+            "it changes in a round trip; check for untagged enums, `Some(None)`, and skipped fields without a \
+             matching `default`",
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Decodes a command. All releases must agree on which commands decode, and to what.
 fn read_command<C: DeserializeOwned>(mut bytes: &[u8]) -> Result<C, Fault> {
     let command = ciborium::from_reader(&mut bytes).map_err(|error| Fault::new(error.to_string()))?;
     if bytes.is_empty() { Ok(command) } else { Err(Fault::new("bytes follow the command")) }
 }
 
-/// Whether two values are the same, as far as `serde` shows them.
-fn looks_same<T: Serialize>(one: &T, other: &T, levels: usize) -> Result<bool, Fault> {
-    let is_same_variant = discriminant(one) == discriminant(other);
-    Ok(is_same_variant && codec::digest(one, levels)? == codec::digest(other, levels)?)
+/// Whether `read_back` has the same variant and serialized form as `original`, whose digest is `digest`.
+fn matches_digest<T: Serialize>(
+    original: &T,
+    digest: u64,
+    read_back: &T,
+    levels: usize,
+) -> Result<bool, Fault> {
+    Ok(discriminant(original) == discriminant(read_back) && codec::digest(read_back, levels)? == digest)
 }
 
 impl<M: TypedStateMachine> StateMachine for Typed<M> {
@@ -250,26 +278,27 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
 
     fn query(&self, query: Bytes) -> Bytes {
         let answer = match codec::decode(&query) {
-            Ok(query) => Said::Ok(self.state.query(query)),
-            Err(why) => Said::Err(why.to_string()),
+            Ok(query) => Outcome::Ok(self.state.query(query)),
+            Err(why) => Outcome::Err(why.to_string()),
         };
         answer.encode()
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
         let answer = match codec::decode(&query) {
-            Ok(query) => Said::Ok(self.state.try_query(query)?),
-            Err(why) => Said::Err(why.to_string()),
+            Ok(query) => Outcome::Ok(self.state.try_query(query)?),
+            Err(why) => Outcome::Err(why.to_string()),
         };
         Ok(answer.encode())
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        let (written, handed_over) = mpsc::channel();
+        let (written, original) = mpsc::channel();
         let frozen = Frozen { state: self.state.clone(), written };
         Ok(Box::new(ReadBack::new(frozen, move |from| {
             let read_back: M = codec::read(from, MAX_LEVELS)?;
-            let state = handed_over.recv().map_err(|_| io::Error::other("it was not written to its end"))?;
+            let state =
+                original.recv().map_err(|_| io::Error::other("the snapshot was not written completely"))?;
             compare(&state, &read_back)
         })))
     }
@@ -291,7 +320,7 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 }
 
-/// Reads a state that may be nested deep, and not a byte more.
+/// Decodes a state on a thread with a deep stack, and reads nothing beyond it.
 fn read_state<M: TypedStateMachine>(from: &mut dyn io::Read) -> io::Result<M> {
     let (reader, writer) = io::pipe()?;
     scope(|scope| {
@@ -300,7 +329,7 @@ fn read_state<M: TypedStateMachine>(from: &mut dyn io::Read) -> io::Result<M> {
         })?;
         let mut writer = BufWriter::new(writer);
         let copied = codec::copy(from, &mut writer).and_then(|()| writer.flush());
-        // What is left in it belongs to a state that nobody reads any more.
+        // Drop without flushing: bytes are left only if copying failed.
         drop(writer.into_parts());
         let state = joined(reading);
         match copied {
@@ -311,21 +340,21 @@ fn read_state<M: TypedStateMachine>(from: &mut dyn io::Read) -> io::Result<M> {
 }
 
 fn compare<M: TypedStateMachine>(state: &M, read_back: &M) -> io::Result<()> {
-    if !looks_same(state, read_back, MAX_LEVELS)? {
+    if !matches_digest(state, codec::digest(state, MAX_LEVELS)?, read_back, MAX_LEVELS)? {
         return Err(io::Error::other(
-            "the state comes back as another one: does each `skip_serializing_if` have the `default` that it leaves out?",
+            "the state changes in a round trip; check that the `default` of each `skip_serializing_if` field equals \
+             the skipped value",
         ));
     }
     if !state.is_same(read_back) {
         return Err(io::Error::other(
-            "the state comes back as another one, says its `is_same`: does it hold anything in a field that serde skips, \
-             or an untagged enum?",
+            "the state changes in a round trip, according to `is_same`; check for skipped fields and untagged enums",
         ));
     }
     Ok(())
 }
 
-/// A state that is written, and handed over to be compared with what was read back.
+/// A clone of the state. After it is written, it is passed on for comparison with what was read back.
 struct Frozen<M> {
     state: M,
     written: mpsc::Sender<M>,
@@ -334,7 +363,7 @@ struct Frozen<M> {
 impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         codec::write(&self.state, to, MAX_LEVELS)?;
-        // If nobody waits for it, reading it back has failed, and says so itself.
+        // The receiver is gone only if reading back failed, which reports its own error.
         let _ = self.written.send(self.state);
         Ok(())
     }

@@ -10,45 +10,37 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned, de::IgnoredAny};
 
-use super::{Said, TypedStateMachine, codec, looks_same, read_command};
+use super::{Outcome, TypedStateMachine, codec, read_command, write_command};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Read},
 };
 
-/// Why a typed call has no reply.
+/// Why a typed call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TypedError {
-    /// The proposal has no reply; the error says whether it happened.
+    /// The proposal failed. The error says whether the command may have been applied.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The read has no answer.
+    /// The read failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Nothing has changed. The command or query is refused because it would not come back from its bytes as it is (see
-    /// [what the types must keep to](super#what-the-types-must-keep-to)); or the group does not understand it, or runs no
-    /// typed service at all.
-    #[error("the service and its caller do not understand each other: {0}")]
+    /// The state is unchanged. Either the request violates the [requirements on
+    /// types](super#requirements-on-types), or the group cannot decode it, or the group does not run a typed
+    /// service.
+    #[error("type mismatch between the service and its caller: {0}")]
     Malformed(String),
 }
 
-/// The bytes of a command, as [`TypedGroup::propose`] proposes them: for suites, and for callers with a
-/// [`Group`] handle only.
+/// Encodes a command as [`TypedGroup::propose`] does, for test suites and callers that only have a [`Group`].
 ///
 /// # Errors
 ///
-/// [`Malformed`](TypedError::Malformed) if some node could not read it, or would read another command.
+/// [`Malformed`](TypedError::Malformed) if the bytes would not decode to the same command.
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, TypedError> {
-    let refused = |why: String| TypedError::Malformed(format!("the command cannot be replicated: {why}"));
-    let bytes = codec::encode(command).map_err(|error| refused(error.to_string()))?;
-    let read: C = read_command(&bytes).map_err(|error| refused(error.to_string()))?;
-    match looks_same(command, &read, codec::SHALLOW) {
-        Ok(true) => Ok(bytes.into()),
-        Ok(false) => Err(refused(
-            "it comes back as another one: an untagged enum, a `Some(None)`, or a field without its `default`?".into(),
-        )),
-        Err(error) => Err(refused(error.to_string())),
-    }
+    let bytes = write_command(command)
+        .map_err(|error| TypedError::Malformed(format!("the command cannot be replicated: {error}")))?;
+    Ok(bytes.into())
 }
 
 /// Decodes a command as every replica would. Use it to check bytes from another process before proposing
@@ -57,22 +49,22 @@ pub fn decode_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, TypedError
     read_command(bytes).map_err(|error| TypedError::Malformed(error.to_string()))
 }
 
-/// The bytes of a query, as [`TypedGroup::query`] asks them.
+/// Encodes a query as [`TypedGroup::query`] does.
 pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
     let bytes = codec::encode(query).map_err(|error| TypedError::Malformed(error.to_string()))?;
     Ok(bytes.into())
 }
 
-/// What the bytes say that a typed service has replied to a command, or answered to a query.
+/// Decodes a typed service's reply to a command or its answer to a query.
 pub fn decode_reply<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, TypedError> {
     let lost = |why: String| TypedError::Propose(ProposeError::ReplyLost(why));
     match codec::decode(bytes) {
-        Ok(Said::Ok(reply)) => Ok(reply),
-        Ok(Said::Err(why)) => Err(TypedError::Malformed(why)),
-        Ok(Said::Lost(why)) => Err(lost(why)),
-        // It may be the reply's type alone that does not come back.
-        Err(error) if codec::decode::<Said<IgnoredAny>>(bytes).is_ok() => Err(lost(error.to_string())),
-        Err(error) => Err(TypedError::Malformed(format!("the reply is none of a typed service: {error}"))),
+        Ok(Outcome::Ok(reply)) => Ok(reply),
+        Ok(Outcome::Err(why)) => Err(TypedError::Malformed(why)),
+        Ok(Outcome::Lost(why)) => Err(lost(why)),
+        // The envelope is valid, so the command was applied and only its reply does not decode.
+        Err(error) if codec::decode::<Outcome<IgnoredAny>>(bytes).is_ok() => Err(lost(error.to_string())),
+        Err(error) => Err(TypedError::Malformed(format!("the reply is not from a typed service: {error}"))),
     }
 }
 
@@ -90,7 +82,7 @@ impl<M> Clone for TypedGroup<M> {
 }
 
 impl<M: TypedStateMachine> TypedGroup<M> {
-    /// The typed handle of `group`, which must run a [`Typed<M>`](super::Typed).
+    /// Wraps `group`, which must run a [`Typed<M>`](super::Typed).
     pub const fn new(group: Group) -> Self {
         Self { group, machine: PhantomData }
     }
@@ -100,7 +92,7 @@ impl<M: TypedStateMachine> TypedGroup<M> {
         &self.group
     }
 
-    /// As [`Group::propose`].
+    /// See [`Group::propose`].
     pub fn propose(
         &self,
         command: &M::Command,
@@ -109,7 +101,7 @@ impl<M: TypedStateMachine> TypedGroup<M> {
         async move { decode_reply(&proposal?.await?) }
     }
 
-    /// As [`Group::propose_within`]: for at most `timeout`.
+    /// See [`Group::propose_within`].
     pub fn propose_within(
         &self,
         command: &M::Command,
@@ -119,7 +111,7 @@ impl<M: TypedStateMachine> TypedGroup<M> {
         async move { decode_reply(&proposal?.await?) }
     }
 
-    /// As [`Group::query`].
+    /// See [`Group::query`].
     pub fn query(
         &self,
         read: Read,

@@ -25,8 +25,8 @@ impl TypedStateMachine for Sum {
     }
 }
 
-/// A service that holds what it is told, for a state of any kind.
-macro_rules! holds {
+/// Makes a service without commands of any state type.
+macro_rules! state_only {
     ($state:ident) => {
         impl TypedStateMachine for $state {
             type Command = ();
@@ -59,15 +59,15 @@ fn run<M: TypedStateMachine>(machine: &mut Typed<M>, payloads: &[Bytes]) -> Resu
     machine.apply(Chosen { upto, commands: &commands }, &mut replies).map(|()| replies)
 }
 
-/// Saves the state and reads it into another machine.
-fn there_and_back<M: TypedStateMachine>(state: M, other: M) -> Result<M, String> {
+/// Takes a snapshot of `state` and restores it over `other`.
+fn round_trip<M: TypedStateMachine>(state: M, other: M) -> Result<M, String> {
     let mut bytes = Vec::new();
     let source = Typed::new(state).snapshot().unwrap();
     source.write_to(&mut bytes).map_err(|error| error.to_string())?;
     bytes.extend(b"what follows");
     let (mut machine, mut from) = (Typed::new(other), &bytes[..]);
     machine.restore(Slot(1), &mut from).map_err(|error| error.to_string())?;
-    assert_eq!(from, b"what follows", "nothing behind the state is read");
+    assert_eq!(from, b"what follows", "nothing beyond the state is read");
     Ok(machine.state)
 }
 
@@ -78,33 +78,33 @@ fn a_typed_machine_conforms() {
 }
 
 #[test]
-fn garbage_changes_nothing_and_says_so() {
+fn a_command_that_is_not_cbor_is_rejected_and_changes_nothing() {
     let mut machine = Typed::new(Sum(5));
     let replies =
         run(&mut machine, &[Bytes::from_static(b"\xff\xff"), encode_command(&1_i64).unwrap()]).unwrap();
-    let told = decode_reply::<i64>(&replies[0]);
-    assert!(matches!(told, Err(TypedError::Malformed(_))), "{told:?}");
+    let error = decode_reply::<i64>(&replies[0]);
+    assert!(matches!(error, Err(TypedError::Malformed(_))), "{error:?}");
     assert_eq!(decode_reply::<i64>(&replies[1]), Ok(6));
 }
 
 #[test]
-fn a_command_of_another_version_halts_unless_all_nodes_pass_it_over() {
+fn a_command_of_another_version_halts_unless_it_is_skipped() {
     let commands = [encode_command(&1_i64).unwrap(), encode_command(&String::from("multiply by 3")).unwrap()];
     let halted = run(&mut Typed::new(Sum(0)), &commands).unwrap_err().to_string();
     assert!(
         halted.contains("slot 2 holds a command that this version of the service cannot read"),
         "{halted}"
     );
-    assert!(halted.contains("pass_over([Slot(2)])"), "{halted}");
+    assert!(halted.contains("skip_slots([Slot(2)])"), "{halted}");
 
-    let mut machine = Typed::new(Sum(0)).pass_over([Slot(2)]);
+    let mut machine = Typed::new(Sum(0)).skip_slots([Slot(2)]);
     let replies = run(&mut machine, &commands).unwrap();
     assert!(matches!(decode_reply::<i64>(&replies[1]), Err(TypedError::Malformed(_))));
     assert_eq!(machine.state.0, 1);
 }
 
 #[test]
-fn what_would_not_come_back_is_refused_before_it_is_proposed() {
+fn a_command_that_does_not_round_trip_is_rejected_before_it_is_proposed() {
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
     enum Ambiguous {
@@ -120,42 +120,42 @@ fn what_would_not_come_back_is_refused_before_it_is_proposed() {
     struct List(Vec<Self>);
     let deep = (0..300).fold(List(Vec::new()), |list, _| List(vec![list]));
     let refused = |result: Result<Bytes, TypedError>, why: &str| {
-        let told = result.unwrap_err().to_string();
-        assert!(told.contains("cannot be replicated") && told.contains(why), "{told}");
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("cannot be replicated") && error.contains(why), "{error}");
     };
     assert!(encode_command(&Ambiguous::PayIn { amount: 1 }).is_ok());
-    refused(encode_command(&Ambiguous::PayOut { amount: 1 }), "comes back as another one");
-    refused(encode_command(&Some(None::<u8>)), "comes back as another one");
-    refused(encode_command(&Some(())), "comes back as another one");
+    refused(encode_command(&Ambiguous::PayOut { amount: 1 }), "changes in a round trip");
+    refused(encode_command(&Some(None::<u8>)), "changes in a round trip");
+    refused(encode_command(&Some(())), "changes in a round trip");
     refused(encode_command(&Holes { name: String::new() }), "missing field `name`");
     refused(encode_command(&deep), "deeper than 256 levels");
     let map: std::collections::HashMap<u32, bool> = (0..100).map(|key| (key, true)).collect();
-    assert!(encode_command(&map).is_ok(), "its order does not count");
+    assert!(encode_command(&map).is_ok(), "its order is ignored");
 }
 
 #[test]
-fn a_reply_that_does_not_come_back_is_lost_and_the_command_counts() {
+fn a_reply_that_does_not_round_trip_is_reported_as_lost() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Reply {
         #[serde(skip_serializing_if = "is_zero")]
         sum: i64,
     }
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde wants it")]
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
     fn is_zero(sum: &i64) -> bool {
         *sum == 0
     }
-    assert_eq!(decode_reply(&Said::Ok(Reply { sum: 1 }).encode()), Ok(Reply { sum: 1 }));
-    let lost = decode_reply::<Reply>(&Said::Ok(Reply { sum: 0 }).encode());
+    assert_eq!(decode_reply(&Outcome::Ok(Reply { sum: 1 }).encode()), Ok(Reply { sum: 1 }));
+    let lost = decode_reply::<Reply>(&Outcome::Ok(Reply { sum: 0 }).encode());
     assert!(matches!(&lost, Err(TypedError::Propose(error)) if !error.is_definite()), "{lost:?}");
-    let lost = decode_reply::<()>(&Said::Ok(Some(Some(None::<u8>))).encode());
+    let lost = decode_reply::<()>(&Outcome::Ok(Some(Some(None::<u8>))).encode());
     assert!(lost.unwrap_err().to_string().contains("has happened, but its reply is lost"));
-    assert_eq!(decode_reply(&Said::Ok(Some(())).encode()), Ok(Some(())));
+    assert_eq!(decode_reply(&Outcome::Ok(Some(())).encode()), Ok(Some(())));
     let foreign = decode_reply::<i64>(b"+OK\r\n");
     assert!(matches!(foreign, Err(TypedError::Malformed(_))), "{foreign:?}");
 }
 
 #[test]
-fn a_state_that_is_nested_deep_is_saved_and_restored() {
+fn a_deeply_nested_state_is_saved_and_restored() {
     #[derive(Clone, Serialize, Deserialize)]
     struct Tree {
         below: Vec<Self>,
@@ -166,25 +166,25 @@ fn a_state_that_is_nested_deep_is_saved_and_restored() {
             self.name == other.name && self.below == other.below
         }
     }
-    holds!(Tree);
+    state_only!(Tree);
     let leaf = || Tree { below: Vec::new(), name: "x".repeat(5_000) };
     let tree = |levels| (1..levels).fold(leaf(), |below, _| Tree { below: vec![below], name: String::new() });
-    // A tree of so many levels is twice as deep: each holds an array.
-    assert!(there_and_back(tree(2_000), leaf()).unwrap() == tree(2_000));
-    let refused = there_and_back(tree(2_100), leaf()).err().unwrap();
+    // Each tree level is two CBOR levels: a map and an array.
+    assert!(round_trip(tree(2_000), leaf()).unwrap() == tree(2_000));
+    let refused = round_trip(tree(2_100), leaf()).err().unwrap();
     assert!(refused.contains("deeper than 4096 levels"), "{refused}");
 }
 
 #[test]
-fn a_state_that_does_not_come_back_is_never_saved() {
+fn a_state_that_does_not_round_trip_is_never_saved() {
     #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
     struct Skips {
         #[serde(skip)]
         seen: u32,
     }
-    holds!(Skips);
-    assert!(there_and_back(Skips { seen: 0 }, Skips::default()).is_ok());
-    let refused = there_and_back(Skips { seen: 1 }, Skips::default()).err().unwrap();
+    state_only!(Skips);
+    assert!(round_trip(Skips { seen: 0 }, Skips::default()).is_ok());
+    let refused = round_trip(Skips { seen: 1 }, Skips::default()).err().unwrap();
     assert!(refused.contains("cannot be read back") && refused.contains("is_same"), "{refused}");
 
     #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -200,15 +200,15 @@ fn a_state_that_does_not_come_back_is_never_saved() {
         fn apply(&mut self, (): ()) {}
         fn query(&self, (): ()) {}
     }
-    let refused = there_and_back(Leaves { out: Some(1) }, Leaves { out: None }).err().unwrap();
+    let refused = round_trip(Leaves { out: Some(1) }, Leaves { out: None }).err().unwrap();
     assert!(refused.contains("skip_serializing_if"), "{refused}");
 
     #[derive(Clone, PartialEq, Serialize, Deserialize)]
-    #[allow(clippy::option_option, reason = "what this is about")]
+    #[allow(clippy::option_option, reason = "the subject of the test")]
     struct Nested(Option<Option<u8>>, Option<Option<Option<u8>>>);
-    holds!(Nested);
-    assert!(there_and_back(Nested(Some(None), None), Nested(None, None)).unwrap().0 == Some(None));
-    let refused = there_and_back(Nested(None, Some(Some(None))), Nested(None, None)).err().unwrap();
+    state_only!(Nested);
+    assert!(round_trip(Nested(Some(None), None), Nested(None, None)).unwrap().0 == Some(None));
+    let refused = round_trip(Nested(None, Some(Some(None))), Nested(None, None)).err().unwrap();
     assert!(refused.contains("Some(Some(None))"), "{refused}");
 }
 
@@ -222,4 +222,12 @@ fn replicas_can_be_compared_by_their_digests() {
     run(&mut one, &add(0)).unwrap();
     run(&mut other, &add(1)).unwrap();
     assert_eq!(StateMachine::digest(&one), StateMachine::digest(&other));
+}
+
+#[test]
+fn commands_logged_by_release_0_2_0_are_still_decoded() {
+    // That release encoded 1.5 in 32 bits, where ciborium uses 16.
+    let logged = b"\x82\xfa\x3f\xc0\x00\x00\x61a";
+    assert_eq!(decode_command(logged), Ok((1.5_f32, 'a')));
+    assert_eq!(encode_command(&(1.5_f32, 'a')).unwrap(), b"\x82\xf9\x3e\x00\x61a"[..]);
 }

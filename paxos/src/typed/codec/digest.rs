@@ -1,22 +1,25 @@
-//! A hash over items.
+//! The state digest: a hash of CBOR items. Replicas of different releases compare it, so it must never
+//! change.
 
 use std::{io, vec::Vec};
 
-use super::item::{Item, Sink};
+use ciborium_ll::Header;
 
-/// Hashes one value. Elements of arrays and pairs of maps count in any order.
+use super::item::Sink;
+
+/// Hashes one value, ignoring the order of array elements and map entries.
 #[derive(Default)]
 pub(super) struct Digest {
     open: Vec<Level>,
     hash: u64,
 }
 
-/// An array, map or tag that is not complete yet, or text whose content comes next.
+/// An array, map or tag that is still open.
 struct Level {
-    /// How many items are still to come; `None`: up to a break.
-    left: Option<u64>,
+    /// The number of remaining items, or `None` if a break ends them.
+    left: Option<usize>,
     hash: u64,
-    /// Whether its items are keys and values by turns, and the key that waits for its value.
+    /// In a map, items alternate between keys and values. `key` is the hash of a key whose value comes next.
     is_map: bool,
     key: Option<u64>,
 }
@@ -39,7 +42,7 @@ impl Digest {
         self.hash
     }
 
-    fn open(&mut self, left: Option<u64>, kind: u64) {
+    fn open(&mut self, left: Option<usize>, kind: u64) {
         self.open.push(Level { left, hash: mix(kind, 0), is_map: kind == MAP, key: None });
         self.close_full();
     }
@@ -79,18 +82,18 @@ const ARRAY: u64 = 4;
 const MAP: u64 = 5;
 
 impl Sink for Digest {
-    fn item(&mut self, item: Item) -> io::Result<()> {
+    fn item(&mut self, item: Header) -> io::Result<()> {
         match item {
-            Item::Unsigned(number) => self.complete(mix(10, number)),
-            Item::Negative(number) => self.complete(mix(11, number)),
-            Item::Simple(value) => self.complete(mix(12, value.into())),
-            Item::Float(value) => self.complete(mix(13, value.to_bits())),
-            // Their content completes them.
-            Item::Bytes(_) | Item::Text(_) => {}
-            Item::Array(length) => self.open(length, ARRAY),
-            Item::Map(length) => self.open(length.map(|length| length.saturating_mul(2)), MAP),
-            Item::Tag(number) => self.open(Some(1), mix(14, number)),
-            Item::Break => self.close(),
+            Header::Positive(number) => self.complete(mix(10, number)),
+            Header::Negative(number) => self.complete(mix(11, number)),
+            Header::Simple(value) => self.complete(mix(12, value.into())),
+            Header::Float(value) => self.complete(mix(13, value.to_bits())),
+            // Strings are hashed in `content`.
+            Header::Bytes(_) | Header::Text(_) => {}
+            Header::Array(length) => self.open(length, ARRAY),
+            Header::Map(length) => self.open(length.map(|length| length.saturating_mul(2)), MAP),
+            Header::Tag(number) => self.open(Some(1), mix(14, number)),
+            Header::Break => self.close(),
         }
         Ok(())
     }
@@ -102,7 +105,7 @@ impl Sink for Digest {
 }
 
 impl<S: Sink> Sink for &mut S {
-    fn item(&mut self, item: Item) -> io::Result<()> {
+    fn item(&mut self, item: Header) -> io::Result<()> {
         (**self).item(item)
     }
 

@@ -1,10 +1,11 @@
-//! Typed values as bytes: CBOR, as `serde` sees it.
+//! CBOR for snapshots, digests, queries and replies. Commands use ciborium's serializer and deserializer.
 //!
-//! What is written here comes back as it was, or is refused. One thing goes beyond plain CBOR, where `Some(None)` and
-//! `Some(())` would look like `None`: they are written as `undefined`, which older readers take for `None` as before.
+//! ciborium encodes and decodes the item headers here too. The `serde` layer is our own, because ciborium's
+//! cannot round-trip every state, and a snapshot that cannot be restored loses data:
 //!
-//! Nesting is bounded on both sides, since every level takes room on the stack: [`MAX_LEVELS`] on a thread that
-//! [`on_deep_stack`](crate::snapshot::on_deep_stack) makes, [`SHALLOW`] anywhere else.
+//! - It reads `Some(None)` and `Some(())` back as `None`. Here they are encoded as `undefined`.
+//! - It limits borrowed strings to the size of its scratch buffer.
+//! - It has no depth limit when serializing, so a deep value overflows the stack instead of failing.
 
 mod digest;
 mod item;
@@ -15,15 +16,16 @@ use std::{fmt, io, string::String, vec::Vec};
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(super) use self::item::copy;
 use self::{digest::Digest, reader::Reader, writer::Writer};
 
-/// How deep values may be nested, in arrays and maps, on a thread with a deep stack.
+/// The nesting limit on a thread started by [`on_deep_stack`](crate::snapshot::on_deep_stack).
 pub(crate) const MAX_LEVELS: usize = 4_096;
 
-/// How deep values may be nested where the stack is like any other.
+/// The nesting limit on any other thread. It equals ciborium's.
 pub(crate) const SHALLOW: usize = 256;
 
-/// Why a value cannot be written or read.
+/// Why a value cannot be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Fault(String);
@@ -43,7 +45,7 @@ impl serde::de::Error for Fault {
 impl From<io::Error> for Fault {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self("the bytes end too early".into()),
+            io::ErrorKind::UnexpectedEof => Self("unexpected end of input".into()),
             _ => Self(std::format!("{error}")),
         }
     }
@@ -60,17 +62,18 @@ impl Fault {
         Self(why.into())
     }
 
+    /// The text can end up in a stored reply, so it must not change.
     fn too_deep(levels: usize) -> Self {
         Self(std::format!("it is nested deeper than {levels} levels"))
     }
 }
 
-/// Writes a value of up to so many levels.
+/// Encodes a value that is nested at most `levels` deep.
 pub(super) fn write(value: &impl Serialize, to: impl io::Write, levels: usize) -> Result<(), Fault> {
-    value.serialize(&mut Writer::new(item::Bytes(to), levels))
+    value.serialize(&mut Writer::new(item::Output(to), levels))
 }
 
-/// Reads the next value, of up to so many levels, and not a byte more.
+/// Decodes a value that is nested at most `levels` deep, and reads nothing beyond it.
 pub(super) fn read<T: DeserializeOwned>(from: impl io::Read, levels: usize) -> Result<T, Fault> {
     T::deserialize(&mut Reader::new(from, levels))
 }
@@ -81,25 +84,20 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Fault> {
     Ok(bytes)
 }
 
-/// Reads a value that takes all of these bytes.
+/// Decodes a value that must span all of `bytes`.
 pub(super) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Fault> {
     let value = read(&mut bytes, SHALLOW)?;
-    if bytes.is_empty() { Ok(value) } else { Err(Fault("bytes follow the value".into())) }
+    if bytes.is_empty() { Ok(value) } else { Err(Fault("trailing bytes after the value".into())) }
 }
 
-/// A hash over all that `serde` shows of a value. The order of its elements does not count: hash maps and sets have none.
+/// Hashes the serialized form of a value. Element order is ignored, because hash maps and sets have none.
 pub(super) fn digest(value: &impl Serialize, levels: usize) -> Result<u64, Fault> {
     let mut digest = Digest::default();
     value.serialize(&mut Writer::new(&mut digest, levels))?;
     Ok(digest.finish())
 }
 
-/// Copies the next value, whatever it is and however deep, and reads not a byte more.
-pub(super) fn copy(from: &mut dyn io::Read, to: &mut dyn io::Write) -> io::Result<()> {
-    item::copy(from, to)
-}
-
-/// Whether the bytes are one value, of whatever type: then somebody has written them on purpose.
+/// Whether `bytes` are exactly one well-formed CBOR value, of any type.
 pub(super) fn is_value(mut bytes: &[u8]) -> bool {
     copy(&mut bytes, &mut io::sink()).is_ok() && bytes.is_empty()
 }

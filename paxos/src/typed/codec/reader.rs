@@ -1,4 +1,4 @@
-//! Items into `serde` values.
+//! A streaming `serde` deserializer for CBOR.
 
 use std::{
     io::{self, Read},
@@ -6,21 +6,22 @@ use std::{
     vec::Vec,
 };
 
-use serde::{
-    de::{self, IntoDeserializer, Visitor, value::SeqDeserializer},
-    forward_to_deserialize_any,
+use ciborium_ll::{
+    Header,
+    tag::{BIGNEG, BIGPOS},
 };
+use serde::de::{self, IntoDeserializer, Visitor, value::SeqDeserializer};
 
 use super::{
     Fault,
-    item::{BIG_NEGATIVE, BIG_UNSIGNED, FALSE, Item, NULL, TRUE, UNDEFINED},
+    item::{FALSE, NULL, TRUE, UNDEFINED, read_header},
     writer::{TAG, TAGGED, UNTAGGED},
 };
 
 pub(super) struct Reader<R> {
     from: R,
-    /// Read, and not used yet.
-    next: Option<Item>,
+    /// A header that has been peeked but not consumed.
+    next: Option<Header>,
     max_levels: usize,
     level: usize,
 }
@@ -30,67 +31,67 @@ impl<R: Read> Reader<R> {
         Self { from, next: None, max_levels, level: 0 }
     }
 
-    fn take(&mut self) -> Result<Item, Fault> {
+    fn take(&mut self) -> Result<Header, Fault> {
         match self.next.take() {
             Some(item) => Ok(item),
-            None => Ok(Item::read_from(&mut self.from)?),
+            None => Ok(read_header(&mut self.from)?),
         }
     }
 
-    fn peek(&mut self) -> Result<Item, Fault> {
+    fn peek(&mut self) -> Result<Header, Fault> {
         let item = self.take()?;
         self.next = Some(item);
         Ok(item)
     }
 
-    /// Tags say nothing to a type that did not ask for them, but for those of large numbers.
+    /// Skips tags, except for bignums, when the target type does not ask for them.
     fn skip_tags(&mut self) -> Result<(), Fault> {
-        while let Item::Tag(tag) = self.peek()?
-            && ![BIG_UNSIGNED, BIG_NEGATIVE].contains(&tag)
+        while let Header::Tag(tag) = self.peek()?
+            && ![BIGPOS, BIGNEG].contains(&tag)
         {
             self.next = None;
         }
         Ok(())
     }
 
-    /// What follows the head of text or bytes. Asks for no more memory than there are bytes.
-    fn content(&mut self, length: Option<u64>) -> Result<Vec<u8>, Fault> {
+    /// Reads the content of a string. The buffer grows with the bytes read, not with the announced length.
+    fn content(&mut self, length: Option<usize>) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
         let Some(length) = length else {
             loop {
                 match self.take()? {
-                    Item::Bytes(Some(part)) | Item::Text(Some(part)) => {
+                    Header::Bytes(Some(part)) | Header::Text(Some(part)) => {
                         bytes.extend(self.content(Some(part))?);
                     }
-                    Item::Break => return Ok(bytes),
+                    Header::Break => return Ok(bytes),
                     other => return Err(unexpected(other)),
                 }
             }
         };
-        bytes.reserve_exact(usize::try_from(length).unwrap_or(usize::MAX).min(64 << 10));
-        if (&mut self.from).take(length).read_to_end(&mut bytes)? as u64 != length {
+        bytes.reserve_exact(length.min(64 << 10));
+        if (&mut self.from).take(length as u64).read_to_end(&mut bytes)? != length {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         Ok(bytes)
     }
 
-    fn text(&mut self, length: Option<u64>) -> Result<String, Fault> {
-        String::from_utf8(self.content(length)?).map_err(|_| Fault("a text is not UTF-8".into()))
+    fn text(&mut self, length: Option<usize>) -> Result<String, Fault> {
+        String::from_utf8(self.content(length)?).map_err(|_| Fault("invalid UTF-8 in a text string".into()))
     }
 
     fn big(&mut self) -> Result<u128, Fault> {
-        let Item::Bytes(length) = self.take()? else {
-            return Err(Fault("a large number without its bytes".into()));
+        let Header::Bytes(length) = self.take()? else {
+            return Err(Fault("expected a byte string after a bignum tag".into()));
         };
         let bytes = self.content(length)?;
         if bytes.len() > 16 {
-            return Err(Fault("a number has more than 128 bits".into()));
+            return Err(Fault("an integer exceeds 128 bits".into()));
         }
         Ok(bytes.iter().fold(0, |number, byte| number << 8 | u128::from(*byte)))
     }
 
-    /// Reads something that is a level further down.
-    fn below<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
+    /// Calls `read` one nesting level deeper.
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
         if self.level == self.max_levels {
             return Err(Fault::too_deep(self.max_levels));
         }
@@ -100,8 +101,8 @@ impl<R: Read> Reader<R> {
         Ok(value)
     }
 
-    fn array<'de, V: Visitor<'de>>(&mut self, length: Option<u64>, visitor: V) -> Result<V::Value, Fault> {
-        self.below(|reader| {
+    fn array<'de, V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value, Fault> {
+        self.nested(|reader| {
             let mut items = Items { reader, left: length };
             let value = visitor.visit_seq(&mut items)?;
             items.finish()?;
@@ -109,8 +110,8 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    fn map<'de, V: Visitor<'de>>(&mut self, length: Option<u64>, visitor: V) -> Result<V::Value, Fault> {
-        self.below(|reader| {
+    fn map<'de, V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value, Fault> {
+        self.nested(|reader| {
             let mut items = Items { reader, left: length };
             let value = visitor.visit_map(&mut items)?;
             items.finish()?;
@@ -119,18 +120,18 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn unexpected(item: Item) -> Fault {
+fn unexpected(item: Header) -> Fault {
     Fault(match item {
-        Item::Unsigned(number) => std::format!("unexpected number {number}"),
-        Item::Negative(number) => std::format!("unexpected number -{}", u128::from(number) + 1),
-        Item::Float(number) => std::format!("unexpected number {number}"),
-        Item::Text(_) => "unexpected text".into(),
-        Item::Bytes(_) => "unexpected bytes".into(),
-        Item::Array(_) => "unexpected array".into(),
-        Item::Map(_) => "unexpected map".into(),
-        Item::Tag(_) => "unexpected tag".into(),
-        Item::Simple(_) => "unexpected simple value".into(),
-        Item::Break => "unexpected end of an array or map".into(),
+        Header::Positive(number) => std::format!("unexpected number {number}"),
+        Header::Negative(number) => std::format!("unexpected number -{}", u128::from(number) + 1),
+        Header::Float(number) => std::format!("unexpected number {number}"),
+        Header::Text(_) => "unexpected text".into(),
+        Header::Bytes(_) => "unexpected bytes".into(),
+        Header::Array(_) => "unexpected array".into(),
+        Header::Map(_) => "unexpected map".into(),
+        Header::Tag(_) => "unexpected tag".into(),
+        Header::Simple(_) => "unexpected simple value".into(),
+        Header::Break => "unexpected end of an array or map".into(),
     })
 }
 
@@ -148,22 +149,22 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
         match self.take()? {
-            Item::Unsigned(number) => visitor.visit_u64(number),
-            Item::Negative(number) => match i64::try_from(number) {
+            Header::Positive(number) => visitor.visit_u64(number),
+            Header::Negative(number) => match i64::try_from(number) {
                 Ok(number) => visitor.visit_i64(!number),
                 Err(_) => visitor.visit_i128(!i128::from(number)),
             },
-            Item::Float(number) => visitor.visit_f64(number),
-            Item::Text(length) => visitor.visit_string(self.text(length)?),
-            Item::Bytes(length) => visitor.visit_byte_buf(self.content(length)?),
-            Item::Array(length) => self.array(length, visitor),
-            Item::Map(length) => self.map(length, visitor),
-            Item::Tag(BIG_UNSIGNED) => visitor.visit_u128(self.big()?),
-            Item::Tag(BIG_NEGATIVE) => match i128::try_from(self.big()?) {
+            Header::Float(number) => visitor.visit_f64(number),
+            Header::Text(length) => visitor.visit_string(self.text(length)?),
+            Header::Bytes(length) => visitor.visit_byte_buf(self.content(length)?),
+            Header::Array(length) => self.array(length, visitor),
+            Header::Map(length) => self.map(length, visitor),
+            Header::Tag(BIGPOS) => visitor.visit_u128(self.big()?),
+            Header::Tag(BIGNEG) => match i128::try_from(self.big()?) {
                 Ok(number) => visitor.visit_i128(!number),
-                Err(_) => Err(Fault("a number has more than 128 bits".into())),
+                Err(_) => Err(Fault("an integer exceeds 128 bits".into())),
             },
-            Item::Tag(tag) => self.below(|reader| visitor.visit_enum(Tagged { reader, tag: Some(tag) })),
+            Header::Tag(tag) => self.nested(|reader| visitor.visit_enum(Tagged { reader, tag: Some(tag) })),
             FALSE => visitor.visit_bool(false),
             TRUE => visitor.visit_bool(true),
             NULL => visitor.visit_unit(),
@@ -171,7 +172,7 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
                 self.next = Some(NULL);
                 visitor.visit_some(self)
             }
-            other @ (Item::Simple(_) | Item::Break) => Err(unexpected(other)),
+            other @ (Header::Simple(_) | Header::Break) => Err(unexpected(other)),
         }
     }
 
@@ -216,10 +217,10 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
         visitor.visit_newtype_struct(self)
     }
 
-    /// Bytes are an array of numbers to a type that wants one.
+    /// A byte string is accepted as a sequence of `u8`.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
         self.skip_tags()?;
-        let Item::Bytes(length) = self.peek()? else {
+        let Header::Bytes(length) = self.peek()? else {
             return self.deserialize_any(visitor);
         };
         self.next = None;
@@ -257,19 +258,19 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
     ) -> Result<V::Value, Fault> {
         if name == TAG {
             let tag = match self.peek()? {
-                Item::Tag(tag) => self.next.take().map(|_| tag),
+                Header::Tag(tag) => self.next.take().map(|_| tag),
                 _ => None,
             };
-            return self.below(|reader| visitor.visit_enum(Tagged { reader, tag }));
+            return self.nested(|reader| visitor.visit_enum(Tagged { reader, tag }));
         }
         self.skip_tags()?;
         match self.peek()? {
-            Item::Text(_) => visitor.visit_enum(Variant { reader: self, has_value: false }),
-            Item::Map(Some(1)) => {
+            Header::Text(_) => visitor.visit_enum(Variant { reader: self, has_value: false }),
+            Header::Map(Some(1)) => {
                 self.next = None;
-                self.below(|reader| visitor.visit_enum(Variant { reader, has_value: true }))
+                self.nested(|reader| visitor.visit_enum(Variant { reader, has_value: true }))
             }
-            other => Err(Fault(std::format!("{}, where a variant of `{name}` belongs", unexpected(other)))),
+            other => Err(Fault(std::format!("{}, expected a variant of `{name}`", unexpected(other)))),
         }
     }
 
@@ -278,11 +279,11 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
     }
 }
 
-/// The items of an array or map.
+/// The elements of an array or map.
 struct Items<'a, R> {
     reader: &'a mut Reader<R>,
-    /// How many are still to come; `None`: up to a break.
-    left: Option<u64>,
+    /// The number of remaining elements, or `None` if a break ends them.
+    left: Option<usize>,
 }
 
 impl<R: Read> Items<'_, R> {
@@ -293,7 +294,7 @@ impl<R: Read> Items<'_, R> {
                 *left -= 1;
                 Ok(true)
             }
-            None if self.reader.peek()? == Item::Break => {
+            None if self.reader.peek()? == Header::Break => {
                 self.reader.next = None;
                 self.left = Some(0);
                 Ok(false)
@@ -303,11 +304,11 @@ impl<R: Read> Items<'_, R> {
     }
 
     fn finish(&mut self) -> Result<(), Fault> {
-        if self.has_next()? { Err(Fault("it has more items than expected".into())) } else { Ok(()) }
-    }
-
-    fn size_hint(&self) -> Option<usize> {
-        self.left.and_then(|left| left.try_into().ok())
+        if self.has_next()? {
+            Err(Fault("an array or map has more items than expected".into()))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -319,7 +320,7 @@ impl<'de, R: Read> de::SeqAccess<'de> for &mut Items<'_, R> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Items::size_hint(self)
+        self.left
     }
 }
 
@@ -335,11 +336,11 @@ impl<'de, R: Read> de::MapAccess<'de> for &mut Items<'_, R> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Items::size_hint(self)
+        self.left
     }
 }
 
-/// A variant of an enum: its name, or a map of its name and its value.
+/// An enum variant, encoded as its name or as a map from its name to its value.
 struct Variant<'a, R> {
     reader: &'a mut Reader<R>,
     has_value: bool,
@@ -347,7 +348,11 @@ struct Variant<'a, R> {
 
 impl<R: Read> Variant<'_, R> {
     fn value(&mut self) -> Result<&mut Reader<R>, Fault> {
-        if self.has_value { Ok(self.reader) } else { Err(Fault("a variant lacks its value".into())) }
+        if self.has_value {
+            Ok(self.reader)
+        } else {
+            Err(Fault("expected a variant with a value, found a unit variant".into()))
+        }
     }
 }
 
@@ -384,7 +389,7 @@ impl<'de, R: Read> de::VariantAccess<'de> for Variant<'_, R> {
     }
 }
 
-/// A value and its tag, if it has one, as the `ciborium` crate's types want it: an enum of its own kind.
+/// An optionally tagged value, presented as the magic enum that ciborium's types expect.
 struct Tagged<'a, R> {
     reader: &'a mut Reader<R>,
     tag: Option<u64>,
@@ -404,7 +409,7 @@ impl<'de, R: Read> de::VariantAccess<'de> for Tagged<'_, R> {
     type Error = Fault;
 
     fn unit_variant(self) -> Result<(), Fault> {
-        Err(Fault("a tag without a value".into()))
+        Err(Fault("expected a unit variant, found a tagged value".into()))
     }
 
     fn newtype_variant_seed<T: de::DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Fault> {
@@ -416,7 +421,7 @@ impl<'de, R: Read> de::VariantAccess<'de> for Tagged<'_, R> {
     }
 
     fn struct_variant<V: Visitor<'de>>(self, _: &'static [&'static str], _: V) -> Result<V::Value, Fault> {
-        Err(Fault("a tag has no fields".into()))
+        Err(Fault("expected a struct variant, found a tagged value".into()))
     }
 }
 
@@ -430,23 +435,8 @@ impl<'de, R: Read> de::SeqAccess<'de> for TagAndValue<'_, R> {
 
     fn next_element_seed<T: de::DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Fault> {
         if let Some(tag) = self.tag.take() {
-            return seed.deserialize(TagNumber(tag)).map(Some);
+            return seed.deserialize(tag.into_deserializer()).map(Some);
         }
         self.reader.take().map(|reader| seed.deserialize(reader)).transpose()
-    }
-}
-
-struct TagNumber(u64);
-
-impl<'de> de::Deserializer<'de> for TagNumber {
-    type Error = Fault;
-
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        visitor.visit_u64(self.0)
-    }
-
-    forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
     }
 }

@@ -28,7 +28,7 @@ enum Untagged {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::type_complexity, clippy::zero_sized_map_values, reason = "as odd as types can be")]
+#[allow(clippy::type_complexity, clippy::zero_sized_map_values, reason = "deliberately unusual types")]
 struct Everything {
     numbers: (u8, i16, u32, i64, u64, i128, u128, f32, f64),
     shapes: Vec<Shape>,
@@ -73,7 +73,7 @@ fn everything() -> Everything {
 }
 
 #[test]
-fn every_kind_of_value_comes_back_as_it_was() {
+fn every_kind_of_value_round_trips() {
     let value = everything();
     let bytes = encode(&value).unwrap();
     assert_eq!(decode::<Everything>(&bytes).unwrap(), value);
@@ -82,7 +82,7 @@ fn every_kind_of_value_comes_back_as_it_was() {
 }
 
 #[test]
-fn values_of_the_release_before_are_read_and_it_reads_ours() {
+fn values_are_compatible_with_ciborium_in_both_directions() {
     let value = Everything { options: (None, Some(Some(1)), None, None, None), ..everything() };
     let mut theirs = Vec::new();
     ciborium::into_writer(&value, &mut theirs).unwrap();
@@ -98,7 +98,7 @@ fn values_of_the_release_before_are_read_and_it_reads_ours() {
 }
 
 #[test]
-fn values_with_tags_come_back() {
+fn tagged_values_round_trip() {
     let value = ciborium::Value::Array(vec![
         ciborium::Value::Tag(0, Box::new("2026-01-01".into())),
         ciborium::Value::Null,
@@ -109,7 +109,7 @@ fn values_with_tags_come_back() {
     assert_eq!(encode(&value).unwrap(), theirs);
     assert_eq!(decode::<ciborium::Value>(&theirs).unwrap(), value);
     let read: (String, (), i8) = decode(&theirs).unwrap();
-    assert_eq!(read, ("2026-01-01".into(), (), -1), "a type that asks for no tag does not see it");
+    assert_eq!(read, ("2026-01-01".into(), (), -1), "unexpected tags are skipped");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn floats_keep_every_bit() {
         assert_eq!(
             decode::<f64>(&theirs).unwrap().to_bits(),
             value.to_bits(),
-            "{value}, as it was written before"
+            "{value}, as ciborium encodes it"
         );
     }
     for (half, value) in [
@@ -159,14 +159,14 @@ fn list(levels: usize) -> List {
 }
 
 #[test]
-fn what_is_too_deep_is_refused_when_it_is_written_and_when_it_is_read() {
+fn the_nesting_limit_applies_to_encoding_and_decoding() {
     assert!(encode(&list(SHALLOW)).is_ok());
     let refused = encode(&list(SHALLOW + 1)).unwrap_err().to_string();
     assert_eq!(refused, "it is nested deeper than 256 levels");
     let mut bytes = Vec::new();
     write(&list(300), &mut bytes, 300).unwrap();
     assert_eq!(decode::<List>(&bytes).unwrap_err().to_string(), refused);
-    assert!(is_value(&bytes), "whether it is a value does not depend on its depth");
+    assert!(is_value(&bytes), "well-formedness has no nesting limit");
     assert!(is_value(&[vec![0x81; 1_000_000], vec![0]].concat()));
     let nested = encode(&Some(Some(None::<u8>))).unwrap_err().to_string();
     assert!(nested.contains("Some(Some(None))"), "{nested}");
@@ -174,7 +174,7 @@ fn what_is_too_deep_is_refused_when_it_is_written_and_when_it_is_read() {
 }
 
 #[test]
-fn bytes_that_are_no_value_are_errors_never_panics() {
+fn malformed_input_is_an_error_and_never_panics() {
     let whole = encode(&everything()).unwrap();
     for cut in (0..whole.len()).step_by(whole.len() / 500) {
         assert!(decode::<Everything>(&whole[..cut]).is_err(), "cut after {cut}");
@@ -194,12 +194,12 @@ fn bytes_that_are_no_value_are_errors_never_panics() {
         assert!(decode::<ciborium::Value>(bytes).is_err(), "{bytes:?}");
     }
     let longer = b"\x7b\xff\xff\xff\xff\xff\xff\xff\xffabc";
-    assert!(decode::<String>(longer).unwrap_err().to_string().contains("end too early"));
+    assert!(decode::<String>(longer).unwrap_err().to_string().contains("unexpected end of input"));
     assert!(decode::<(u8, u8)>(b"\x83\x01\x02\x03").unwrap_err().to_string().contains("more items"));
 }
 
 #[test]
-fn a_digest_sees_values_but_not_the_order_of_a_hash_map() {
+fn a_digest_depends_on_values_but_not_on_their_order() {
     let digest = |value: &dyn Fn() -> Result<u64, Fault>| value().unwrap();
     let one: HashMap<u32, String> = (0..50).map(|key| (key, key.to_string())).collect();
     let other: HashMap<u32, String> = (0..50).rev().map(|key| (key, key.to_string())).collect();
@@ -211,4 +211,14 @@ fn a_digest_sees_values_but_not_the_order_of_a_hash_map() {
     assert_ne!(of(&one), of(&changed));
     assert_ne!(super::digest(&Some(None::<u8>), 9), super::digest(&None::<Option<u8>>, 9));
     assert_ne!(super::digest(&((1, 2), 3), 9), super::digest(&(1, (2, 3)), 9));
+}
+
+#[test]
+fn encodings_and_digests_equal_those_of_release_0_2_0() {
+    let value = Everything { set: HashSet::from([7]), ..everything() };
+    let floats = (0.0, 1.5, 65_504.0, 100_000.0, 0.1, f64::NAN, f64::NEG_INFINITY);
+    let tagged = ciborium::Value::Tag(32, Box::new("a".into()));
+    let all = (value, floats, tagged, -(1_i128 << 64));
+    assert_eq!(crc32c::crc32c(&encode(&all).unwrap()), 0xe1ab_ce91);
+    assert_eq!(digest(&all, SHALLOW), Ok(0xb213_4829_4d49_17d6));
 }

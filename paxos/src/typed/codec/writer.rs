@@ -1,15 +1,19 @@
-//! `serde` values into items.
+//! A `serde` serializer that emits CBOR items, either to encode them or to hash them.
 
 use std::vec::Vec;
 
+use ciborium_ll::{
+    Header,
+    tag::{BIGNEG, BIGPOS},
+};
 use serde::ser::{self, Serialize};
 
 use super::{
     Fault,
-    item::{BIG_NEGATIVE, BIG_UNSIGNED, FALSE, Item, NULL, Sink, TRUE, UNDEFINED},
+    item::{FALSE, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
 };
 
-/// How the `ciborium` crate's types for tags call themselves.
+/// The magic names by which ciborium's types mark CBOR tags.
 pub(super) const TAG: &str = "@@TAG@@";
 pub(super) const TAGGED: &str = "@@TAGGED@@";
 pub(super) const UNTAGGED: &str = "@@UNTAGGED@@";
@@ -18,7 +22,7 @@ pub(super) struct Writer<S> {
     to: S,
     max_levels: usize,
     level: usize,
-    /// How many `Some`s directly surround the value that comes next.
+    /// How many `Some`s directly wrap the next value.
     somes: u8,
 }
 
@@ -27,26 +31,26 @@ impl<S: Sink> Writer<S> {
         Self { to, max_levels, level: 0, somes: 0 }
     }
 
-    fn item(&mut self, item: Item) -> Result<(), Fault> {
+    fn item(&mut self, item: Header) -> Result<(), Fault> {
         self.somes = 0;
         Ok(self.to.item(item)?)
     }
 
     fn text(&mut self, text: &str) -> Result<(), Fault> {
-        self.item(Item::Text(Some(length(text.len()))))?;
+        self.item(Header::Text(Some(text.len())))?;
         Ok(self.to.content(text.as_bytes())?)
     }
 
     fn big(&mut self, tag: u64, number: u128) -> Result<(), Fault> {
         let bytes = number.to_be_bytes();
         let digits = &bytes[number.leading_zeros() as usize / 8..];
-        self.item(Item::Tag(tag))?;
-        self.item(Item::Bytes(Some(digits.len() as u64)))?;
+        self.item(Header::Tag(tag))?;
+        self.item(Header::Bytes(Some(digits.len())))?;
         Ok(self.to.content(digits)?)
     }
 
-    /// An array or map begins.
-    fn open(&mut self, item: Item) -> Result<(), Fault> {
+    /// Starts an array or map.
+    fn open(&mut self, item: Header) -> Result<(), Fault> {
         if self.level == self.max_levels {
             return Err(Fault::too_deep(self.max_levels));
         }
@@ -54,22 +58,18 @@ impl<S: Sink> Writer<S> {
         self.item(item)
     }
 
-    fn open_items(&mut self, item: Item) -> Result<Items<'_, S>, Fault> {
+    fn open_items(&mut self, item: Header) -> Result<Items<'_, S>, Fault> {
         self.open(item)?;
-        let is_open_ended = matches!(item, Item::Array(None) | Item::Map(None));
-        Ok(Items { writer: self, levels: 1, is_open_ended, is_tag: false })
+        let is_indefinite = matches!(item, Header::Array(None) | Header::Map(None));
+        Ok(Items { writer: self, levels: 1, is_indefinite, is_tag: false })
     }
 
-    /// A variant with several fields: a map of its name and them.
-    fn open_variant(&mut self, variant: &str, fields: Item) -> Result<Items<'_, S>, Fault> {
-        self.open(Item::Map(Some(1)))?;
+    /// Starts a tuple or struct variant, encoded as a map from its name to its fields.
+    fn open_variant(&mut self, variant: &str, fields: Header) -> Result<Items<'_, S>, Fault> {
+        self.open(Header::Map(Some(1)))?;
         self.text(variant)?;
         Ok(Items { levels: 2, ..self.open_items(fields)? })
     }
-}
-
-const fn length(items: usize) -> u64 {
-    items as u64
 }
 
 macro_rules! as_wider {
@@ -106,11 +106,11 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
     }
 
     fn serialize_i64(self, value: i64) -> Result<(), Fault> {
-        self.item(if value < 0 { Item::Negative(!value as u64) } else { Item::Unsigned(value as u64) })
+        self.item(if value < 0 { Header::Negative(!value as u64) } else { Header::Positive(value as u64) })
     }
 
     fn serialize_u64(self, value: u64) -> Result<(), Fault> {
-        self.item(Item::Unsigned(value))
+        self.item(Header::Positive(value))
     }
 
     fn serialize_i128(self, value: i128) -> Result<(), Fault> {
@@ -119,20 +119,20 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         }
         let number = !value as u128;
         match u64::try_from(number) {
-            Ok(number) => self.item(Item::Negative(number)),
-            Err(_) => self.big(BIG_NEGATIVE, number),
+            Ok(number) => self.item(Header::Negative(number)),
+            Err(_) => self.big(BIGNEG, number),
         }
     }
 
     fn serialize_u128(self, value: u128) -> Result<(), Fault> {
         match u64::try_from(value) {
             Ok(value) => self.serialize_u64(value),
-            Err(_) => self.big(BIG_UNSIGNED, value),
+            Err(_) => self.big(BIGPOS, value),
         }
     }
 
     fn serialize_f64(self, value: f64) -> Result<(), Fault> {
-        self.item(Item::Float(value))
+        self.item(Header::Float(value))
     }
 
     fn serialize_char(self, value: char) -> Result<(), Fault> {
@@ -144,7 +144,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Fault> {
-        self.item(Item::Bytes(Some(length(value.len()))))?;
+        self.item(Header::Bytes(Some(value.len())))?;
         Ok(self.to.content(value)?)
     }
 
@@ -161,6 +161,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         match self.somes {
             0 => self.item(NULL),
             1 => self.item(UNDEFINED),
+            // This text can end up in a stored reply, so it must not change.
             _ => Err(Fault("it holds a `Some(Some(None))`, which would come back as something else".into())),
         }
     }
@@ -191,7 +192,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         if (name, variant) == (TAG, UNTAGGED) {
             return value.serialize(self);
         }
-        self.open(Item::Map(Some(1)))?;
+        self.open(Header::Map(Some(1)))?;
         self.text(variant)?;
         value.serialize(&mut *self)?;
         self.level -= 1;
@@ -199,15 +200,15 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
     }
 
     fn serialize_seq(self, items: Option<usize>) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Item::Array(items.map(length)))
+        self.open_items(Header::Array(items))
     }
 
     fn serialize_tuple(self, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Item::Array(Some(length(items))))
+        self.open_items(Header::Array(Some(items)))
     }
 
     fn serialize_tuple_struct(self, _: &'static str, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Item::Array(Some(length(items))))
+        self.open_items(Header::Array(Some(items)))
     }
 
     fn serialize_tuple_variant(
@@ -218,17 +219,17 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         items: usize,
     ) -> Result<Items<'a, S>, Fault> {
         if (name, variant) == (TAG, TAGGED) {
-            return Ok(Items { writer: self, levels: 0, is_open_ended: false, is_tag: true });
+            return Ok(Items { writer: self, levels: 0, is_indefinite: false, is_tag: true });
         }
-        self.open_variant(variant, Item::Array(Some(length(items))))
+        self.open_variant(variant, Header::Array(Some(items)))
     }
 
     fn serialize_map(self, items: Option<usize>) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Item::Map(items.map(length)))
+        self.open_items(Header::Map(items))
     }
 
     fn serialize_struct(self, _: &'static str, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Item::Map(Some(length(items))))
+        self.open_items(Header::Map(Some(items)))
     }
 
     fn serialize_struct_variant(
@@ -238,7 +239,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         variant: &'static str,
         items: usize,
     ) -> Result<Items<'a, S>, Fault> {
-        self.open_variant(variant, Item::Map(Some(length(items))))
+        self.open_variant(variant, Header::Map(Some(items)))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -246,13 +247,13 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
     }
 }
 
-/// The items of an array or map.
+/// Serializes the elements of an array or map.
 pub(super) struct Items<'a, S> {
     writer: &'a mut Writer<S>,
-    /// How many levels end with it.
+    /// How many nesting levels end with the last element.
     levels: usize,
-    is_open_ended: bool,
-    /// The next one is the number of a tag.
+    is_indefinite: bool,
+    /// The next element is a tag number.
     is_tag: bool,
 }
 
@@ -262,10 +263,10 @@ impl<S: Sink> Items<'_, S> {
             return value.serialize(&mut *self.writer);
         }
         let mut number = Vec::new();
-        value.serialize(&mut Writer::new(super::item::Bytes(&mut number), 0))?;
-        match Item::read_from(&mut &number[..])? {
-            Item::Unsigned(tag) => self.writer.item(Item::Tag(tag)),
-            other => Err(Fault(std::format!("a tag is a number, not {other:?}"))),
+        value.serialize(&mut Writer::new(Output(&mut number), 0))?;
+        match read_header(&mut &number[..])? {
+            Header::Positive(tag) => self.writer.item(Header::Tag(tag)),
+            other => Err(Fault(std::format!("expected a tag number, found {other:?}"))),
         }
     }
 
@@ -276,7 +277,7 @@ impl<S: Sink> Items<'_, S> {
 
     fn close(self) -> Result<(), Fault> {
         self.writer.level -= self.levels;
-        if self.is_open_ended { self.writer.item(Item::Break) } else { Ok(()) }
+        if self.is_indefinite { self.writer.item(Header::Break) } else { Ok(()) }
     }
 }
 
