@@ -3,11 +3,7 @@
 //!
 //! The writer is a separate process that runs this test binary.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{fs, path::Path, process::Command};
 
 use bytes::Bytes;
 use paxos::{
@@ -15,9 +11,11 @@ use paxos::{
     testing::storage::crashes::{act_as_writer, whole_batches, writer},
 };
 use paxos_backends::{Backend, LevelDb, Sqlite, Wal, WalOptions};
-use tempfile::TempDir;
 
-use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, recover, skip, write};
+use crate::{
+    small_disk::SmallDisk,
+    support::{DURABLE, accept, amount, block_on, hard_state, missing, recover, write},
+};
 
 paxos::storage_crash_conformance!(wal, |directory, owner| Wal::open(directory, owner));
 paxos::storage_crash_conformance!(leveldb, |directory, owner| LevelDb::open(directory, owner));
@@ -152,32 +150,6 @@ fn a_failed_sync_is_fatal_and_loses_nothing_acknowledged() {
     }
 }
 
-/// A small filesystem, unmounted when dropped.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    fn mount(mebibytes: usize) -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
-            .arg(directory.path())
-            .stderr(Stdio::null())
-            .status();
-        if mounted.is_ok_and(|status| status.success()) {
-            return Some(Self(directory));
-        }
-        skip("cannot mount a tmpfs");
-        None
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg(self.0.path()).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "the small filesystem is still mounted");
-    }
-}
-
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-r").arg(from).arg(to).status();
     assert!(copied.is_ok_and(|status| status.success()), "a directory can be copied");
@@ -191,7 +163,7 @@ fn a_full_disk_is_reported_and_loses_nothing_acknowledged() {
             let Some(disk) = SmallDisk::mount(mebibytes) else {
                 return;
             };
-            let store = disk.0.path().join("store");
+            let store = disk.store();
             let acknowledged = block_on(fill(backend, &store));
             let elsewhere = tempfile::tempdir().expect("a temporary directory");
             copy(&store, elsewhere.path());

@@ -1,14 +1,7 @@
 //! A full disk loses no data and is not fatal, and writes resume once space is freed. Also tests file
 //! permissions.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-    thread,
-    time::Duration,
-};
+use std::{fs, io, path::Path};
 
 use bytes::Bytes;
 use paxos::{
@@ -18,63 +11,11 @@ use paxos::{
     testing::storage::Model,
 };
 use paxos_backends::Backend;
-use tempfile::TempDir;
 
-use crate::support::{DURABLE, accept, block_on, hard_state, recover, skip, write};
-
-/// A small disk, unmounted when dropped.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    fn mount(mebibytes: usize) -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
-            .arg(directory.path())
-            .stderr(Stdio::null())
-            .status();
-        if mounted.is_ok_and(|status| status.success()) {
-            return Some(Self(directory));
-        }
-        skip("cannot mount a tmpfs");
-        None
-    }
-
-    fn store(&self) -> PathBuf {
-        self.0.path().join("store")
-    }
-
-    fn others(&self) -> PathBuf {
-        self.0.path().join("others")
-    }
-
-    /// Uses up all remaining space with an unrelated file.
-    fn fill(&self) {
-        let file = File::options().create(true).append(true).open(self.others());
-        let mut file = file.expect("the filler file opens");
-        for piece in [1 << 20, 4 << 10, 1] {
-            while file.write_all(&vec![1; piece]).is_ok() {}
-        }
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.others()).expect("the filler file is removed");
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Files may stay open briefly: SQLite closes them on its own thread, and a child process forked by
-        // another test holds them until it calls `exec`.
-        for _ in 0..100 {
-            if Command::new("umount").arg(self.0.path()).output().is_ok_and(|done| done.status.success()) {
-                return;
-            }
-            thread::sleep(Duration::from_millis(100));
-        }
-        panic!("the small disk is still mounted");
-    }
-}
+use crate::{
+    small_disk::SmallDisk,
+    support::{DURABLE, accept, block_on, hard_state, recover, write},
+};
 
 fn ops(number: u64) -> Vec<WriteOp> {
     let payload = Bytes::from(vec![number as u8; 20_000]);
@@ -191,7 +132,7 @@ fn save(snapshots: &FileSnapshots, upto: u64, mebibytes: usize) -> Result<(), Sn
 #[test]
 fn snapshots_leave_space_for_the_log_and_the_oldest_is_deleted_first() {
     let Some(disk) = SmallDisk::mount(32) else { return };
-    let directory = disk.0.path().join("snapshots");
+    let directory = disk.path().join("snapshots");
     let snapshots = FileSnapshots::open(&directory).expect("a directory").keep(3);
     let held = || {
         let files = fs::read_dir(directory.join("group-1")).expect("the group's directory");

@@ -7,4 +7,5 @@ mod disk_full;
 mod faulty;
 mod opening;
 mod power;
+mod small_disk;
 mod support;

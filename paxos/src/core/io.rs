@@ -199,7 +199,7 @@ pub enum Input {
     Disconnected(NodeId),
     /// The transport refused a message to this peer (its queue is full or there is no connection).
     SendRefused(NodeId),
-    /// The driver's failure detector considers this peer alive: see [`peers`](super::peers). A replica
+    /// The driver's failure detector considers this peer alive: see [`peers`](crate::peers). A replica
     /// quiesces only with peers last reported as alive.
     PeerAlive(NodeId),
     /// The driver has not heard from this peer for an election timeout, or the peer has restarted.

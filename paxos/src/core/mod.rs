@@ -46,6 +46,7 @@
 //! | state | owner |
 //! |---|---|
 //! | promised ballot, accepted entries, commit index, chosen memberships | `log` |
+//! | liveness of the other nodes, failed leadership transfers | `nodes` |
 //! | pending requests of local clients | `requests` |
 //! | current leader and election timer | `follower` |
 //! | applied index and duplicate detection | `apply` |

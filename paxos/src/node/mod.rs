@@ -76,6 +76,16 @@ use tokio::{
     time::Instant,
 };
 
+pub use self::{
+    audit::DigestComparison,
+    builder::NodeBuilder,
+    config::Config,
+    discovery::Discovery,
+    group::Group,
+    liveness::{PeerEvent, PeerHealth},
+    request::{Answers, Read},
+    status::{GroupStatus, InSync, Obstacle},
+};
 use self::{
     liveness::Liveness,
     removing::UnfinishedGroups,
@@ -96,16 +106,6 @@ use crate::{
     wire::Outgoing,
 };
 
-pub use self::{
-    audit::DigestComparison,
-    builder::NodeBuilder,
-    config::Config,
-    discovery::Discovery,
-    group::Group,
-    liveness::{PeerEvent, PeerHealth},
-    request::{Answers, Read},
-    status::{GroupStatus, InSync, Obstacle},
-};
 /// What a frame may need beside commands, in bytes: the other fields, and the lengths in a full batch.
 const FRAME_HEADROOM: usize = 1 << 20;
 

@@ -5,6 +5,7 @@
 //! 0.1.0 writes 0 there and ignores the field.
 
 use alloc::format;
+
 use bytes::Bytes;
 
 use super::{

@@ -2,8 +2,9 @@
 //! lengths and tags precede their data. Complex, rarely sent types use CBOR.
 
 use alloc::{format, string::String, vec::Vec};
-use bytes::Bytes;
 use core::time::Duration;
+
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Envelope, INLINE_BYTES, Prefix, WireError, writer::FrameWriter};

@@ -1,7 +1,8 @@
 //! Messages on a byte stream: a little-endian `u32` length, then that many bytes of CBOR.
 //!
 //! Timeouts apply to each read or write rather than to a whole message, so a large message on a slow link
-//! gets through, while a stalled connection fails.
+//! gets through, while a stalled connection fails. That is why this does not use tokio-util's
+//! `LengthDelimitedCodec`, which also allocates the announced length before the bytes arrive.
 
 use std::{io, time::Duration};
 

@@ -123,63 +123,48 @@ impl Failure {
     }
 }
 
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Self {
-        match error {
-            ProposeError::NotLeader { leader } => Self::NotLeader { leader },
-            ProposeError::Overloaded { retry_after } => Self::Overloaded { retry_after },
-            ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
-            ProposeError::Expired => Self::Expired,
-            ProposeError::Leaving => Self::Leaving,
-            ProposeError::Stopped(why) => Self::Stopped(why),
-            other if other.is_definite() => Self::Stopped(other.to_string()),
-            _ => Self::Unknown,
+/// Implements `From<$from> for $to`: the variants that all three error types share, then the given arms.
+macro_rules! convert {
+    ($from:ident => $to:ident { $($arms:tt)* }) => {
+        impl From<$from> for $to {
+            fn from(error: $from) -> Self {
+                match error {
+                    $from::NotLeader { leader } => Self::NotLeader { leader },
+                    $from::Overloaded { retry_after } => Self::Overloaded { retry_after },
+                    $from::Expired => Self::Expired,
+                    $from::Stopped(why) => Self::Stopped(why),
+                    $($arms)*
+                }
+            }
         }
-    }
+    };
 }
 
-impl From<Failure> for ProposeError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::NotLeader { leader } => Self::NotLeader { leader },
-            Failure::Overloaded { retry_after } => Self::Overloaded { retry_after },
-            Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
-            Failure::Expired => Self::Expired,
-            Failure::Leaving => Self::Leaving,
-            Failure::Stopped(why) => Self::Stopped(why),
-            Failure::Rejected(why) => Self::Invalid(why),
-            Failure::Unreachable(why) => Self::Unreachable(why),
-            Failure::Unknown => Self::Unknown,
-        }
-    }
-}
+convert!(ProposeError => Failure {
+    ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+    ProposeError::Leaving => Self::Leaving,
+    other if other.is_definite() => Self::Stopped(other.to_string()),
+    _ => Self::Unknown,
+});
 
-impl From<ReadError> for Failure {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::NotLeader { leader } => Self::NotLeader { leader },
-            ReadError::Overloaded { retry_after } => Self::Overloaded { retry_after },
-            ReadError::Expired => Self::Expired,
-            ReadError::Left => Self::Leaving,
-            ReadError::Stopped(why) => Self::Stopped(why),
-            ReadError::Failed(why) => Self::Rejected(why),
-            other => Self::Stopped(other.to_string()),
-        }
-    }
-}
+convert!(Failure => ProposeError {
+    Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+    Failure::Leaving => Self::Leaving,
+    Failure::Rejected(why) => Self::Invalid(why),
+    Failure::Unreachable(why) => Self::Unreachable(why),
+    Failure::Unknown => Self::Unknown,
+});
 
-impl From<Failure> for ReadError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::NotLeader { leader } => Self::NotLeader { leader },
-            Failure::Overloaded { retry_after } => Self::Overloaded { retry_after },
-            Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
-            Failure::Expired => Self::Expired,
-            Failure::Leaving => Self::Left,
-            Failure::Stopped(why) => Self::Stopped(why),
-            Failure::Rejected(why) => Self::Failed(why),
-            Failure::Unreachable(why) => Self::Unreachable(why),
-            Failure::Unknown => Self::Unreachable("the connection broke before the answer arrived".into()),
-        }
-    }
-}
+convert!(ReadError => Failure {
+    ReadError::Left => Self::Leaving,
+    ReadError::Failed(why) => Self::Rejected(why),
+    other => Self::Stopped(other.to_string()),
+});
+
+convert!(Failure => ReadError {
+    Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+    Failure::Leaving => Self::Left,
+    Failure::Rejected(why) => Self::Failed(why),
+    Failure::Unreachable(why) => Self::Unreachable(why),
+    Failure::Unknown => Self::Unreachable("the connection broke before the answer arrived".into()),
+});

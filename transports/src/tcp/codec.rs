@@ -14,6 +14,8 @@ pub(super) const KEEPALIVE: &[u8] = b"Px..";
 
 /// The size of a connection's read buffer, unless a frame is larger.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
+/// The buffer is extended before a read if it has less free space than this.
+const MIN_READ_BYTES: usize = 4 << 10;
 /// For a larger frame, the buffer grows to at most this multiple of the bytes received.
 const GROWTH: usize = 16;
 
@@ -58,6 +60,21 @@ impl Decoder for FrameCodec {
     type Error = ReadError;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frames>, ReadError> {
+        let frames = self.split_frames(buffer)?;
+        if frames.is_none() && buffer.capacity() - buffer.len() < MIN_READ_BYTES {
+            buffer.reserve(BUFFER_BYTES);
+        }
+        Ok(frames)
+    }
+
+    /// A partial frame at the end of the stream is lost like any other frame in flight.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<Frames>, ReadError> {
+        self.split_frames(buffer)
+    }
+}
+
+impl FrameCodec {
+    fn split_frames(&self, buffer: &mut BytesMut) -> Result<Option<Frames>, ReadError> {
         while buffer.starts_with(KEEPALIVE) {
             buffer.advance(KEEPALIVE.len());
         }
@@ -70,9 +87,9 @@ impl Decoder for FrameCodec {
         if buffer.len() < first {
             // Grow with the bytes received, not the announced length. Each step copies the buffer, so steps
             // are large.
-            let room = first.min((GROWTH * buffer.len()).max(BUFFER_BYTES));
-            if buffer.capacity() < room {
-                let mut larger = BytesMut::with_capacity(room);
+            let capacity = first.min((GROWTH * buffer.len()).max(BUFFER_BYTES));
+            if buffer.capacity() < capacity {
+                let mut larger = BytesMut::with_capacity(capacity);
                 larger.extend_from_slice(buffer);
                 *buffer = larger;
             }

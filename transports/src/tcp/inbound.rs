@@ -2,18 +2,18 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
-use bytes::BytesMut;
+use futures_util::StreamExt;
 use paxos::{
     transport::{Inbox, Incoming},
     wire::Prefix,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    io::{AsyncWriteExt, ReadHalf, WriteHalf, split},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
     time::timeout,
 };
-use tokio_util::codec::Decoder;
+use tokio_util::{codec::FramedRead, io::InspectReader};
 use tracing::debug;
 
 use super::{
@@ -24,9 +24,6 @@ use super::{
     silence::{Activity, keepalive_interval},
 };
 use crate::client;
-
-/// The read buffer is extended when it has less free space than this.
-const MIN_READ_BYTES: usize = 4 << 10;
 
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: Inbox) {
     let slots = Arc::new(Semaphore::new(shared.config.max_inbound_connections));
@@ -182,44 +179,36 @@ async fn carry(
 
 async fn read_frames(
     shared: &Shared,
-    mut reader: ReadHalf<&mut Stream>,
+    reader: ReadHalf<&mut Stream>,
     caller: Caller,
     inbox: &Inbox,
     peer: Option<&PeerState>,
     activity: &Activity,
 ) -> End {
-    let mut codec = FrameCodec { max_frame_bytes: shared.config.max_frame_bytes };
-    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    // Any bytes count as activity, so that a large frame on a slow link does not time out.
+    let reader = InspectReader::new(reader, |_| activity.record());
+    let codec = FrameCodec { max_frame_bytes: shared.config.max_frame_bytes };
+    let mut incoming = FramedRead::with_capacity(reader, codec, BUFFER_BYTES);
     loop {
-        loop {
-            let frames = match codec.decode(&mut buffer) {
-                Ok(None) => break,
-                Ok(Some(frames)) => frames,
-                Err(ReadError::Wire(error)) => return End::Rejected(error.to_string()),
-                Err(error) => return End::Broken(error.to_string()),
-            };
-            let is_foreign = |prefix: &Prefix| (prefix.cluster, prefix.from) != (caller.cluster, caller.node);
-            if let Some(prefix) = frames.iter().map(|frame| frame.prefix()).find(is_foreign) {
-                return End::Rejected(format!(
-                    "it sent a frame that claims to be from node {} of cluster {}",
-                    prefix.from, prefix.cluster
-                ));
-            }
-            shared.count(peer, |counters| &counters.received_bytes, frames.len() as u64);
-            activity.pause(true);
-            if inbox.deliver(Incoming::Frames(frames)).await.is_err() {
-                return End::InboxClosed;
-            }
-            activity.pause(false);
+        let frames = match incoming.next().await {
+            Some(Ok(frames)) => frames,
+            Some(Err(ReadError::Wire(error))) => return End::Rejected(error.to_string()),
+            Some(Err(error)) => return End::Broken(error.to_string()),
+            None => return End::Broken("the peer closed it".into()),
+        };
+        let is_foreign = |prefix: &Prefix| (prefix.cluster, prefix.from) != (caller.cluster, caller.node);
+        if let Some(prefix) = frames.iter().map(|frame| frame.prefix()).find(is_foreign) {
+            return End::Rejected(format!(
+                "it sent a frame that claims to be from node {} of cluster {}",
+                prefix.from, prefix.cluster
+            ));
         }
-        if buffer.capacity() - buffer.len() < MIN_READ_BYTES {
-            buffer.reserve(BUFFER_BYTES);
+        shared.count(peer, |counters| &counters.received_bytes, frames.len() as u64);
+        activity.pause(true);
+        if inbox.deliver(Incoming::Frames(frames)).await.is_err() {
+            return End::InboxClosed;
         }
-        match reader.read_buf(&mut buffer).await {
-            Ok(0) => return End::Broken("the peer closed it".into()),
-            Ok(_) => activity.record(),
-            Err(error) => return End::Broken(error.to_string()),
-        }
+        activity.pause(false);
     }
 }
 

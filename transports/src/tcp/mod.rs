@@ -36,7 +36,7 @@ mod stream;
 
 use std::{
     net::{SocketAddr, TcpListener},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -250,16 +250,13 @@ impl Transport for Tcp {
     }
 
     async fn close(&self) {
-        if let Some(mut tasks) = self.shared.stop() {
-            tasks.shutdown().await;
-        }
+        self.shared.stop();
+        self.shared.stopped().await;
     }
 }
 
 impl Drop for Tcp {
     fn drop(&mut self) {
-        // Dropping the `JoinSet` aborts its tasks.
-        self.shared.running.store(false, Ordering::Release);
-        drop(self.shared.stop());
+        self.shared.stop();
     }
 }

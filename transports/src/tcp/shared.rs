@@ -18,9 +18,9 @@ use paxos::{
 use tokio::{
     runtime::Handle,
     sync::{Notify, oneshot, watch},
-    task::JoinSet,
     time::Instant,
 };
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
 use super::{
@@ -154,9 +154,9 @@ impl Counters {
 }
 
 #[derive(Debug)]
-enum Tasks {
+enum Phase {
     NotStarted(TcpListener),
-    Running(JoinSet<()>, Handle),
+    Running(Handle),
     Closed,
 }
 
@@ -174,7 +174,9 @@ pub(super) struct Shared {
     pub(super) running: AtomicBool,
     pub(super) who: Identities,
     peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
-    tasks: Mutex<Tasks>,
+    phase: Mutex<Phase>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
     inbox: Mutex<Option<Inbox>>,
     inbound: Mutex<Inbound>,
     last_inbound: AtomicU64,
@@ -191,7 +193,9 @@ impl Shared {
             running: AtomicBool::new(false),
             who: Identities::new(),
             peers: RwLock::default(),
-            tasks: Mutex::new(Tasks::NotStarted(listener)),
+            phase: Mutex::new(Phase::NotStarted(listener)),
+            tasks: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
             inbox: Mutex::new(None),
             inbound: Mutex::default(),
             last_inbound: AtomicU64::new(0),
@@ -200,42 +204,55 @@ impl Shared {
 
     /// Starts the transport and returns its listener.
     pub(super) fn open(&self, inbox: Inbox) -> Result<tokio::net::TcpListener, TransportError> {
-        let mut tasks = locked(&self.tasks);
-        let listener = match std::mem::replace(&mut *tasks, Tasks::Closed) {
-            Tasks::NotStarted(listener) => listener,
+        let mut phase = locked(&self.phase);
+        let listener = match std::mem::replace(&mut *phase, Phase::Closed) {
+            Phase::NotStarted(listener) => listener,
             other => {
-                *tasks = other;
+                *phase = other;
                 return Err(TransportError::Misuse("started twice, or after it was closed".into()));
             }
         };
         let listener = tokio::net::TcpListener::from_std(listener).map_err(|cause| {
             TransportError::Listen { address: self.config.listen.clone(), cause: Arc::new(cause) }
         })?;
-        *tasks = Tasks::Running(JoinSet::new(), Handle::current());
-        drop(tasks);
+        *phase = Phase::Running(Handle::current());
+        drop(phase);
         self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&inbox.identity.node);
         *locked(&self.inbox) = Some(inbox);
         self.running.store(true, Ordering::Release);
         Ok(listener)
     }
 
-    /// Stops the transport. Returns its tasks, to be awaited or dropped.
-    pub(super) fn stop(&self) -> Option<JoinSet<()>> {
+    /// Stops the transport and cancels its tasks, without waiting for them.
+    pub(super) fn stop(&self) {
         self.running.store(false, Ordering::Release);
         for peer in self.all_peers() {
             peer.refuse(SendError::Closed);
         }
-        match std::mem::replace(&mut *locked(&self.tasks), Tasks::Closed) {
-            Tasks::Running(tasks, _) => Some(tasks),
-            Tasks::NotStarted(_) | Tasks::Closed => None,
-        }
+        *locked(&self.phase) = Phase::Closed;
+        self.tasks.close();
+        self.shutdown.cancel();
+    }
+
+    /// Waits until the transport is stopped and its tasks have dropped their sockets.
+    pub(super) async fn stopped(&self) {
+        self.tasks.wait().await;
     }
 
     /// Runs a task as long as the transport is open.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Tasks::Running(tasks, runtime) = &mut *locked(&self.tasks) {
-            while tasks.try_join_next().is_some() {}
-            tasks.spawn_on(task, runtime);
+        // The lock keeps a task from starting after `stop`.
+        if let Phase::Running(runtime) = &*locked(&self.phase) {
+            // Polling a token locks it, so each task gets its own.
+            let shutdown = self.shutdown.child_token();
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    () = shutdown.cancelled() => {}
+                    () = task => {}
+                }
+            };
+            self.tasks.spawn_on(task, runtime);
         }
     }
 

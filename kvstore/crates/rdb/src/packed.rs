@@ -1,5 +1,7 @@
 //! LZF decompression and CRC-64, compatible with Redis.
 
+use crc::{CRC_64_REDIS, Crc, Table};
+
 /// Decompresses LZF data, a sequence of literal runs and back-references. Returns `None` if the data is
 /// malformed or does not expand to exactly `length` bytes.
 pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
@@ -31,37 +33,14 @@ pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     (out.len() == length).then_some(out)
 }
 
-/// Slicing-by-8 tables: the checksum of each byte followed by zero to seven zero bytes.
-static CRC64: [[u64; 256]; 8] = tables();
+static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// CRC-64/REDIS: reflected, initial value 0.
-const fn tables() -> [[u64; 256]; 8] {
-    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u64;
-        let mut bit = 0;
-        while bit < 64 {
-            crc = if crc & 1 == 0 { crc >> 1 } else { (crc >> 1) ^ POLYNOMIAL };
-            bit += 1;
-            if bit % 8 == 0 {
-                tables[bit / 8 - 1][byte] = crc;
-            }
-        }
-        byte += 1;
-    }
-    tables
-}
-
-/// Extends the checksum `before` with `bytes`.
+/// Extends the CRC-64/REDIS checksum `before` with `bytes`. The checksum of no bytes is 0.
 pub fn crc64(before: u64, bytes: &[u8]) -> u64 {
-    let (eights, rest) = bytes.as_chunks::<8>();
-    let crc = eights.iter().fold(before, |crc, eight| {
-        let mixed = (crc ^ u64::from_le_bytes(*eight)).to_le_bytes();
-        CRC64.iter().rev().zip(mixed).fold(0, |sum, (table, byte)| sum ^ table[usize::from(byte)])
-    });
-    rest.iter().fold(crc, |crc: u64, byte| (crc >> 8) ^ CRC64[0][usize::from(crc as u8 ^ byte)])
+    // The algorithm is reflected, and the crate expects an initial value that is not.
+    let mut digest = CRC64.digest_with_initial(before.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! or bandwidth.
 //!
 //! A quiesced group cannot detect the loss of its leader. Instead, nodes monitor each other once per pair,
-//! regardless of the number of groups: see [`peers`](crate::core::peers). The driver reports the results with
+//! regardless of the number of groups: see [`peers`](crate::peers). The driver reports the results with
 //! [`Input::PeerAlive`](crate::core::Input::PeerAlive) and
 //! [`Input::PeerSilent`](crate::core::Input::PeerSilent). A replica never quiesces with a peer whose status
 //! is unknown, so groups stay active under a driver without a failure detector.

@@ -1,9 +1,9 @@
 //! The simulator's event queue.
 
+use core::cmp::Reverse;
 use std::{collections::BinaryHeap, vec::Vec};
 
 use bytes::Bytes;
-use core::cmp::Reverse;
 
 use super::faults::Fault;
 use crate::{

@@ -74,7 +74,7 @@ pub(in crate::typed) fn copy(from: &mut dyn Read, to: &mut dyn Write) -> io::Res
                 }
             }
             Header::Bytes(None) | Header::Text(None) | Header::Array(None) | Header::Map(None) => {
-                open.push(None)
+                open.push(None);
             }
             Header::Array(Some(length)) => open.push(Some(length)),
             Header::Map(Some(length)) => {

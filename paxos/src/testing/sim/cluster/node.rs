@@ -1,5 +1,6 @@
 //! Simulated nodes: starting, crashing and failure detection.
 
+use core::time::Duration;
 use std::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
@@ -9,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use core::time::Duration;
 
 use super::{CLUSTER, Cluster, databases::NodeDatabase};
 use crate::{

@@ -6,6 +6,7 @@ mod host;
 mod network;
 mod snapshots;
 
+use core::{fmt::Write, time::Duration};
 use std::{
     collections::{BTreeMap, BTreeSet},
     format,
@@ -14,7 +15,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use core::{fmt::Write, time::Duration};
 
 use self::{
     host::{GROUP, Host},
