@@ -100,7 +100,7 @@ pub struct UnknownBackend(String);
 impl fmt::Display for UnknownBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
-        write!(f, "there is no storage backend \"{}\"; this program has: {}", self.0, built_in.join(", "))
+        write!(f, "unknown storage backend \"{}\"; expected one of: {}", self.0, built_in.join(", "))
     }
 }
 

@@ -120,7 +120,7 @@ impl Group {
 impl Memory {
     /// Creates a store on a new, private disk.
     pub fn volatile(owner: Owner) -> Self {
-        Self::open(&MemoryDisk::default(), owner).expect("a new disk belongs to nobody")
+        Self::open(&MemoryDisk::default(), owner).expect("a new disk has no owner")
     }
 
     /// Opens a store on `disk`. Any store that already has the disk open is invalidated, as if its process
@@ -146,7 +146,9 @@ impl Memory {
             return Err(StorageError::io("using a store in memory", error).poisoned());
         }
         if !self.is_recovered {
-            return Err(StorageError::Misuse("a store is used between recover and close only".into()));
+            return Err(StorageError::Misuse(
+                "a store can only be used after recover and before close".into(),
+            ));
         }
         Ok(disk)
     }
@@ -171,14 +173,14 @@ fn check(groups: &Groups, batch: &WriteBatch) -> Result<(), StorageError> {
                 let stored = || groups.get(group).map_or(Ballot::ZERO, |group| group.hard_state.promised);
                 let promised = promises.entry(*group).or_insert_with(stored);
                 if state.promised < *promised {
-                    let error = format!("group {group}: a promise of {promised} cannot go down");
+                    let error = format!("group {group}: a promise of {promised} cannot be lowered");
                     return Err(StorageError::Misuse(error));
                 }
                 *promised = state.promised;
             }
             WriteOp::Accept { slot, entry, .. } => {
                 if *slot == Slot::ZERO || u32::try_from(entry.payload.len()).is_err() {
-                    let error = "entries are at slot 1 or above and shorter than 4 GiB";
+                    let error = "an entry must be at slot 1 or above and smaller than 4 GiB";
                     return Err(StorageError::Misuse(error.into()));
                 }
             }
@@ -243,7 +245,9 @@ fn finding((id, group): (&GroupId, &Group)) -> Option<Finding> {
 impl Storage for Memory {
     async fn recover(&mut self) -> Result<Recovered, StorageError> {
         if std::mem::replace(&mut self.is_recovered, true) {
-            return Err(StorageError::Misuse("recover is called once, first".into()));
+            return Err(StorageError::Misuse(
+                "recover must be called exactly once, before any other method".into(),
+            ));
         }
         let mut disk = self.disk()?;
         disk.incarnation = next_incarnation(disk.incarnation);

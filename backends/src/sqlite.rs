@@ -136,7 +136,9 @@ impl SqliteEngine {
         if settings != ("wal".to_owned(), 2) {
             return Err(StorageError::io(
                 format!("opening {}", self.path.display()),
-                io::Error::other(format!("SQLite refuses to be durable: its settings are {settings:?}")),
+                io::Error::other(format!(
+                    "SQLite did not apply the durability settings; it reports {settings:?}"
+                )),
             ));
         }
         if is_new {
@@ -264,7 +266,7 @@ impl Engine for SqliteEngine {
     }
 
     /// A batch is written to the WAL, and later copied to the database with the rest of the WAL.
-    fn make_room(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
+    fn ensure_space(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
         // A record fills all its pages except the last.
         let pages = extent.changes * PAGES_OF_ROW + extent.bytes / (PAGE_BYTES - 100);
         let enough = 2 * (pages * PAGE_BYTES + 2 * CHECKPOINT_BYTES);

@@ -23,7 +23,7 @@ fn commands(criterion: &mut Criterion, backend: Backend) {
         group.bench_function(format!("{load}, clients: {clients}, at once: {pipeline}"), |bencher| {
             // Otherwise criterion counts startup as part of the first command and runs too few iterations.
             LazyCell::force(&servers);
-            bencher.iter_custom(|bursts| servers.load(load, clients, pipeline, bursts));
+            bencher.iter_custom(|batches| servers.load(load, clients, pipeline, batches));
         });
     }
     group.finish();

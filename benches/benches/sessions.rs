@@ -112,14 +112,14 @@ fn layers(criterion: &mut Criterion) {
     let commands = [1, 2].map(|id| routes.command(MachineId(id), &body).expect("it has both machines"));
     bench(criterion, "router of two", router, |slot| commands[slot as usize % 2].clone());
 
-    for (count, in_turn) in [(1, 1), (3, 85), (10_000, 1)] {
+    for (count, run_length) in [(1, 1), (3, 85), (10_000, 1)] {
         let (machine, ids) = sessions(count);
-        let name = format!("{count} sessions, {in_turn} commands in turn, window 1 000");
+        let name = format!("{count} sessions, {run_length} consecutive commands each, window 1 000");
         bench(criterion, &name, machine, |slot| {
-            let turn = slot / in_turn;
-            let sequence = 1 + turn / count * in_turn + slot % in_turn;
+            let run = slot / run_length;
+            let sequence = 1 + run / count * run_length + slot % run_length;
             let call = Call {
-                session: ids[(turn % count) as usize],
+                session: ids[(run % count) as usize],
                 sequence,
                 acked: sequence.saturating_sub(1_000).max(1),
                 stamp_ms: 1_000_000 + slot / 100,

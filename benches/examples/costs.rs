@@ -16,7 +16,7 @@ fn main() -> ExitCode {
     let work = paxos_benches::costs::all().into_iter().find(|work| work.name == name);
     let (Some(mut work), Ok(times)) = (work, times.parse()) else {
         eprintln!(
-            "there is no work \"{name}\", or {times} is no number; without arguments the names are listed"
+            "unknown workload \"{name}\" or invalid count {times}; run without arguments to list the workloads"
         );
         return ExitCode::from(2);
     };

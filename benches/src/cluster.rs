@@ -124,7 +124,7 @@ impl NodeThread {
                         .await
                         .expect("the group starts");
                 }
-                let thread = own.recv().expect("whoever starts the thread sends its handle");
+                let thread = own.recv().expect("the parent sends the thread's handle");
                 let _ = ready.send(Self { groups: node.groups(), runtime: handle, stop, thread });
                 let _ = stopped.await;
                 node.shutdown().await.expect("the node stops");

@@ -23,7 +23,7 @@ use crate::Directories;
 const AS_SERVER: &str = "PAXOS_BENCH_SERVER";
 const NODES: usize = 3;
 /// The startup timeout, far longer than startup normally takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of distinct keys that clients use.
 const KEYS: u64 = 100_000;
 /// The size of a value, in bytes.
@@ -136,35 +136,35 @@ impl Servers {
         servers
     }
 
-    /// Runs `clients` clients against the leader and returns the elapsed time. Each sends `bursts` batches of
+    /// Runs `clients` clients against the leader and returns the elapsed time. Each sends `batches` batches of
     /// `pipeline` commands, and waits for all replies to one batch before sending the next.
     ///
     /// # Panics
     ///
     /// If a reply is not the expected one.
-    pub fn load(&self, load: Load, clients: u64, pipeline: u64, bursts: u64) -> Duration {
+    pub fn load(&self, load: Load, clients: u64, pipeline: u64, batches: u64) -> Duration {
         let first_key = self.next_key.get();
-        self.next_key.set((first_key + pipeline * bursts) % KEYS);
+        self.next_key.set((first_key + pipeline * batches) % KEYS);
         self.runtime.block_on(async {
             let mut streams = Vec::new();
             for _ in 0..clients {
-                let stream = TcpStream::connect(self.leader).await.expect("the leader takes clients");
+                let stream = TcpStream::connect(self.leader).await.expect("the leader accepts connections");
                 stream.set_nodelay(true).expect("a socket has options");
                 streams.push(stream);
             }
             let mut running = JoinSet::new();
             let start = Instant::now();
             for (client, stream) in streams.into_iter().enumerate() {
-                running.spawn(converse(
+                running.spawn(run_client(
                     stream,
                     load,
                     first_key + client as u64 * (KEYS / clients),
                     pipeline,
-                    bursts,
+                    batches,
                 ));
             }
             while let Some(ended) = running.join_next().await {
-                ended.expect("the client runs to its end").expect("the leader answers");
+                ended.expect("the client finishes").expect("the leader answers");
             }
             start.elapsed()
         })
@@ -189,14 +189,14 @@ fn free_addresses(count: usize) -> Vec<SocketAddr> {
 
 /// Polls the nodes until one reports that it is the leader.
 async fn find_leader(clients: &[SocketAddr]) -> SocketAddr {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         for address in clients {
             if leads(*address).await.unwrap_or(false) {
                 return *address;
             }
         }
-        assert!(Instant::now() < deadline, "no node leads within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "no leader was elected within {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -210,20 +210,20 @@ async fn leads(address: SocketAddr) -> io::Result<bool> {
     Ok(String::from_utf8_lossy(&reply[..read]).contains("master"))
 }
 
-async fn converse(
+async fn run_client(
     mut stream: TcpStream,
     load: Load,
     first_key: u64,
     pipeline: u64,
-    bursts: u64,
+    batches: u64,
 ) -> io::Result<()> {
     let expected = load.reply().repeat(pipeline as usize);
     let mut replies = vec![0; expected.len()];
     let mut request = Vec::new();
-    for burst in 0..bursts {
+    for batch in 0..batches {
         request.clear();
         for command in 0..pipeline {
-            load.request((first_key + burst * pipeline + command) % KEYS, &mut request);
+            load.request((first_key + batch * pipeline + command) % KEYS, &mut request);
         }
         stream.write_all(&request).await?;
         stream.read_exact(&mut replies).await?;

@@ -34,17 +34,17 @@ fn a_batch_costs_one_round_of_messages_and_writes() {
         let mut cluster = Lockstep::new(3, &Config::default());
         let leader = cluster.leader().expect("a new cluster has a leader");
         let command = Bytes::from_static(b"sixteen byte cmd");
-        let mut burst = |times| {
+        let mut batch = |times| {
             for _ in 0..times {
                 cluster.propose(leader, window, &command);
                 cluster.settle();
             }
             (cluster.sent, cluster.written)
         };
-        let before = burst(WARM_UP);
-        let after = burst(RUNS);
-        let per_burst = |after: u64, before: u64| (after - before) as f64 / RUNS as f64;
-        let (messages, writes) = (per_burst(after.0, before.0), per_burst(after.1, before.1));
+        let before = batch(WARM_UP);
+        let after = batch(RUNS);
+        let per_batch = |after: u64, before: u64| (after - before) as f64 / RUNS as f64;
+        let (messages, writes) = (per_batch(after.0, before.0), per_batch(after.1, before.1));
         println!("{window} commands: {messages:.2} messages, {writes:.2} writes");
         assert!(messages <= 2.1 && writes <= 2.1, "{window}: {messages} messages, {writes} writes");
     }

@@ -43,7 +43,7 @@ impl MutualTls {
         match *self {}
     }
 
-    pub(crate) fn can_tell_nodes_from(&self, _: &Self) -> bool {
+    pub(crate) fn distinguishes_nodes_from(&self, _: &Self) -> bool {
         match *self {}
     }
 }

@@ -4,7 +4,7 @@
 //! lock         locked by the process that has the store open
 //! identity     format, backend, cluster, node and storage id: text, written once
 //! last-commit  the number of the last commit that was acknowledged as durable: commit u64, crc32c u32
-//! reserve      nothing: room for opening the store on a full disk
+//! reserve      preallocated space for opening the store on a full disk
 //! ```
 //!
 //! An engine cannot detect that it has lost its latest commits, because a damaged log simply ends earlier.
@@ -23,7 +23,7 @@ use paxos::{
     storage::{Owner, StorageError},
 };
 
-use super::room::RESERVE;
+use super::space::RESERVE;
 use crate::files::write_all_at;
 
 const LOCK: &str = "lock";
@@ -54,7 +54,7 @@ impl Directory {
     pub(super) fn open(path: &Path, backend: &'static str, owner: Owner) -> Result<Self, StorageError> {
         directory::create(path).map_err(|error| failed("creating the data directory", path, error))?;
         let lock = lock(path)?;
-        close_to_others(path).map_err(|error| failed("closing to other users", path, error))?;
+        restrict_permissions(path).map_err(|error| failed("restricting the permissions of", path, error))?;
         let identity = match read_identity(path, backend)? {
             Some(identity) => identity,
             None => create(path, backend, owner)?,
@@ -151,7 +151,7 @@ fn refuse_orphans(path: &Path) -> Result<(), StorageError> {
         let name = name.to_string_lossy();
         if is_data(&name) {
             return Err(StorageError::Corrupt(format!(
-                "{} has {name} but no file \"{IDENTITY}\": whose data it is cannot be told",
+                "{} has {name} but no file \"{IDENTITY}\": its owner cannot be determined",
                 path.display()
             )));
         }
@@ -166,7 +166,7 @@ fn is_data(name: &str) -> bool {
 
 /// Restricts access to the current user; earlier versions left permissions to the umask. Unrelated files are
 /// not touched, because the store may share its directory.
-fn close_to_others(path: &Path) -> io::Result<()> {
+fn restrict_permissions(path: &Path) -> io::Result<()> {
     directory::make_existing_directory_private(path)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -278,7 +278,7 @@ fn open_last_commit(path: &Path, identity: Identity) -> Result<(File, u64), Stor
     match number {
         Some(commit) if bytes == encode_last_commit(identity, commit) => Ok((open, commit)),
         _ => Err(StorageError::Corrupt(format!(
-            "{} is damaged: whether the store is complete cannot be told",
+            "{} is damaged: cannot verify that the store is complete",
             file.display()
         ))),
     }

@@ -131,7 +131,7 @@ impl Ledger {
         !self.unswept.is_empty()
     }
 
-    pub(super) fn begin_life(&mut self, incarnation: Incarnation) {
+    pub(super) fn begin_incarnation(&mut self, incarnation: Incarnation) {
         self.store.incarnation = incarnation;
     }
 
@@ -152,7 +152,7 @@ impl Ledger {
                     });
                     if state.promised < promised {
                         return Err(StorageError::Misuse(format!(
-                            "group {group} has promised {promised}, which cannot go down to {}",
+                            "group {group} has promised {promised}, which cannot be lowered to {}",
                             state.promised
                         )));
                     }
@@ -162,14 +162,15 @@ impl Ledger {
                 }
                 WriteOp::Accept { group, slot, .. } if *slot == Slot::ZERO => {
                     return Err(StorageError::Misuse(format!(
-                        "group {group}: no entry can be at slot 0, the first slot is 1"
+                        "group {group}: slot 0 is invalid, the first slot is 1"
                     )));
                 }
                 WriteOp::Accept { group, slot, entry, .. } => {
                     if u32::try_from(entry.payload.len()).is_err() {
                         let bytes = entry.payload.len();
                         return Err(StorageError::Misuse(format!(
-                            "group {group}, slot {slot}: a payload of {bytes} bytes; less than 4 GiB are allowed"
+                            "group {group}, slot {slot}: the payload has {bytes} bytes; it must be smaller \
+                             than 4 GiB"
                         )));
                     }
                 }
@@ -232,8 +233,7 @@ impl Ledger {
                         let checksum = changes.put(Key::Slot(id, *slot), |to| {
                             self.records.encode_entry(id, *slot, *ballot, entry, to)
                         });
-                        let bytes = u32::try_from(entry.payload.len())
-                            .expect("checked before the batch was taken in");
+                        let bytes = u32::try_from(entry.payload.len()).expect("the batch was validated");
                         let entry = Some(IndexEntry { ballot: *ballot, bytes });
                         group.put(*slot, SlotState { entry, checksum });
                     }

@@ -9,8 +9,8 @@ mod changes;
 mod directory;
 mod group_map;
 mod ledger;
-mod room;
 mod slots;
+mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -26,17 +26,17 @@ use paxos::{
 };
 
 #[cfg(feature = "leveldb")]
-pub(crate) use self::room::lacking;
+pub(crate) use self::space::disk_full;
 #[cfg(any(feature = "sqlite", feature = "wal"))]
-pub(crate) use self::room::require;
+pub(crate) use self::space::require;
 pub(crate) use self::{
     changes::{Changes, Key},
     group_map::GroupMap,
     ledger::Ledger,
-    room::Extent,
     slots::SlotMap,
+    space::Extent,
 };
-use self::{directory::Directory, room::Reserve, verify::Loaded};
+use self::{directory::Directory, space::Reserve, verify::Loaded};
 
 /// The parameters with which an engine opens its files.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ impl Opening {
 pub(crate) type Visit<'a> = dyn FnMut(Key, Option<Bytes>) + Send + 'a;
 
 /// A key-value engine with atomic, durable commits. It is never called again after a fatal error. A lack of
-/// space in `make_room` and corruption found by `read` are not fatal.
+/// space in `ensure_space` and corruption found by `read` are not fatal.
 pub(crate) trait Engine: Send + 'static {
     /// The disk space that opening the files may need.
     const OPENING_BYTES: u64;
@@ -75,7 +75,7 @@ pub(crate) trait Engine: Send + 'static {
 
     /// Ensures that there is disk space for a next commit no larger than `extent`. Otherwise returns an error
     /// and leaves the stored data unchanged.
-    fn make_room(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError>;
+    fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError>;
 
     /// Applies `changes` atomically with respect to crashes. If `sync` is set, this commit and all earlier
     /// ones are durable on return. The ledger already reflects the changes, which always include the store
@@ -158,7 +158,7 @@ impl<E: Engine> Store<E> {
         let mut verified = loaded.verify(store)?;
         let incarnation = next_incarnation(store.incarnation);
         let ledger = &mut verified.ledger;
-        ledger.begin_life(incarnation);
+        ledger.begin_incarnation(incarnation);
         ledger.seal(&mut verified.repairs);
         let number = ledger.commit();
         self.engine.commit(&mut verified.repairs, ledger, true).await?;
@@ -166,7 +166,7 @@ impl<E: Engine> Store<E> {
         self.directory.sync()?;
         self.reserve.renew(number);
         for finding in &findings {
-            tracing::warn!(directory = %self.directory, ?finding, "the last write was cut off");
+            tracing::warn!(directory = %self.directory, ?finding, "the last write was incomplete");
         }
         for finding in &verified.findings {
             tracing::error!(directory = %self.directory, ?finding, "storage is damaged");
@@ -176,9 +176,9 @@ impl<E: Engine> Store<E> {
         Ok((recovered, verified.ledger))
     }
 
-    fn make_room(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+    fn ensure_space(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
         match &self.state {
-            State::Running(ledger) => self.engine.make_room(ledger.extent(batch), ledger),
+            State::Running(ledger) => self.engine.ensure_space(ledger.extent(batch), ledger),
             _ => Err(misuse("written to")),
         }
     }
@@ -203,13 +203,13 @@ impl<E: Engine> Store<E> {
         let State::Running(ledger) = &mut self.state else {
             return Ok(());
         };
-        if !room::is_missed(self.directory.path(), ledger.dropped_bytes()) {
+        if !space::should_reclaim(self.directory.path(), ledger.dropped_bytes()) {
             return Ok(());
         }
         ledger.forget_dropped();
         let nothing = WriteBatch { sync: true, ops: Vec::new() };
         while matches!(&self.state, State::Running(ledger) if ledger.is_unswept()) {
-            match self.make_room(&nothing) {
+            match self.ensure_space(&nothing) {
                 Ok(()) => self.commit(&nothing).await?,
                 Err(StorageError::Full { .. }) => return Ok(()),
                 Err(error) => return Err(error),
@@ -234,7 +234,7 @@ impl<E: Engine> Store<E> {
 }
 
 fn misuse(used: &str) -> StorageError {
-    StorageError::Misuse(format!("a store is {used} between recover and close only"))
+    StorageError::Misuse(format!("a store can only be {used} after recover and before close"))
 }
 
 /// The error for a damaged record that was valid when the store was opened, or has been written since.
@@ -249,7 +249,9 @@ impl<E: Engine> Storage for Store<E> {
             State::Opened => {}
             State::Failed(first) => return Err(first.poisoned()),
             State::Running(_) | State::Closed => {
-                return Err(StorageError::Misuse("recover is called once, first".into()));
+                return Err(StorageError::Misuse(
+                    "recover must be called exactly once, before any other method".into(),
+                ));
             }
         }
         match self.load().await {
@@ -263,7 +265,7 @@ impl<E: Engine> Storage for Store<E> {
 
     async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
         self.running("written to")?.check(&batch)?;
-        match self.make_room(&batch) {
+        match self.ensure_space(&batch) {
             Ok(()) => {}
             Err(full @ StorageError::Full { .. }) => return Err(full.giving_back(batch)),
             Err(error) => return self.fail(error),

@@ -23,7 +23,7 @@ struct Tampered {
     records: Arc<Mutex<BTreeMap<Key, Bytes>>>,
     /// The largest number of deletions in a commit.
     most_deletions: Arc<Mutex<usize>>,
-    /// The extent last passed to `make_room`, which no commit may exceed.
+    /// The extent last passed to `ensure_space`, which no commit may exceed.
     promised: Arc<Mutex<Extent>>,
 }
 
@@ -55,7 +55,7 @@ impl Engine for Tampered {
         Ok(Vec::new())
     }
 
-    fn make_room(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
+    fn ensure_space(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
         *self.promised.lock().expect("one thread") = extent;
         Ok(())
     }

@@ -84,21 +84,21 @@ impl Loaded {
                 return Ok(StoreRecord::default());
             }
             return Err(StorageError::Corrupt(format!(
-                "{directory}: the record of the store itself is missing"
+                "{directory}: the store's metadata record is missing"
             )));
         };
         let store = match self.records.decode_store(record) {
             Err(RecordError::Version { found }) => return Err(directory.wrong_version(found)),
             Err(error) => {
                 return Err(StorageError::Corrupt(format!(
-                    "{directory}: the record of the store itself: {error}"
+                    "{directory}: the store's metadata record: {error}"
                 )));
             }
             Ok(store) => store,
         };
         if store.commit < last_synced {
             return Err(StorageError::Corrupt(format!(
-                "{directory} has gone back in time: commit {last_synced} was durable, the last one found is {}",
+                "{directory} was rolled back: commit {last_synced} was durable, the last one found is {}",
                 store.commit
             )));
         }
@@ -228,7 +228,7 @@ fn suspect(
         let span = last.since(expected.trimmed);
         if span.saturating_sub(present) > MAX_DAMAGED_SLOTS {
             return Err(StorageError::Corrupt(format!(
-                "group {id} misses {} entries between slots {} and {last}",
+                "group {id} is missing {} entries between slots {} and {last}",
                 expected.contents.entries - present,
                 expected.trimmed.next(),
             )));

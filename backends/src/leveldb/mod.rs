@@ -30,7 +30,7 @@ use rusty_leveldb::{DB, DBIterator, LdbIterator, Options, Status, infolog::Logge
 
 use self::env::{DurableEnv, Health, Messages};
 use crate::durable::{
-    Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, lacking, storage_by_store,
+    Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, disk_full, storage_by_store,
 };
 
 /// The amount of data that LevelDB buffers before writing it to a table.
@@ -185,7 +185,7 @@ impl Engine for LevelDbEngine {
     /// A batch is written twice: to the log and later to a table. In addition, any write may start a
     /// compaction, which deletes its inputs only after writing all its output and cannot be rolled back if it
     /// fails.
-    fn make_room(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
+    fn ensure_space(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
         let Some(Room { free, .. }) = directory::room(&self.path) else {
             return Ok(());
         };
@@ -196,7 +196,7 @@ impl Engine for LevelDbEngine {
         let compaction = compaction_bytes(&self.path)
             .map_err(|error| StorageError::io(format!("listing {}", self.path.display()), error))?;
         let needed = batch + compaction;
-        if free < needed { Err(lacking(&self.path, needed, free)) } else { Ok(()) }
+        if free < needed { Err(disk_full(&self.path, needed, free)) } else { Ok(()) }
     }
 
     async fn commit(&mut self, changes: &mut Changes, _: &Ledger, sync: bool) -> Result<(), StorageError> {
@@ -233,11 +233,11 @@ impl Engine for LevelDbEngine {
 
     /// Forces a compaction. Otherwise deleted records disappear only when later writes trigger one.
     async fn give_back(&mut self) -> Result<(), StorageError> {
-        let has_room = match (directory::room(&self.path), bytes_in(&self.path)) {
+        let has_space = match (directory::room(&self.path), bytes_in(&self.path)) {
             (Some(room), Ok(held)) => held <= MAX_COMPACTION_BYTES && room.free >= held + SMALL_FILES_BYTES,
             _ => false,
         };
-        if !has_room {
+        if !has_space {
             return Ok(());
         }
         self.run("tidying up", |db| {

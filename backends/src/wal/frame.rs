@@ -150,7 +150,7 @@ impl Frames {
     }
 
     /// Whether all records in the frame are intact.
-    pub(super) fn is_whole(self, frame: &Frame) -> bool {
+    pub(super) fn is_complete(self, frame: &Frame) -> bool {
         frame.changes.iter().all(|change| {
             let Change::Put(key, place) = change else {
                 return true;
@@ -186,7 +186,7 @@ pub(super) const fn filled(changes: u64, records: u64) -> u64 {
 }
 
 /// Whether the header of the given frame is at offset `at`, even if the rest of the frame is incomplete.
-pub(super) fn is_begun(contents: &[u8], at: usize, segment: u64, sequence: u64) -> bool {
+pub(super) fn is_started(contents: &[u8], at: usize, segment: u64, sequence: u64) -> bool {
     let header = contents.get(at..).and_then(parse_header);
     header.is_some_and(|(found, ..)| found.segment == segment && found.sequence == sequence)
 }

@@ -186,7 +186,7 @@ impl Log {
         if !self.segments.back().is_some_and(fits) {
             self.begin_segment(changes, ledger)?;
         }
-        let last = self.segments.back_mut().expect("`begin_segment` makes one that has room for the frame");
+        let last = self.segments.back_mut().expect("`begin_segment` creates one that fits the frame");
         let position =
             Position { segment: last.number, sequence: self.sequence + 1, commit: ledger.commit() };
         let records_at = frames.encode(&mut self.buffer, position, changes);
@@ -196,7 +196,7 @@ impl Log {
         let records_at = last.end + records_at as u64;
         last.end += frame.len() as u64;
         self.sequence += 1;
-        self.take_in(changes, position.segment, records_at);
+        self.index_changes(changes, position.segment, records_at);
         self.recycle()
     }
 
@@ -210,7 +210,7 @@ impl Log {
     }
 
     /// Updates the index with the changes of a frame that is now durable.
-    fn take_in(&mut self, changes: &Changes, segment: u64, records_at: u64) {
+    fn index_changes(&mut self, changes: &Changes, segment: u64, records_at: u64) {
         let mut at = records_at;
         for (key, bytes) in changes.keys() {
             match (*key, *bytes) {
@@ -329,7 +329,7 @@ impl Log {
             && oldest.live_records == 0
         {
             let wanted = self.wanted_bytes();
-            let oldest = self.segments.pop_front().expect("the loop has just looked at it");
+            let oldest = self.segments.pop_front().expect("checked by the loop condition");
             self.spares.recycle(&mut self.disk, &oldest.file.path, oldest.capacity, wanted)?;
         }
         if self.segments.len() < before {
@@ -359,9 +359,9 @@ impl Engine for Log {
         self.replay(opening, visit)
     }
 
-    fn make_room(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {
-        let room = self.segments.back().map_or(0, |last| last.capacity.saturating_sub(last.end));
-        if self.longest_frame(extent) <= room {
+    fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {
+        let free = self.segments.back().map_or(0, |last| last.capacity.saturating_sub(last.end));
+        if self.longest_frame(extent) <= free {
             return Ok(());
         }
         let groups = ledger.extent_of_groups();
@@ -374,7 +374,7 @@ impl Engine for Log {
         }
         // Postpone compaction to save space.
         self.to_move.clear();
-        self.make_room(extent, ledger)
+        self.ensure_space(extent, ledger)
     }
 
     async fn commit(

@@ -51,25 +51,25 @@ impl Log {
                 let next = at + frame::padded(frame.bytes.len());
                 let found = Last { at: at as u64, segment, frame };
                 if let Some(durable) = last.replace(found) {
-                    self.take_in_frame(durable, visit);
+                    self.replay_frame(durable, visit);
                 }
                 at = next;
             }
             let begins_here = match &last {
                 Some(last) if last.segment == segment => {
                     begun = None;
-                    self.begun_frame(
+                    self.partial_frame(
                         segment,
                         &contents,
                         last.at as usize + frame::padded(last.frame.bytes.len()),
                     )
                 }
-                _ => self.begun_frame(segment, &contents, 0),
+                _ => self.partial_frame(segment, &contents, 0),
             };
             begun = begun.or(begins_here);
         }
         let is_torn = last.as_ref().is_some_and(|last| {
-            last.frame.position.commit > opening.last_synced && !frames.is_whole(&last.frame)
+            last.frame.position.commit > opening.last_synced && !frames.is_complete(&last.frame)
         });
         let torn = if is_torn {
             self.drop_torn(last)?
@@ -130,7 +130,7 @@ impl Log {
         Ok(())
     }
 
-    fn take_in_frame(&mut self, found: Last, visit: &mut Visit<'_>) {
+    fn replay_frame(&mut self, found: Last, visit: &mut Visit<'_>) {
         let Last { at, segment, frame } = found;
         let segment = &mut self.segments[segment];
         segment.end = at + frame::padded(frame.bytes.len()) as u64;
@@ -169,7 +169,7 @@ impl Log {
         let file = &mut self.segments[last.segment].file;
         self.disk.write(file, &last.frame.bytes, last.at)?;
         self.disk.sync(file)?;
-        self.take_in_frame(last, visit);
+        self.replay_frame(last, visit);
         Ok(())
     }
 
@@ -184,18 +184,18 @@ impl Log {
         self.sequence -= 1;
         let at = file.path.display();
         Ok(Some(format!(
-            "{at}: the frame at byte {} lacks some of its {} bytes",
+            "{at}: the frame at byte {} is missing some of its {} bytes",
             last.at,
             last.frame.bytes.len()
         )))
     }
 
     /// Describes the partially written frame at offset `at`, if it is the successor of the last frame.
-    fn begun_frame(&self, segment: usize, contents: &[u8], at: usize) -> Option<String> {
+    fn partial_frame(&self, segment: usize, contents: &[u8], at: usize) -> Option<String> {
         let segment = &self.segments[segment];
         let path = segment.file.path.display();
-        let is_begun = frame::is_begun(contents, at, segment.number, self.sequence + 1);
-        is_begun.then(|| format!("{path}: the frame at byte {at} is cut off"))
+        let is_started = frame::is_started(contents, at, segment.number, self.sequence + 1);
+        is_started.then(|| format!("{path}: the frame at byte {at} is cut off"))
     }
 
     /// Recycles the empty segments after the last frame. Their numbers will be reused.

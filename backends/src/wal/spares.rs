@@ -28,9 +28,9 @@ pub(super) const PREFIX: &str = "spare-";
 /// The maximum number of spare files kept. With the default settings, a snapshot releases four segments at
 /// once, and the log needs all of them again before the next snapshot.
 const MAX_READY: usize = 6;
-/// A new file, and all spares together, may each take at most `1 / MAX_PART` of the free space. One file of
+/// A new file, and all spares together, may each take at most `1 / MAX_DISK_FRACTION` of the free space. One file of
 /// the minimum size is always allowed.
-const MAX_PART: u64 = 4;
+const MAX_DISK_FRACTION: u64 = 4;
 /// Files are filled in chunks of this size, with pauses in between, so that concurrent commits are not
 /// delayed for long.
 const STEP_BYTES: usize = 128 << 10;
@@ -46,7 +46,7 @@ pub(super) struct Spare {
 #[derive(Debug, Default)]
 struct Orders {
     /// A commit is waiting for the file, so do not pause.
-    hurry: AtomicBool,
+    is_urgent: AtomicBool,
     /// The store is closed.
     stop: AtomicBool,
 }
@@ -122,7 +122,7 @@ impl Spares {
     pub(super) fn take(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<Spare, StorageError> {
         self.provide(disk, frame, wanted)?;
         let found = self.find(2 * frame).or_else(|| self.find(frame));
-        Ok(self.ready.swap_remove(found.expect("`provide` has seen to it")))
+        Ok(self.ready.swap_remove(found.expect("ensured by `provide`")))
     }
 
     fn find(&self, bytes: u64) -> Option<usize> {
@@ -133,21 +133,21 @@ impl Spares {
         let Some(preparing) = self.preparing.take() else {
             return;
         };
-        self.orders.hurry.store(true, Ordering::Relaxed);
+        self.orders.is_urgent.store(true, Ordering::Relaxed);
         let prepared = preparing.join();
-        self.orders.hurry.store(false, Ordering::Relaxed);
+        self.orders.is_urgent.store(false, Ordering::Relaxed);
         match prepared {
             Ok(Ok(spare)) => self.ready.push(spare),
             // Retried when the file is needed.
-            Ok(Err(error)) => tracing::debug!(%error, "no file could be prepared"),
-            Err(_) => tracing::error!("the thread that prepares files panicked"),
+            Ok(Err(error)) => tracing::debug!(%error, "no segment could be preallocated"),
+            Err(_) => tracing::error!("the preallocation thread panicked"),
         }
     }
 
     /// Creates a file of `most` bytes synchronously. If the disk is too full, halves the size repeatedly,
     /// down to `least`.
     fn make(&mut self, most: u64, least: u64) -> Result<(), StorageError> {
-        self.orders.hurry.store(true, Ordering::Relaxed);
+        self.orders.is_urgent.store(true, Ordering::Relaxed);
         let mut bytes = most;
         let made = loop {
             let path = self.next_path();
@@ -158,7 +158,7 @@ impl Spares {
             }
             bytes = whole_blocks(bytes / 2).max(least);
         };
-        self.orders.hurry.store(false, Ordering::Relaxed);
+        self.orders.is_urgent.store(false, Ordering::Relaxed);
         self.ready.push(made?);
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Spares {
     }
 
     fn largest_part(&self) -> u64 {
-        directory::room(&self.directory).map_or(u64::MAX, |room| room.free / MAX_PART)
+        directory::room(&self.directory).map_or(u64::MAX, |room| room.free / MAX_DISK_FRACTION)
     }
 
     /// Starts preparing a file of `bytes` in the background, unless a spare is ready or being prepared.
@@ -188,15 +188,17 @@ impl Spares {
             thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &orders));
         match spawned {
             Ok(preparing) => self.preparing = Some(preparing),
-            Err(error) => tracing::warn!(%error, "no thread to prepare files; they are made when needed"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the preallocation thread; creating segments on demand");
+            }
         }
     }
 
     fn keep(&mut self, disk: &mut Disk, spare: Spare, wanted: u64) -> Result<(), StorageError> {
         // The first spare is kept however little space is free, so that the log can continue on a full disk.
         let kept: u64 = self.ready.iter().map(|ready| ready.bytes).sum();
-        let is_dear = || kept > 0 && kept + spare.bytes > self.largest_part();
-        if spare.bytes < wanted || self.ready.len() >= MAX_READY || is_dear() {
+        let is_over_budget = || kept > 0 && kept + spare.bytes > self.largest_part();
+        if spare.bytes < wanted || self.ready.len() >= MAX_READY || is_over_budget() {
             return disk.remove(&spare.path);
         }
         self.ready.push(spare);
@@ -252,7 +254,7 @@ fn fill(path: &Path, bytes: u64, orders: &Orders) -> io::Result<()> {
             file.sync_all()?;
         }
         filled += zeros.as_slice().len() as u64;
-        if !orders.hurry.load(Ordering::Relaxed) {
+        if !orders.is_urgent.load(Ordering::Relaxed) {
             thread::sleep(began.elapsed());
         }
     }

@@ -54,13 +54,13 @@ fn trim(group: GroupId, upto: u64) -> WriteOp {
 }
 
 /// A log in a temporary directory, with a model of its expected contents.
-struct Bed {
+struct Fixture {
     directory: TempDir,
     segment_bytes: u64,
     model: Model,
 }
 
-impl Bed {
+impl Fixture {
     fn new(segment_bytes: u64) -> Self {
         Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
@@ -147,7 +147,7 @@ impl Bed {
 /// A store that crashed during its last write. `before` and `after` hold the contents of the segment and of
 /// `last-commit` before and after that write.
 struct Torn {
-    bed: Bed,
+    fixture: Fixture,
     path: PathBuf,
     at: usize,
     frame: Frame,
@@ -158,30 +158,30 @@ struct Torn {
 impl Torn {
     /// If `used` is set, the file is recycled, so the last frame overwrites stale frames.
     async fn new(used: bool) -> Self {
-        let mut bed = Bed::new(16 << 10);
-        let (mut wal, _) = bed.open().await.expect("a new store");
+        let mut fixture = Fixture::new(16 << 10);
+        let (mut wal, _) = fixture.open().await.expect("a new store");
         if used {
             for slot in 1..=40 {
-                bed.write(&mut wal, vec![accept(A, slot, 3_000), trim(A, slot - 1)]).await;
+                fixture.write(&mut wal, vec![accept(A, slot, 3_000), trim(A, slot - 1)]).await;
             }
         }
-        bed.write(&mut wal, vec![accept(A, 50, 10), promise(A, 50)]).await;
+        fixture.write(&mut wal, vec![accept(A, 50, 10), promise(A, 50)]).await;
         // The last frame must not be the first of its segment, which is a separate case.
-        while bed.last_frame().1 + 3 * BLOCK_BYTES > 16 << 10 {
-            bed.write(&mut wal, vec![promise(A, 51)]).await;
+        while fixture.last_frame().1 + 3 * BLOCK_BYTES > 16 << 10 {
+            fixture.write(&mut wal, vec![promise(A, 51)]).await;
         }
-        let files = |bed: &Bed, path: &Path| {
-            (fs::read(path).expect("a segment"), fs::read(bed.note()).expect("the last-commit file"))
+        let files = |fixture: &Fixture, path: &Path| {
+            (fs::read(path).expect("a segment"), fs::read(fixture.note()).expect("the last-commit file"))
         };
-        let path = bed.last_frame().0;
-        let before = files(&bed, &path);
+        let path = fixture.last_frame().0;
+        let before = files(&fixture, &path);
         let last = vec![accept(A, 52, 300), accept(IDLE, 1, 4_000), promise(A, 60), promise(IDLE, 9)];
         let written = wal.write(WriteBatch { sync: true, ops: last }).await;
         written.expect("a healthy disk");
-        let after = files(&bed, &path);
-        let (same, at, frame) = bed.last_frame();
+        let after = files(&fixture, &path);
+        let (same, at, frame) = fixture.last_frame();
         assert_eq!(same, path);
-        Self { bed, path, at, frame, before, after }
+        Self { fixture, path, at, frame, before, after }
     }
 
     /// Leaves only the first `bytes` of the last frame on disk, and writes `note` to `last-commit`.
@@ -189,7 +189,7 @@ impl Torn {
         let mut contents = self.after.0[..self.at + bytes].to_vec();
         contents.extend_from_slice(&self.before.0[self.at + bytes..]);
         fs::write(&self.path, contents).expect("a segment");
-        fs::write(self.bed.note(), note).expect("the last-commit file");
+        fs::write(self.fixture.note(), note).expect("the last-commit file");
     }
 }
 
@@ -202,19 +202,19 @@ async fn a_frame_torn_at_any_byte_is_dropped_entirely() {
         let bytes = torn.frame.bytes.len();
         for cut in (0..400).chain((400..bytes).step_by(97)) {
             torn.tear(cut, &torn.before.1);
-            let (_, recovered) = torn.bed.open().await.expect("a torn frame is not damage");
-            assert_eq!(torn.bed.model.difference(&recovered), None, "cut at byte {cut}");
+            let (_, recovered) = torn.fixture.open().await.expect("a torn frame is not damage");
+            assert_eq!(torn.fixture.model.difference(&recovered), None, "cut at byte {cut}");
             match &recovered.findings[..] {
                 [] => assert!(cut < 32, "cut at byte {cut} went unnoticed"),
                 [Finding::TornTail { .. }] => reported += 1,
                 others => panic!("cut at byte {cut}: {others:?}"),
             }
-            torn.bed.is_sound().await;
+            torn.fixture.is_sound().await;
         }
         assert!(reported > 300);
         // The frame is complete, but not yet recorded in `last-commit`.
         torn.tear(bytes, &torn.before.1);
-        let (_, recovered) = torn.bed.open().await.expect("an intact store");
+        let (_, recovered) = torn.fixture.open().await.expect("an intact store");
         assert!(recovered.groups[&A].index.contains_key(&Slot(52)));
     }
 }
@@ -224,13 +224,13 @@ async fn a_torn_frame_is_erased_before_anything_is_written() {
     // If the next frame went to another segment, the torn one would end up in the middle of the log.
     let torn = Torn::new(true).await;
     torn.tear(torn.frame.bytes.len() - 1, &torn.before.1);
-    assert_eq!(torn.bed.last_frame().1, torn.at, "the header and entries are intact");
-    let path = torn.bed.directory.path().join("wal");
+    assert_eq!(torn.fixture.last_frame().1, torn.at, "the header and entries are intact");
+    let path = torn.fixture.directory.path().join("wal");
     let mut log = Log::new(path, 16 << 10, Disk::failing_at(u64::MAX));
-    let opening = Opening { identity: torn.bed.identity(), last_synced: torn.frame.position.commit - 1 };
+    let opening = Opening { identity: torn.fixture.identity(), last_synced: torn.frame.position.commit - 1 };
     let findings = log.load(opening, &mut |_, _| {}).await.expect("a healthy disk");
     assert!(matches!(&findings[..], [Finding::TornTail { .. }]), "{findings:?}");
-    assert!(torn.bed.last_frame().1 < torn.at, "the torn frame is still there");
+    assert!(torn.fixture.last_frame().1 < torn.at, "the torn frame is still there");
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn an_acknowledged_frame_is_never_treated_as_torn() {
     let torn = Torn::new(true).await;
     for cut in (0..torn.frame.bytes.len()).step_by(61) {
         torn.tear(cut, &torn.after.1);
-        match torn.bed.open().await {
+        match torn.fixture.open().await {
             Err(StorageError::Corrupt(_)) => {}
             Ok((_, recovered)) => {
                 let lost = recovered.groups.values().map(|group| group.damaged.len());
@@ -252,97 +252,97 @@ async fn an_acknowledged_frame_is_never_treated_as_torn() {
 
 #[tokio::test]
 async fn a_closed_log_has_no_torn_frames() {
-    let mut bed = Bed::new(16 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
-    bed.write(&mut wal, vec![promise(A, 1)]).await;
+    let mut fixture = Fixture::new(16 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
+    fixture.write(&mut wal, vec![promise(A, 1)]).await;
     wal.close().await.expect("a healthy disk");
     drop(wal);
-    let (path, at, frame) = bed.last_frame();
+    let (path, at, frame) = fixture.last_frame();
     let mut contents = fs::read(&path).expect("a segment");
     contents[at + frame.bytes.len() / 2..].fill(0);
     fs::write(&path, contents).expect("a segment");
-    let opened = bed.open().await.map(drop);
+    let opened = fixture.open().await.map(drop);
     assert!(matches!(opened, Err(StorageError::Corrupt(_))), "{opened:?}");
 }
 
 #[tokio::test]
 async fn recycled_segments_do_not_resurrect_old_records() {
-    let mut bed = Bed::new(16 << 10);
-    for life in 0..6_u64 {
-        let (mut wal, _) = bed.open().await.expect("an intact store");
-        for slot in life * 40 + 1..=life * 40 + 40 {
+    let mut fixture = Fixture::new(16 << 10);
+    for incarnation in 0..6_u64 {
+        let (mut wal, _) = fixture.open().await.expect("an intact store");
+        for slot in incarnation * 40 + 1..=incarnation * 40 + 40 {
             let mut ops = vec![accept(A, slot, 2_000), promise(A, slot), trim(A, slot.saturating_sub(5))];
             if slot % 7 == 0 {
                 // Remove and recreate the group: its old entries must not reappear.
                 ops.extend([accept(IDLE, slot, 100), WriteOp::RemoveGroup { group: IDLE }]);
                 ops.push(accept(IDLE, slot % 5 + 1, 10));
             }
-            bed.write(&mut wal, ops).await;
-            let files = bed.files().len();
+            fixture.write(&mut wal, ops).await;
+            let files = fixture.files().len();
             assert!(files <= 12, "{files} files for at most 6 entries");
         }
         drop(wal);
-        bed.is_sound().await;
+        fixture.is_sound().await;
     }
-    let (mut wal, _) = bed.open().await.expect("an intact store");
-    while bed.last_frame().1 > 0 {
-        bed.write(&mut wal, vec![promise(A, 1_000)]).await;
+    let (mut wal, _) = fixture.open().await.expect("an intact store");
+    while fixture.last_frame().1 > 0 {
+        fixture.write(&mut wal, vec![promise(A, 1_000)]).await;
     }
-    let segments = bed.segments();
+    let segments = fixture.segments();
     assert!(segments[0].0 > 20, "no segment was ever released: {segments:?}");
     let (number, path) = segments.last().expect("a segment");
-    let earlier = (1..*number).any(|earlier| !bed.frames_in(earlier, path).is_empty());
+    let earlier = (1..*number).any(|earlier| !fixture.frames_in(earlier, path).is_empty());
     assert!(earlier, "the last segment's file was not recycled");
 }
 
 #[tokio::test]
 async fn entries_are_moved_out_of_a_segment_whose_rest_cannot_be_read() {
-    let mut bed = Bed::new(16 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(16 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     let idle = (1..=20).map(|slot| accept(IDLE, slot, 200)).collect();
-    bed.write(&mut wal, idle).await;
-    let (_, first) = bed.segments().swap_remove(0);
+    fixture.write(&mut wal, idle).await;
+    let (_, first) = fixture.segments().swap_remove(0);
     for slot in 1..=200 {
-        bed.write(&mut wal, vec![accept(A, slot, 2_000), trim(A, slot)]).await;
+        fixture.write(&mut wal, vec![accept(A, slot, 2_000), trim(A, slot)]).await;
         if slot == 5 {
-            assert!(bed.segments().len() > 1, "the first segment is no longer written to");
+            assert!(fixture.segments().len() > 1, "the first segment is no longer written to");
             let file = fs::OpenOptions::new().write(true).open(&first);
             file.and_then(|file| file.set_len(3 * BLOCK_BYTES as u64)).expect("a segment");
         }
     }
-    assert!(bed.segments()[0].0 > 20, "the first segment is still needed");
+    assert!(fixture.segments()[0].0 > 20, "the first segment is still needed");
     drop(wal);
-    bed.is_sound().await;
+    fixture.is_sound().await;
 }
 
 #[tokio::test]
 async fn entries_of_idle_groups_do_not_pin_the_log() {
-    let mut bed = Bed::new(16 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(16 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     let idle = (1..=20).map(|slot| accept(IDLE, slot, 200)).collect();
-    bed.write(&mut wal, idle).await;
+    fixture.write(&mut wal, idle).await;
     for slot in 1..=200 {
-        bed.write(&mut wal, vec![accept(A, slot, 2_000), trim(A, slot)]).await;
-        let segments = bed.segments().len();
+        fixture.write(&mut wal, vec![accept(A, slot, 2_000), trim(A, slot)]).await;
+        let segments = fixture.segments().len();
         assert!(segments <= 8, "{segments} segments for 20 small entries");
     }
-    assert!(bed.segments()[0].0 > 20);
+    assert!(fixture.segments()[0].0 > 20);
     drop(wal);
-    bed.is_sound().await;
+    fixture.is_sound().await;
 }
 
 #[tokio::test]
 async fn the_first_frame_of_a_segment_has_the_records_of_all_groups() {
-    let mut bed = Bed::new(16 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
-    bed.write(&mut wal, (10..30).map(|group| promise(GroupId(group), 1)).collect()).await;
+    let mut fixture = Fixture::new(16 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
+    fixture.write(&mut wal, (10..30).map(|group| promise(GroupId(group), 1)).collect()).await;
     for slot in 1..=20 {
-        bed.write(&mut wal, vec![accept(A, slot, 2_000)]).await;
+        fixture.write(&mut wal, vec![accept(A, slot, 2_000)]).await;
     }
-    let segments = bed.segments();
+    let segments = fixture.segments();
     assert!(segments.len() > 3);
     for (number, path) in &segments[1..] {
-        let (at, first) = bed.frames_in(*number, path).swap_remove(0);
+        let (at, first) = fixture.frames_in(*number, path).swap_remove(0);
         assert_eq!(at, 0);
         let mut keys = BTreeSet::new();
         for change in &first.changes {
@@ -356,16 +356,16 @@ async fn the_first_frame_of_a_segment_has_the_records_of_all_groups() {
 
 #[tokio::test]
 async fn a_flipped_bit_in_any_frame_is_detected() {
-    let mut bed = Bed::new(32 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(32 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     for slot in 1..=24 {
         let ops =
             vec![accept(A, slot, 700), accept(IDLE, slot % 6 + 1, 300), promise(A, slot), trim(A, slot / 3)];
-        bed.write(&mut wal, ops).await;
+        fixture.write(&mut wal, ops).await;
     }
     drop(wal);
-    let note = fs::read(bed.note()).expect("the last-commit file");
-    let original: Vec<_> = bed
+    let note = fs::read(fixture.note()).expect("the last-commit file");
+    let original: Vec<_> = fixture
         .segments()
         .into_iter()
         .map(|(number, path)| (number, fs::read(&path).expect("a segment"), path))
@@ -375,26 +375,26 @@ async fn a_flipped_bit_in_any_frame_is_detected() {
             fs::write(path, contents).expect("a segment");
         }
         let known = |path: &Path| original.iter().any(|(_, _, known)| known == path);
-        for (_, path) in bed.segments() {
+        for (_, path) in fixture.segments() {
             if !known(&path) {
                 fs::remove_file(path).expect("a segment");
             }
         }
-        fs::write(bed.note(), &note).expect("the last-commit file");
+        fs::write(fixture.note(), &note).expect("the last-commit file");
     };
     let (mut refused, mut reported) = (0, 0);
     for (number, contents, path) in &original {
-        for (at, frame) in bed.frames_in(*number, path) {
+        for (at, frame) in fixture.frames_in(*number, path) {
             for byte in (at..at + frame.bytes.len()).step_by(53) {
                 restore();
                 let mut flipped = contents.clone();
                 flipped[byte] ^= 1 << (byte % 8);
                 fs::write(path, flipped).expect("a segment");
-                match bed.open().await {
+                match fixture.open().await {
                     Err(StorageError::Corrupt(_)) => refused += 1,
                     Err(error) => panic!("segment {number}, byte {byte}: {error:?}"),
                     Ok((_, recovered)) => {
-                        let lost = differs_by_damage_only(&bed.model, &recovered);
+                        let lost = differs_by_damage_only(&fixture.model, &recovered);
                         reported += usize::from(lost > 0);
                     }
                 }
@@ -427,18 +427,18 @@ fn differs_by_damage_only(model: &Model, recovered: &Recovered) -> usize {
 
 #[tokio::test]
 async fn a_disk_that_fails_while_the_log_is_opened_loses_nothing() {
-    let mut bed = Bed::new(16 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(16 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     for slot in 1..=30 {
-        bed.write(&mut wal, vec![accept(A, slot, 1_500), promise(A, slot)]).await;
+        fixture.write(&mut wal, vec![accept(A, slot, 1_500), promise(A, slot)]).await;
     }
     drop(wal);
     for call in 0..1_000 {
-        let opened = bed.open_failing(call).await;
+        let opened = fixture.open_failing(call).await;
         let has_failed = opened.is_err();
         drop(opened);
         // Opening also writes, so the injected fault may have torn a frame.
-        let findings = bed.holds_all().await;
+        let findings = fixture.holds_all().await;
         let are_torn = findings.iter().all(|finding| matches!(finding, Finding::TornTail { .. }));
         assert!(are_torn, "{findings:?}");
         if !has_failed {
@@ -451,30 +451,30 @@ async fn a_disk_that_fails_while_the_log_is_opened_loses_nothing() {
 
 #[tokio::test]
 async fn trimmed_segments_are_kept_as_spares() {
-    let mut bed = Bed::new(64 << 10);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(64 << 10);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     let mut slot = 0;
-    while bed.segments().len() < 5 {
+    while fixture.segments().len() < 5 {
         slot += 1;
-        bed.write(&mut wal, vec![accept(A, slot, 10 << 10)]).await;
+        fixture.write(&mut wal, vec![accept(A, slot, 10 << 10)]).await;
     }
-    bed.write(&mut wal, vec![trim(A, slot)]).await;
-    assert_eq!(bed.segments().len(), 1);
-    let spare = bed.files().into_keys().filter(|name| name.starts_with("spare-")).count();
+    fixture.write(&mut wal, vec![trim(A, slot)]).await;
+    assert_eq!(fixture.segments().len(), 1);
+    let spare = fixture.files().into_keys().filter(|name| name.starts_with("spare-")).count();
     assert!(spare >= 4, "{spare} of 4 files are left");
 }
 
 #[tokio::test]
 async fn buffering_of_unsynced_batches_is_bounded() {
-    let mut bed = Bed::new(1 << 20);
-    let (mut wal, _) = bed.open().await.expect("a new store");
+    let mut fixture = Fixture::new(1 << 20);
+    let (mut wal, _) = fixture.open().await.expect("a new store");
     for slot in 1..=30 {
         let ops = vec![accept(A, slot, 100 << 10)];
-        bed.model.apply(&ops);
+        fixture.model.apply(&ops);
         wal.write(WriteBatch { sync: false, ops }).await.expect("a healthy disk");
     }
     drop(wal);
-    let (_, recovered) = bed.open().await.expect("an intact store");
+    let (_, recovered) = fixture.open().await.expect("an intact store");
     let held = recovered.groups[&A].index.len();
     assert!((20..=30).contains(&held), "{held} of 30 batches were written");
 }

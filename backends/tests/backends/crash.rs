@@ -67,10 +67,10 @@ fn traced(
     command.arg("-f").args(options).arg("-o").arg(log.path()).arg(this).env(BACKEND, backend.name());
     let arguments = ["crash::writer_process", "--exact", "--nocapture", "--test-threads=1"];
     let output = writer(command, &arguments, directory, Some(batches as u64)).output().expect("strace runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{backend}: the writer failed: {said}");
-    let acknowledged = said.lines().filter_map(|line| line.strip_prefix("batch ")?.parse().ok()).max();
-    let error = said.lines().find_map(|line| line.strip_prefix("error ")).map(str::to_owned);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{backend}: the writer failed: {stdout}");
+    let acknowledged = stdout.lines().filter_map(|line| line.strip_prefix("batch ")?.parse().ok()).max();
+    let error = stdout.lines().find_map(|line| line.strip_prefix("error ")).map(str::to_owned);
     (acknowledged.unwrap_or(0), error, fs::read_to_string(log.path()).expect("strace's log"))
 }
 

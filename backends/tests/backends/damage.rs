@@ -34,16 +34,18 @@ fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
     let copied = tempfile::tempdir().expect("a temporary directory");
     let mut model = Model::default();
     block_on(async {
-        for life in 0..3_u64 {
+        for incarnation in 0..3_u64 {
             let (mut storage, _) = recover(backend, live.path()).await.expect("an intact store opens");
             for round in 0..12 {
-                let slot = life * 20 + round + 1;
+                let slot = incarnation * 20 + round + 1;
                 let mut ops: Vec<_> =
-                    (0..3).map(|group| accept(group, slot, life + 1, payload(group, slot))).collect();
+                    (0..3).map(|group| accept(group, slot, incarnation + 1, payload(group, slot))).collect();
                 ops.push(hard_state((slot % 3) as u32, slot, slot));
                 if round == 5 {
                     // A new leader overwrites the last few slots.
-                    ops.extend((slot - 3..slot).map(|slot| accept(0, slot, life + 9, payload(9, slot))));
+                    ops.extend(
+                        (slot - 3..slot).map(|slot| accept(0, slot, incarnation + 9, payload(9, slot))),
+                    );
                     ops.push(WriteOp::Trim { group: GroupId(1), upto: Slot(slot / 2) });
                     ops.push(WriteOp::RemoveGroup { group: GroupId(7) });
                 }
@@ -53,10 +55,10 @@ fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
                 model.apply(&ops);
                 write(&mut *storage, ops).await.expect("the write succeeds");
             }
-            if life == 2 && left == Left::Closed {
+            if incarnation == 2 && left == Left::Closed {
                 storage.close().await.expect("the store closes");
             }
-            if life == 2 {
+            if incarnation == 2 {
                 copy(live.path(), copied.path());
             }
             drop(storage);

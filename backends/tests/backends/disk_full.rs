@@ -103,10 +103,11 @@ fn a_store_can_fill_the_disk_and_still_reopen() {
             // LevelDB needs the same amount again for a compaction.
             assert!(written > 8 << 20, "{backend}: full with {written} bytes on 24 MiB");
             disk.fill();
-            for life in 0..3 {
+            for incarnation in 0..3 {
                 drop(storage);
                 let opened = recover(backend, &disk.store()).await;
-                let (opened, recovered) = opened.unwrap_or_else(|error| panic!("{backend}, {life}: {error}"));
+                let (opened, recovered) =
+                    opened.unwrap_or_else(|error| panic!("{backend}, {incarnation}: {error}"));
                 assert_eq!(model.difference(&recovered), None, "{backend}");
                 storage = opened;
                 holds(&mut *storage, &model).await;

@@ -54,13 +54,13 @@ fn false_acknowledgements_and_bit_flips_are_caught_by_the_suite() {
 
 /// A memory disk that either ignores damage or discards all writes once it is damaged.
 #[derive(Default)]
-struct Careless {
+struct FaultyPlace {
     disk: MemoryDisk,
     loses_repairs: bool,
     is_damaged: bool,
 }
 
-impl Place for Careless {
+impl Place for FaultyPlace {
     fn open(&mut self, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
         let storage = FaultyStorage::new(Memory::open(&self.disk, owner)?);
         Ok(Box::new(if self.is_damaged { storage.at_random(1, 1, &[Fault::Lie]) } else { storage }))
@@ -75,7 +75,7 @@ impl Place for Careless {
 #[test]
 fn unnoticed_damage_and_lost_repairs_are_caught_by_the_suite() {
     for loses_repairs in [false, true] {
-        let report = block_on(run_all(|| Careless { loses_repairs, ..Careless::default() }));
+        let report = block_on(run_all(|| FaultyPlace { loses_repairs, ..FaultyPlace::default() }));
         assert_eq!(
             report.has_failed("a_damaged_slot_is_reported_and_never_read"),
             !loses_repairs,

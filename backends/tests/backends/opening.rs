@@ -43,8 +43,8 @@ fn directories_are_created_with_their_parents() {
 fn opening_with_the_wrong_cluster_or_node_names_the_owner() {
     for backend in DURABLE {
         let directory = used(backend);
-        let stranger = Owner { cluster: ClusterId(0xBAD), ..OWNER };
-        let error = refusal(backend, directory.path(), stranger).to_string();
+        let other_owner = Owner { cluster: ClusterId(0xBAD), ..OWNER };
+        let error = refusal(backend, directory.path(), other_owner).to_string();
         assert!(error.contains("cluster 000000000000beef") && error.contains("0000000000000bad"), "{error}");
         let other = Owner { node: NodeId(3), ..OWNER };
         let error = refusal(backend, directory.path(), other).to_string();

@@ -15,7 +15,7 @@ use omnipaxos_storage::memory_storage::MemoryStorage;
 const KEPT: usize = 10_000;
 
 #[derive(Clone, Debug)]
-struct Command(#[allow(dead_code, reason = "it is only carried")] Bytes);
+struct Command(#[allow(dead_code, reason = "the payload is never read")] Bytes);
 
 impl Entry for Command {
     type Snapshot = NoSnapshot;
@@ -50,7 +50,7 @@ impl Lockstep {
             let server = ServerConfig { pid, batch_size: batch, ..ServerConfig::default() };
             let cluster = ClusterConfig { configuration_id: 1, nodes: nodes.clone(), flexible_quorum: None };
             let engine = cluster.build_for_server(server, MemoryStorage::default());
-            Replica { engine: engine.expect("the settings are right"), applied: 0 }
+            Replica { engine: engine.expect("the configuration is valid"), applied: 0 }
         };
         let replicas = nodes.iter().map(|pid| replica(*pid)).collect();
         let mut cluster = Self { replicas, messages: Vec::new(), leader: 0, trimmed: 0, answered: 0 };
@@ -68,7 +68,7 @@ impl Lockstep {
     pub fn propose(&mut self, commands: usize, command: &Bytes) {
         for _ in 0..commands {
             let appended = self.replicas[self.leader].engine.append(Command(command.clone()));
-            assert!(appended.is_ok(), "nobody changes the configuration");
+            assert!(appended.is_ok(), "the membership never changes");
         }
     }
 

@@ -39,17 +39,17 @@ type Result<T> = std::result::Result<T, StorageError<u64>>;
 type Nodes = Arc<[OnceLock<Raft<Types>>; 3]>;
 
 #[derive(Default)]
-struct Kept {
+struct Stored {
     entries: BTreeMap<u64, Entry<Types>>,
     vote: Option<Vote<u64>>,
     purged: Option<LogId<u64>>,
 }
 
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Kept>>);
+struct Log(Arc<Mutex<Stored>>);
 
 impl Log {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, Stored> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -247,7 +247,7 @@ impl Cluster {
     pub fn start() -> Self {
         let nodes: Nodes = Arc::default();
         let config = Config { snapshot_policy: SnapshotPolicy::LogsSinceLast(50_000), ..Config::default() };
-        let config = Arc::new(config.validate().expect("the settings are right"));
+        let config = Arc::new(config.validate().expect("the configuration is valid"));
         let mut runtimes = Vec::new();
         for id in 0..3 {
             let (nodes, config) = (nodes.clone(), config.clone());

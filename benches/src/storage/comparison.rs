@@ -37,12 +37,12 @@ type Open = Box<dyn FnMut(&Path) -> Box<dyn Storage>>;
 /// otherwise in the temporary directory.
 #[derive(Default)]
 pub struct Comparison {
-    contenders: Vec<(String, Open)>,
+    backends: Vec<(String, Open)>,
 }
 
 impl fmt::Debug for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.contenders.iter().map(|(name, _)| name)).finish()
+        f.debug_list().entries(self.backends.iter().map(|(name, _)| name)).finish()
     }
 }
 
@@ -72,7 +72,7 @@ impl Comparison {
                 }
             }
         };
-        self.contenders.push((name, Box::new(open)));
+        self.backends.push((name, Box::new(open)));
         self
     }
 
@@ -86,7 +86,7 @@ impl Comparison {
         // Without `--bench`, criterion runs each benchmark once as a test and measures nothing.
         let is_measured = env::args().any(|argument| argument == "--bench");
         let title = format!("{PAYLOAD_BYTES}-byte entries");
-        let mut table = Table::new(title, self.contenders.iter().map(|(name, _)| name.clone()));
+        let mut table = Table::new(title, self.backends.iter().map(|(name, _)| name.clone()));
         self.compare_writes(&mut criterion, &mut table);
         self.compare_recoveries(&mut criterion, &mut table);
         self.compare_trims(&mut criterion, &mut table);
@@ -100,16 +100,16 @@ impl Comparison {
         let mut group = short(criterion, WRITES.into());
         // Use a log scale, because an in-memory store is a thousand times faster than one on disk.
         group.plot_config(PlotConfiguration::default().summary_scale(AxisScale::Logarithmic));
-        for (column, (name, open)) in self.contenders.iter_mut().enumerate() {
+        for (column, (name, open)) in self.backends.iter_mut().enumerate() {
             for entries in BATCHES {
                 let id = BenchmarkId::new(&**name, entries);
                 let Some(figures) = durable_writes(&mut group, id, entries, open) else {
                     continue;
                 };
                 let batch = if entries == 1 { "alone".into() } else { format!("{entries} in a batch") };
-                table.put("writes a second, median", &batch, column, number(figures.writes_per_second));
+                table.put("writes per second, median", &batch, column, number(figures.writes_per_second));
                 table.put("latency, median", &batch, column, duration(figures.median));
-                table.put("latency, 99 % are faster", &batch, column, duration(figures.percentile_99));
+                table.put("p99 latency", &batch, column, duration(figures.percentile_99));
             }
         }
         group.finish();
@@ -117,7 +117,7 @@ impl Comparison {
 
     fn compare_recoveries(&mut self, criterion: &mut Criterion, table: &mut Table) {
         let mut group = short(criterion, "recovery".into());
-        for (column, (name, open)) in self.contenders.iter_mut().enumerate() {
+        for (column, (name, open)) in self.backends.iter_mut().enumerate() {
             // An in-memory store has nothing to recover once it is dropped.
             let took = if outlives_its_process(open) { recovery(&mut group, name, open) } else { None };
             if let Some(took) = took {
@@ -130,7 +130,7 @@ impl Comparison {
 
     fn compare_trims(&mut self, criterion: &mut Criterion, table: &mut Table) {
         let mut group = short(criterion, "trim".into());
-        for (column, (name, open)) in self.contenders.iter_mut().enumerate() {
+        for (column, (name, open)) in self.backends.iter_mut().enumerate() {
             if let Some(took) = trimming(&mut group, name, open) {
                 let what = format!("trim of {} entries", number(TRIMMED_SLOTS as f64));
                 table.put("time, median", &what, column, duration(took));
@@ -223,7 +223,7 @@ fn outlives_its_process(open: &mut Open) -> bool {
     let mut writer = Writer::new(open(directory), None);
     writer.commit(1, 1);
     let runtime = writer.into_runtime();
-    let recovered = runtime.block_on(open(directory).recover()).expect("a store that was let go recovers");
+    let recovered = runtime.block_on(open(directory).recover()).expect("a closed store recovers");
     !recovered.groups.is_empty()
 }
 

@@ -49,7 +49,7 @@ fn short(criterion: &mut Criterion, name: String) -> BenchmarkGroup<'_, WallTime
 
 /// Measures one backend with each batch size in [`BATCHES`]. `open` opens the store in a directory.
 /// Throughput is in entries per second, and one iteration is one durable write.
-#[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
+#[deprecated(note = "`Comparison` compares several backends and prints a table")]
 pub fn durable_commits<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: durable writes, {name}"));
     for entries in BATCHES {
@@ -59,7 +59,7 @@ pub fn durable_commits<S: Storage>(criterion: &mut Criterion, name: &str, mut op
 }
 
 /// Measures the time to open and recover a store of [`RECOVERED_BYTES`] that was not closed.
-#[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
+#[deprecated(note = "`Comparison` compares several backends and prints a table")]
 pub fn recovery<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: recovery, {name}"));
     comparison::recovery(&mut group, name, &mut open);
@@ -67,7 +67,7 @@ pub fn recovery<S: Storage>(criterion: &mut Criterion, name: &str, mut open: imp
 }
 
 /// Measures the duration of a durable write that trims [`TRIMMED_SLOTS`] entries across all groups.
-#[deprecated(note = "`Comparison` measures storages side by side, and ends in a table")]
+#[deprecated(note = "`Comparison` compares several backends and prints a table")]
 pub fn trimming<S: Storage>(criterion: &mut Criterion, name: &str, mut open: impl FnMut(&Path) -> S) {
     let mut group = short(criterion, format!("storage: trimming, {name}"));
     comparison::trimming(&mut group, name, &mut open);

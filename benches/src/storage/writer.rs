@@ -101,7 +101,7 @@ impl Writer {
             },
         };
         let kept_slots = self.kept_slots.filter(|kept_slots| slot.is_multiple_of(*kept_slots));
-        let tidying = kept_slots.map(|kept_slots| {
+        let trim = kept_slots.map(|kept_slots| {
             let state = HardState {
                 promised: ballot,
                 chosen: Slot(slot - 1),
@@ -111,7 +111,7 @@ impl Writer {
             let upto = Slot(slot - kept_slots);
             [WriteOp::HardState { group, state }, WriteOp::Trim { group, upto }]
         });
-        std::iter::once(accept).chain(tidying.into_iter().flatten())
+        std::iter::once(accept).chain(trim.into_iter().flatten())
     }
 }
 

@@ -112,7 +112,7 @@ impl ServerConfig {
                 "clients must use TLS, but any of them could connect as a peer without it: require TLS between \
                  the nodes with `Security::tls`"
             }
-            (Some(peers), Some(clients)) if !peers.can_tell_nodes_from(clients) => {
+            (Some(peers), Some(clients)) if !peers.distinguishes_nodes_from(clients) => {
                 "clients and nodes share a CA, so a client certificate would pass as a node's: use a separate CA \
                  for clients, or give `Security::tls` a name that only node certificates have"
             }

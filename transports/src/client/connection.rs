@@ -60,8 +60,8 @@ impl Connection {
     /// Fails with a message that names the address.
     pub(super) async fn open(config: &ClientConfig, address: String) -> Result<Self, String> {
         let limit = config.options.attempt;
-        let (reader, writer, welcome) = match timeout(limit, greet(config, &address)).await {
-            Ok(Ok(greeted)) => greeted,
+        let (reader, writer, welcome) = match timeout(limit, handshake_with(config, &address)).await {
+            Ok(Ok(connected)) => connected,
             Ok(Err(HandshakeError::Io(error))) => return Err(format!("{address}: {error}")),
             Ok(Err(HandshakeError::Refused(why))) => return Err(format!("{address}: {why}")),
             Err(_) => return Err(format!("{address}: no response within {limit:?}")),
@@ -107,7 +107,10 @@ impl Connection {
     }
 }
 
-async fn greet(config: &ClientConfig, address: &str) -> Result<(Reader, Writer, Welcome), HandshakeError> {
+async fn handshake_with(
+    config: &ClientConfig,
+    address: &str,
+) -> Result<(Reader, Writer, Welcome), HandshakeError> {
     let mut socket = security::connect(address).await?;
     socket.write_all(&[&MAGIC[..], &[VERSION, u8::from(config.tls.is_some())]].concat()).await?;
     handshake::expect("the node", &mut socket, handshake::WELCOME).await?;

@@ -17,7 +17,7 @@
 //! own, and is then admitted or refused:
 //!
 //! ```text
-//! caller  = run u64, is at home u8
+//! caller  = run u64, owns its address u8
 //! verdict = "PxOk", or a refusal
 //! ```
 //!
@@ -85,7 +85,7 @@ pub(super) struct Me {
     pub(super) identity: Identity,
     pub(super) run: RunId,
     /// This process has reached itself at its address in the membership.
-    pub(super) is_at_home: bool,
+    pub(super) owns_address: bool,
 }
 
 /// A caller that belongs to this cluster.
@@ -98,7 +98,7 @@ pub(super) struct Caller {
     /// `None` for release 0.1.0.
     pub(super) run: Option<RunId>,
     /// The caller has reached itself at its address in the membership. Assumed for release 0.1.0.
-    pub(super) is_at_home: bool,
+    pub(super) owns_address: bool,
 }
 
 #[derive(Debug)]
@@ -122,7 +122,7 @@ fn refused<T>(why: impl Into<String>) -> Result<T, HandshakeError> {
 /// Performs the caller's side of the handshake. Returns the run id of the node that it reached.
 pub(super) async fn call(
     stream: &mut Stream,
-    Me { identity: me, run, is_at_home }: Me,
+    Me { identity: me, run, owns_address }: Me,
     to: NodeId,
     lane: Lane,
 ) -> Result<Option<RunId>, HandshakeError> {
@@ -159,7 +159,7 @@ pub(super) async fn call(
     let reached = RunId::from_wire(stream.read_u64_le().await?);
     let mut own = Vec::with_capacity(9);
     own.put_u64_le(run.0);
-    own.put_u8(u8::from(is_at_home));
+    own.put_u8(u8::from(owns_address));
     stream.write_all(&own).await?;
     expect_welcome(stream, to).await?;
     Ok(reached)
@@ -169,9 +169,9 @@ async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), Handshake
     expect(&format!("node {to}"), stream, WELCOME).await
 }
 
-/// Reads the `expected` magic, or a refusal. `whom` names the other side in errors.
+/// Reads the `expected` magic, or a refusal. `other_side` names the other side in errors.
 pub(crate) async fn expect(
-    whom: &str,
+    other_side: &str,
     stream: &mut (impl AsyncRead + Unpin),
     expected: &[u8; 4],
 ) -> Result<(), HandshakeError> {
@@ -181,7 +181,7 @@ pub(crate) async fn expect(
         let length = usize::from(stream.read_u16_le().await?);
         let mut why = vec![0; length.min(MAX_REFUSAL_BYTES)];
         stream.read_exact(&mut why).await?;
-        return refused(format!("{whom} refused: {}", printable(&why)));
+        return refused(format!("{other_side} refused: {}", printable(&why)));
     }
     if magic != *expected {
         return refused(format!("the other side is not a node; it sent {:?}", printable(&magic)));
@@ -266,7 +266,7 @@ async fn receive(
         welcome.put_u64_le(me.run.0);
         stream.write_all(&welcome).await?;
         caller.run = RunId::from_wire(stream.read_u64_le().await?);
-        caller.is_at_home = stream.read_u8().await? > 0;
+        caller.owns_address = stream.read_u8().await? > 0;
         welcome.truncate(WELCOME.len());
     }
     verify_caller(caller).await.map_err(HandshakeError::Refused)?;
@@ -318,7 +318,7 @@ async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller,
     let Some(lane) = Lane::ALL.into_iter().find(|known| *known as u8 == lane) else {
         return refused(format!("the caller wants lane {lane}, which this node does not know"));
     };
-    Ok(Some((Caller { cluster, node, storage, lane, run: None, is_at_home: true }, has_run_id)))
+    Ok(Some((Caller { cluster, node, storage, lane, run: None, owns_address: true }, has_run_id)))
 }
 
 /// Makes untrusted bytes safe to log.

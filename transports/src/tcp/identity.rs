@@ -3,9 +3,9 @@
 //!
 //! * A node dials a peer at its address in the membership, and accepts frames only from the process that
 //!   responds there, which it verifies by calling back. Only one process can listen on an address at a time.
-//! * If nothing responds there, the peer is down or has moved. The caller is then accepted only if it is *at
-//!   home*: it has reached itself at the address in its own membership, which must be newer than this node's.
-//!   A copy is not at home until the membership names its address.
+//! * If nothing responds there, the peer is down or has moved. The caller is then accepted only if it
+//!   *owns its address*: it has reached itself at the address in its own membership, which must be newer than
+//!   this node's. A copy does not own an address until the membership names it.
 //! * A process that finds *another* process at its own address is the copy, and stops sending.
 
 use std::{
@@ -37,8 +37,8 @@ const REPORT_DUPLICATE_FOR: Duration = Duration::from_mins(1);
 pub(super) struct Identities {
     pub(super) run: RunId,
     /// This node's address in the membership, if it has peers.
-    pub(super) home: watch::Sender<Option<String>>,
-    pub(super) is_at_home: AtomicBool,
+    pub(super) own_address: watch::Sender<Option<String>>,
+    pub(super) owns_address: AtomicBool,
     /// This process is itself a duplicate.
     pub(super) is_duplicate: AtomicBool,
     doubles: Mutex<BTreeMap<NodeId, (Double, Instant)>>,
@@ -50,8 +50,8 @@ impl Identities {
     pub(super) fn new() -> Self {
         Self {
             run: RunId::random(),
-            home: watch::Sender::new(None),
-            is_at_home: AtomicBool::new(false),
+            own_address: watch::Sender::new(None),
+            owns_address: AtomicBool::new(false),
             is_duplicate: AtomicBool::new(false),
             doubles: Mutex::default(),
             reverifications: watch::Sender::new(()),
@@ -59,17 +59,17 @@ impl Identities {
     }
 
     pub(super) fn me(&self, identity: Identity) -> Me {
-        Me { identity, run: self.run, is_at_home: self.is_at_home.load(Ordering::Relaxed) }
+        Me { identity, run: self.run, owns_address: self.owns_address.load(Ordering::Relaxed) }
     }
 
     /// Records the address of `own`, and returns the peers that this process may contact.
     pub(super) fn members<'a>(&self, own: Option<NodeId>, peers: &'a [Peer]) -> Vec<&'a Peer> {
         let (itself, others): (Vec<&Peer>, Vec<&Peer>) =
             peers.iter().partition(|peer| Some(peer.node) == own);
-        let home = itself.first().filter(|_| !others.is_empty()).map(|peer| peer.address.clone());
-        self.home.send_if_modified(|before| {
-            let is_new = *before != home;
-            *before = home;
+        let own_address = itself.first().filter(|_| !others.is_empty()).map(|peer| peer.address.clone());
+        self.own_address.send_if_modified(|before| {
+            let is_new = *before != own_address;
+            *before = own_address;
             is_new
         });
         if self.is_duplicate.load(Ordering::Relaxed) { Vec::new() } else { others }

@@ -78,7 +78,7 @@ async fn serve(
     // Only latency suffers if this fails.
     let _ = socket.set_nodelay(true);
     // Subscribed before the handshake, so that no change after the caller's verification is missed.
-    let reverifications = shared.who.reverifications();
+    let reverifications = shared.identities.reverifications();
     match timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await {
         Ok(Ok(Admitted::Peer(stream, caller))) => {
             serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await;
@@ -114,7 +114,7 @@ async fn admit(
             .await
             .map(Admitted::Client);
     }
-    let me = shared.who.me(inbox.identity);
+    let me = shared.identities.me(inbox.identity);
     let verify_caller =
         async |caller: Caller| shared.verify_caller(inbox.identity.node, caller, remote).await;
     let mut stream = shared.security.admit(socket, clients.and_then(client::Server::tls)).await?;
@@ -136,7 +136,7 @@ async fn serve_peer(
         peer.has_called.notify_one();
     }
     let (id, superseded) = shared.register(caller.node, caller.lane);
-    let mut carried = pin!(carry(shared, &mut stream, caller, inbox, peer.as_deref(), superseded));
+    let mut receiving = pin!(receive(shared, &mut stream, caller, inbox, peer.as_deref(), superseded));
     let end = loop {
         tokio::select! {
             biased;
@@ -144,7 +144,7 @@ async fn serve_peer(
             Ok(()) = reverifications.changed() => if let Err(why) = shared.verify_caller(inbox.identity.node, caller, remote).await {
                 break End::Rejected(why);
             },
-            end = &mut carried => break end,
+            end = &mut receiving => break end,
         }
     };
     shared.unregister(caller.node, caller.lane, id);
@@ -157,7 +157,7 @@ async fn serve_peer(
     }
 }
 
-async fn carry(
+async fn receive(
     shared: &Shared,
     stream: &mut Stream,
     caller: Caller,

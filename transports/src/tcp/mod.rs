@@ -28,11 +28,11 @@ mod identity;
 mod inbound;
 mod outbound;
 mod queue;
-mod recognition;
 pub(crate) mod security;
 mod shared;
 mod silence;
 mod stream;
+mod verification;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -239,7 +239,7 @@ impl Transport for Tcp {
     }
 
     fn doubles(&self) -> Vec<Double> {
-        self.shared.who.doubles()
+        self.shared.identities.doubles()
     }
 
     fn counters(&self, peer: Option<NodeId>) -> TransportCounters {

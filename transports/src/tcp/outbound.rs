@@ -53,7 +53,7 @@ pub(super) async fn keep_connected(
                 last_failure.clear();
                 let since = Instant::now();
                 peer.set_reached(Reached::Run(run));
-                shared.who.request_reverification();
+                shared.identities.request_reverification();
                 let why = use_connection(&shared, &peer, &inbox, &mut address, streams).await;
                 peer.set_reached(Reached::Nobody);
                 let Some(why) = why else {
@@ -90,7 +90,7 @@ async fn dial(
 ) -> Result<([Stream; 2], Option<RunId>), String> {
     let limit = shared.config.handshake_timeout;
     let lane = async |lane| -> Result<(Stream, Option<RunId>), String> {
-        let (me, node) = (shared.who.me(inbox.identity), peer.node);
+        let (me, node) = (shared.identities.me(inbox.identity), peer.node);
         let call = |mut stream: Stream| async move {
             let run = handshake::call(&mut stream, me, node, lane).await?;
             Ok((stream, run))
@@ -142,8 +142,8 @@ async fn use_connection(
     };
     let why = tokio::select! {
         biased;
-        why = carry(shared, peer, Lane::Control, &control) => why,
-        why = carry(shared, peer, Lane::Bulk, &bulk) => why,
+        why = run_lane(shared, peer, Lane::Control, &control) => why,
+        why = run_lane(shared, peer, Lane::Bulk, &bulk) => why,
         why = announce => why,
         _ = address.changed() => "its address changed".into(),
     };
@@ -158,7 +158,7 @@ async fn use_connection(
 }
 
 /// Writes a lane's queue until the connection breaks, and returns the reason.
-async fn carry(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Stream) -> String {
+async fn run_lane(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Stream) -> String {
     let activity = Activity::default();
     tokio::select! {
         biased;
@@ -170,13 +170,13 @@ async fn carry(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Stream) -
 
 /// The peer sends only keepalives in this direction.
 async fn read_keepalives(stream: &Stream, activity: &Activity) -> String {
-    let mut signs = [0; 64];
+    let mut keepalives = [0; 64];
     loop {
-        let heard = match stream.readable().await {
-            Ok(()) => stream.try_read(&mut signs),
+        let read = match stream.readable().await {
+            Ok(()) => stream.try_read(&mut keepalives),
             Err(error) => Err(error),
         };
-        match heard {
+        match read {
             Ok(0) => return "the peer closed the connection".into(),
             Ok(_) => activity.record(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -105,11 +105,11 @@ impl Security {
         let Some(tls) = &self.tls else {
             return begin(socket.into()).await;
         };
-        let begun = match tls.connect(socket, address).await {
+        let connected = match tls.connect(socket, address).await {
             Ok(stream) => begin(stream).await,
             Err(error) => Err(error.into()),
         };
-        match begun {
+        match connected {
             Err(HandshakeError::Io(error)) if !tls.is_required() => {
                 let why = error.to_string();
                 self.warnings.warn_once(
@@ -121,7 +121,7 @@ impl Security {
             Err(HandshakeError::Io(error)) => {
                 Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}")).into())
             }
-            begun => begun,
+            connected => connected,
         }
     }
 

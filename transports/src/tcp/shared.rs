@@ -172,7 +172,7 @@ pub(super) struct Shared {
     pub(super) totals: Counters,
     pub(super) warnings: Warnings,
     pub(super) running: AtomicBool,
-    pub(super) who: Identities,
+    pub(super) identities: Identities,
     peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     phase: Mutex<Phase>,
     tasks: TaskTracker,
@@ -191,7 +191,7 @@ impl Shared {
             totals: Counters::default(),
             warnings: Warnings::default(),
             running: AtomicBool::new(false),
-            who: Identities::new(),
+            identities: Identities::new(),
             peers: RwLock::default(),
             phase: Mutex::new(Phase::NotStarted(listener)),
             tasks: TaskTracker::new(),
@@ -323,7 +323,7 @@ impl Shared {
     /// Replaces the set of peers.
     pub(super) fn set_peers(&self, wanted: &[Peer]) {
         let own = locked(&self.inbox).as_ref().map(|inbox| inbox.identity.node);
-        let wanted = self.who.members(own, wanted);
+        let wanted = self.identities.members(own, wanted);
         let wanted: BTreeMap<NodeId, &str> =
             wanted.into_iter().map(|peer| (peer.node, peer.address.as_str())).collect();
         {
@@ -335,7 +335,7 @@ impl Shared {
                 peer.move_to(wanted.get(&peer.node).copied());
             }
         }
-        self.who.request_reverification();
+        self.identities.request_reverification();
     }
 
     /// Returns the peers that have no task yet. The caller must start one for each.

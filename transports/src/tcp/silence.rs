@@ -19,14 +19,14 @@ pub(super) fn keepalive_interval(silence_timeout: Duration) -> Interval {
 /// Activity that a connection's reader reports to its idle timer.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
-    heard: AtomicBool,
+    is_active: AtomicBool,
     /// The reader is blocked by backpressure, so silence does not count.
     paused: AtomicBool,
 }
 
 impl Activity {
     pub(super) fn record(&self) {
-        self.heard.store(true, Relaxed);
+        self.is_active.store(true, Relaxed);
     }
 
     pub(super) fn pause(&self, paused: bool) {
@@ -39,8 +39,8 @@ impl Activity {
         let mut silent_ticks = 0;
         while silent_ticks <= KEEPALIVES_PER_TIMEOUT {
             tick.tick().await;
-            let heard = self.heard.swap(false, Relaxed) || self.paused.load(Relaxed);
-            silent_ticks = if heard { 0 } else { silent_ticks + 1 };
+            let is_active = self.is_active.swap(false, Relaxed) || self.paused.load(Relaxed);
+            silent_ticks = if is_active { 0 } else { silent_ticks + 1 };
         }
     }
 }

@@ -60,7 +60,7 @@ impl MutualTls {
     }
 
     /// Whether [`check_is_node`](Self::check_is_node) can reject `clients` without rejecting this node too.
-    pub(crate) fn can_tell_nodes_from(&self, clients: &Self) -> bool {
+    pub(crate) fn distinguishes_nodes_from(&self, clients: &Self) -> bool {
         self.node_name.is_some() || !clients.credentials.trusts(&self.credentials.chain())
     }
 }

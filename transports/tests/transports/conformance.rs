@@ -112,7 +112,7 @@ enum Fault {
     SwapsFrames,
     LosesFrames,
     RepeatsFrames,
-    SwallowsRefusals,
+    HidesRefusals,
     WaitsWhenFull,
     NeverFull,
     DelaysControl,
@@ -121,9 +121,9 @@ enum Fault {
     DeliversAfterClose,
     KeepsFormerPeers,
     AcceptsSecondStart,
-    LosesEndsOfBursts,
-    TurnsBurstsRound,
-    SwallowsRefusalsOfBursts,
+    TruncatesBatches,
+    ReversesBatches,
+    HidesBatchRefusals,
 }
 
 /// A transport that is correct except for one fault.
@@ -231,7 +231,7 @@ impl Transport for Faulty {
         if result == Err(SendError::Full) {
             self.refused.fetch_add(1, Ordering::SeqCst);
             match self.fault {
-                Fault::SwallowsRefusals if self.refused.load(Ordering::SeqCst) == 3 => return Ok(()),
+                Fault::HidesRefusals if self.refused.load(Ordering::SeqCst) == 3 => return Ok(()),
                 Fault::NeverFull => return Ok(()),
                 Fault::WaitsWhenFull => loop {
                     std::thread::sleep(Duration::from_millis(5));
@@ -249,12 +249,12 @@ impl Transport for Faulty {
     fn send_all(&self, frames: &[(NodeId, Outgoing)]) -> Vec<(usize, SendError)> {
         let mut frames = frames.to_vec();
         match self.fault {
-            Fault::LosesEndsOfBursts => _ = frames.pop(),
-            Fault::TurnsBurstsRound => frames.reverse(),
+            Fault::TruncatesBatches => _ = frames.pop(),
+            Fault::ReversesBatches => frames.reverse(),
             _ => {}
         }
         let refused = self.inner.send_all(&frames);
-        if self.fault == Fault::SwallowsRefusalsOfBursts {
+        if self.fault == Fault::HidesBatchRefusals {
             return Vec::new();
         }
         refused
@@ -322,16 +322,16 @@ async fn noticed_by(fault: Fault) -> &'static str {
 async fn planted_faults_are_detected() {
     let whole = "frames_arrive_whole_and_in_order";
     let full = "a_peer_that_reads_nothing_fills_its_queue_and_nothing_waits";
-    let burst = "bursts_arrive_among_single_frames_in_order";
+    let batch = "bursts_arrive_among_single_frames_in_order";
     let expected = [
-        (Fault::LosesEndsOfBursts, burst),
-        (Fault::TurnsBurstsRound, burst),
-        (Fault::SwallowsRefusalsOfBursts, "of_a_burst_only_what_has_no_room_is_refused"),
+        (Fault::TruncatesBatches, batch),
+        (Fault::ReversesBatches, batch),
+        (Fault::HidesBatchRefusals, "of_a_burst_only_what_has_no_room_is_refused"),
         (Fault::SwapsFrames, whole),
         (Fault::LosesFrames, whole),
         (Fault::RepeatsFrames, whole),
         (Fault::HidesConnections, whole),
-        (Fault::SwallowsRefusals, "what_was_accepted_arrives_when_the_peer_reads_again"),
+        (Fault::HidesRefusals, "what_was_accepted_arrives_when_the_peer_reads_again"),
         (Fault::WaitsWhenFull, full),
         (Fault::NeverFull, full),
         (Fault::DelaysControl, "control_overtakes_bulk"),

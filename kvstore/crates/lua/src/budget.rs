@@ -46,7 +46,7 @@ pub(super) enum Fault {
 }
 
 /// Copying or comparing this many bytes costs one step.
-const BYTES_A_STEP: usize = 32;
+const BYTES_PER_STEP: usize = 32;
 
 /// The remaining budget of a run.
 #[derive(Clone, Copy, Debug)]
@@ -78,8 +78,8 @@ impl Budget {
     }
 
     /// Charges for reading, comparing or copying existing bytes.
-    pub(super) const fn passes(&mut self, bytes: usize) -> Result<(), Fault> {
-        self.steps(bytes / BYTES_A_STEP)
+    pub(super) const fn charge_scan(&mut self, bytes: usize) -> Result<(), Fault> {
+        self.steps(bytes / BYTES_PER_STEP)
     }
 
     /// Charges for an allocation, which lasts until the run ends.
@@ -87,7 +87,7 @@ impl Budget {
         match self.bytes.checked_sub(bytes as u64) {
             Some(left) => {
                 self.bytes = left;
-                self.passes(bytes)
+                self.charge_scan(bytes)
             }
             None => Err(Fault::Exhausted(Exhausted::Bytes)),
         }

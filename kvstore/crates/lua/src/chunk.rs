@@ -85,9 +85,9 @@ pub(super) enum Op {
     /// `→ closure`
     Closure(u32),
     /// `→ varargs`
-    Rest(Count),
+    Vararg(Count),
     /// `→ table` of the varargs, with their count in the field `n`.
-    RestTable,
+    VarargTable,
     /// Validates the start, limit and step of a numeric `for`. Pushes the counter, or jumps past the loop if
     /// it has no iterations.
     ForPrepare(i32),
@@ -148,7 +148,7 @@ pub(super) struct Prototype {
     /// Number of named parameters.
     pub(super) parameters: u16,
     /// Whether the function is variadic.
-    pub(super) takes_rest: bool,
+    pub(super) is_vararg: bool,
     /// Index of the function's first entry in `Chunk::captures`.
     pub(super) captures: u32,
     pub(super) captured: u16,

@@ -266,9 +266,9 @@ impl<N: Copy> Heap<N> {
     }
 
     /// Charges for a lookup, which reads the whole key.
-    pub(super) const fn pay_for_key(&mut self, key: Value) -> Result<(), Fault> {
+    pub(super) const fn charge_for_key(&mut self, key: Value) -> Result<(), Fault> {
         match key {
-            Value::String(text) => self.budget.passes(text.len()),
+            Value::String(text) => self.budget.charge_scan(text.len()),
             _ => Ok(()),
         }
     }

@@ -20,7 +20,7 @@ const KEYWORDS: [&str; 21] = [
 ];
 
 /// Longest first, so that the first match is the longest.
-const SIGNS: [&str; 26] = [
+const SYMBOLS: [&str; 26] = [
     "...", "..", "==", "~=", "<=", ">=", "+", "-", "*", "/", "%", "^", "#", "<", ">", "=", "(", ")", "{",
     "}", "[", "]", ";", ":", ",", ".",
 ];
@@ -76,7 +76,7 @@ impl<'s> Lexer<'s> {
             _ => {
                 let rest = self.rest();
                 let begins = |sign: &&str| sign.as_bytes()[0] == first && rest.starts_with(sign.as_bytes());
-                let sign = SIGNS.into_iter().find(begins);
+                let sign = SYMBOLS.into_iter().find(begins);
                 self.at += sign.map_or(1, str::len);
                 Ok(sign.map_or(Token::Other, Token::Sign))
             }

@@ -47,7 +47,7 @@ pub(super) struct Thread {
     /// The number of values produced by the most recent instruction with an open result count.
     pub(super) open: usize,
     /// The largest stack size charged to the budget so far.
-    pub(super) paid: usize,
+    pub(super) charged: usize,
     pub(super) status: Status,
 }
 

@@ -18,7 +18,7 @@ pub mod write;
 use std::io::{self, Read};
 
 use self::{
-    packed::{crc64, unpack},
+    packed::{crc64, decompress},
     part::Part,
 };
 
@@ -120,18 +120,18 @@ pub struct Snapshot<R> {
     is_cluster_shard: bool,
     database: u64,
     /// Descriptions of skipped items that are not keys.
-    passed_over: Vec<&'static str>,
+    skipped: Vec<&'static str>,
     is_at_end: bool,
     dialect: Dialect,
     max_string_bytes: u64,
     /// The remaining memory budget, in bytes.
-    room: usize,
+    memory_budget: usize,
 }
 
 /// A decoded length field: either a length or the number of a special string encoding.
 enum Length {
     Is(u64),
-    Form(u8),
+    Encoding(u8),
 }
 
 impl<R: Read> Snapshot<R> {
@@ -148,33 +148,39 @@ impl<R: Read> Snapshot<R> {
             is_aof_preamble: false,
             is_cluster_shard: false,
             database: 0,
-            passed_over: Vec::new(),
+            skipped: Vec::new(),
             is_at_end: false,
             dialect,
             max_string_bytes: MAX_STRING_BYTES,
-            room: usize::MAX,
+            memory_budget: usize::MAX,
         }
     }
 
     /// Limits the length of a decompressed string and the total memory use, since a small input can expand to
     /// a very large value.
     #[doc(hidden)]
-    pub fn limit(&mut self, max_string_bytes: usize, room: usize) {
-        (self.max_string_bytes, self.room) = (max_string_bytes as u64, room);
+    pub fn limit(&mut self, max_string_bytes: usize, memory_budget: usize) {
+        (self.max_string_bytes, self.memory_budget) = (max_string_bytes as u64, memory_budget);
     }
 
     /// The remaining memory budget, in bytes.
     #[doc(hidden)]
+    pub const fn memory_budget(&self) -> usize {
+        self.memory_budget
+    }
+
+    #[doc(hidden)] // renamed to `memory_budget`
     pub const fn room(&self) -> usize {
-        self.room
+        self.memory_budget()
     }
 
     /// Charges the memory budget for `strings` strings with a total length of `bytes`.
     fn reserve(&mut self, strings: usize, bytes: usize) -> Result<()> {
         /// The memory overhead of each string.
         const OVERHEAD_BYTES: usize = 32;
-        self.room = self.room.saturating_sub(strings.saturating_mul(OVERHEAD_BYTES).saturating_add(bytes));
-        if self.room == 0 { Err(RdbError::TooLarge) } else { Ok(()) }
+        self.memory_budget =
+            self.memory_budget.saturating_sub(strings.saturating_mul(OVERHEAD_BYTES).saturating_add(bytes));
+        if self.memory_budget == 0 { Err(RdbError::TooLarge) } else { Ok(()) }
     }
 
     /// Reads and validates the RDB header.
@@ -221,7 +227,7 @@ impl<R: Read> Snapshot<R> {
 
     /// Removes and returns the description of a skipped item that is not a key, such as a function library.
     pub fn take_skipped(&mut self) -> Option<&'static str> {
-        self.passed_over.pop()
+        self.skipped.pop()
     }
 
     /// Reads the next key. Returns `None` at the end of the file, after verifying the checksum.
@@ -251,12 +257,12 @@ impl<R: Read> Snapshot<R> {
                 255 => self.end()?,
                 245 => {
                     self.skip_string()?;
-                    self.passed_over.push(FUNCTION_LIBRARY);
+                    self.skipped.push(FUNCTION_LIBRARY);
                 }
                 247 => {
                     self.skip_lengths(3)?;
                     self.skip_module()?;
-                    self.passed_over.push("module's auxiliary data");
+                    self.skipped.push("module's auxiliary data");
                 }
                 kind if kind < 200 => {
                     let name = self.string()?;
@@ -315,12 +321,12 @@ impl<R: Read> Snapshot<R> {
         if read < length { Err(RdbError::Cut { at: self.read_bytes }) } else { Ok(bytes) }
     }
 
-    fn length_or_form(&mut self) -> Result<Length> {
+    fn length_or_encoding(&mut self) -> Result<Length> {
         let first = self.byte()?;
         Ok(match first >> 6 {
             0 => Length::Is(first.into()),
             1 => Length::Is(u64::from(first & 0x3f) << 8 | u64::from(self.byte()?)),
-            3 => Length::Form(first & 0x3f),
+            3 => Length::Encoding(first & 0x3f),
             _ if first == 0x80 => Length::Is(u32::from_be_bytes(self.take()?).into()),
             _ if first == 0x81 => Length::Is(u64::from_be_bytes(self.take()?)),
             _ => return Err(self.damaged("invalid length encoding")),
@@ -328,20 +334,20 @@ impl<R: Read> Snapshot<R> {
     }
 
     fn length(&mut self) -> Result<u64> {
-        match self.length_or_form()? {
+        match self.length_or_encoding()? {
             Length::Is(length) => Ok(length),
-            Length::Form(_) => Err(self.damaged("expected a length, found a string encoding")),
+            Length::Encoding(_) => Err(self.damaged("expected a length, found a string encoding")),
         }
     }
 
     fn string(&mut self) -> Result<Vec<u8>> {
         self.reserve(1, 0)?;
-        let integer = match self.length_or_form()? {
+        let integer = match self.length_or_encoding()? {
             Length::Is(length) => return self.bytes(length),
-            Length::Form(0) => i64::from(i8::from_le_bytes(self.take()?)),
-            Length::Form(1) => i64::from(i16::from_le_bytes(self.take()?)),
-            Length::Form(2) => i64::from(i32::from_le_bytes(self.take()?)),
-            Length::Form(3) => {
+            Length::Encoding(0) => i64::from(i8::from_le_bytes(self.take()?)),
+            Length::Encoding(1) => i64::from(i16::from_le_bytes(self.take()?)),
+            Length::Encoding(2) => i64::from(i32::from_le_bytes(self.take()?)),
+            Length::Encoding(3) => {
                 let (packed, length) = (self.length()?, self.length()?);
                 if length > MAX_STRING_BYTES {
                     return Err(self.damaged("a compressed string expands to more than 512 MiB"));
@@ -351,10 +357,12 @@ impl<R: Read> Snapshot<R> {
                 }
                 self.reserve(0, length as usize)?;
                 let packed = self.bytes(packed)?;
-                return unpack(&packed, length as usize)
+                return decompress(&packed, length as usize)
                     .ok_or_else(|| self.damaged("invalid LZF-compressed string"));
             }
-            Length::Form(form) => return Err(self.newer(format!("a string with encoding {form}"))),
+            Length::Encoding(encoding) => {
+                return Err(self.newer(format!("a string with encoding {encoding}")));
+            }
         };
         Ok(integer.to_string().into_bytes())
     }

@@ -4,7 +4,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 /// Decompresses LZF data, a sequence of literal runs and back-references. Returns `None` if the data is
 /// malformed or does not expand to exactly `length` bytes.
-pub(crate) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
+pub(crate) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut packed = packed.iter();
     // An input byte expands to at most 264 bytes.
     let mut out = Vec::with_capacity(length.min(packed.len().saturating_mul(264)));
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn lzf_data_is_decompressed_or_rejected() {
-        assert_eq!(unpack(b"\x00a\xe0\x10\x00", 26), Some(vec![b'a'; 26]));
-        assert_eq!(unpack(b"\x02abc\x20\x02", 6), Some(b"abcabc".to_vec()));
+        assert_eq!(decompress(b"\x00a\xe0\x10\x00", 26), Some(vec![b'a'; 26]));
+        assert_eq!(decompress(b"\x02abc\x20\x02", 6), Some(b"abcabc".to_vec()));
         for (packed, length) in
             [(&b"\x00a\xe0\x10\x00"[..], 25), (b"\x00a", 2), (b"\x20\x00", 3), (b"\x05ab", 6)]
         {
-            assert_eq!(unpack(packed, length), None, "{packed:?}");
+            assert_eq!(decompress(packed, length), None, "{packed:?}");
         }
     }
 }

@@ -99,7 +99,7 @@ const FRAME_BYTES: usize = 16;
 pub type Parts<'a> = Box<dyn Iterator<Item = Part> + 'a>;
 
 /// Groups `elements` into parts of at most `PART_BYTES`.
-fn divided<'a, T: 'a>(
+fn chunked<'a, T: 'a>(
     elements: impl Iterator<Item = T> + 'a,
     bytes: fn(&T) -> usize,
     part: fn(Vec<T>) -> Part,
@@ -119,25 +119,25 @@ impl Part {
     /// Splits a list into parts.
     #[doc(hidden)]
     pub fn of_elements<'a>(elements: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
-        divided(elements, Vec::len, Self::Elements)
+        chunked(elements, Vec::len, Self::Elements)
     }
 
     /// Splits a set into parts.
     #[doc(hidden)]
     pub fn of_members<'a>(members: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
-        divided(members, Vec::len, Self::Members)
+        chunked(members, Vec::len, Self::Members)
     }
 
     /// Splits a sorted set into parts.
     #[doc(hidden)]
     pub fn of_scores<'a>(scores: impl Iterator<Item = (Vec<u8>, f64)> + 'a) -> Parts<'a> {
-        divided(scores, |(member, _)| member.len(), Self::Scores)
+        chunked(scores, |(member, _)| member.len(), Self::Scores)
     }
 
     /// Splits a hash into parts.
     #[doc(hidden)]
     pub fn of_fields<'a>(fields: impl Iterator<Item = Field> + 'a) -> Parts<'a> {
-        divided(fields, |field| field.name.len() + field.value.len(), Self::Fields)
+        chunked(fields, |field| field.name.len() + field.value.len(), Self::Fields)
     }
 
     /// Splits this part into parts that each fit in one command. Stream parts are not split.
@@ -210,7 +210,7 @@ impl Part {
             }
             Self::Stream { last, added, deleted } => {
                 let (last, added, deleted) = (last.to_string(), added.to_string(), deleted.to_string());
-                let facts: [&[u8]; 7] = [
+                let xsetid: [&[u8]; 7] = [
                     b"XSETID",
                     key,
                     last.as_bytes(),
@@ -219,7 +219,7 @@ impl Part {
                     b"MAXDELETEDID",
                     deleted.as_bytes(),
                 ];
-                vec![words(facts)]
+                vec![words(xsetid)]
             }
             Self::Group { name, last, read } => {
                 let last = last.to_string();

@@ -18,12 +18,12 @@ fn read(mut snapshot: Snapshot<&[u8]>) -> Result<(Vec<Key>, Option<&'static str>
 
 #[test]
 fn values_are_read_in_all_their_encodings() {
-    let (keys, passed_over) = read(Snapshot::open(REDIS_7).unwrap()).unwrap();
+    let (keys, skipped) = read(Snapshot::open(REDIS_7).unwrap()).unwrap();
     let strings = keys.iter().filter_map(|key| match &key.value {
         Value::String(value) => Some(((key.database, &key.name[..]), (&value[..], key.deadline))),
         Value::Parts(_) | Value::Other(_) => None,
     });
-    let wordy = b"abc".repeat(150);
+    let compressible = b"abc".repeat(150);
     /// The database and key, and the value and expiry time.
     type Stored<'a> = ((u64, &'a [u8]), (&'a [u8], Option<u64>));
     let expected: [Stored<'_>; 8] = [
@@ -31,7 +31,7 @@ fn values_are_read_in_all_their_encodings() {
         ((0, b"number"), (b"12345", None)),
         ((0, b"big"), (b"-1234567", None)),
         ((0, b"byte"), (b"7", None)),
-        ((0, b"wordy"), (&wordy, None)),
+        ((0, b"wordy"), (&compressible, None)),
         ((0, b"binary"), (b"a\0b\r\n\xff", None)),
         ((0, b"until"), (b"x", Some(4_000_000_000_000))),
         ((3, b"small"), (b"other", None)),
@@ -41,13 +41,13 @@ fn values_are_read_in_all_their_encodings() {
         Value::Parts(parts) => Some((String::from_utf8_lossy(&key.name), parts)),
         Value::String(_) | Value::Other(_) => None,
     });
-    let told = collections.map(|(name, parts)| {
+    let commands = collections.map(|(name, parts)| {
         let commands = parts.iter().flat_map(|part| part.commands(b"k"));
         let lines: Vec<_> =
             commands.map(|words| String::from_utf8_lossy(&words.join(&b' ')).into_owned()).collect();
         (name.into_owned(), lines.join("; "))
     });
-    let told: BTreeMap<_, _> = told.collect();
+    let commands: BTreeMap<_, _> = commands.collect();
     let stream = "XADD k 1797738320761-0 f v; XADD k 1797738320779-0 f v; \
         XSETID k 1797738320779-0 ENTRIESADDED 2 MAXDELETEDID 0-0; \
         XGROUP CREATE k g 1797738320761-0 MKSTREAM ENTRIESREAD 1; XGROUP CREATECONSUMER k g c; \
@@ -67,8 +67,8 @@ fn values_are_read_in_all_their_encodings() {
         ("set", "SADD k b a c"),
         ("z", "ZADD k 1e0 a 2.5e0 b"),
     ];
-    assert_eq!(told, expected.map(|(name, commands)| (name.to_owned(), commands.to_owned())).into());
-    assert_eq!(passed_over, Some("function library"));
+    assert_eq!(commands, expected.map(|(name, commands)| (name.to_owned(), commands.to_owned())).into());
+    assert_eq!(skipped, Some("function library"));
 }
 
 #[test]
@@ -104,8 +104,8 @@ fn values_of_redis_8_and_valkey_are_read() {
     assert_eq!(of(b"REDIS0012", &[&b"\x19\x01k"[..], &time, pack].concat()), field(Some(9)));
     assert_eq!(of(b"VALKEY080", &[&b"\x16\x01k\x01\x01f\x01v"[..], &time].concat()), field(Some(7)));
     let stream = [&b"\x1a\x01k\x00"[..], &[1; 8], b"\x00\x05\x05\x01\x01p\x01\x01i\x01\x02\x01\x01"].concat();
-    let facts = Part::Stream { last: StreamId(1, 1), added: 1, deleted: StreamId(1, 1) };
-    assert_eq!(of(b"REDIS0013", &stream), Value::Parts(vec![facts]));
+    let metadata = Part::Stream { last: StreamId(1, 1), added: 1, deleted: StreamId(1, 1) };
+    assert_eq!(of(b"REDIS0013", &stream), Value::Parts(vec![metadata]));
 }
 
 #[test]

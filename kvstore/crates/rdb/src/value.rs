@@ -9,7 +9,7 @@ use super::{
 use crate::part::{Field, Part, StreamId};
 
 /// The maximum number of elements in a part.
-const ELEMENTS_OF_A_PART: u64 = 256;
+const ELEMENTS_PER_PART: u64 = 256;
 
 impl<R: Read> Snapshot<R> {
     /// Reads a value of the RDB type `kind`.
@@ -65,8 +65,8 @@ impl<R: Read> Snapshot<R> {
                 let earliest = u64::from_le_bytes(self.take()?);
                 self.parts(
                     |snapshot| {
-                        let behind = snapshot.length()?;
-                        let deadline = behind.checked_sub(1).map(|behind| earliest.saturating_add(behind));
+                        let offset = snapshot.length()?;
+                        let deadline = offset.checked_sub(1).map(|offset| earliest.saturating_add(offset));
                         Ok(Field { name: snapshot.string()?, value: snapshot.string()?, deadline })
                     },
                     Part::Fields,
@@ -105,7 +105,7 @@ impl<R: Read> Snapshot<R> {
     ) -> Result<Vec<Part>> {
         let (mut left, mut parts) = (self.length()?, Vec::new());
         while left > 0 {
-            let count = left.min(ELEMENTS_OF_A_PART);
+            let count = left.min(ELEMENTS_PER_PART);
             left -= count;
             parts.push(part(self.times(count, &mut read)?));
         }
@@ -173,16 +173,16 @@ impl<R: Read> Snapshot<R> {
             self.reserve(0, 0)?;
             parts.extend(entries.ok_or_else(|| self.damaged("malformed stream listpack"))?);
         }
-        let there = self.length()?;
+        let entry_count = self.length()?;
         let last = StreamId(self.length()?, self.length()?);
-        let (mut added, mut deleted) = (there, StreamId::default());
+        let (mut added, mut deleted) = (entry_count, StreamId::default());
         if kind > 15 {
             self.skip_lengths(2)?;
             deleted = StreamId(self.length()?, self.length()?);
             added = self.length()?;
         }
         let groups = self.each(|snapshot| snapshot.group(kind))?;
-        if there == 0 {
+        if entry_count == 0 {
             parts.push(Part::EmptyStream);
         }
         parts.push(Part::Stream { last, added, deleted });
@@ -199,7 +199,7 @@ impl<R: Read> Snapshot<R> {
         // -1 means unknown.
         let read =
             if kind > 15 { Some(self.length()?).filter(|read| i64::try_from(*read).is_ok()) } else { None };
-        let given = self.each(|snapshot| {
+        let pending = self.each(|snapshot| {
             let id = id(snapshot.take()?);
             Ok((id, u64::from_le_bytes(snapshot.take()?), snapshot.length()?))
         })?;
@@ -221,9 +221,10 @@ impl<R: Read> Snapshot<R> {
             self.reserve(1, group.len())?;
             parts.push(Part::Consumer { group: group.clone(), name: name.clone() });
             for id in ids {
-                let given = given.binary_search_by_key(&id, |(id, ..)| *id).ok().and_then(|at| given.get(at));
+                let pending =
+                    pending.binary_search_by_key(&id, |(id, ..)| *id).ok().and_then(|at| pending.get(at));
                 let (_, given_at, count) =
-                    *given.ok_or_else(|| self.damaged("a consumer's entry is not pending in its group"))?;
+                    *pending.ok_or_else(|| self.damaged("a consumer's entry is not pending in its group"))?;
                 self.reserve(2, group.len() + name.len())?;
                 parts.push(Part::Pending {
                     group: group.clone(),
@@ -260,7 +261,7 @@ impl<R: Read> Snapshot<R> {
         (0..count).try_for_each(|_| match (self.length()?, self.length()?) {
             (_, 0 | 3) => self.skip_string(),
             (_, 1 | 2) => self.take::<8>().map(drop),
-            (_, form) => Err(self.newer(format!("an array element with encoding {form}"))),
+            (_, encoding) => Err(self.newer(format!("an array element with encoding {encoding}"))),
         })
     }
 
@@ -269,17 +270,19 @@ impl<R: Read> Snapshot<R> {
     }
 
     pub(super) fn skip_string(&mut self) -> Result<()> {
-        let length = match self.length_or_form()? {
+        let length = match self.length_or_encoding()? {
             Length::Is(length) => length,
-            Length::Form(0) => 1,
-            Length::Form(1) => 2,
-            Length::Form(2) => 4,
-            Length::Form(3) => {
+            Length::Encoding(0) => 1,
+            Length::Encoding(1) => 2,
+            Length::Encoding(2) => 4,
+            Length::Encoding(3) => {
                 let packed = self.length()?;
                 self.length()?;
                 packed
             }
-            Length::Form(form) => return Err(self.newer(format!("a string with encoding {form}"))),
+            Length::Encoding(encoding) => {
+                return Err(self.newer(format!("a string with encoding {encoding}")));
+            }
         };
         const PIECE: u64 = 64 << 10;
         let mut rest = length;

@@ -12,7 +12,7 @@ use super::{
 /// Redis rejects RDB versions newer than its own: 9 in Redis 5 and 6, 10 in Redis 7.0, 12 in Redis 7.4.
 const PLAIN: u16 = 9;
 const STREAMS_WITH_COUNTS: u16 = 10;
-const FIELDS_WITH_DEADLINES: u16 = 12;
+const FIELDS_WITH_TTLS: u16 = 12;
 
 /// Encodes a string, preceded by its type byte. Also returns the RDB version used.
 pub fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
@@ -57,7 +57,7 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
         count = fields.len();
         let earliest = fields.iter().filter_map(|field| field.deadline).min();
         if earliest.is_some() {
-            (kind, version) = (24, FIELDS_WITH_DEADLINES);
+            (kind, version) = (24, FIELDS_WITH_TTLS);
         }
         write_fields(&mut out, &fields, earliest);
     }
@@ -114,7 +114,7 @@ fn string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// The maximum number of stream entries per listpack.
-const ENTRIES_OF_A_BLOCK: usize = 100;
+const ENTRIES_PER_BLOCK: usize = 100;
 
 #[derive(Default)]
 struct Stream {
@@ -166,7 +166,7 @@ impl Stream {
     }
 
     fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
-        let blocks = self.entries.chunks(ENTRIES_OF_A_BLOCK);
+        let blocks = self.entries.chunks(ENTRIES_PER_BLOCK);
         length(out, blocks.len() as u64);
         for block in blocks {
             let first = block.first().map_or(StreamId::default(), |(id, _)| *id);

@@ -99,7 +99,7 @@ impl Client {
     pub fn reply(&mut self) -> Reply {
         let mut reply = Reply::default();
         self.0.read_until(b'\n', &mut reply.line).expect("the server answers");
-        assert!(reply.line.ends_with(b"\r\n"), "the server has closed the connection behind {reply}");
+        assert!(reply.line.ends_with(b"\r\n"), "the server has closed the connection after {reply}");
         let count = match reply.kind() {
             b'$' | b'=' | b'*' | b'~' | b'>' => {
                 usize::try_from(reply.number().expect("a length")).unwrap_or(0)
@@ -112,7 +112,7 @@ impl Client {
         } else if !reply.line.starts_with(b"$-1") {
             let mut text = vec![0; count + 2];
             self.0.read_exact(&mut text).expect("the server answers");
-            assert!(text.ends_with(b"\r\n"), "the string behind {reply} has another length");
+            assert!(text.ends_with(b"\r\n"), "the string after {reply} has the wrong length");
             text.truncate(count);
             reply.text = text;
         }

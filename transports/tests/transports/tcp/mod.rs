@@ -1,7 +1,7 @@
 //! TCP beyond the conformance suite: invalid callers, corruption, vanished peers and limits.
 
 mod client;
-mod doubles;
+mod duplicates;
 #[cfg(feature = "tls")]
 mod tls;
 
@@ -238,9 +238,9 @@ async fn invalid_frames_close_only_their_own_connection() {
 #[tokio::test]
 async fn anyone_can_request_the_introduction() {
     let (mut one, mut two) = two_nodes(|config| config.introduction = "groups=3".into()).await;
-    let told = tcp::introduction(&two.address(), TIMEOUT).await.unwrap();
+    let received = tcp::introduction(&two.address(), TIMEOUT).await.unwrap();
     let expected = tcp::Introduction { cluster: CLUSTER, node: NodeId(2), text: "groups=3".into() };
-    assert_eq!(told, expected);
+    assert_eq!(received, expected);
     two.has_refused(0).await;
     undisturbed(&mut one, &mut two).await;
 
@@ -370,8 +370,8 @@ async fn a_half_open_connection_is_detected_by_its_silence() {
 
     // The other direction: a caller that falls silent after the handshake.
     let mut silent = caller(&one).await;
-    let signs = everything_from(&mut silent).await;
-    assert!(!signs.is_empty() && signs.chunks(4).all(|sign| sign == b"Px.."), "{signs:?}");
+    let keepalives = everything_from(&mut silent).await;
+    assert!(!keepalives.is_empty() && keepalives.chunks(4).all(|sign| sign == b"Px.."), "{keepalives:?}");
 }
 
 #[tokio::test]

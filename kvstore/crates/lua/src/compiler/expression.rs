@@ -90,10 +90,10 @@ impl Compiler<'_> {
     }
 
     pub(super) fn set_results(&mut self, place: Place, wanted: Count) -> bool {
-        if !matches!(place, Place::Call | Place::Rest) {
+        if !matches!(place, Place::Call | Place::Vararg) {
             return false;
         }
-        if let Some(Op::Call { results, .. } | Op::Rest(results)) = self.function().code.last_mut() {
+        if let Some(Op::Call { results, .. } | Op::Vararg(results)) = self.function().code.last_mut() {
             *results = wanted;
         }
         true
@@ -102,7 +102,7 @@ impl Compiler<'_> {
     /// Emits code that pushes the value of `place`.
     pub(super) fn read(&mut self, place: Place) {
         let op = match place {
-            Place::Value | Place::Call | Place::Rest => return,
+            Place::Value | Place::Call | Place::Vararg => return,
             Place::Local(slot) => Op::Local(slot),
             Place::Captured(place) => Op::Captured(place),
             Place::Global(name) => Op::Global(name),
@@ -137,7 +137,7 @@ impl Compiler<'_> {
             let operand = self.nested(|this| this.binary(right))?;
             self.read(operand);
             match jump {
-                Some(jump) => self.land(jump),
+                Some(jump) => self.patch_jump_to_here(jump),
                 None => _ = self.emit_at(line, op),
             }
         }
@@ -210,15 +210,15 @@ impl Compiler<'_> {
     }
 
     fn rest(&mut self) -> Result<Place, SyntaxError> {
-        if !self.function().takes_rest {
+        if !self.function().is_vararg {
             return Err(self.lexer.near("cannot use '...' outside a vararg function"));
         }
         self.advance()?;
-        if let Some(at) = self.function().rest_table.take() {
+        if let Some(at) = self.function().vararg_table.take() {
             self.function().code[at] = Op::Nil(1);
         }
-        self.emit(Op::Rest(Count::ONE));
-        Ok(Place::Rest)
+        self.emit(Op::Vararg(Count::ONE));
+        Ok(Place::Vararg)
     }
 
     /// Compiles a name or parenthesized expression, followed by any field accesses, indexing and calls.
@@ -358,7 +358,7 @@ impl Compiler<'_> {
         self.expect("(")?;
         while !self.is(")") {
             if self.accept("...")? {
-                self.function().takes_rest = true;
+                self.function().is_vararg = true;
                 break;
             }
             if !matches!(self.token, Token::Name(_)) {
@@ -375,9 +375,9 @@ impl Compiler<'_> {
         }
         self.expect(")")?;
         self.function().parameters = self.function().locals() as u16;
-        if self.function().takes_rest {
-            let table = self.emit(Op::RestTable);
-            self.function().rest_table = Some(table);
+        if self.function().is_vararg {
+            let table = self.emit(Op::VarargTable);
+            self.function().vararg_table = Some(table);
             let name = self.string(b"arg");
             self.declare(name)?;
         }

@@ -32,7 +32,7 @@ pub(super) fn compile(source: &[u8], name: Vec<u8>) -> Result<Chunk, String> {
         numbers: HashMap::new(),
         functions: vec![Function::new(0)],
         depth: 0,
-        looked_through: 0,
+        scope_lookups: 0,
     };
     match compiler.whole_text() {
         Ok(()) => Ok(compiler.chunk),
@@ -58,7 +58,7 @@ struct Compiler<'s> {
     functions: Vec<Function>,
     depth: u32,
     /// Total number of variables scanned during name resolution.
-    looked_through: usize,
+    scope_lookups: usize,
 }
 
 impl<'s> Compiler<'s> {
@@ -98,11 +98,11 @@ impl<'s> Compiler<'s> {
 
     /// Consumes the current token if it is `sign`.
     fn accept(&mut self, sign: &str) -> Result<bool, SyntaxError> {
-        let is_there = self.is(sign);
-        if is_there {
+        let is_present = self.is(sign);
+        if is_present {
             self.advance()?;
         }
-        Ok(is_there)
+        Ok(is_present)
     }
 
     fn expect(&mut self, sign: &str) -> Result<(), SyntaxError> {
@@ -193,14 +193,14 @@ impl<'s> Compiler<'s> {
     }
 
     /// Patches `jump` to target the next instruction.
-    fn land(&mut self, jump: usize) {
+    fn patch_jump_to_here(&mut self, jump: usize) {
         let distance = (self.here() - jump - 1) as i32;
-        self.function().aim(jump, distance);
+        self.function().patch_jump(jump, distance);
     }
 
     /// Emits a backward jump.
     fn emit_back(&mut self, op: Op, to: usize) {
         let jump = self.emit(op);
-        self.function().aim(jump, to as i32 - jump as i32 - 1);
+        self.function().patch_jump(jump, to as i32 - jump as i32 - 1);
     }
 }

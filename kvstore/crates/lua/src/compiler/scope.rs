@@ -16,7 +16,7 @@ pub(super) enum Place {
     /// The call that was emitted last. It produces one result unless adjusted.
     Call,
     /// The `...` that was emitted last. It produces one value unless adjusted.
-    Rest,
+    Vararg,
     Local(u16),
     Captured(u16),
     Global(u32),
@@ -30,7 +30,7 @@ pub(super) enum Place {
 const MAX_LOCALS: usize = 200;
 const MAX_CAPTURES: usize = 60;
 /// Maximum number of variables scanned to resolve all names in a chunk. That many take less than 0.1 s.
-const MAX_LOOKED_THROUGH: usize = 50_000_000;
+const MAX_SCOPE_LOOKUPS: usize = 50_000_000;
 
 /// A local variable: its name and the first instruction at which it is in scope.
 struct Local {
@@ -44,11 +44,11 @@ pub(super) struct Function {
     pub(super) code: Vec<Op>,
     pub(super) lines: Vec<u32>,
     pub(super) parameters: u16,
-    pub(super) takes_rest: bool,
+    pub(super) is_vararg: bool,
     /// The line of the definition; 0 for the main function.
     pub(super) line: u32,
     /// The instruction that creates the implicit `arg` table. It is replaced if the body uses `...`.
-    pub(super) rest_table: Option<usize>,
+    pub(super) vararg_table: Option<usize>,
     locals: Vec<Local>,
     /// For each enclosing loop, the number of locals declared outside it and the jumps that exit it.
     loops: Vec<(usize, Vec<usize>)>,
@@ -59,11 +59,11 @@ pub(super) struct Function {
 impl Function {
     /// Starts a function defined on `line`. The main function is always variadic.
     pub(super) fn new(line: u32) -> Self {
-        Self { line, takes_rest: line == 0, ..Self::default() }
+        Self { line, is_vararg: line == 0, ..Self::default() }
     }
 
     /// Sets the relative offset of a jump.
-    pub(super) fn aim(&mut self, jump: usize, to: i32) {
+    pub(super) fn patch_jump(&mut self, jump: usize, to: i32) {
         match &mut self.code[jump] {
             Op::Jump(distance)
             | Op::JumpIfFalse(distance)
@@ -136,8 +136,8 @@ impl Compiler<'_> {
 
     /// Resolves a name to a local, an upvalue or a global.
     pub(super) fn resolve(&mut self, name: u32) -> Result<Place, SyntaxError> {
-        self.looked_through += self.functions.iter().map(Function::locals).sum::<usize>();
-        if self.looked_through > MAX_LOOKED_THROUGH {
+        self.scope_lookups += self.functions.iter().map(Function::locals).sum::<usize>();
+        if self.scope_lookups > MAX_SCOPE_LOOKUPS {
             return Err("too many names in functions that are nested too deeply".to_owned());
         }
         let mut functions = self.functions.iter().enumerate().rev();
@@ -167,7 +167,7 @@ impl Compiler<'_> {
     /// Ends a loop and patches its `break` jumps to target the next instruction.
     pub(super) fn close_loop(&mut self) {
         for exit in self.function().loops.pop().map(|(_, exits)| exits).unwrap_or_default() {
-            self.land(exit);
+            self.patch_jump_to_here(exit);
         }
     }
 
@@ -200,7 +200,7 @@ impl Compiler<'_> {
         chunk.prototypes.push(Prototype {
             start,
             parameters: function.parameters,
-            takes_rest: function.takes_rest,
+            is_vararg: function.is_vararg,
             captures: chunk.captures.len() as u32,
             captured: function.captures.len() as u16,
             ..Prototype::default()

@@ -72,7 +72,7 @@ impl Compiler<'_> {
             if goes_on {
                 exits.push(self.emit(Op::Jump(0)));
             }
-            self.land(otherwise);
+            self.patch_jump_to_here(otherwise);
             if self.accept("else")? {
                 self.block()?;
             }
@@ -82,7 +82,7 @@ impl Compiler<'_> {
         }
         self.expect_closing("end", "if", line)?;
         for exit in exits {
-            self.land(exit);
+            self.patch_jump_to_here(exit);
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl Compiler<'_> {
         self.block()?;
         self.expect_closing("end", "while", line)?;
         self.emit_back(Op::Jump(0), start);
-        self.land(exit);
+        self.patch_jump_to_here(exit);
         self.close_loop();
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Compiler<'_> {
             self.emit(Op::Drop(inner as u16));
         }
         self.emit_back(Op::Jump(0), start);
-        self.land(exit);
+        self.patch_jump_to_here(exit);
         self.close_scope(outer);
         self.close_loop();
         Ok(())
@@ -170,7 +170,7 @@ impl Compiler<'_> {
         self.block()?;
         self.close_scope(outer);
         self.emit_back(Op::ForNext(0), start);
-        self.land(prepare);
+        self.patch_jump_to_here(prepare);
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Compiler<'_> {
         self.block()?;
         self.close_scope(outer);
         self.emit_back(Op::Jump(0), start);
-        self.land(exit);
+        self.patch_jump_to_here(exit);
         Ok(())
     }
 
@@ -287,7 +287,7 @@ impl Compiler<'_> {
             Place::Global(name) => Op::SetGlobal(name),
             Place::Field(name) => Op::SetField(name),
             Place::Item => Op::SetIndex,
-            Place::Value | Place::Call | Place::Rest => Op::Drop(1),
+            Place::Value | Place::Call | Place::Vararg => Op::Drop(1),
         };
         self.emit(op);
     }
@@ -325,7 +325,7 @@ impl Compiler<'_> {
                 self.emit(Op::Constant(name));
                 Ok(Place::Item)
             }
-            Place::Value | Place::Call | Place::Rest => Err(self.lexer.near("syntax error")),
+            Place::Value | Place::Call | Place::Vararg => Err(self.lexer.near("syntax error")),
             other => Ok(other),
         }
     }

@@ -40,7 +40,7 @@ impl Machine<'_> {
 
     /// Builds the error `bad argument #1 to 'name' (why)`.
     pub(super) fn wrong_argument(&mut self, place: usize, why: &str) -> Fault {
-        if let Err(fault) = self.pay_for_name() {
+        if let Err(fault) = self.charge_for_name() {
             return fault;
         }
         let (name, is_method) = self.called_name();

@@ -132,7 +132,7 @@ fn pairs(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 fn next(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
     let key = m.argument(arguments, 1);
-    m.heap.pay_for_key(key)?;
+    m.heap.charge_for_key(key)?;
     let Some(from) = m.heap.table(table).place_after(key, &m.heap.strings) else {
         return Err(m.operation_error("invalid key to 'next'"));
     };
@@ -193,7 +193,7 @@ fn give_outcome(m: &mut Machine<'_>, at: usize, outcome: Result<usize, Value>) -
 fn raw_equal(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let (one, other) = (m.any(arguments, 0)?, m.any(arguments, 1)?);
     if let (Value::String(one), Value::String(other)) = (one, other) {
-        m.heap.budget.passes(one.len().min(other.len()))?;
+        m.heap.budget.charge_scan(one.len().min(other.len()))?;
     }
     m.give(Value::Boolean(m.heap.strings.same(one, other)))
 }
@@ -201,14 +201,14 @@ fn raw_equal(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
 fn raw_get(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
     let key = m.any(arguments, 1)?;
-    m.heap.pay_for_key(key)?;
+    m.heap.charge_for_key(key)?;
     m.give(m.heap.get(table, key))
 }
 
 fn raw_set(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = m.table(arguments, 0)?;
     let (key, value) = (m.any(arguments, 1)?, m.any(arguments, 2)?);
-    m.heap.pay_for_key(key)?;
+    m.heap.charge_for_key(key)?;
     m.set_raw(table, key, value)?;
     m.give(Value::Table(table))
 }

@@ -202,7 +202,7 @@ fn write(
         }
         b's' | b'q' => {
             let text = m.text(arguments, place)?;
-            m.heap.budget.passes(text.len() * 2)?;
+            m.heap.budget.charge_scan(text.len() * 2)?;
             let bytes = m.heap.strings.get(text);
             if letter == b'q' {
                 quote(out, bytes);

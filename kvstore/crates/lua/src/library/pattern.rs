@@ -41,7 +41,7 @@ enum Choice {
     /// Retry with one more repetition of a `-` item.
     More { item: usize, pattern: usize, text: usize },
     /// Undo the opening of a capture.
-    Began,
+    CaptureStart,
     /// Undo the closing of `capture`, which started at `from`.
     Ended { capture: usize, from: usize },
 }
@@ -72,7 +72,7 @@ impl<'t> Matcher<'t> {
             }
             let next = match self.element(pattern, text)? {
                 Some(next) => Some(next),
-                None => self.other_way()?,
+                None => self.backtrack()?,
             };
             match next {
                 Some(next) => (pattern, text) = next,
@@ -137,7 +137,7 @@ impl<'t> Matcher<'t> {
     }
 
     /// Backtracks to the most recent alternative.
-    fn other_way(&mut self) -> Result<Option<(usize, usize)>, Failure> {
+    fn backtrack(&mut self) -> Result<Option<(usize, usize)>, Failure> {
         while let Some(choice) = self.choices.pop() {
             match choice {
                 Choice::At { pattern, text } => return Ok(Some((pattern, text))),
@@ -152,7 +152,7 @@ impl<'t> Matcher<'t> {
                         return Ok(Some((pattern, text + 1)));
                     }
                 }
-                Choice::Began => _ = self.captures.pop(),
+                Choice::CaptureStart => _ = self.captures.pop(),
                 Choice::Ended { capture, from } => self.captures[capture] = Capture::Open(from),
                 Choice::Fewer { .. } => {}
             }
@@ -165,7 +165,7 @@ impl<'t> Matcher<'t> {
             return Err(Failure::Pattern("too many captures"));
         }
         self.captures.push(capture);
-        self.choices.push(Choice::Began);
+        self.choices.push(Choice::CaptureStart);
         Ok(())
     }
 
@@ -227,7 +227,7 @@ impl<'t> Matcher<'t> {
             Some(Capture::Place(_)) => return Ok(None),
             _ => return Err(Failure::Pattern("invalid capture index")),
         };
-        self.budget.passes(to - from)?;
+        self.budget.charge_scan(to - from)?;
         Ok(self.text[text..].starts_with(&self.text[*from..*to]).then_some(text + to - from))
     }
 

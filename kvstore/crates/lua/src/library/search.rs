@@ -70,7 +70,7 @@ fn find_plain(text: &[u8], wanted: &[u8], from: usize, budget: &mut Budget) -> R
         }
         at += 1;
     }
-    budget.passes(text.len() - at)?;
+    budget.charge_scan(text.len() - at)?;
     Ok(None)
 }
 

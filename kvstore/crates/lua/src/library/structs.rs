@@ -224,7 +224,7 @@ fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
                 let Some(length) = rest.iter().position(|byte| *byte == 0) else {
                     return Err(m.library_error("unfinished string in data"));
                 };
-                m.heap.budget.passes(length)?;
+                m.heap.budget.charge_scan(length)?;
                 part = data.slice(at, at + length);
                 at += length + 1;
                 Value::String(part)

@@ -38,7 +38,7 @@ impl Machine<'_> {
         let outer = std::mem::replace(&mut self.thread, resumed);
         let (next, running, nested, coroutine) = (self.next, self.running, self.nested, self.coroutine);
         self.coroutine = Some(Coroutine { thread: id, nested: nested + 1 });
-        let outcome = self.go_on_with(status, arguments);
+        let outcome = self.resume_with(status, arguments);
         (self.next, self.running, self.nested, self.coroutine) = (next, running, nested, coroutine);
         let mut resumed = std::mem::replace(&mut self.thread, outer);
         let result = match outcome {
@@ -57,7 +57,7 @@ impl Machine<'_> {
         Ok(result)
     }
 
-    fn go_on_with(&mut self, status: Status, arguments: &[Value]) -> Result<(), Fault> {
+    fn resume_with(&mut self, status: Status, arguments: &[Value]) -> Result<(), Fault> {
         self.thread.stack.extend_from_slice(arguments);
         if let Status::Waiting { results_at, results } = status {
             self.nested += 1;

@@ -93,7 +93,7 @@ impl Machine<'_> {
     /// The error for an operand of the wrong type. `above` is the number of values that were above it on the
     /// stack before the instruction.
     pub(super) fn type_error(&mut self, what: &str, value: Value, above: usize) -> Fault {
-        if let Err(fault) = self.pay_for_name() {
+        if let Err(fault) = self.charge_for_name() {
             return fault;
         }
         let is_script = self.running == Running::Script;
@@ -108,7 +108,7 @@ impl Machine<'_> {
     }
 
     /// Charges for finding a variable name, which may scan the whole chunk.
-    pub(crate) fn pay_for_name(&mut self) -> Result<(), Fault> {
+    pub(crate) fn charge_for_name(&mut self) -> Result<(), Fault> {
         let Some(frame) = self.thread.frames.last() else { return Ok(()) };
         let chunk = &self.heap.chunk_at(frame.prototype.chunk).chunk;
         self.heap.budget.steps((chunk.code.len() + chunk.locals.len()) / 16)
@@ -201,7 +201,7 @@ fn effect(op: Op) -> (usize, usize) {
         | Op::Captured(_)
         | Op::Global(_)
         | Op::Closure(_)
-        | Op::RestTable
+        | Op::VarargTable
         | Op::Table { .. }
         | Op::ForPrepare(_)
         | Op::ForNext(_) => (0, 1),
@@ -236,7 +236,7 @@ fn effect(op: Op) -> (usize, usize) {
         Op::Call { arguments, results } => (width(arguments) + 1, width(results)),
         Op::TailCall { arguments } => (width(arguments) + 1, 0),
         Op::Return(count) => (width(count), 0),
-        Op::Rest(count) => (0, width(count)),
+        Op::Vararg(count) => (0, width(count)),
         Op::ForEach(variables) => (0, variables.into()),
         Op::Drop(count) => (count.into(), 0),
         Op::Jump(_) | Op::ForEachEnd { .. } => (0, 0),

@@ -159,8 +159,8 @@ impl Machine<'_> {
                     next = frame.next;
                 }
                 Op::Closure(place) => self.closure(&frame, place)?,
-                Op::Rest(wanted) => self.rest(&frame, wanted)?,
-                Op::RestTable => self.rest_table(&frame)?,
+                Op::Vararg(wanted) => self.varargs(&frame, wanted)?,
+                Op::VarargTable => self.vararg_table(&frame)?,
                 Op::ForPrepare(distance) => {
                     if !self.for_prepare()? {
                         next = jump(next, distance);
@@ -308,25 +308,28 @@ impl Machine<'_> {
     }
 
     /// The number of varargs in a frame. They are stored directly below its locals.
-    const fn rest_of(frame: &Frame) -> usize {
+    const fn vararg_count(frame: &Frame) -> usize {
         frame.base - frame.results_at - 1
     }
 
-    fn rest(&mut self, frame: &Frame, wanted: Count) -> Result<(), Fault> {
-        let from = frame.base - Self::rest_of(frame);
+    fn varargs(&mut self, frame: &Frame, wanted: Count) -> Result<(), Fault> {
+        let from = frame.base - Self::vararg_count(frame);
         let at = self.thread.stack.len();
-        let count =
-            if wanted.is_open() { Self::rest_of(frame) } else { Self::rest_of(frame).min(wanted.fixed()) };
+        let count = if wanted.is_open() {
+            Self::vararg_count(frame)
+        } else {
+            Self::vararg_count(frame).min(wanted.fixed())
+        };
         self.heap.budget.steps(count / 8)?;
         self.thread.stack.extend_from_within(from..from + count);
         self.leave_results(at, count, wanted);
         Ok(())
     }
 
-    fn rest_table(&mut self, frame: &Frame) -> Result<(), Fault> {
-        let from = frame.base - Self::rest_of(frame);
+    fn vararg_table(&mut self, frame: &Frame) -> Result<(), Fault> {
+        let from = frame.base - Self::vararg_count(frame);
         let table = self.heap.new_list(self.thread.stack[from..frame.base].to_vec())?;
-        self.heap.set_named(table, b"n", Value::Number(Self::rest_of(frame) as f64))?;
+        self.heap.set_named(table, b"n", Value::Number(Self::vararg_count(frame) as f64))?;
         self.push(Value::Table(table));
         Ok(())
     }
@@ -341,18 +344,20 @@ impl Machine<'_> {
             self.thread.stack[from + offset] = Value::Number(number);
         }
         let start = self.thread.stack[from];
-        Ok(self.go_on(start))
+        Ok(self.continue_loop(start))
     }
 
     fn for_next(&mut self) -> bool {
         match self.thread.stack[self.thread.stack.len() - 3..] {
-            [Value::Number(counter), _, Value::Number(step)] => self.go_on(Value::Number(counter + step)),
+            [Value::Number(counter), _, Value::Number(step)] => {
+                self.continue_loop(Value::Number(counter + step))
+            }
             _ => false,
         }
     }
 
     /// Pushes the loop counter and returns true if it is within the limit.
-    fn go_on(&mut self, counter: Value) -> bool {
+    fn continue_loop(&mut self, counter: Value) -> bool {
         let from = self.thread.stack.len() - 3;
         let within = match (counter, &self.thread.stack[from + 1..]) {
             (Value::Number(counter), [Value::Number(limit), Value::Number(step)]) => {

@@ -200,7 +200,7 @@ impl<'r> Machine<'r> {
         let mut base = at + 1;
         if arguments < parameters {
             stack.resize(base + parameters, Value::Nil);
-        } else if prototype.takes_rest {
+        } else if prototype.is_vararg {
             stack[base..].rotate_left(parameters);
             base += arguments - parameters;
         } else {
@@ -210,9 +210,9 @@ impl<'r> Machine<'r> {
         if self.thread.frames.len() >= MAX_CALLS || length > MAX_STACK {
             return Err(self.operation_error("stack overflow"));
         }
-        if length > self.thread.paid {
-            self.heap.budget.bytes((length - self.thread.paid) * VALUE_BYTES * 2)?;
-            self.thread.paid = length;
+        if length > self.thread.charged {
+            self.heap.budget.bytes((length - self.thread.charged) * VALUE_BYTES * 2)?;
+            self.thread.charged = length;
         }
         Ok(base)
     }

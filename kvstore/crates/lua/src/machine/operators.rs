@@ -28,7 +28,7 @@ impl Machine<'_> {
 
     /// Evaluates `object[key]`.
     pub(crate) fn index(&mut self, object: Value, key: Value) -> Result<Value, Fault> {
-        self.heap.pay_for_key(key)?;
+        self.heap.charge_for_key(key)?;
         if let Value::Table(table) = object {
             let value = self.heap.get(table, key);
             if !value.is_nil() || self.heap.table(table).metatable.is_none() {
@@ -57,7 +57,7 @@ impl Machine<'_> {
 
     /// Executes `object[key] = value`.
     pub(crate) fn set_index(&mut self, object: Value, key: Value, value: Value) -> Result<(), Fault> {
-        self.heap.pay_for_key(key)?;
+        self.heap.charge_for_key(key)?;
         let mut asked = object;
         for _ in 0..MAX_CHAIN {
             if let Value::Table(table) = asked {
@@ -221,7 +221,7 @@ impl Machine<'_> {
 
     pub(super) fn equal(&mut self, left: Value, right: Value) -> Result<bool, Fault> {
         if let (Value::String(one), Value::String(other)) = (left, right) {
-            self.heap.budget.passes(one.len().min(other.len()))?;
+            self.heap.budget.charge_scan(one.len().min(other.len()))?;
         }
         if self.heap.strings.same(left, right) {
             return Ok(true);
@@ -242,7 +242,7 @@ impl Machine<'_> {
     /// Compares two strings. `None` unless both operands are strings.
     fn order(&mut self, left: Value, right: Value) -> Result<Option<std::cmp::Ordering>, Fault> {
         let (Value::String(left), Value::String(right)) = (left, right) else { return Ok(None) };
-        self.heap.budget.passes(left.len().min(right.len()))?;
+        self.heap.budget.charge_scan(left.len().min(right.len()))?;
         Ok(Some(self.heap.strings.get(left).cmp(self.heap.strings.get(right))))
     }
 

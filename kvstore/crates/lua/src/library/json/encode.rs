@@ -27,11 +27,11 @@ pub(super) fn encode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
     let mut levels = Vec::new();
     let mut value = m.argument(arguments, 0);
     loop {
-        let paid = out.len();
+        let charged = out.len();
         write(m, &mut out, &mut levels, value)?;
         let next = next_value(m, &mut out, &mut levels)?;
         m.heap.budget.steps(1)?;
-        m.heap.budget.bytes(out.len() - paid)?;
+        m.heap.budget.bytes(out.len() - charged)?;
         match next {
             Some(next) => value = next,
             None => break,

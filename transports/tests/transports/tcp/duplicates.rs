@@ -14,7 +14,7 @@ impl Node {
         self.tcp.doubles().iter().map(|double| double.node.0).collect()
     }
 
-    async fn knows_of_a_double_of(&self, node: u64) {
+    async fn reports_a_duplicate_of(&self, node: u64) {
         let noticed = async {
             while self.doubles() != [node] {
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -34,11 +34,11 @@ async fn a_copy_is_refused_and_stops_sending_while_the_original_continues() {
     let copy = start(2, "127.0.0.1:0").await;
     let (first, second) = (one.address(), two.address());
     copy.joins(&[(1, &first), (2, &second)]);
-    copy.knows_of_a_double_of(2).await;
+    copy.reports_a_duplicate_of(2).await;
     assert_eq!(copy.tcp.send(NodeId(1), &frame(2, CLUSTER, 1, 1)), Err(SendError::UnknownPeer));
     assert!(copy.events.is_empty(), "the copy was never accepted");
-    one.knows_of_a_double_of(2).await;
-    two.knows_of_a_double_of(2).await;
+    one.reports_a_duplicate_of(2).await;
+    two.reports_a_duplicate_of(2).await;
     let is_here = |node: &Node| node.tcp.doubles()[0].is_here;
     assert_eq!([&one, &two, &copy].map(is_here), [false, false, true]);
     undisturbed(&mut one, &mut two).await;
@@ -49,7 +49,7 @@ async fn a_copy_that_does_not_know_its_own_address_is_refused_by_the_members() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let copy = start(2, "127.0.0.1:0").await;
     copy.knows(1, one.address());
-    one.knows_of_a_double_of(2).await;
+    one.reports_a_duplicate_of(2).await;
     let double = &one.tcp.doubles()[0];
     assert_eq!(double.original, two.address());
     assert!(copy.events.is_empty());
@@ -75,7 +75,7 @@ async fn a_copy_cannot_replace_a_node_that_is_down() {
     let original = start(2, &second).await;
     original.joins(&members);
     assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));
-    copy.knows_of_a_double_of(2).await;
+    copy.reports_a_duplicate_of(2).await;
     assert!(one.events.is_empty() && copy.events.is_empty());
 }
 

@@ -34,10 +34,10 @@ impl Shared {
         let node = caller.node;
         let copy = remote.ip().to_string();
         if node == own {
-            self.who.note(Double::new(node, &self.config.listen, copy));
+            self.identities.note(Double::new(node, &self.config.listen, copy));
             return Err(format!("the caller claims to be node {node}, which is this node"));
         }
-        if self.who.is_duplicate.load(Ordering::Relaxed) {
+        if self.identities.is_duplicate.load(Ordering::Relaxed) {
             return Err("this process runs on a copy of a node's disk and is not a member".into());
         }
         let Some(peer) = self.peer(node) else {
@@ -59,13 +59,13 @@ impl Shared {
                 Ok(())
             }
             Some(_) => {
-                self.who.note(Double::new(node, &address, copy));
+                self.identities.note(Double::new(node, &address, copy));
                 Err(format!(
                     "duplicate of node {node}: the members know the one at {address}; the caller runs on a copy of its \
                      disk, stop it"
                 ))
             }
-            None if caller.is_at_home => Ok(()),
+            None if caller.owns_address => Ok(()),
             None => Err(format!(
                 "node {node} does not answer at {address}, its address in the membership: if it has moved, the members must \
                  be given its new address"
@@ -75,11 +75,11 @@ impl Shared {
 
     /// Probes this node's own address until a process responds, and again whenever the address changes.
     pub(super) async fn probe_own_address(self: Arc<Self>, own: Identity) {
-        let mut home = self.who.home.subscribe();
+        let mut own_address = self.identities.own_address.subscribe();
         loop {
-            self.who.is_at_home.store(false, Ordering::Relaxed);
-            let Some(address) = home.borrow_and_update().clone() else {
-                if home.changed().await.is_err() {
+            self.identities.owns_address.store(false, Ordering::Relaxed);
+            let Some(address) = own_address.borrow_and_update().clone() else {
+                if own_address.changed().await.is_err() {
                     return;
                 }
                 continue;
@@ -89,15 +89,15 @@ impl Shared {
                 (answer.introduction.cluster, answer.introduction.node) == (own.cluster, own.node)
             });
             match answer {
-                Some(answer) if answer.run == Some(self.who.run) => {
-                    self.who.is_at_home.store(true, Ordering::Relaxed);
-                    if home.changed().await.is_err() {
+                Some(answer) if answer.run == Some(self.identities.run) => {
+                    self.identities.owns_address.store(true, Ordering::Relaxed);
+                    if own_address.changed().await.is_err() {
                         return;
                     }
                 }
                 Some(_) => return self.stop_as_duplicate(own, &address).await,
                 None => tokio::select! {
-                    _ = home.changed() => {}
+                    _ = own_address.changed() => {}
                     () = sleep(self.config.max_backoff) => {}
                 },
             }
@@ -109,11 +109,11 @@ impl Shared {
     async fn stop_as_duplicate(self: &Arc<Self>, own: Identity, address: &str) {
         let mut members = self.addresses();
         members.insert(0, (own.node, address.to_owned()));
-        self.who.is_duplicate.store(true, Ordering::Relaxed);
+        self.identities.is_duplicate.store(true, Ordering::Relaxed);
         self.set_peers(&[]);
-        self.who.note(Double::new(own.node, address, &self.config.listen).here());
+        self.identities.note(Double::new(own.node, address, &self.config.listen).here());
         for (node, address) in members {
-            let me = self.who.me(own);
+            let me = self.identities.me(own);
             let call = |mut stream: Stream| async move {
                 handshake::call(&mut stream, me, node, Lane::Control).await
             };

@@ -12,25 +12,25 @@ use paxos::{
 
 /// The name of the file that reserves space.
 pub(super) const RESERVE: &str = "reserve";
-/// The reserve takes at most `1 / MAX_PART` of the disk.
-const MAX_PART: u64 = 16;
+/// The reserve takes at most `1 / MAX_DISK_FRACTION` of the disk.
+const MAX_DISK_FRACTION: u64 = 16;
 /// The reserve is created only if the free space is at least this many times its size.
 const MIN_RESERVES_FREE: u64 = 4;
 /// The number of commits between attempts to create a missing reserve.
 const RETRY_COMMITS: u64 = 1_024;
 
-/// Space is scarce when less than `1 / SCARCE_PART` of the disk is free.
-const SCARCE_PART: u64 = 2;
-/// When space is scarce, dropped data is reclaimed as soon as it takes `1 / WORTHWHILE_PART` of the disk.
-const WORTHWHILE_PART: u64 = 32;
+/// Space is scarce when less than `1 / SCARCE_FRACTION` of the disk is free.
+const SCARCE_FRACTION: u64 = 2;
+/// When space is scarce, dropped data is reclaimed as soon as it takes `1 / RECLAIM_FRACTION` of the disk.
+const RECLAIM_FRACTION: u64 = 32;
 /// Smaller amounts are never worth reclaiming immediately.
-const MIN_WORTHWHILE_BYTES: u64 = 256 << 10;
+const MIN_RECLAIM_BYTES: u64 = 256 << 10;
 
 /// Whether the disk is full enough that `dropped` bytes should be reclaimed immediately.
-pub(super) fn is_missed(store: &Path, dropped: u64) -> bool {
-    dropped >= MIN_WORTHWHILE_BYTES
+pub(super) fn should_reclaim(store: &Path, dropped: u64) -> bool {
+    dropped >= MIN_RECLAIM_BYTES
         && directory::room(store).is_some_and(|room| {
-            room.free < room.total / SCARCE_PART && dropped >= room.total / WORTHWHILE_PART
+            room.free < room.total / SCARCE_FRACTION && dropped >= room.total / RECLAIM_FRACTION
         })
 }
 
@@ -46,18 +46,18 @@ pub(crate) struct Extent {
 /// Fails if fewer than `bytes` are free. Succeeds if the operating system does not report free space.
 #[cfg_attr(
     not(any(feature = "sqlite", feature = "wal")),
-    allow(dead_code, reason = "some engines look themselves")
+    allow(dead_code, reason = "some engines check free space themselves")
 )]
 pub(crate) fn require(path: &Path, bytes: u64) -> Result<(), StorageError> {
     match directory::room(path) {
-        Some(Room { free, .. }) if free < bytes => Err(lacking(path, bytes, free)),
+        Some(Room { free, .. }) if free < bytes => Err(disk_full(path, bytes, free)),
         _ => Ok(()),
     }
 }
 
 /// The disk-full error for an operation that needs `bytes`.
-pub(crate) fn lacking(path: &Path, bytes: u64, free: u64) -> StorageError {
-    let doing = format!("looking for {bytes} bytes for {}", path.display());
+pub(crate) fn disk_full(path: &Path, bytes: u64, free: u64) -> StorageError {
+    let doing = format!("reserving {bytes} bytes for {}", path.display());
     let cause = format!("{free} bytes are free");
     StorageError::io(doing, std::io::Error::new(std::io::ErrorKind::StorageFull, cause))
 }
@@ -68,7 +68,7 @@ pub(crate) fn lacking(path: &Path, bytes: u64, free: u64) -> StorageError {
 pub(super) struct Reserve {
     path: PathBuf,
     bytes: u64,
-    is_there: bool,
+    exists: bool,
     /// The commit number at which to next try creating the file.
     next_try: u64,
 }
@@ -79,25 +79,25 @@ impl Reserve {
     pub(super) fn open(store: &Path, needed: u64) -> Self {
         let path = store.join(RESERVE);
         let room = directory::room(store);
-        let bytes = room.map_or(0, |room| needed.min(room.total / MAX_PART));
-        let mut is_there = path.exists();
-        if is_there && room.is_some_and(|room| room.free < bytes) {
-            tracing::warn!(directory = %store.display(), "disk full: the store takes its reserve to open");
-            is_there = fs::remove_file(&path).is_err();
+        let bytes = room.map_or(0, |room| needed.min(room.total / MAX_DISK_FRACTION));
+        let mut exists = path.exists();
+        if exists && room.is_some_and(|room| room.free < bytes) {
+            tracing::warn!(directory = %store.display(), "disk full: releasing the reserved space to open the store");
+            exists = fs::remove_file(&path).is_err();
         }
-        Self { path, bytes, is_there, next_try: 0 }
+        Self { path, bytes, exists, next_try: 0 }
     }
 
     /// Creates the reserve if it is missing and there is ample free space.
     pub(super) fn renew(&mut self, commit: u64) {
-        if self.is_there || self.bytes == 0 || commit < self.next_try {
+        if self.exists || self.bytes == 0 || commit < self.next_try {
             return;
         }
         self.next_try = commit + RETRY_COMMITS;
         let free = directory::room(&self.path.with_file_name("")).map_or(0, |room| room.free);
         if free / MIN_RESERVES_FREE >= self.bytes {
             match directory::occupy(&self.path, self.bytes) {
-                Ok(()) => self.is_there = true,
+                Ok(()) => self.exists = true,
                 // The filesystem does not support preallocation.
                 Err(_) => self.bytes = 0,
             }
@@ -116,9 +116,9 @@ mod tests {
         let mut reserve = Reserve::open(store.path(), 1 << 20);
         assert!(!path.exists());
         reserve.renew(1);
-        assert_eq!(path.exists(), reserve.is_there);
+        assert_eq!(path.exists(), reserve.exists);
         let again = Reserve::open(store.path(), 1 << 20);
-        assert_eq!(path.exists(), again.is_there, "the reserve is released only when the disk is full");
+        assert_eq!(path.exists(), again.exists, "the reserve is released only when the disk is full");
     }
 
     #[test]
