@@ -166,6 +166,6 @@ fn backend_names_round_trip() {
     let unknown = "rocksdb".parse::<Backend>().expect_err("there is no such backend");
     assert_eq!(
         unknown.to_string(),
-        "there is no storage backend \"rocksdb\"; this program has: memory, wal, leveldb, sqlite"
+        "unknown storage backend \"rocksdb\"; expected one of: memory, wal, leveldb, sqlite"
     );
 }
