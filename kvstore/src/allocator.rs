@@ -1,5 +1,5 @@
-//! The allocator of the program, and the thread that gives memory back to the system. Most of what is allocated for a command is let go
-//! by another thread.
+//! The global allocator, and a thread that returns free memory to the operating system. mimalloc suits the
+//! workload because most allocations are freed by another thread.
 
 #![allow(unsafe_code, reason = "the allocator's settings have no safe interface")]
 
@@ -20,23 +20,23 @@ unsafe extern "C" {
 /// `mi_option_purge_delay`, in milliseconds.
 const PURGE_DELAY: c_int = 15;
 
-/// How often memory goes back to the system. Under load most of it is used again before that.
+/// How often free memory is returned. Under load, most of it is reused sooner.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Has a thread of its own give memory back to the system, for as long as the program runs.
+/// Starts a thread that periodically returns free memory to the operating system.
 ///
-/// The allocator would have whoever lets something go return what all have let go: after millions of keys have expired, clients would
-/// wait for that. It would return nothing while nobody lets anything go, and sometimes forget what two threads let go at once.
+/// By default, mimalloc purges on whichever thread frees memory, so clients would stall after millions of
+/// keys expire. It also purges nothing while the process is idle, and can miss concurrent frees.
 pub(crate) fn return_memory() {
-    let give_back = || loop {
+    let purge = || loop {
         thread::sleep(PERIOD);
-        // SAFETY: it may be called at any time, by any thread.
+        // SAFETY: `mi_collect` may be called at any time, from any thread.
         unsafe { mi_collect(true) }
     };
-    if thread::Builder::new().name("memory".into()).spawn(give_back).is_ok() {
-        // Later than this thread ever is.
+    if thread::Builder::new().name("memory".into()).spawn(purge).is_ok() {
+        // Long enough that the thread always purges first.
         let delay = 60 * PERIOD.as_millis() as c_long;
-        // SAFETY: this stores a number, and ignores options that are not there.
+        // SAFETY: this only stores a number, and ignores unknown options.
         unsafe { mi_option_set_default(PURGE_DELAY, delay) }
     }
 }
@@ -51,25 +51,25 @@ mod tests {
         fn mi_option_get(option: c_int) -> c_long;
     }
 
-    /// Pages of memory that this process has.
+    /// The resident set size, in pages.
     fn resident() -> usize {
         let statm = fs::read_to_string("/proc/self/statm").unwrap();
         statm.split(' ').nth(1).unwrap().parse().unwrap()
     }
 
     #[test]
-    fn memory_returns_though_nobody_lets_anything_go() {
+    fn an_idle_process_returns_free_memory() {
         // SAFETY: this reads a number.
         let delay = || unsafe { mi_option_get(PURGE_DELAY) };
-        assert_eq!(delay(), 1_000, "the default; else it is another option");
+        assert_eq!(delay(), 1_000, "PURGE_DELAY must name the option with this default");
         return_memory();
         assert_eq!(delay(), 60_000);
         let values: Vec<_> = (0..100_000).map(|_| vec![1_u8; 1_000]).collect();
         let before = resident();
         drop(values);
-        let begun = Instant::now();
+        let started = Instant::now();
         while resident() > before / 2 {
-            assert!(begun.elapsed() < Duration::from_mins(1), "{} of {before} pages are left", resident());
+            assert!(started.elapsed() < Duration::from_mins(1), "{} of {before} pages are left", resident());
             thread::sleep(Duration::from_millis(50));
         }
     }

@@ -25,8 +25,8 @@ use tokio::sync::watch;
 
 pub use self::connections::MAX_CONNECTIONS;
 use crate::{
+    net::Listeners as Doors,
     server::{Report, Shared, Verdict, obstacles},
-    tls::Doors,
 };
 
 /// How long another node may take to say how it is.

@@ -2,7 +2,8 @@
 //!
 //! | module | what it holds |
 //! |---|---|
-//! | [`cli`] | the command line: `serve`, `demo`, the verbs that talk to a cluster |
+//! | [`cli`] | the command line: flags, subcommands and the load generator |
+//! | [`node`] | one node, which another program can embed: configuration, data directory, startup and shutdown |
 //! | [`server`] | connections, pipelines, routing to groups, [the table of all commands](server::commands) |
 //! | [`machine`] | the replicated state, [the commands that it carries out](machine::operations), and their form on the log |
 //! | [`commands`] | what a command is to clients |
@@ -12,26 +13,30 @@
 //! | [`rdb`] | the snapshots of Redis, and what collections are made of |
 //! | [`shards`] | which group serves which key |
 //! | [`docs`] | the manual: [operating](docs::operating), [recovery](docs::recovery), [Redis' clients](docs::redis), [speed](docs::performance) |
-//! | [`tls`] | certificates, and the doors where they are asked for |
-//! | [`http`], [`client`], [`bench`](mod@bench) | the operators' HTTP, a client, a load generator |
+//! | [`net`] | addresses, listeners, TLS and a Redis client |
+//! | [`http`] | health checks, metrics and the web page |
 //! | [`output`] | standard output and error, which nobody waits for |
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
 
 pub mod backup;
-pub mod bench;
 pub mod cli;
-pub mod client;
 pub mod commands;
+mod compat;
 pub mod docs;
 pub mod http;
 mod input;
 pub mod machine;
+pub mod net;
+pub mod node;
 pub mod output;
 pub mod server;
 pub mod shards;
-pub mod tls;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "these are the paths of earlier releases")]
+pub use compat::{bench, client, tls};
 
 #[deprecated = "the page is `docs::performance`"]
 pub use docs::performance;
@@ -46,24 +51,4 @@ pub mod command {
         machine::codec,
         server::commands as table,
     };
-}
-
-/// Whether this address, `host:port`, stands for all of a machine: one can listen there, but nobody can be reached.
-pub(crate) fn is_everywhere(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    ip.is_ok_and(|ip| ip.to_canonical().is_unspecified())
-}
-
-/// Whether an address, as far as it shows, is reached from its own machine only.
-pub(crate) fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    ip.map_or(host == "localhost", |ip| ip.to_canonical().is_loopback())
-}
-
-/// Whether this is `host:port`.
-pub(crate) fn is_address(text: &str) -> bool {
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && is_port(port))
 }

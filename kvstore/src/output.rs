@@ -1,5 +1,5 @@
-//! Standard output and error of programs that must go on whoever reads them: a full disk, or a reader that is gone or
-//! stuck, costs lines and never time.
+//! Non-blocking standard output and error. If the disk is full or the reader is stuck or gone, lines are
+//! dropped instead of stalling the program.
 
 use std::{
     io,
@@ -17,47 +17,48 @@ use tracing_subscriber::fmt::{
     time::{FormatTime as _, SystemTime},
 };
 
-/// How many bytes may wait to be written; what finds no room any more is dropped.
-const MAX_WAITING_BYTES: usize = 1 << 20;
-/// The pause before a file that is full for the moment, and was opened not to block, is tried again.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The size of the queue. Lines that do not fit are dropped.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
+/// The delay before retrying a non-blocking file descriptor that is full.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Lines on their way into a file, written by a thread of its own: nobody else waits for it.
+/// A queue of lines that a dedicated thread writes to a file descriptor.
 #[derive(Clone, Debug)]
-pub struct Output(Arc<Shared>);
+pub struct Output(Arc<Inner>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    waiting: Mutex<Waiting>,
+struct Inner {
+    queue: Mutex<Queue>,
     changed: Condvar,
     dropped: Counter,
     reader_is_gone: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Queue {
     bytes: Vec<u8>,
-    /// The thread writes what it took last.
+    /// Whether the thread is still writing the previous batch.
     is_writing: bool,
-    /// How many lines are missing before `bytes`.
+    /// The number of lines dropped before `bytes`.
     missing: u64,
-    /// How many are missing behind them. Until those are on their way no more are let in: a gap is told of where it is.
-    missing_behind: u64,
+    /// The number of lines dropped after `bytes`. While it is not zero, new lines are dropped too, so that
+    /// the notice appears exactly at the gap.
+    missing_after: u64,
 }
 
-/// Standard error, where the log goes too.
+/// Standard error, which also receives the log.
 pub fn errors() -> &'static Output {
     static ERRORS: OnceLock<Output> = OnceLock::new();
     ERRORS.get_or_init(|| Output::start(rustix::stdio::stderr()))
 }
 
-/// Has panics told on standard error, without waiting for its reader.
+/// Installs a panic hook that writes to standard error without blocking.
 pub fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let mut line = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut line));
         let thread = std::thread::current();
-        let name = thread.name().unwrap_or("without a name");
+        let name = thread.name().unwrap_or("unnamed");
         line += &format!(" ERROR kvstore: thread {name} {panic}\n").replacen(":\n", ": ", 1);
         let trace = std::backtrace::Backtrace::capture();
         if trace.status() == std::backtrace::BacktraceStatus::Captured {
@@ -68,40 +69,40 @@ pub fn report_panics() {
 }
 
 impl Output {
-    /// Starts the thread that writes to this file.
+    /// Starts the thread that writes to `to`.
     pub fn start(to: impl AsFd + Send + 'static) -> Self {
-        let shared = Arc::new(Shared::default());
-        let carried = Arc::clone(&shared);
-        // Without the thread all lines count as dropped, once there is no room for them.
-        let _ = std::thread::Builder::new().name("output".into()).spawn(move || carried.carry(&to));
+        let shared = Arc::new(Inner::default());
+        let writer = Arc::clone(&shared);
+        // If the thread cannot start, lines are counted as dropped once the queue is full.
+        let _ = std::thread::Builder::new().name("output".into()).spawn(move || writer.run(&to));
         Self(shared)
     }
 
-    /// Hands over whole lines. They are written soon, or dropped and counted.
+    /// Queues complete lines, or drops and counts them if the queue is full.
     pub fn write(&self, lines: &[u8]) {
-        let mut waiting = self.0.lock();
-        if waiting.missing_behind > 0 || waiting.bytes.len() + lines.len() > MAX_WAITING_BYTES {
-            waiting.missing_behind += self.0.count_dropped(lines);
+        let mut queue = self.0.lock();
+        if queue.missing_after > 0 || queue.bytes.len() + lines.len() > MAX_QUEUED_BYTES {
+            queue.missing_after += self.0.count_dropped(lines);
         } else {
-            waiting.bytes.extend_from_slice(lines);
+            queue.bytes.extend_from_slice(lines);
         }
-        drop(waiting);
+        drop(queue);
         self.0.changed.notify_all();
     }
 
-    /// How many lines were never written.
+    /// The number of lines dropped so far.
     pub fn dropped(&self) -> u64 {
         self.0.dropped.get()
     }
 
-    /// Whether the file is a pipe that nobody reads any more, as after `| head`.
+    /// Whether the output is a pipe whose reader has exited, as with `| head`.
     pub fn reader_is_gone(&self) -> bool {
         self.0.reader_is_gone.load(Relaxed)
     }
 
-    /// Waits until all is written, for so long at the most.
+    /// Waits up to `limit` for the queue to drain.
     pub fn flush(&self, limit: Duration) {
-        let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.bytes.is_empty();
+        let is_busy = |queue: &mut Queue| queue.is_writing || !queue.bytes.is_empty();
         let _ = self.0.changed.wait_timeout_while(self.0.lock(), limit, is_busy);
     }
 }
@@ -117,9 +118,9 @@ impl io::Write for &Output {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+impl Inner {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn count_dropped(&self, lines: &[u8]) -> u64 {
@@ -128,43 +129,45 @@ impl Shared {
         count
     }
 
-    /// Writes what is handed over, as long as the process lives.
-    fn carry(&self, to: &impl AsFd) {
-        // The last write that failed ended within a line.
-        let mut is_cut = false;
+    /// Writes queued lines until the process exits.
+    fn run(&self, to: &impl AsFd) {
+        // Whether the last failed write ended in the middle of a line.
+        let mut is_mid_line = false;
         loop {
             let (bytes, missing) = self.take();
             let notice = match missing {
                 0 => String::new(),
-                _ => format!("{}({missing} lines could not be written)\n", if is_cut { "\n" } else { "" }),
+                _ => {
+                    format!("{}({missing} lines could not be written)\n", if is_mid_line { "\n" } else { "" })
+                }
             };
-            let is_told = self.write_all(to, notice.as_bytes()) == notice.len();
-            let written = if is_told { self.write_all(to, &bytes) } else { 0 };
+            let is_reported = self.write_all(to, notice.as_bytes()) == notice.len();
+            let written = if is_reported { self.write_all(to, &bytes) } else { 0 };
             let (done, rest) = bytes.split_at(written);
-            is_cut = done.last().map_or(is_cut && !is_told, |last| *last != b'\n');
-            let mut waiting = self.lock();
-            if !is_told {
-                waiting.missing += missing;
+            is_mid_line = done.last().map_or(is_mid_line && !is_reported, |last| *last != b'\n');
+            let mut queue = self.lock();
+            if !is_reported {
+                queue.missing += missing;
             }
             if !rest.is_empty() {
-                waiting.missing += self.count_dropped(rest);
+                queue.missing += self.count_dropped(rest);
             }
-            waiting.is_writing = false;
-            drop(waiting);
+            queue.is_writing = false;
+            drop(queue);
             self.changed.notify_all();
         }
     }
 
     fn take(&self) -> (Vec<u8>, u64) {
-        let is_idle = |waiting: &mut Waiting| waiting.bytes.is_empty();
+        let is_idle = |queue: &mut Queue| queue.bytes.is_empty();
         let waited = self.changed.wait_while(self.lock(), is_idle);
-        let mut waiting = waited.unwrap_or_else(PoisonError::into_inner);
-        waiting.is_writing = true;
-        let behind = std::mem::take(&mut waiting.missing_behind);
-        (std::mem::take(&mut waiting.bytes), std::mem::replace(&mut waiting.missing, behind))
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        queue.is_writing = true;
+        let after = std::mem::take(&mut queue.missing_after);
+        (std::mem::take(&mut queue.bytes), std::mem::replace(&mut queue.missing, after))
     }
 
-    /// How many bytes were written before the file took no more.
+    /// Returns the number of bytes written before the first error.
     fn write_all(&self, to: &impl AsFd, bytes: &[u8]) -> usize {
         let mut written = 0;
         while written < bytes.len() {
@@ -175,7 +178,7 @@ impl Shared {
                     self.reader_is_gone.store(false, Relaxed);
                 }
                 Err(rustix::io::Errno::INTR) => {}
-                Err(rustix::io::Errno::AGAIN) => std::thread::sleep(PAUSE),
+                Err(rustix::io::Errno::AGAIN) => std::thread::sleep(RETRY_DELAY),
                 Err(error) => {
                     self.reader_is_gone.store(error == rustix::io::Errno::PIPE, Relaxed);
                     break;
@@ -192,14 +195,14 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
-    fn a_stuck_reader_costs_lines_and_is_told_how_many() {
+    fn lines_dropped_for_a_stuck_reader_are_reported() {
         let (reader, writer) = io::pipe().unwrap();
         let output = Output::start(writer);
         let line = [b"x".repeat(999), b"\n".to_vec()].concat();
-        // The pipe takes 64 KiB, the thread what it took at first, and a MiB may wait.
+        // The pipe holds 64 KiB, the thread its first batch, and the queue 1 MiB.
         for _ in 0..4_000 {
             output.write(&line);
         }
@@ -207,11 +210,11 @@ mod tests {
         assert!((1_000..4_000).contains(&dropped), "{dropped}");
         let reading = std::thread::spawn(move || {
             let lines = io::BufReader::new(reader).lines().map(Result::unwrap);
-            lines.take_while(|line| line != "it goes on").collect::<Vec<_>>()
+            lines.take_while(|line| line != "end").collect::<Vec<_>>()
         });
-        output.flush(PATIENCE);
-        output.write(b"it goes on\n");
-        // It is told where lines are missing: in one place, or in several if the thread began late.
+        output.flush(TIMEOUT);
+        output.write(b"end\n");
+        // There is one notice per gap, and there are several gaps if the thread started late.
         let (whole, notices): (Vec<_>, Vec<_>) =
             reading.join().unwrap().into_iter().partition(|read| read.as_bytes() == &line[..999]);
         let missing = notices.iter().map(|notice| {
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_gone_and_a_full_disk_cost_lines() {
+    fn lines_are_dropped_on_a_closed_pipe_or_a_full_disk() {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
         for (output, is_gone) in [
@@ -232,9 +235,9 @@ mod tests {
             (Output::start(File::options().write(true).open("/dev/full").unwrap()), false),
         ] {
             output.write(b"one\ntwo\n");
-            output.flush(PATIENCE);
+            output.flush(TIMEOUT);
             output.write(b"three\n");
-            output.flush(PATIENCE);
+            output.flush(TIMEOUT);
             assert_eq!((output.dropped(), output.reader_is_gone()), (3, is_gone));
         }
     }

@@ -7,14 +7,13 @@
 use std::{
     io::{self, Write},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
 use paxos::{ReadError, node::Group};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::{describe, file::Facts, write};
+use super::{Header as Facts, describe, write};
 use crate::machine::Copies;
 
 /// How much is read at once.
@@ -71,7 +70,7 @@ impl Running {
         for group in groups {
             copied.push(backups.copies.of(group).await?);
         }
-        let mut facts = new_facts(cluster, node);
+        let mut facts = Facts::new(cluster, node);
         let (to, pieces) = mpsc::channel(PIECES);
         let (told, counted) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
@@ -92,19 +91,6 @@ impl Running {
     /// The next piece of the file; none at its end.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         self.pieces.recv().await.transpose()
-    }
-}
-
-/// What a new backup says of itself.
-pub(super) fn new_facts(cluster: &str, node: u64) -> Facts {
-    let taken_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Facts {
-        id: format!("{:016x}", fastrand::u64(..)),
-        taken_at: taken_at.as_millis() as u64,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster: cluster.to_owned(),
-        node,
-        ..Facts::default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! `leader`, `snapshot`: what operators ask of a running cluster.
+//! `kvstore leader` and `kvstore snapshot`, and what all administrative subcommands share.
 
 use std::time::{Duration, Instant};
 
@@ -6,23 +6,24 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{
-    ClientOptions, Exit, Failure, Output,
-    terminal::{Table, print, say},
-    verbs,
+    failure::{Exit, Failure},
+    options::{ClientOptions, OutputFormat},
+    request,
+    terminal::{Table, print, print_line},
 };
 use crate::{
-    client::shown,
+    net::redact,
     resp::Value,
     server::{Outcome, Reason},
 };
 
-/// The pause before a request is made again that came at a bad moment.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The delay before retrying a request that found no leader, or another change in progress.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What all verbs that act on groups take.
+/// The flags of subcommands that act on groups.
 #[derive(Clone, Debug, Args)]
 pub(super) struct GroupOptions {
-    /// Only this group; all groups if not given
+    /// Act only on this group [default: all groups]
     #[arg(long)]
     group: Option<u32>,
     #[command(flatten)]
@@ -30,8 +31,8 @@ pub(super) struct GroupOptions {
 }
 
 impl GroupOptions {
-    /// Carries a command out at the first endpoint that can, and again while its moment is a bad one, within the timeout.
-    pub(super) async fn ask(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
+    /// Executes a command, and retries it within the timeout while a group has no leader or is busy.
+    pub(super) async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
         let group = self.group.map(|group| group.to_string());
         let mut args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         if let Some(group) = &group {
@@ -41,46 +42,46 @@ impl GroupOptions {
         let deadline = Instant::now() + client.timeout;
         loop {
             let asked = Instant::now();
-            let outcomes = outcomes(&verbs::call(&client, &args).await?)?;
+            let outcomes = parse_outcomes(&request::call(&client, &args).await?)?;
             let took = asked.elapsed();
-            let is_early =
+            let is_retryable =
                 |outcome: &Outcome| matches!(outcome.reason, Some(Reason::NoLeader | Reason::Busy));
             client.timeout = deadline.saturating_duration_since(Instant::now());
-            // Another answer must have the time to come: this one is definite.
-            if !outcomes.iter().any(is_early) || client.timeout <= PAUSE + took {
+            // This answer is definite. Retry only if there is time for another one.
+            if !outcomes.iter().any(is_retryable) || client.timeout <= RETRY_DELAY + took {
                 return Ok(outcomes);
             }
-            tokio::time::sleep(PAUSE).await;
-            client.timeout -= PAUSE;
-            // The node may be cut off from the others.
+            tokio::time::sleep(RETRY_DELAY).await;
+            client.timeout -= RETRY_DELAY;
+            // This node may be partitioned from the others.
             client.endpoints.rotate_left(1);
         }
     }
 
     pub(super) fn show(&self, outcomes: &[Outcome], table: fn(&[Outcome]) -> Table) -> Result<Exit, Failure> {
         match self.client.output {
-            Output::Table => print(format_args!("{}", table(outcomes).render())),
-            Output::Json => {
+            OutputFormat::Table => print(format_args!("{}", table(outcomes).render())),
+            OutputFormat::Json => {
                 let text =
                     serde_json::to_string(outcomes).map_err(|error| Failure::error(error.to_string()))?;
-                say!("{text}");
+                print_line!("{text}");
             }
         }
-        end(outcomes)
+        exit_status(outcomes)
     }
 }
 
-/// What came of a command for each group.
-pub(super) fn outcomes(reply: &Value) -> Result<Vec<Outcome>, Failure> {
+/// Parses the per-group outcomes in a reply.
+pub(super) fn parse_outcomes(reply: &Value) -> Result<Vec<Outcome>, Failure> {
     let Value::Bulk(text) = reply else {
         return Err(Failure::error(format!("unexpected reply: {reply:?}")));
     };
     serde_json::from_slice(text)
-        .map_err(|error| Failure::error(format!("the reply is of another version: {error}")))
+        .map_err(|error| Failure::error(format!("the node runs an incompatible version: {error}")))
 }
 
-/// How the verb ends; what went wrong is told on standard error.
-pub(super) fn end(outcomes: &[Outcome]) -> Result<Exit, Failure> {
+/// Success, or a failure that names every group that failed.
+pub(super) fn exit_status(outcomes: &[Outcome]) -> Result<Exit, Failure> {
     let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
     if failed.is_empty() {
         return Ok(Exit::Ok);
@@ -93,35 +94,35 @@ pub(super) fn end(outcomes: &[Outcome]) -> Result<Exit, Failure> {
     } else {
         Exit::Error
     };
-    let told: Vec<String> = failed
+    let errors: Vec<String> = failed
         .iter()
         .map(|outcome| {
             let why = outcome.error.as_deref().unwrap_or("it failed");
             format!("group {}: {why}", outcome.group)
         })
         .collect();
-    Err(Failure::new(exit, told.join("; ")))
+    Err(Failure::new(exit, errors.join("; ")))
 }
 
 pub(super) fn or_dash(number: Option<u64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
-/// `leader`, and what is behind it.
+/// The arguments of `leader`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct LeaderOptions {
     #[command(subcommand)]
-    verb: Option<LeaderVerb>,
+    action: Option<LeaderCommand>,
     #[command(flatten)]
     options: GroupOptions,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum LeaderVerb {
-    /// Make another node lead
+enum LeaderCommand {
+    /// Transfer leadership to another node
     Transfer {
-        /// The id of the node that shall lead
+        /// The id of the new leader
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
         #[command(flatten)]
@@ -130,11 +131,11 @@ enum LeaderVerb {
 }
 
 pub(super) async fn leader(leader: &LeaderOptions) -> Result<Exit, Failure> {
-    let (options, outcomes) = match &leader.verb {
-        None => (&leader.options, leader.options.ask(&["KV.LEADER"]).await?),
-        Some(LeaderVerb::Transfer { id, options }) => {
+    let (options, outcomes) = match &leader.action {
+        None => (&leader.options, leader.options.execute(&["KV.LEADER"]).await?),
+        Some(LeaderCommand::Transfer { id, options }) => {
             let words = ["KV.LEADER", "TRANSFER", &id.to_string()];
-            (options, options.ask(&words).await?)
+            (options, options.execute(&words).await?)
         }
     };
     options.show(&outcomes, |outcomes| {
@@ -147,8 +148,8 @@ pub(super) async fn leader(leader: &LeaderOptions) -> Result<Exit, Failure> {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum SnapshotVerb {
-    /// Take a snapshot on every node of --endpoints now, and trim the logs behind them
+pub(super) enum SnapshotCommand {
+    /// Take a snapshot and trim the log on every node in --endpoints
     #[command(mut_arg("timeout", |timeout| timeout.default_value("1h")))]
     Save {
         #[command(flatten)]
@@ -156,34 +157,34 @@ pub(super) enum SnapshotVerb {
     },
 }
 
-pub(super) async fn snapshot(verb: &SnapshotVerb) -> Result<Exit, Failure> {
-    let SnapshotVerb::Save { options } = verb;
+pub(super) async fn snapshot(action: &SnapshotCommand) -> Result<Exit, Failure> {
+    let SnapshotCommand::Save { options } = action;
     let mut table = Table::new(&["ENDPOINT", "GROUP", "SNAPSHOT"]);
     let mut list = Vec::new();
     let mut exit = Ok(Exit::Ok);
     for endpoint in &options.client.endpoints {
         let mut here = options.clone();
         here.client.endpoints = vec![endpoint.clone()];
-        let saved = here.ask(&["KV.SNAPSHOT", "SAVE"]).await;
-        let failed = |text: String| Failure::error(format!("{}: {text}", shown(endpoint)));
+        let saved = here.execute(&["KV.SNAPSHOT", "SAVE"]).await;
+        let failed = |text: String| Failure::error(format!("{}: {text}", redact(endpoint)));
         match saved {
             Ok(outcomes) => {
                 for outcome in &outcomes {
-                    let cells = [shown(endpoint), outcome.group.to_string(), or_dash(outcome.snapshot)];
-                    table.row(cells.to_vec());
+                    let cells = [redact(endpoint), outcome.group.to_string(), or_dash(outcome.snapshot)];
+                    table.row(cells);
                 }
-                exit = exit.and_then(|_| end(&outcomes).map_err(|failure| failed(failure.text)));
-                list.push(json!({"endpoint": shown(endpoint), "groups": outcomes}));
+                exit = exit.and_then(|_| exit_status(&outcomes).map_err(|failure| failed(failure.text)));
+                list.push(json!({"endpoint": redact(endpoint), "groups": outcomes}));
             }
             Err(failure) => {
-                list.push(json!({"endpoint": shown(endpoint), "error": failure.text}));
+                list.push(json!({"endpoint": redact(endpoint), "error": failure.text}));
                 exit = exit.and(Err(failed(failure.text)));
             }
         }
     }
     match options.client.output {
-        Output::Table => print(format_args!("{}", table.render())),
-        Output::Json => say!("{}", serde_json::Value::Array(list)),
+        OutputFormat::Table => print(format_args!("{}", table.render())),
+        OutputFormat::Json => print_line!("{}", serde_json::Value::Array(list)),
     }
     exit
 }
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn the_exit_code_says_what_all_failures_have_in_common() {
         let done = Outcome { ok: true, ..Outcome::default() };
-        let exit = |outcomes: &[Outcome]| end(outcomes).unwrap_or_else(|failure| failure.exit);
+        let exit = |outcomes: &[Outcome]| exit_status(outcomes).unwrap_or_else(|failure| failure.exit);
         assert_eq!(exit(std::slice::from_ref(&done)), Exit::Ok);
         assert_eq!(exit(&[done, failed(1, Reason::NoLeader)]), Exit::NoQuorum);
         assert_eq!(exit(&[failed(0, Reason::NotFound), failed(1, Reason::NotFound)]), Exit::NotFound);
@@ -209,7 +210,7 @@ mod tests {
 
     #[test]
     fn every_group_that_failed_is_named() {
-        let failure = end(&[failed(0, Reason::Busy), failed(7, Reason::Busy)]).unwrap_err();
+        let failure = exit_status(&[failed(0, Reason::Busy), failed(7, Reason::Busy)]).unwrap_err();
         assert_eq!(failure.text, "group 0: why; group 7: why");
     }
 }

@@ -1,4 +1,4 @@
-//! `certs`: certificates to try TLS with.
+//! `kvstore certs`: creates a CA and certificates for testing TLS.
 
 use std::{
     fs::{DirBuilder, File},
@@ -14,30 +14,33 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
-use super::{Exit, Failure, terminal::say};
+use super::{
+    failure::{Exit, Failure},
+    terminal::print_line,
+};
 
-/// The name that all nodes' certificates are for, and no others.
+/// A name that is in every node's certificate and in no other, for `--tls-peer-name`.
 const NODE: &str = "kvstore-node";
 
 #[derive(Debug, Args)]
 pub(super) struct CertsOptions {
-    /// A new directory for them
+    /// The directory to create them in
     directory: PathBuf,
-    /// The nodes: by what name or address each is reached, as in db1.example,db2.example, or what --cluster says
+    /// The host name or IP address of each node, as in db1.example,db2.example, or the value of --cluster
     #[arg(long, value_delimiter = ',', default_value = "1=127.0.0.1,2=127.0.0.1,3=127.0.0.1")]
     nodes: Vec<String>,
-    /// For how many days they are valid
+    /// The validity period, in days
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }
 
-/// Makes an authority, a pair for each node and one for clients.
+/// Creates a CA, a certificate for each node, and one for clients.
 pub(super) fn run(options: &CertsOptions) -> Result<Exit, Failure> {
     let CertsOptions { directory, nodes, days } = options;
     let nodes: Vec<(String, &str)> =
         nodes.iter().enumerate().map(|(at, node)| node_and_host(at, node)).collect();
-    let failed = |error: rcgen::Error| Failure::error(format!("cannot make the certificates: {error}"));
-    let made = || {
+    let failed = |error: rcgen::Error| Failure::error(format!("cannot create the certificates: {error}"));
+    let generate = || {
         let authority = authority(*days)?;
         let mut files =
             vec![("ca.crt".to_owned(), authority.pem()), ("ca.key".into(), authority.key().serialize_pem())];
@@ -49,46 +52,50 @@ pub(super) fn run(options: &CertsOptions) -> Result<Exit, Failure> {
         files.extend(pair(&authority, "client", &[], &[ExtendedKeyUsagePurpose::ClientAuth], *days)?);
         Ok(files)
     };
-    let files = made().map_err(failed)?;
-    let written = || {
+    let files = generate().map_err(failed)?;
+    let write_all = || {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         files.iter().try_for_each(|(name, text)| write(&directory.join(name), text))
     };
-    written().map_err(|error| {
-        Failure::error(format!("{}: {error}; give a new directory, which can be made", directory.display()))
+    write_all().map_err(|error| {
+        Failure::error(format!(
+            "{}: {error}; name a new directory that this user can create",
+            directory.display()
+        ))
     })?;
 
     let at = directory.display();
-    say!(
-        "{at} holds an authority (ca), certificates for {} nodes and one for clients, valid for {days} days. They are for trying \
-         out: whoever reads ca.key can be a node. In production have your own authority sign, far from the nodes.",
+    print_line!(
+        "{at} contains a CA, certificates for {} nodes and one for clients, valid for {days} days.\n\
+         They are for testing: anyone who can read ca.key can impersonate a node.\n\
+         In production, use your own CA and keep its key off the nodes.",
         nodes.len()
     );
     for (id, _) in &nodes {
-        say!(
-            "\nnode {id}, beside its other flags:\n  --tls-cert {at}/node-{id}.crt --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt \
+        print_line!(
+            "\nnode {id}, in addition to its other flags:\n  --tls-cert {at}/node-{id}.crt --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt \
              --tls-peers require --tls-peer-name {NODE} --tls-resp HOST:PORT"
         );
     }
-    say!(
+    print_line!(
         "\nclients:\n  redis-cli --tls --cacert {at}/ca.crt -h HOST -p PORT\n  kvstore get KEY --endpoints rediss://HOST:PORT \
-         --tls-ca {at}/ca.crt\nwith --tls-client-auth they need client.crt and client.key, too. A cluster that runs without TLS \
-         goes over with --tls-peers prefer on all nodes first."
+         --tls-ca {at}/ca.crt\nWith --tls-client-auth, clients also need client.crt and client.key.\n\
+         To enable TLS in a running cluster, first restart each node with --tls-peers prefer."
     );
     Ok(Exit::Ok)
 }
 
-/// `2=host:port`, or less of it.
+/// Parses `2=host:port`, where the id and the port are optional.
 fn node_and_host(at: usize, node: &str) -> (String, &str) {
-    let (id, place) = match node.trim().split_once('=') {
-        Some((id, place)) => (id.to_owned(), place),
+    let (id, address) = match node.trim().split_once('=') {
+        Some((id, address)) => (id.to_owned(), address),
         None => ((at + 1).to_string(), node.trim()),
     };
-    let is_bare = place.parse::<std::net::Ipv6Addr>().is_ok();
-    let host = if is_bare || place.ends_with(']') {
-        place
+    let is_bare = address.parse::<std::net::Ipv6Addr>().is_ok();
+    let host = if is_bare || address.ends_with(']') {
+        address
     } else {
-        place.rsplit_once(':').map_or(place, |(host, _)| host)
+        address.rsplit_once(':').map_or(address, |(host, _)| host)
     };
     (id, host.trim_start_matches('[').trim_end_matches(']'))
 }
@@ -104,20 +111,20 @@ fn params(name: &str, names: &[&str], days: u32) -> Result<CertificateParams, rc
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let day = Duration::from_hours(24);
-    // Clocks differ.
+    // Backdated, to tolerate clock skew.
     params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(day);
     params.not_after = date_time_ymd(1970, 1, 1) + now + day * days;
     Ok(params)
 }
 
 fn authority(days: u32) -> Result<CertifiedIssuer<'static, KeyPair>, rcgen::Error> {
-    let mut params = params(&format!("kvstore trial authority {:08x}", fastrand::u32(..)), &[], days)?;
+    let mut params = params(&format!("kvstore test CA {:08x}", fastrand::u32(..)), &[], days)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// The files of a certificate and its key.
+/// The names and contents of the files for a certificate and its key.
 fn pair(
     authority: &CertifiedIssuer<'static, KeyPair>,
     file: &str,
@@ -128,12 +135,16 @@ fn pair(
     let mut params = params(file, names, days)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = purposes.to_vec();
+    // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject's only
+    // along with the basic constraints.
+    params.use_authority_key_identifier_extension = true;
+    params.is_ca = IsCa::ExplicitNoCa;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, authority)?;
     Ok([(format!("{file}.crt"), certificate.pem()), (format!("{file}.key"), key.serialize_pem())])
 }
 
-/// For the owner's eyes only; never in place of another file.
+/// Creates a file that only its owner can read. Never overwrites one.
 fn write(path: &Path, text: &str) -> std::io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())
@@ -144,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_named_by_host_or_as_for_the_cluster() {
+    fn nodes_are_given_as_hosts_or_as_cluster_members() {
         for (given, expected) in [
             ("db1.example", ("3", "db1.example")),
             ("db1.example:7101", ("3", "db1.example")),

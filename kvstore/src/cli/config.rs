@@ -10,25 +10,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgAction, Command, CommandFactory as _, Subcommand, parser::ValueSource};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, Subcommand, parser::ValueSource};
 
-use super::{CommandLine, Exit, Failure, terminal::print};
-use crate::{
-    client,
-    input::{Secret, decode},
-    tls::Certificates,
+use super::{
+    credentials::{CertificateOptions, LoginOptions, PASSWORD_VARIABLE},
+    failure::{self, Exit, Failure},
+    serve::ServeOptions,
+    terminal::{eprint_line, print, wrap},
 };
+use crate::{net::decode_text, node};
 
 /// The subcommands of `config`.
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum ConfigVerb {
+pub(super) enum ConfigCommand {
     /// Write a file that lists and explains all settings; never overwrites a file
     Init {
         /// The file to create
         #[arg(default_value = "kvstore.toml")]
         file: PathBuf,
     },
-    /// Validate a file
+    /// Run the startup checks of 'serve' on a file, without opening ports or changing anything
     Check {
         /// The file to validate
         #[arg(default_value = "kvstore.toml")]
@@ -59,10 +60,11 @@ pub(super) struct Resolved {
 pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolved, Failure> {
     let mut resolved = Resolved { arguments: given.clone(), ..Resolved::default() };
     // Global flags may precede the subcommand, and required settings may still be missing.
-    let matches = CommandLine::command().ignore_errors(true).try_get_matches_from(&given);
+    let matches = command.clone().ignore_errors(true).try_get_matches_from(&given);
     if !matches.is_ok_and(|matches| matches.subcommand_name() == Some("serve")) {
         return Ok(resolved);
     }
+    let command = &built(command);
     report_unknown_variables(command);
     let serve = serve(command);
     let file = flag(&given, FLAG).or_else(|| std::env::var_os(VARIABLE)).filter(|file| !file.is_empty());
@@ -105,11 +107,11 @@ impl Resolved {
 
     /// Catches settings that look as if they secured the node, but do not.
     fn warn_of_missing_authentication(&mut self) {
-        if std::env::var_os(client::VARIABLE).is_some() && !self.is_set("password-file") {
+        if std::env::var_os(PASSWORD_VARIABLE).is_some() && !self.is_set("password-file") {
             self.warnings.push(format!(
                 "{} is used to log in to other nodes and does not make this node ask for a password; use \
                  --password-file for that",
-                client::VARIABLE
+                PASSWORD_VARIABLE
             ));
         }
         let resp = flag(&self.arguments, "resp").or_else(|| variable("resp"));
@@ -159,6 +161,13 @@ fn is_switch(setting: &Arg) -> bool {
     matches!(setting.get_action(), ArgAction::SetTrue)
 }
 
+/// `command` with the global flags copied into each subcommand.
+fn built(command: &Command) -> Command {
+    let mut command = command.clone();
+    command.build();
+    command
+}
+
 fn serve(command: &Command) -> &Command {
     command.find_subcommand("serve").expect("`serve` is a subcommand")
 }
@@ -195,7 +204,7 @@ fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString
     let shown = file.display();
     let wrong = |why: String| Failure::usage(format!("{shown}: {why}"));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    let text = decode(&bytes).ok_or_else(|| wrong("not valid UTF-8 or UTF-16 text".into()))?;
+    let text = decode_text(&bytes).ok_or_else(|| wrong("not valid UTF-8 or UTF-16 text".into()))?;
     let table: toml::Table =
         text.parse().map_err(|error: toml::de::Error| wrong(in_one_line(&error, &text)))?;
     let mut arguments = BTreeMap::new();
@@ -262,32 +271,33 @@ fn report_unknown_variables(command: &Command) {
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("KVSTORE_")
-            && name != client::VARIABLE
+            && name != PASSWORD_VARIABLE
             && !known.iter().any(|known| *known == name)
         {
             let advice = advice(&name, known.iter().map(String::as_str));
-            super::complain(format_args!("kvstore: ignoring the unknown variable {name}{advice}"));
+            eprint_line!("kvstore: ignoring the unknown variable {name}{advice}");
         }
     }
 }
 
-pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure> {
-    match verb {
-        ConfigVerb::Init { file } => {
+pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result<Exit, Failure> {
+    match action {
+        ConfigCommand::Init { file } => {
             let failed = |error: std::io::Error| Failure::error(format!("{}: {error}", file.display()));
             let mut options = std::fs::File::options();
             let mut written = options.write(true).create_new(true).open(file).map_err(failed)?;
-            std::io::Write::write_all(&mut written, template(serve(command)).as_bytes()).map_err(failed)?;
+            std::io::Write::write_all(&mut written, template(serve(&built(command))).as_bytes())
+                .map_err(failed)?;
             print(format_args!("wrote {}; start a node with: kvstore serve --config {0}\n", file.display()));
         }
-        ConfigVerb::Check { file } => {
-            let settings = effective(Some(file), command)?;
+        ConfigCommand::Check { file } => {
+            let in_file =
+                |failure: Failure| Failure::new(failure.exit, format!("{}: {failure}", file.display()));
+            let (matches, sources) = parse(Some(file), command)?;
+            check(&matches, sources.contains_key("id") || variable("id").is_some()).map_err(in_file)?;
             print(format_args!("{} is valid\n", file.display()));
-            for why in unusable_files(&settings) {
-                super::complain(format_args!("note: {why}; a node would not start on this machine"));
-            }
         }
-        ConfigVerb::Show { file } => {
+        ConfigCommand::Show { file } => {
             let mut text = String::new();
             for (name, value, source) in effective(file.as_deref(), command)? {
                 let _ = writeln!(text, "{name} = {} # {source}", toml::Value::String(value));
@@ -298,28 +308,9 @@ pub(super) fn run(verb: &ConfigVerb, command: &Command) -> Result<Exit, Failure>
     Ok(Exit::Ok)
 }
 
-/// Problems with the files that the settings name. They are not errors: the files may be on another machine.
-fn unusable_files(settings: &[Setting]) -> Vec<String> {
-    let file = |name: &str| {
-        settings.iter().find(|(given, ..)| given == name).map(|(_, file, _)| PathBuf::from(file))
-    };
-    let pair = file("tls-cert").zip(file("tls-key"));
-    let authorities = file("tls-ca");
-    let certificates = if pair.is_some() || authorities.is_some() {
-        Certificates::load(pair, authorities).map(drop)
-    } else {
-        Ok(())
-    };
-    let password = file("password-file").map_or(Ok(()), |file| Secret::read(&file).map(drop));
-    let password = password.map_err(|why| format!("password-file {why}"));
-    [certificates, password].into_iter().filter_map(Result::err).collect()
-}
-
-/// The name, value and source of a setting.
-type Setting = (String, String, String);
-
-/// Each setting that has a value. Prints the warnings that a node would log.
-fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<Setting>, Failure> {
+/// Parses `serve --config FILE`, and prints the warnings that a node would log. Also returns the sources of the
+/// settings that come from the file or from a default variable.
+fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap<String, String>), Failure> {
     let mut given: Vec<OsString> = vec!["kvstore".into(), "serve".into()];
     given.extend(file.map(|file| format!("--{FLAG}={}", file.display()).into()));
     let mut resolved = resolve(command, given)?;
@@ -329,16 +320,38 @@ fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<Setting>, Fai
     }
     let Resolved { arguments, warnings, sources } = resolved;
     for warning in warnings {
-        super::complain(format_args!("note: {warning}"));
+        eprint_line!("note: {warning}");
     }
     let matches = command.clone().try_get_matches_from(&arguments);
-    let matches = matches.map_err(|error| {
+    let mut matches = matches.map_err(|error| {
         let place = file.map_or_else(String::new, |file| format!("{}: ", file.display()));
-        Failure::usage(format!("{place}{}", super::in_one_line(&error)))
+        Failure::usage(format!("{place}{}", failure::in_one_line(&error)))
     })?;
-    let (_, matches) = matches.subcommand().expect("the subcommand is `serve`");
+    let (_, matches) = matches.remove_subcommand().expect("the subcommand is `serve`");
+    Ok((matches, sources))
+}
+
+/// Runs the checks that `serve` runs before it opens ports and contacts other nodes.
+fn check(matches: &ArgMatches, has_id: bool) -> Result<(), Failure> {
+    CertificateOptions::from_arg_matches(matches).map_err(Failure::usage)?.install()?;
+    LoginOptions::from_arg_matches(matches).map_err(Failure::usage)?.install()?;
+    let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
+    options.log_filter()?;
+    let mut config = options.node_config()?;
+    if has_id {
+        config.check()?;
+        return Ok(node::check_data_directory(&config)?);
+    }
+    eprint_line!("note: 'id' is not set, so the data directory is not checked; pass --id to each node");
+    config.id = config.cluster.iter().flatten().next().map_or(config.id, |(id, _)| *id);
+    Ok(config.check()?)
+}
+
+/// The name, value and source of each setting that has a value.
+fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<(String, String, String)>, Failure> {
+    let (matches, sources) = parse(file, command)?;
     let mut found = Vec::new();
-    for argument in settings(serve(command)) {
+    for argument in settings(serve(&built(command))) {
         let (id, name) = (argument.get_id().as_str(), argument.get_long().unwrap_or_default());
         let Some(values) = matches.get_raw(id) else { continue };
         let value: Vec<_> = values.map(OsStr::to_string_lossy).collect();
@@ -364,8 +377,9 @@ fn template(serve: &Command) -> String {
     for argument in settings(serve) {
         let name = argument.get_long().unwrap_or_default();
         text.push('\n');
-        let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-        for line in wrapped(&help, 110) {
+        let help =
+            argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
+        for line in help.split("\n\n").flat_map(|paragraph| wrap(paragraph, 108)) {
             let _ = writeln!(text, "# {line}");
         }
         let is_switch = is_switch(argument);
@@ -381,23 +395,11 @@ fn template(serve: &Command) -> String {
     text
 }
 
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is a first line");
-        if !line.is_empty() && line.len() + word.len() >= width {
-            lines.push(word.to_owned());
-        } else {
-            line.push_str(if line.is_empty() { "" } else { " " });
-            line.push_str(word);
-        }
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use clap::CommandFactory as _;
+
+    use super::{super::program::CommandLine, *};
 
     fn read_text(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -405,15 +407,6 @@ mod tests {
         let command = CommandLine::command();
         let read = read(file.path(), serve(&command)).map_err(|failure| failure.to_string())?;
         Ok(read.into_values().flatten().map(|argument| argument.into_string().unwrap()).collect())
-    }
-
-    #[test]
-    fn unusable_certificate_and_password_files_are_reported() {
-        let setting = |name: &str, value: &str| (name.to_owned(), value.to_owned(), String::new());
-        assert_eq!(unusable_files(&[setting("data-dir", "/nowhere")]), Vec::<String>::new());
-        let error =
-            unusable_files(&[setting("password-file", "/no/password"), setting("tls-ca", "/no/ca.crt")]);
-        assert!(error.len() == 2 && error[1].contains("/no/password"), "{error:?}");
     }
 
     #[test]

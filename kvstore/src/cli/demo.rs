@@ -1,11 +1,11 @@
-//! `demo`: a whole cluster on this machine, as child processes that end with this one.
+//! `kvstore demo`: a local cluster of child processes that exit with this one.
 
 use std::{
     collections::BTreeMap,
     fs::File,
     io::{BufRead as _, Read as _, Seek as _, SeekFrom},
     net::TcpListener,
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::Stdio,
     time::{Duration, Instant},
@@ -19,36 +19,34 @@ use tokio::{
 };
 
 use super::{
-    ClientOptions, Exit, Failure, Output,
-    admin::{end, outcomes},
-    plan,
-    signals::Signals,
+    admin::{exit_status, parse_outcomes},
+    bench::{generator, options::BenchOptions, target::Target},
+    failure::{Exit, Failure},
+    options::{ClientOptions, OutputFormat},
+    request,
+    runtime::Signals,
     status,
-    terminal::{print, run_on, say},
-    verbs,
+    terminal::{print, print_line, stop_blocking},
 };
-use crate::{
-    bench::{self, BenchOptions, Target},
-    server::Report,
-    shards::Shards,
-};
+use crate::{node::storage_engine, server::Report, shards::Shards};
 
 /// The flags of `demo`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DemoOptions {
-    /// How many nodes
+    /// The number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// The storage engine (wal, leveldb, sqlite, memory); the fastest durable one that is built in if not given
+    /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
     #[arg(long)]
     storage: Option<String>,
-    /// Keep the data here; without it, it is thrown away at the end
+    /// Keep the data in this directory [default: a temporary directory]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// The first port: nodes serve Redis clients from here on, talk to each other 100 and serve HTTP 200 above
+    /// The first node's port for Redis clients. Its peer port is 100 higher and its HTTP port 200 higher; the
+    /// other nodes use the following ports
     #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     base_port: u16,
-    /// Among how many groups the keys are dealt out
+    /// The number of groups that the keys are sharded over
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: u16,
 }
@@ -71,22 +69,22 @@ impl DemoOptions {
     }
 }
 
-/// How often the nodes are asked how they are.
-const POLL: Duration = Duration::from_millis(100);
+/// How often the nodes are polled for their status.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node may take to stop.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
-/// How long the first leader may take before it is said that there is none.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the first election may take before the demo gives up.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many lines from the keyboard may wait.
+/// How many input lines may be queued.
 const MAX_LINES: usize = 16;
-/// How much of a node's log is read in search of its last line, in bytes.
+/// How many bytes are read from the end of a log to find its last line.
 const MAX_LAST_LINE: u64 = 4 << 10;
 
-const KEYS: &str = "keys: k 2 kill node 2, s 2 start it, p 1 pause node 1 (s 1 wakes it), t 3 make node 3 lead, b bench, \
-                    Enter status, q quit";
+const KEYS: &str = "keys: k 2 kill node 2, s 2 start it, p 1 pause node 1 (s 1 resumes it),\n      \
+                    t 3 make node 3 the leader, b benchmark, Enter status, q quit";
 
-/// The cluster and what is known of it.
+/// The running cluster.
 struct Demo {
     options: DemoOptions,
     directory: PathBuf,
@@ -94,26 +92,29 @@ struct Demo {
     paused: Vec<u16>,
     started: Instant,
     /// When a leader was last seen.
-    led_until: Instant,
+    leader_seen_at: Instant,
     leader: Option<(u64, u64)>,
 }
 
 pub(super) async fn run(options: DemoOptions) -> Result<Exit, Failure> {
-    // The cluster goes on, whoever reads what is said here.
-    run_on();
+    // The cluster must keep running even if nobody reads the output.
+    stop_blocking();
     let mut signals = Signals::new()?;
-    // Each node would refuse it, into its log.
-    plan::backend(options.storage.as_deref())?;
+    // Otherwise each node would report the error, and only in its log.
+    storage_engine(options.storage.as_deref())?;
     check_ports(&options)?;
     let failed = |directory: &Path, error: std::io::Error| {
         Failure::error(format!("cannot create {}: {error}; choose another --data-dir", directory.display()))
     };
-    let temporary = options.data_dir.is_none();
+    let mut temporary = None;
     let directory = if let Some(directory) = &options.data_dir {
         std::fs::create_dir_all(directory).map_err(|error| failed(directory, error))?;
         directory.clone()
     } else {
-        fresh_directory().map_err(|error| failed(&std::env::temp_dir(), error))?
+        let mut builder = tempfile::Builder::new();
+        let prefix = format!("kvstore-demo-{}-", std::process::id());
+        let created = builder.prefix(&prefix).permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
+        temporary.insert(created.map_err(|error| failed(&std::env::temp_dir(), error))?).path().to_owned()
     };
     let mut demo = Demo {
         options,
@@ -121,38 +122,21 @@ pub(super) async fn run(options: DemoOptions) -> Result<Exit, Failure> {
         children: BTreeMap::new(),
         paused: Vec::new(),
         started: Instant::now(),
-        led_until: Instant::now(),
+        leader_seen_at: Instant::now(),
         leader: None,
     };
     let outcome = tokio::select! {
-        () = signals.any() => Ok(Exit::Ok),
-        outcome = demo.live() => outcome,
+        _ = signals.next() => Ok(Exit::Ok),
+        outcome = demo.run() => outcome,
     };
     demo.stop_all().await;
-    if temporary {
-        let _ = std::fs::remove_dir_all(&directory);
-    } else {
-        say!("the data is kept in {}", directory.display());
+    if temporary.is_none() {
+        print_line!("the data is kept in {}", directory.display());
     }
     outcome
 }
 
-/// A new directory for this run alone: what another run left behind is not taken up.
-fn fresh_directory() -> std::io::Result<PathBuf> {
-    let mut name = format!("kvstore-demo-{}", std::process::id());
-    loop {
-        let directory = std::env::temp_dir().join(&name);
-        match std::fs::DirBuilder::new().mode(0o700).create(&directory) {
-            Ok(()) => return Ok(directory),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-                name = format!("kvstore-demo-{}-{:08x}", std::process::id(), fastrand::u32(..));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Says which port is taken before anything is started.
+/// Reports a port that is in use before any node is started.
 fn check_ports(options: &DemoOptions) -> Result<(), Failure> {
     for node in 1..=options.nodes {
         for (address, what) in [
@@ -170,33 +154,32 @@ fn check_ports(options: &DemoOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a node of a demonstration in this directory writes its log.
 fn log_path(directory: &Path, node: u16) -> PathBuf {
     directory.join(format!("node-{node}.log"))
 }
 
 impl Demo {
-    async fn live(&mut self) -> Result<Exit, Failure> {
+    async fn run(&mut self) -> Result<Exit, Failure> {
         let mut lines = read_lines();
         for node in 1..=self.options.nodes {
             self.start(node)?;
         }
-        let mut poll = tokio::time::interval(POLL);
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut introduced = false;
+        let mut has_started = false;
         loop {
             tokio::select! {
-                Some(line) = lines.recv() => if self.obey(&line).await {
+                Some(line) = lines.recv() => if self.execute(&line).await {
                     return Ok(Exit::Ok);
                 },
                 _ = poll.tick() => {
-                    self.notice_exits();
-                    self.notice_leader().await;
-                    if !introduced && self.leader.is_some() {
-                        introduced = true;
-                        self.introduce().await;
+                    self.report_exits();
+                    self.report_leader().await;
+                    if !has_started && self.leader.is_some() {
+                        has_started = true;
+                        self.print_banner().await;
                     }
-                    if !introduced && (self.children.is_empty() || self.started.elapsed() > PATIENCE) {
+                    if !has_started && (self.children.is_empty() || self.started.elapsed() > STARTUP_TIMEOUT) {
                         return Err(self.explain_failure());
                     }
                 }
@@ -218,7 +201,7 @@ impl Demo {
             (1..=self.options.nodes).map(|node| format!("{node}={}", self.options.peer(node))).collect();
         let mut command = Command::new(&program);
         for (name, _) in std::env::vars_os() {
-            // The nodes are told everything; what is meant for another cluster must not reach them.
+            // The flags are complete, and variables meant for another cluster must not apply.
             if name.to_string_lossy().starts_with("KVSTORE_") && name != "KVSTORE_LOG" {
                 command.env_remove(name);
             }
@@ -232,7 +215,7 @@ impl Demo {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
-            // Interrupts of the terminal are this process's business.
+            // Ctrl-C must reach only this process, which then stops the nodes.
             .process_group(0)
             .kill_on_drop(true);
         if let Some(storage) = &self.options.storage {
@@ -247,15 +230,15 @@ impl Demo {
         log_path(&self.directory, node)
     }
 
-    /// Carries out one line from the keyboard; true if it says to quit.
-    async fn obey(&mut self, line: &str) -> bool {
+    /// Executes one line of input, and returns whether to quit.
+    async fn execute(&mut self, line: &str) -> bool {
         let mut words = line.split_ascii_whitespace();
-        let verb = words.next().unwrap_or_default();
+        let key = words.next().unwrap_or_default();
         let node = words
             .next()
             .and_then(|node| node.parse().ok())
             .filter(|node| (1..=self.options.nodes).contains(node));
-        match (verb, node) {
+        match (key, node) {
             ("q", _) => return true,
             ("b", _) => self.bench().await,
             ("", _) => self.show_status().await,
@@ -263,44 +246,49 @@ impl Demo {
                 Some(mut child) => {
                     let _ = child.kill().await;
                     self.paused.retain(|paused| *paused != node);
-                    say!("node {node} is killed");
+                    print_line!("node {node} is killed");
                 }
-                None => say!("node {node} is not running"),
+                None => print_line!("node {node} is not running"),
             },
             ("s", Some(node)) if self.paused.contains(&node) => {
                 self.signal(node, rustix::process::Signal::CONT);
                 self.paused.retain(|paused| *paused != node);
-                say!("node {node} goes on");
+                print_line!("node {node} is resumed");
             }
-            ("s", Some(node)) if self.children.contains_key(&node) => say!("node {node} is running"),
+            ("s", Some(node)) if self.children.contains_key(&node) => print_line!("node {node} is running"),
             ("s", Some(node)) => match self.start(node) {
                 Ok(()) => {
                     let pid = self.children.get(&node).and_then(Child::id).unwrap_or_default();
-                    say!("node {node} is started (pid {pid})");
+                    print_line!("node {node} is started (pid {pid})");
                 }
-                Err(failure) => say!("node {node} cannot be started: {failure}"),
+                Err(failure) => print_line!("node {node} cannot be started: {failure}"),
             },
             ("p", Some(node)) if self.children.contains_key(&node) && !self.paused.contains(&node) => {
                 self.signal(node, rustix::process::Signal::STOP);
                 self.paused.push(node);
-                say!("node {node} is paused");
+                print_line!("node {node} is paused");
             }
-            ("p", Some(node)) => say!("node {node} is not running"),
+            ("p", Some(node)) => print_line!("node {node} is not running"),
             ("t", Some(node)) => self.transfer(node).await,
-            _ => say!("{KEYS}"),
+            _ => print_line!("{KEYS}"),
         }
         false
     }
 
-    /// Makes a node lead all groups.
+    /// Transfers the leadership of all groups to `node`.
     async fn transfer(&self, node: u16) {
-        let client =
-            ClientOptions { endpoints: self.awake(), output: Output::Table, timeout: Duration::from_secs(5) };
+        let client = ClientOptions {
+            endpoints: self.awake(),
+            output: OutputFormat::Table,
+            timeout: Duration::from_secs(5),
+        };
         let id = node.to_string();
-        let asked = verbs::call(&client, &[b"KV.LEADER", b"TRANSFER", id.as_bytes()]).await;
-        // The new leader is told of when it is seen.
-        if let Err(failure) = asked.and_then(|reply| outcomes(&reply)).and_then(|outcomes| end(&outcomes)) {
-            say!("node {node} does not lead: {failure}");
+        let asked = request::call(&client, &[b"KV.LEADER", b"TRANSFER", id.as_bytes()]).await;
+        // `report_leader` prints the new leader.
+        if let Err(failure) =
+            asked.and_then(|reply| parse_outcomes(&reply)).and_then(|outcomes| exit_status(&outcomes))
+        {
+            print_line!("cannot make node {node} the leader: {failure}");
         }
     }
 
@@ -311,18 +299,18 @@ impl Demo {
         }
     }
 
-    /// Where the nodes that can answer do so.
+    /// The endpoints of the nodes that are running and not paused.
     fn awake(&self) -> Vec<String> {
         let awake = self.children.keys().filter(|node| !self.paused.contains(node));
         awake.map(|node| self.options.resp(*node)).collect()
     }
 
-    fn notice_exits(&mut self) {
+    fn report_exits(&mut self) {
         let directory = &self.directory;
         self.children.retain(|node, child| match child.try_wait() {
             Ok(Some(status)) => {
-                say!(
-                    "node {node} has ended by itself ({status}): {}",
+                print_line!(
+                    "node {node} exited unexpectedly ({status}): {}",
                     last_line(&log_path(directory, *node))
                 );
                 false
@@ -331,9 +319,9 @@ impl Demo {
         });
     }
 
-    /// One line when the first group's leader changes.
-    async fn notice_leader(&mut self) {
-        let answers = status::ask_all(&self.awake(), POLL * 5).await;
+    /// Prints a line when the first group's leader changes.
+    async fn report_leader(&mut self) {
+        let answers = status::ask_all(&self.awake(), POLL_INTERVAL * 5).await;
         let leads = |report: &Report| {
             let group = report.groups.first()?;
             group.is_leader.then_some((group.ballot.round, group.ballot.node))
@@ -343,45 +331,43 @@ impl Demo {
             let at = self.started.elapsed().as_secs_f64();
             match leader {
                 Some((round, node)) => {
-                    let without = self.led_until.elapsed().as_millis();
-                    say!(
+                    let without = self.leader_seen_at.elapsed().as_millis();
+                    print_line!(
                         "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {without} ms without a leader"
                     );
                 }
-                None => say!("{at:7.1} s  there is no leader"),
+                None => print_line!("{at:7.1} s  there is no leader"),
             }
             self.leader = leader;
         }
         if leader.is_some() {
-            self.led_until = Instant::now();
+            self.leader_seen_at = Instant::now();
         }
     }
 
     async fn show_status(&self) {
-        let answers = status::ask_all(&self.options.endpoints(), POLL * 5).await;
-        print(format_args!("{}", status::table(&answers)));
+        let answers = status::ask_all(&self.options.endpoints(), POLL_INTERVAL * 5).await;
+        print(format_args!("{}", status::tables(&answers, false)));
     }
 
-    async fn introduce(&self) {
-        say!("");
+    async fn print_banner(&self) {
+        print_line!("");
         self.show_status().await;
         let port = |node: u16| self.options.base_port + node.min(self.options.nodes) - 1;
-        say!("");
-        say!(
-            "status  http://{}/status    metrics  http://{}/metrics",
-            self.options.http(1),
-            self.options.http(1)
-        );
-        say!("data    {}", self.directory.display());
+        print_line!("");
+        let http = self.options.http(1);
+        print_line!("web     http://{http}/");
+        print_line!("status  http://{http}/status    metrics  http://{http}/metrics");
+        print_line!("data    {}", self.directory.display());
         let pids = self.children.iter().filter_map(|(node, child)| Some((node, child.id()?)));
         let pids: Vec<String> = pids.map(|(node, pid)| format!("node {node}: {pid}")).collect();
-        say!("pids    {}", pids.join(", "));
-        say!("");
-        say!("try     redis-cli -p {} set greeting hello", port(1));
-        say!("        redis-cli -p {} get greeting", port(2));
-        say!("        redis-benchmark -p {} -t set,get -n 100000 -c 50 -P 16 -q", port(3));
-        say!("");
-        say!("{KEYS}");
+        print_line!("pids    {}", pids.join(", "));
+        print_line!("");
+        print_line!("try     redis-cli -p {} set greeting hello", port(1));
+        print_line!("        redis-cli -p {} get greeting", port(2));
+        print_line!("        redis-benchmark -p {} -t set,get -n 100000 -c 50 -P 16 -q", port(3));
+        print_line!("");
+        print_line!("{KEYS}");
     }
 
     async fn bench(&self) {
@@ -399,23 +385,23 @@ impl Demo {
             threads: 1,
             cluster: false,
         };
-        say!("64 clients, one write of 256 bytes at a time each, for 5 s ...");
+        print_line!("64 clients, one write of 256 bytes at a time each, for 5 s ...");
         let targets: Vec<_> = self.awake().iter().map(|address| Target::any(address)).collect();
-        match bench::run(&options, &targets, Duration::from_secs(5), |_| {}).await {
-            Ok(summary) => say!("{summary}"),
-            Err(error) => say!("cannot make the load: {error}"),
+        match generator::run(&options, &targets, Duration::from_secs(5), |_| {}).await {
+            Ok(summary) => print_line!("{summary}"),
+            Err(error) => print_line!("cannot generate the load: {error}"),
         }
     }
 
-    /// Why there is no leader: what the nodes said last.
+    /// The startup error, with the last line of each node's log.
     fn explain_failure(&self) -> Failure {
-        let said: Vec<String> = (1..=self.options.nodes)
+        let last_lines: Vec<String> = (1..=self.options.nodes)
             .map(|node| format!("node {node}: {}", last_line(&self.log_path(node))))
             .collect();
-        Failure::error(format!("the cluster did not start ({})", said.join("; ")))
+        Failure::error(format!("the cluster did not start ({})", last_lines.join("; ")))
     }
 
-    /// Asks all nodes to stop, and makes those stop that do not.
+    /// Stops all nodes, and kills those that take too long.
     async fn stop_all(&mut self) {
         for node in self.paused.split_off(0) {
             self.signal(node, rustix::process::Signal::CONT);
@@ -423,7 +409,7 @@ impl Demo {
         for node in self.children.keys() {
             self.signal(*node, rustix::process::Signal::TERM);
         }
-        let deadline = Instant::now() + STOP_LIMIT;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for (_, mut child) in std::mem::take(&mut self.children) {
             if tokio::time::timeout_at(deadline.into(), child.wait()).await.is_err() {
                 let _ = child.kill().await;
@@ -442,17 +428,17 @@ fn last_line(path: &Path) -> String {
         std::io::Result::Ok(end)
     };
     let end = end().unwrap_or_default();
-    String::from_utf8_lossy(&end).lines().last().unwrap_or("said nothing").to_owned()
+    String::from_utf8_lossy(&end).lines().last().unwrap_or("its log is empty").to_owned()
 }
 
-/// Lines from the keyboard; none if standard input is closed.
+/// Reads lines from standard input until it is closed.
 fn read_lines() -> mpsc::Receiver<String> {
     let (lines, receiver) = mpsc::channel(MAX_LINES);
     std::thread::spawn(move || {
         let mut line = Vec::new();
         loop {
             while is_in_background() {
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
             }
             line.clear();
             if !std::io::stdin().lock().read_until(b'\n', &mut line).is_ok_and(|read| read > 0)
@@ -465,7 +451,7 @@ fn read_lines() -> mpsc::Receiver<String> {
     receiver
 }
 
-/// Whether the keyboard belongs to another program now, as after `kvstore demo &`: whoever reads it then is stopped.
+/// Whether this is a background job, as after `kvstore demo &`. Reading the terminal would then stop it.
 fn is_in_background() -> bool {
     let owner = rustix::termios::tcgetpgrp(std::io::stdin());
     owner.is_ok_and(|owner| owner != rustix::process::getpgrp())

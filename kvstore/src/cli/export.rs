@@ -8,10 +8,16 @@ use std::{
 
 use clap::{Args, ValueEnum};
 
-use super::{ClientOptions, Exit, Failure, backup, complain, new_file::NewFile, restore};
+use super::{
+    backup::{self, unreadable},
+    failure::{Exit, Failure},
+    new_file::NewFile,
+    options::ClientOptions,
+    terminal::eprint_line,
+};
 use crate::backup::{
-    file::{FileError, Reader},
-    text::{Commands, Line},
+    FileError, Reader,
+    export::{JsonLine, RespWriter},
 };
 
 /// The flags of `export`.
@@ -41,27 +47,22 @@ enum Format {
 
 pub(super) async fn run(options: &ExportOptions) -> Result<Exit, Failure> {
     let file = &options.file;
-    let mut to = NewFile::create(file).map_err(|error| write_failure(file, &error))?;
-    // Removes the partial file on interruption, when the writer thread may still own it.
-    let _remover = to.remover();
+    let output = NewFile::create(file).map_err(|error| write_failure(file, &error))?;
+    let to = output.writer().map_err(|error| write_failure(file, &error))?;
     let keys = if let Some(backup) = &options.backup {
-        let from = File::open(backup).map_err(|error| restore::unreadable(backup, &error.into()))?;
-        write(BufReader::new(from), &mut to, options.format).map_err(|error| match error {
-            ExportError::Read(error) => restore::unreadable(backup, &error),
+        let from = File::open(backup).map_err(|error| unreadable(backup, &error.into()))?;
+        write(BufReader::new(from), to, options.format).map_err(|error| match error {
+            ExportError::Read(error) => unreadable(backup, &error),
             ExportError::Write(error) => write_failure(file, &error),
         })?
     } else {
         // The cluster streams a backup, which a thread converts at the other end of a pipe.
-        let (from, mut pipe) = io::pipe().map_err(|error| Failure::error(error.to_string()))?;
+        let (from, pipe) = io::pipe().map_err(|error| Failure::error(error.to_string()))?;
         let format = options.format;
-        let writer = std::thread::spawn(move || {
-            let written = write(BufReader::new(from), &mut to, format);
-            (written, to)
-        });
-        let received = backup::receive(&options.client, &mut pipe).await;
-        drop(pipe);
-        let (written, output) = writer.join().map_err(|_| Failure::error("the writer thread panicked"))?;
-        to = output;
+        let writer = std::thread::spawn(move || write(BufReader::new(from), to, format));
+        let received = backup::receive(&options.client, pipe).await;
+        let written = writer.join().map_err(|_| Failure::error("the writer thread panicked"))?;
+
         match (written, received) {
             (Err(ExportError::Write(error)), _) => return Err(write_failure(file, &error)),
             (_, Err(failure)) => return Err(failure),
@@ -71,8 +72,8 @@ pub(super) async fn run(options: &ExportOptions) -> Result<Exit, Failure> {
             (Ok(keys), Ok(_)) => keys,
         }
     };
-    to.finish().map_err(|error| write_failure(file, &error))?;
-    complain(format_args!("exported {}", backup::keys(keys)));
+    output.finish().map_err(|error| write_failure(file, &error))?;
+    eprint_line!("exported {}", backup::keys(keys));
     Ok(Exit::Ok)
 }
 
@@ -87,16 +88,17 @@ enum ExportError {
 }
 
 /// Writes all keys of a backup and returns their number.
-fn write(from: impl Read, to: &mut impl Write, format: Format) -> Result<u64, ExportError> {
+fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, ExportError> {
     let mut backup = Reader::open(from).map_err(ExportError::Read)?;
-    let (mut keys, mut commands) = (0, Commands::default());
+    let (mut keys, mut commands) = (0, RespWriter::default());
     while let Some(record) = backup.record().map_err(ExportError::Read)? {
         let written = match format {
-            Format::Resp => commands.write(to, &record),
-            Format::Json => Line::write(&mut *to, &record),
+            Format::Resp => commands.write(&mut to, &record),
+            Format::Json => JsonLine::write(&mut to, &record),
         };
         written.map_err(ExportError::Write)?;
         keys += u64::from(!record.is_more);
     }
+    to.flush().map_err(ExportError::Write)?;
     Ok(keys)
 }

@@ -1,44 +1,43 @@
-//! `member`: who belongs to the cluster.
+//! `kvstore member`: lists and changes the members of a cluster.
 
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 
 use super::{
-    Exit, Failure,
-    admin::{GroupOptions, end, or_dash},
-    complain,
-    terminal::Table,
+    admin::{GroupOptions, exit_status, or_dash},
+    failure::{Exit, Failure},
+    terminal::{Table, eprint_line},
 };
 use crate::{
-    is_address,
+    net::is_address,
     server::{Outcome, Reason},
 };
 
-/// How often a node is looked after that catches up.
-const POLL: Duration = Duration::from_millis(500);
+/// How often to retry while a node catches up.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum MemberVerb {
+pub(super) enum MemberCommand {
     /// Show the members of each group
     List {
         #[command(flatten)]
         options: GroupOptions,
     },
-    /// Add a node, which receives everything and does not vote yet
+    /// Add a node as a learner, which replicates but does not vote
     Add {
-        /// The node's id, and where it talks to the others: 4=host:port
+        /// The node's id and peer address: 4=host:port
         #[arg(value_parser = member)]
         member: Member,
-        /// Wait until it has caught up, then let it vote
+        /// Wait until it has caught up, then promote it to a voter
         #[arg(long)]
         promote: bool,
         #[command(flatten)]
-        patience: Patience,
+        catch_up: CatchUpOptions,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Let a node vote that only receives
+    /// Promote a learner to a voter
     Promote {
         /// The node's id
         id: u64,
@@ -46,40 +45,40 @@ pub(super) enum MemberVerb {
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
-        patience: Patience,
+        catch_up: CatchUpOptions,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Let a node vote no more; it goes on receiving
+    /// Demote a voter to a learner
     Demote {
         /// The node's id
         id: u64,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Remove a node; it can be shut down then
+    /// Remove a node, which can then be shut down
     Remove {
         /// The node's id
         id: u64,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Replace a node by another: add that one, wait until it has caught up, exchange the two. Interrupted, it goes on
-    /// when it is given again
+    /// Replace a node: add the new one, wait until it has caught up, then swap the two. If interrupted, run
+    /// it again to resume
     Replace {
-        /// The id of the node that leaves
+        /// The id of the node to remove
         old: u64,
-        /// The new node's id, and where it talks to the others: 4=host:port
+        /// The new node's id and peer address: 4=host:port
         #[arg(value_parser = member)]
         new: Member,
         #[command(flatten)]
-        patience: Patience,
+        catch_up: CatchUpOptions,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Tell the cluster that a node talks to the others at another address, when it has been started there
+    /// Change a node's peer address, after restarting it at the new one
     Update {
-        /// The node's id and its address from now on: 4=host:port
+        /// The node's id and new peer address: 4=host:port
         #[arg(value_parser = member)]
         member: Member,
         #[command(flatten)]
@@ -87,7 +86,7 @@ pub(super) enum MemberVerb {
     },
 }
 
-/// A node's id and where it talks to the others.
+/// A node's id and peer address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Member {
     id: String,
@@ -99,11 +98,11 @@ fn member(text: &str) -> Result<Member, String> {
     parts
         .filter(|(id, address)| id.parse::<u64>().is_ok_and(|id| id > 0) && is_address(address))
         .map(|(id, address)| Member { id: id.to_owned(), address: address.to_owned() })
-        .ok_or_else(|| "write the node's id and where it talks to the others, as in 4=127.0.0.1:7104".into())
+        .ok_or_else(|| "write the node's id and peer address, as in 4=127.0.0.1:7104".into())
 }
 
 #[derive(Clone, Debug, Args)]
-pub(super) struct Patience {
+pub(super) struct CatchUpOptions {
     /// How long a node may take to catch up (30s, 10m, 2h)
     #[arg(long, value_parser = crate::input::duration, default_value = "10m")]
     within: Duration,
@@ -111,8 +110,8 @@ pub(super) struct Patience {
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct ChangeOptions {
-    /// Do it even if the cluster could accept no writes then, until other nodes are up or have caught up; or if another
-    /// process than the node itself seems to be at the address that is given for it
+    /// Proceed even if the cluster would lose its quorum until other nodes are up or have caught up, or if
+    /// another process seems to be at the given address
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -120,101 +119,105 @@ pub(super) struct ChangeOptions {
 }
 
 impl ChangeOptions {
-    async fn ask(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
+    async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
         let force: &[&str] = if self.force { &["FORCE"] } else { &[] };
         let words = [&["KV.MEMBER"][..], words, force].concat();
-        self.groups.ask(&words).await
+        self.groups.execute(&words).await
     }
 
-    /// Asks again while a node has not caught up.
-    async fn ask_until_caught_up(
+    /// Retries while a node is catching up.
+    async fn execute_when_caught_up(
         &self,
         words: &[&str],
-        patience: &Patience,
+        catch_up: &CatchUpOptions,
     ) -> Result<Vec<Outcome>, Failure> {
-        let deadline = Instant::now() + patience.within;
-        let mut told = String::new();
+        let deadline = Instant::now() + catch_up.within;
+        let mut reported = String::new();
         loop {
-            let outcomes = self.ask(words).await;
+            let outcomes = self.execute(words).await;
             let waits = match &outcomes {
                 Ok(outcomes) => waits_for(outcomes),
-                // No endpoint answers for a moment, perhaps.
+                // The quorum may be lost only briefly.
                 Err(failure) if failure.exit == Exit::NoQuorum => Some(failure.text.clone()),
                 Err(_) => None,
             };
-            let Some(why) = waits.filter(|_| Instant::now() + POLL < deadline) else {
+            let Some(why) = waits.filter(|_| Instant::now() + POLL_INTERVAL < deadline) else {
                 return outcomes;
             };
-            if why != told {
-                complain(format_args!("waiting: {why}"));
-                told = why;
+            if why != reported {
+                eprint_line!("waiting: {why}");
+                reported = why;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// What has to be waited for, if waiting may help in every group that has not done it.
+/// The reason to wait, if every group that failed may still succeed.
 fn waits_for(outcomes: &[Outcome]) -> Option<String> {
-    let open: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
-    let may_pass = |outcome: &&Outcome| {
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
+    let is_temporary = |outcome: &&Outcome| {
         use Reason::{Behind, Busy, NoLeader, Unknown, Unreachable};
         matches!(outcome.reason, Some(Behind | Busy | NoLeader | Unknown | Unreachable))
     };
-    let first = open.first()?;
-    open.iter().all(may_pass).then(|| {
+    let first = failed.first()?;
+    failed.iter().all(is_temporary).then(|| {
         let why = first.error.as_deref().unwrap_or("not yet");
         format!("group {}: {why}", first.group)
     })
 }
 
-pub(super) async fn run(verb: &MemberVerb) -> Result<Exit, Failure> {
+pub(super) async fn run(action: &MemberCommand) -> Result<Exit, Failure> {
     let id = |id: &u64| id.to_string();
-    let (options, outcomes) = match verb {
-        MemberVerb::List { options } => {
-            let outcomes = options.ask(&["KV.MEMBER", "LIST"]).await?;
+    let (options, outcomes) = match action {
+        MemberCommand::List { options } => {
+            let outcomes = options.execute(&["KV.MEMBER", "LIST"]).await?;
             return options.show(&outcomes, members);
         }
-        MemberVerb::Add { member, promote, patience, options } => {
+        MemberCommand::Add { member, promote, catch_up, options } => {
             let words = ["ADD", &member.id, &member.address];
-            let mut outcomes = options.ask(&words).await?;
-            if *promote && end(&outcomes).is_ok() {
-                outcomes = options.ask_until_caught_up(&["PROMOTE", &member.id], patience).await?;
+            let mut outcomes = options.execute(&words).await?;
+            if *promote && exit_status(&outcomes).is_ok() {
+                outcomes = options.execute_when_caught_up(&["PROMOTE", &member.id], catch_up).await?;
             }
             (options, outcomes)
         }
-        MemberVerb::Promote { id: node, wait, patience, options } => {
+        MemberCommand::Promote { id: node, wait, catch_up, options } => {
             let words = ["PROMOTE", &id(node)];
             let outcomes = if *wait {
-                options.ask_until_caught_up(&words, patience).await?
+                options.execute_when_caught_up(&words, catch_up).await?
             } else {
-                options.ask(&words).await?
+                options.execute(&words).await?
             };
             (options, outcomes)
         }
-        MemberVerb::Demote { id: node, options } => (options, options.ask(&["DEMOTE", &id(node)]).await?),
-        MemberVerb::Remove { id: node, options } => (options, options.ask(&["REMOVE", &id(node)]).await?),
-        MemberVerb::Update { member, options } => {
-            let words = ["UPDATE", &member.id, &member.address];
-            (options, options.ask(&words).await?)
+        MemberCommand::Demote { id: node, options } => {
+            (options, options.execute(&["DEMOTE", &id(node)]).await?)
         }
-        MemberVerb::Replace { old, new, patience, options } => {
-            (options, replace(&id(old), new, patience, options).await?)
+        MemberCommand::Remove { id: node, options } => {
+            (options, options.execute(&["REMOVE", &id(node)]).await?)
+        }
+        MemberCommand::Update { member, options } => {
+            let words = ["UPDATE", &member.id, &member.address];
+            (options, options.execute(&words).await?)
+        }
+        MemberCommand::Replace { old, new, catch_up, options } => {
+            (options, replace(&id(old), new, catch_up, options).await?)
         }
     };
     options.groups.show(&outcomes, changes)
 }
 
-/// Each step does only what is not done yet. The last one exchanges both nodes at once: at no time does the cluster need
-/// more nodes, or the new one before it has everything.
+/// Every step is idempotent. The last one swaps both nodes atomically, so the quorum never grows and never
+/// depends on the new node before it has caught up.
 async fn replace(
     old: &str,
     new: &Member,
-    patience: &Patience,
+    catch_up: &CatchUpOptions,
     options: &ChangeOptions,
 ) -> Result<Vec<Outcome>, Failure> {
-    let listed = options.groups.ask(&["KV.MEMBER", "LIST"]).await?;
-    end(&listed)?;
+    let listed = options.groups.execute(&["KV.MEMBER", "LIST"]).await?;
+    exit_status(&listed)?;
     for group in &listed {
         let has = |id: &str| group.members.iter().any(|member| member.id.to_string() == id);
         if !has(old) && !has(&new.id) {
@@ -222,18 +225,17 @@ async fn replace(
             return Err(Failure::new(Exit::NotFound, why));
         }
     }
-    let added = options.ask(&["ADD", &new.id, &new.address]).await?;
-    end(&added)?;
+    let added = options.execute(&["ADD", &new.id, &new.address]).await?;
+    exit_status(&added)?;
     let words = ["REPLACE", old, &new.id, &new.address];
     if options.force {
-        return options.ask(&words).await;
+        return options.execute(&words).await;
     }
-    options.ask_until_caught_up(&words, patience).await
+    options.execute_when_caught_up(&words, catch_up).await
 }
 
 fn members(outcomes: &[Outcome]) -> Table {
-    let mut table =
-        Table::new(&["GROUP", "NODE", "ADDRESS", "ROLE", "LEADER", "HOLDS UPTO", "ALIVE", "DISK"]);
+    let mut table = Table::new(&["GROUP", "NODE", "ADDRESS", "ROLE", "LEADER", "MATCHED", "ALIVE", "DISK"]);
     for outcome in outcomes {
         for member in &outcome.members {
             let alive = member.alive.map(|alive| if alive { "yes" } else { "no" });
@@ -258,7 +260,7 @@ fn changes(outcomes: &[Outcome]) -> Table {
         let result = match (outcome.ok, outcome.changed) {
             (false, _) => "not done",
             (true, Some(true)) => "done",
-            (true, _) => "was so already",
+            (true, _) => "unchanged",
         };
         table.row(vec![outcome.group.to_string(), result.to_owned(), or_dash(outcome.version)]);
     }
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_pass_is_waited_for() {
+    fn only_temporary_failures_are_waited_for() {
         let failed =
             |reason| Outcome { reason: Some(reason), error: Some("why".into()), ..Outcome::default() };
         let done = Outcome { ok: true, ..Outcome::default() };

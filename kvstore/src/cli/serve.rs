@@ -1,156 +1,314 @@
-//! `serve`: one node of a cluster.
+//! `kvstore serve`: runs one node until it is stopped.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use clap::Args;
+use clap::{Args, ValueEnum, value_parser};
+use sd_notify::NotifyState;
+use tokio::signal::unix::SignalKind;
+use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use super::{
-    Exit, Failure, directory,
-    listeners::{Listeners, is_off},
-    node,
-    plan::{Plan, ScrubOptions, SnapshotOptions, backend},
+    credentials::{TlsOptions, read_password},
+    failure::{Exit, Failure},
+    runtime::{Signals, block_on_threads},
+    systemd,
 };
 use crate::{
-    is_address, is_everywhere, output,
+    input::duration,
+    net::is_address,
+    node::{self, Config, Node},
+    output,
     server::{self, Route, Shutdown},
     shards::Shards,
-    tls::TlsOptions,
 };
+
+/// The flags that a first cluster needs. `-h` shows only these.
+const BASIC_FLAGS: [&str; 12] = [
+    "config",
+    "id",
+    "cluster",
+    "cluster-id",
+    "join",
+    "peer",
+    "resp",
+    "http",
+    "data-dir",
+    "password-file",
+    "max-memory",
+    "log",
+];
 
 /// The flags of `serve`.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = "'kvstore serve --help' lists all flags.", after_long_help = "")]
+#[command(mut_args(|flag| match flag.get_long() {
+    Some(name) if BASIC_FLAGS.contains(&name) => flag.help_heading(None),
+    _ => flag.hide_short_help(true),
+}))]
 pub(super) struct ServeOptions {
-    /// A file with any of these settings, see 'kvstore config init'; flags and variables count before it
-    #[arg(long, env = "KVSTORE_CONFIG")]
+    /// A configuration file; see 'kvstore config init'
+    ///
+    /// Flags and environment variables override the file.
+    #[arg(long, env = "KVSTORE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// This node's id in the cluster
-    #[arg(long, env = "KVSTORE_ID", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, env = "KVSTORE_ID", value_parser = value_parser!(u64).range(1..))]
     id: u64,
-    /// Found a cluster of these nodes: 1=host:port,2=host:port,... where they talk to each other; the same on each of
-    /// them. Not needed any more once the data directory is made; given then with other addresses, it says where all nodes
-    /// are now (the cluster needs a name, --cluster-id); never for a founder that was removed, which --join brings back
-    #[arg(long, env = "KVSTORE_CLUSTER")]
+    /// Bootstrap a cluster with these peer addresses: 1=host:port,2=host:port,...
+    ///
+    /// Must be the same on all initial members, and is optional after the first start. Passing other addresses
+    /// later moves the whole cluster, which requires --cluster-id. To bring back a removed node, use --join
+    #[arg(long, env = "KVSTORE_CLUSTER", value_name = "MEMBERS")]
     cluster: Option<String>,
-    /// Join a running cluster as a new node: where some of its nodes talk to each other, host:port,... A name may stand for
-    /// many nodes. Remembered: not needed any more once the data directory is made; given to a node that has joined, or
-    /// founded the cluster, it tells where to look for the others if all of them have moved
-    #[arg(long, env = "KVSTORE_JOIN", value_delimiter = ',', conflicts_with = "cluster")]
-    join: Vec<String>,
-    /// Found the cluster with all that is in this backup, see 'kvstore backup'. Every node of --cluster is started so, with
-    /// the same file; the first one reads it, and the others get everything from there
-    #[arg(long, env = "KVSTORE_RESTORE", value_name = "FILE", conflicts_with = "join")]
-    restore: Option<PathBuf>,
-    /// Where this node listens to the others, host:port; needed for a new node that joins, else it is what --cluster says
-    #[arg(long, env = "KVSTORE_PEER")]
-    peer: Option<String>,
-    /// Where the others reach this node, host:port, if that is not where it listens: behind a port that a container
-    /// publishes, say, or another address of the machine [default: --peer, or what --cluster says]
-    #[arg(long, env = "KVSTORE_ADVERTISE_PEER")]
-    advertise_peer: Option<String>,
-    /// Where to serve Redis clients; off: only at --tls-resp
-    #[arg(long, env = "KVSTORE_RESP", default_value = "127.0.0.1:6379")]
-    resp: String,
-    /// Where Redis clients reach this node, host:port, if that is not where it listens: other nodes send them there, and
-    /// clients of a cluster are told [default: --resp, with the host of this node's peer address if that is 0.0.0.0]
-    #[arg(long, env = "KVSTORE_ADVERTISE_RESP")]
-    advertise_resp: Option<String>,
-    /// The same of clients with TLS, who are told of --tls-resp [default: the host of --advertise-resp, with the port of
-    /// --tls-resp]
-    #[arg(long, env = "KVSTORE_ADVERTISE_TLS_RESP")]
-    advertise_tls_resp: Option<String>,
-    /// Where to serve a dedicated Sentinel port, such as 0.0.0.0:26379, for clients that need
-    /// redis_mode:sentinel or check the role of replicas; followers then report role:slave. It speaks TLS with
-    /// --resp off. SENTINEL also works at --resp without it
-    #[allow(clippy::doc_markdown, reason = "this is the help text")]
-    #[arg(long, env = "KVSTORE_SENTINEL", default_value = "off")]
-    sentinel: String,
-    /// Where clients reach --sentinel, host:port, if that is not where it listens [default: the host of
-    /// --advertise-resp, with the port of --sentinel]
-    #[arg(long, env = "KVSTORE_ADVERTISE_SENTINEL")]
-    advertise_sentinel: Option<String>,
-    /// Where to serve HTTP (off: only at --tls-http): /livez /readyz /metrics /status
-    #[arg(long, env = "KVSTORE_HTTP", default_value = "127.0.0.1:7201")]
-    http: String,
-    /// Where HTTP reaches this node, host:port, if that is not where it listens [default: as for --advertise-resp]
-    #[arg(long, env = "KVSTORE_ADVERTISE_HTTP")]
-    advertise_http: Option<String>,
-    /// Where this node keeps its data
-    #[arg(long, env = "KVSTORE_DATA_DIR", default_value = "kvstore-data")]
-    data_dir: PathBuf,
-    /// The storage engine (wal, leveldb, sqlite, memory); the fastest durable one that is built in if not given
-    #[arg(long, env = "KVSTORE_STORAGE")]
-    storage: Option<String>,
-    /// Among how many groups (independent logs) the keys are dealt out; the same on every node, for ever [default: 1, or as
-    /// in the backup]
-    #[arg(long, env = "KVSTORE_GROUPS", value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
-    groups: Option<u16>,
-    /// What to do with commands that another node must lead
-    #[arg(long, env = "KVSTORE_ROUTE", value_enum, default_value_t)]
-    route: Route,
-    /// The cluster's name, the same on every node; without one the addresses in --cluster must never change
-    #[arg(long, env = "KVSTORE_CLUSTER_ID")]
+    /// The cluster's name, the same on every node
+    ///
+    /// Without a name, the addresses in --cluster identify the cluster and must never change
+    #[arg(long, env = "KVSTORE_CLUSTER_ID", value_name = "NAME")]
     cluster_id: Option<String>,
-    /// How many clients may be connected
-    #[arg(long, env = "KVSTORE_MAX_CLIENTS", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    max_clients: u32,
-    /// How many threads serve clients and groups, a group on one of them at a time. More than one is for several groups on a
-    /// machine with cores to spare; who waits in BLPOP and the like is then served in any order
-    #[arg(long, env = "KVSTORE_THREADS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    threads: u16,
-    /// Whose SHUTDOWN stops this node: that of clients on this machine, anybody's, or nobody's
-    #[arg(long, env = "KVSTORE_SHUTDOWN_COMMAND", value_enum, default_value_t)]
-    shutdown_command: Shutdown,
-    /// Without a sign of life from the leader for this long, another node is elected
-    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = crate::input::duration, default_value = "500ms")]
-    election_timeout: Duration,
-    /// After this long without a majority, and so without a leader, the node names no master and disconnects
-    /// its clients, so that they move to another node; 0: never [default: twice --election-timeout plus 2s]
-    #[arg(long, env = "KVSTORE_QUORUM_LOSS_TIMEOUT", value_parser = crate::input::duration)]
-    quorum_loss_timeout: Option<Duration>,
-    /// How often a leader gives signs of life
-    #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = crate::input::duration, default_value = "100ms")]
-    heartbeat_interval: Duration,
-    /// Answer reads from the leader without asking the others, while it holds a lease of --election-timeout: right as long
-    /// as no node's monotonic clock runs fast or slow by more than 1 %, or stands still. The same on every node; to turn
-    /// it off, stop all nodes for that long
-    #[arg(long, env = "KVSTORE_LEASE_READS")]
-    lease_reads: bool,
-    /// Deal out the leadership of several groups evenly. A leader that was chosen by hand stays until it is gone or the
-    /// voters change
-    #[arg(long, env = "KVSTORE_BALANCE_LEADERS", default_value_t = true, action = clap::ArgAction::Set)]
-    balance_leaders: bool,
-    #[command(flatten)]
-    serving: server::Options,
-    #[command(flatten)]
+    /// Join a running cluster through these peer addresses: host:port,...
+    ///
+    /// A name may resolve to many nodes. Optional after the first start. On an existing member, it sets where
+    /// to look for the other nodes if all of them have moved
+    #[arg(
+        long,
+        env = "KVSTORE_JOIN",
+        value_name = "SEEDS",
+        value_delimiter = ',',
+        conflicts_with = "cluster"
+    )]
+    join: Vec<String>,
+    /// The listener for other nodes; required with --join [default: this node's address in --cluster]
+    #[arg(long, env = "KVSTORE_PEER", value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// The listener for Redis clients; off: only --tls-resp
+    #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
+    resp: String,
+    /// The listener for the web page, /metrics, /status, /livez and /readyz; off: only --tls-http
+    #[arg(long, env = "KVSTORE_HTTP", value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
+    http: String,
+    /// The data directory
+    #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", default_value = "kvstore-data")]
+    data_dir: PathBuf,
+    #[command(flatten, next_help_heading = "Advertised addresses")]
+    advertise: AdvertiseOptions,
+    #[command(flatten, next_help_heading = "Replication")]
+    replication: ReplicationOptions,
+    #[command(flatten, next_help_heading = "Storage")]
+    storage: StorageOptions,
+    #[command(flatten, next_help_heading = "TLS")]
     tls: TlsOptions,
-    #[command(flatten)]
-    snapshots: SnapshotOptions,
-    #[command(flatten)]
-    scrub: ScrubOptions,
-    /// What to log: error, warn, info, debug, trace, or a filter like info,paxos=debug
-    #[arg(long, env = "KVSTORE_LOG", default_value = "info")]
+    #[command(flatten, next_help_heading = "Clients")]
+    clients: ClientHandlingOptions,
+    #[command(flatten, next_help_heading = "Clients")]
+    server: server::Options,
+    /// The log level: error, warn, info, debug, trace, or a filter such as info,paxos=debug
+    #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
-    /// How to write the log: text for people, or json, an object in each line, for programs
-    #[arg(long, env = "KVSTORE_LOG_FORMAT", value_enum, default_value_t)]
+    /// The log format: text, or json with one object per line
+    #[arg(long, env = "KVSTORE_LOG_FORMAT", value_enum, default_value_t, help_heading = "Process")]
     log_format: LogFormat,
-    /// Stop when standard input is closed: for programs that start nodes
+    /// The number of threads that run clients and groups
+    ///
+    /// Each group runs on one thread at a time, so more threads help only with several groups and spare cores.
+    /// With more than one, clients blocked in BLPOP and similar commands are not served in arrival order
+    #[arg(long, env = "KVSTORE_THREADS", default_value_t = 1, help_heading = "Process")]
+    #[arg(value_parser = value_parser!(u16).range(1..=256))]
+    threads: u16,
+    /// Stop when standard input is closed, for programs that start nodes
     #[arg(long, hide = true)]
     exit_with_stdin: bool,
 }
 
-/// How the log is written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Debug, Args)]
+struct AdvertiseOptions {
+    /// The address that other nodes connect to, if it is not the listener's, as behind NAT or in a container
+    /// [default: --peer, or this node's address in --cluster]
+    #[arg(id = "advertise-peer", long, env = "KVSTORE_ADVERTISE_PEER", value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// The address for Redis clients in redirects and topology replies [default: --resp, with the peer
+    /// address's host instead of 0.0.0.0]
+    #[arg(id = "advertise-resp", long, env = "KVSTORE_ADVERTISE_RESP", value_name = "HOST:PORT")]
+    resp: Option<String>,
+    /// The address for Redis clients that use TLS [default: the host of --advertise-resp, with the port of
+    /// --tls-resp]
+    #[arg(id = "advertise-tls-resp", long, env = "KVSTORE_ADVERTISE_TLS_RESP", value_name = "HOST:PORT")]
+    tls_resp: Option<String>,
+    /// The address for Sentinel clients [default: the host of --advertise-resp, with the port of --sentinel]
+    #[arg(id = "advertise-sentinel", long, env = "KVSTORE_ADVERTISE_SENTINEL", value_name = "HOST:PORT")]
+    sentinel: Option<String>,
+    /// The address for HTTP [default: --http, with the peer address's host instead of 0.0.0.0]
+    #[arg(id = "advertise-http", long, env = "KVSTORE_ADVERTISE_HTTP", value_name = "HOST:PORT")]
+    http: Option<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+struct ReplicationOptions {
+    /// The number of groups (independent logs) that the keys are sharded over. It must be the same on every
+    /// node and cannot be changed [default: 1, or the number in the backup]
+    #[arg(long, env = "KVSTORE_GROUPS", value_parser = value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
+    groups: Option<u16>,
+    /// How long a follower waits for a heartbeat before it starts an election
+    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = duration, default_value = "500ms")]
+    election_timeout: Duration,
+    /// How often the leader sends heartbeats
+    #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = duration, default_value = "100ms")]
+    heartbeat_interval: Duration,
+    /// After this long without a majority, the node reports no master and disconnects its clients, so that they
+    /// move to another node; 0: never [default: twice --election-timeout plus 2s]
+    #[arg(long, env = "KVSTORE_QUORUM_LOSS_TIMEOUT", value_parser = duration)]
+    quorum_loss_timeout: Option<Duration>,
+    /// Let the leader serve reads without a round trip while it holds a lease of --election-timeout
+    ///
+    /// This is safe only if no node's monotonic clock drifts by more than 1% or stops. It must be the same on
+    /// every node. To turn it off, stop all nodes for at least --election-timeout
+    #[arg(long, env = "KVSTORE_LEASE_READS")]
+    lease_reads: bool,
+    /// Spread the groups' leaders evenly over the nodes. A leader chosen with 'kvstore leader transfer' stays
+    /// until it fails or the voters change
+    #[arg(long, env = "KVSTORE_BALANCE_LEADERS", default_value_t = true, action = clap::ArgAction::Set)]
+    balance_leaders: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+struct StorageOptions {
+    /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
+    #[arg(long = "storage", env = "KVSTORE_STORAGE")]
+    engine: Option<String>,
+    /// Bootstrap the cluster from this backup; see 'kvstore backup'. Start every node in --cluster with the same
+    /// file: the one with the lowest id loads it, and the others replicate from that node
+    #[arg(long, env = "KVSTORE_RESTORE", value_name = "FILE", conflicts_with = "join")]
+    restore: Option<PathBuf>,
+    /// Take a snapshot of a group and trim its log after this many entries; 0: no limit [default: 100000
+    /// divided by the number of groups, at least 10000]
+    #[arg(long, env = "KVSTORE_SNAPSHOT_ENTRIES")]
+    snapshot_entries: Option<u64>,
+    /// Take a snapshot of a group after this many bytes of log; 0: no limit. If the last snapshot exceeds 64 MiB,
+    /// the log must also grow by half its size [default: 256 MiB divided by the number of groups, at least
+    /// 16 MiB]
+    #[arg(long, env = "KVSTORE_SNAPSHOT_BYTES")]
+    snapshot_bytes: Option<u64>,
+    /// How many log entries a group retains before its snapshot, for nodes that were briefly down [default:
+    /// 10000 divided by the number of groups, at least 1000]
+    #[arg(long, env = "KVSTORE_SNAPSHOT_TAIL")]
+    snapshot_tail: Option<u64>,
+    /// How many snapshots to keep per group
+    #[arg(long, env = "KVSTORE_SNAPSHOT_KEEP", default_value_t = 2, value_parser = value_parser!(u16).range(1..=64))]
+    snapshot_keep: u16,
+    /// The read rate of the background scrub, which finds corrupt log entries and repairs them from other
+    /// nodes; 0: no scrub
+    #[arg(long, env = "KVSTORE_SCRUB_BYTES_PER_SECOND", default_value_t = 1 << 20)]
+    scrub_bytes_per_second: u64,
+    /// How often the scrub reads all logs
+    #[arg(long, env = "KVSTORE_SCRUB_INTERVAL", value_parser = duration, default_value = "1h")]
+    scrub_interval: Duration,
+}
+
+#[derive(Clone, Debug, Args)]
+struct ClientHandlingOptions {
+    /// The maximum number of connected clients
+    #[arg(long, env = "KVSTORE_MAX_CLIENTS", default_value_t = 10_000)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
+    max_clients: u32,
+    /// How to handle commands for a group that another node leads
+    #[arg(long, env = "KVSTORE_ROUTE", value_enum, default_value_t)]
+    route: Route,
+    /// A dedicated Sentinel listener, such as 0.0.0.0:26379, for clients that need redis_mode:sentinel or check
+    /// the role of replicas; followers then report role:slave. It speaks TLS with --resp off. SENTINEL also
+    /// works on --resp without it
+    #[arg(long, env = "KVSTORE_SENTINEL", value_name = "HOST:PORT", default_value = "off")]
+    sentinel: String,
+    /// Which clients may stop this node with SHUTDOWN
+    #[arg(long, env = "KVSTORE_SHUTDOWN_COMMAND", value_enum, default_value_t)]
+    shutdown_command: Shutdown,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum LogFormat {
     #[default]
     Text,
     Json,
 }
 
+impl ServeOptions {
+    pub(super) fn log_filter(&self) -> Result<EnvFilter, Failure> {
+        EnvFilter::try_new(&self.log)
+            .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", self.log)))
+    }
+
+    /// The node's configuration, not validated yet. Reads the password file.
+    pub(super) fn node_config(&self) -> Result<Config, Failure> {
+        let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
+        if let Some(file) = &server.access.password_file {
+            server.access.password = read_password(file)?;
+        }
+        let listener = |address: &str| (!matches!(address, "" | "off")).then(|| address.to_owned());
+        Ok(Config {
+            id: self.id,
+            data_dir: self.data_dir.clone(),
+            cluster: self.cluster.as_deref().map(parse_members).transpose()?,
+            storage: node::storage_engine(storage.engine.as_deref())?,
+            join: self.join.clone(),
+            restore: storage.restore,
+            cluster_name: self.cluster_id.clone(),
+            groups: replication.groups,
+            peer: self.peer.clone(),
+            resp: listener(&self.resp),
+            http: listener(&self.http),
+            sentinel: listener(&clients.sentinel),
+            tls: self.tls.config(),
+            advertise_peer: advertise.peer,
+            advertise_resp: advertise.resp,
+            advertise_tls_resp: advertise.tls_resp,
+            advertise_sentinel: advertise.sentinel,
+            advertise_http: advertise.http,
+            max_clients: clients.max_clients as usize,
+            route: clients.route,
+            shutdown_command: clients.shutdown_command,
+            server,
+            election_timeout: replication.election_timeout,
+            heartbeat_interval: replication.heartbeat_interval,
+            quorum_loss_timeout: replication.quorum_loss_timeout,
+            lease_reads: replication.lease_reads,
+            balance_leaders: replication.balance_leaders,
+            snapshot_entries: storage.snapshot_entries,
+            snapshot_bytes: storage.snapshot_bytes,
+            snapshot_tail: storage.snapshot_tail,
+            snapshot_keep: storage.snapshot_keep,
+            scrub_bytes_per_second: storage.scrub_bytes_per_second,
+            scrub_interval: storage.scrub_interval,
+        })
+    }
+}
+
+/// Parses `1=host:port,2=host:port`.
+fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
+    let mut members = BTreeMap::new();
+    for member in cluster.split(',').map(str::trim) {
+        let invalid = |why: &str| {
+            Failure::usage(format!("--cluster: '{member}' {why}; write 1=host:port,2=host:port,..."))
+        };
+        let (id, address) = member.split_once('=').ok_or_else(|| invalid("has no id"))?;
+        let id: u64 = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| invalid("needs a positive id"))?;
+        if !is_address(address) {
+            return Err(invalid(if address.contains(':') {
+                "has an invalid address"
+            } else {
+                "has no port"
+            }));
+        }
+        if members.values().any(|other| other == address) {
+            return Err(invalid("has the address of another node"));
+        }
+        if members.insert(id, address.to_owned()).is_some() {
+            return Err(invalid("has the id of another node"));
+        }
+    }
+    Ok(members)
+}
+
 pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result<Exit, Failure> {
-    let filter = EnvFilter::try_new(&options.log)
-        .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", options.log)))?;
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output::errors);
+    let log = tracing_subscriber::fmt().with_env_filter(options.log_filter()?).with_writer(output::errors);
     match options.log_format {
         LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
         LogFormat::Json => log.json().flatten_event(true).init(),
@@ -158,215 +316,96 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result<
     for warning in config_warnings {
         tracing::warn!("{warning}");
     }
-    let plan = plan(options)?;
-    super::block_on_threads(options.threads.into(), node::run(plan))
+    let stdin_closed = if options.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
+    block_on_threads(options.threads.into(), serve(options.node_config()?, stdin_closed))
 }
 
-fn plan(options: &ServeOptions) -> Result<Plan, Failure> {
-    let members = options.cluster.as_deref().map(members).transpose()?;
-    if let Some(members) = &members
-        && !members.contains_key(&options.id)
-    {
-        let ids: Vec<u64> = members.keys().copied().collect();
-        return Err(Failure::usage(format!(
-            "--id {} is not in --cluster, which has {}; give this node one of those ids or add it to --cluster",
-            options.id,
-            directory::listed(&ids)
-        )));
-    }
-    check_addresses(options)?;
-    let is_told = |peer: &&String| !is_everywhere(peer);
-    let peer = options.advertise_peer.as_ref().or(options.peer.as_ref().filter(is_told));
-    check_times(options.heartbeat_interval, options.election_timeout)?;
-    if let Some(timeout) = options.quorum_loss_timeout
-        && !timeout.is_zero()
-        && timeout < options.election_timeout
-    {
-        return Err(Failure::usage(format!(
-            "--quorum-loss-timeout {timeout:?} would disconnect clients at every election; it must be at least \
-             --election-timeout, or 0 for never"
-        )));
-    }
-    if options.scrub.interval.is_zero() {
-        return Err(Failure::usage(
-            "--scrub-interval 0s is out of range; write 1h, say, or turn the scrub off with --scrub-bytes-per-second 0",
-        ));
-    }
-    let mut serving = options.serving.clone();
-    serving.access.read().map_err(|why| Failure::usage(format!("--password-file {why}")))?;
-    let backend = backend(options.storage.as_deref())?;
-    let security = options.tls.security().map_err(Failure::usage)?;
-    let resp = Listeners::new(["--resp", "--tls-resp"], &options.resp, options.tls.resp.as_deref())?;
-    Ok(Plan {
-        id: options.id,
-        cluster_name: options.cluster_id.clone(),
-        members,
-        join: options.join.clone(),
-        restore: options.restore.clone(),
-        peer: peer.cloned(),
-        listen: options.peer.clone().filter(|listen| Some(listen) != peer),
-        advertise_resp: options.advertise_resp.clone(),
-        advertise_tls_resp: options.advertise_tls_resp.clone(),
-        advertise_sentinel: options.advertise_sentinel.clone(),
-        advertise_http: options.advertise_http.clone(),
-        backend,
-        data_dir: options.data_dir.clone(),
-        groups: options.groups,
-        lease_reads: options.lease_reads,
-        balance_leaders: options.balance_leaders,
-        serving,
-        snapshots: options.snapshots.clone(),
-        scrub: options.scrub.clone(),
-        route: options.route,
-        max_clients: options.max_clients as usize,
-        shutdown: options.shutdown_command,
-        election_timeout: options.election_timeout,
-        heartbeat_interval: options.heartbeat_interval,
-        quorum_loss_timeout: options.quorum_loss_timeout,
-        sentinel: Listeners::sentinel(&options.sentinel, &resp)?,
-        resp,
-        http: Listeners::new(["--http", "--tls-http"], &options.http, options.tls.http.as_deref())?,
-        security,
-        client_auth: options.tls.client_auth,
-        exit_with_stdin: options.exit_with_stdin,
-    })
-}
-
-/// Whether each address is one, and can be told to others if it will be.
-fn check_addresses(options: &ServeOptions) -> Result<(), Failure> {
-    let advertised = [
-        ("--advertise-peer", &options.advertise_peer),
-        ("--advertise-resp", &options.advertise_resp),
-        ("--advertise-tls-resp", &options.advertise_tls_resp),
-        ("--advertise-sentinel", &options.advertise_sentinel),
-        ("--advertise-http", &options.advertise_http),
-    ];
-    let advertised = advertised.into_iter().filter_map(|(flag, address)| Some((flag, address.as_ref()?)));
-    let seeds = options.join.iter().map(|seed| ("--join", seed));
-    let peer = options.peer.iter().map(|peer| ("--peer", peer));
-    for (flag, address) in peer.chain(advertised).chain(seeds) {
-        if !is_address(address) {
-            return Err(Failure::usage(format!(
-                "{flag} {address} is no address; write host:port, as in 127.0.0.1:7101"
-            )));
+async fn serve(config: Config, stdin_closed: CancellationToken) -> Result<Exit, Failure> {
+    let mut signals = Signals::new()?;
+    let node = tokio::select! {
+        node = Node::start(config) => node?,
+        why = stop_signal(&mut signals, &stdin_closed) => {
+            tracing::info!(why, "stopped during startup");
+            return Ok(Exit::Ok);
         }
-        if flag != "--peer" && is_everywhere(address) {
-            return Err(Failure::usage(format!(
-                "{flag} {address} stands for all of a machine, nobody is reached there; name one host"
-            )));
-        }
-    }
-    if options.advertise_sentinel.is_some() && is_off(&options.sentinel) {
-        return Err(Failure::usage(
-            "--advertise-sentinel needs --sentinel host:port, the address to listen on",
-        ));
-    }
-    let is_beside = options.tls.resp.is_some() && !is_off(&options.resp);
-    if options.advertise_tls_resp.is_some() && !is_beside {
-        return Err(Failure::usage(
-            "--advertise-tls-resp needs --tls-resp beside --resp; of a node with one of them --advertise-resp says where it is",
-        ));
-    }
-    if let Some(peer) = &options.peer
-        && is_everywhere(peer)
-        && options.advertise_peer.is_none()
-        && options.cluster.is_none()
-        && !options.join.is_empty()
-    {
-        return Err(Failure::usage(format!(
-            "--peer {peer} listens everywhere; say with --advertise-peer host:port where the others reach this node"
-        )));
-    }
-    Ok(())
-}
-
-/// The longest time between a leader's signs of life.
-const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
-/// The longest time without a leader's sign of life.
-const MAX_ELECTION_TIMEOUT: Duration = Duration::from_mins(10);
-
-fn check_times(heartbeat_interval: Duration, election_timeout: Duration) -> Result<(), Failure> {
-    let (flag, given, expected) = if heartbeat_interval < Duration::from_millis(1) {
-        ("--heartbeat-interval", heartbeat_interval, "at least 1ms")
-    } else if heartbeat_interval > MAX_HEARTBEAT_INTERVAL {
-        ("--heartbeat-interval", heartbeat_interval, "at most 1m")
-    } else if election_timeout > MAX_ELECTION_TIMEOUT {
-        ("--election-timeout", election_timeout, "at most 10m")
-    } else if election_timeout < heartbeat_interval * 2 {
-        ("--election-timeout", election_timeout, "at least twice --heartbeat-interval, better five times")
-    } else {
-        return Ok(());
     };
-    Err(Failure::usage(format!("{flag} {given:?} is out of range; it must be {expected}")))
+    let outcome = tokio::select! {
+        why = stop_signal(&mut signals, &stdin_closed) => Ok(why),
+        outcome = node.stop_requested() => outcome.map(|()| "a client sent SHUTDOWN"),
+        never = systemd::supervise(&node) => match never {},
+    };
+    if let Ok(why) = outcome {
+        tracing::info!(why, "stopping");
+    }
+    systemd::notify(NotifyState::Stopping);
+    // Standard input stays closed, so only another signal cuts the shutdown short.
+    let never = CancellationToken::new();
+    tokio::select! {
+        () = node.shutdown() => {}
+        why = stop_signal(&mut signals, &never) => tracing::warn!(why, "second signal: stopping immediately"),
+    }
+    outcome?;
+    Ok(Exit::Ok)
 }
 
-/// `1=host:port,2=host:port`.
-fn members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
-    let mut members = BTreeMap::new();
-    for member in cluster.split(',').map(str::trim) {
-        let bad = |why: &str| {
-            Failure::usage(format!("--cluster: '{member}' {why}; write 1=host:port,2=host:port,..."))
-        };
-        let (id, address) = member.split_once('=').ok_or_else(|| bad("has no id"))?;
-        let id: u64 =
-            id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("has no number above 0 as id"))?;
-        if !address.contains(':') {
-            return Err(bad("has no port"));
-        }
-        if !is_address(address) {
-            return Err(bad("is no address"));
-        }
-        if members.values().any(|other| other == address) {
-            return Err(bad("has the address of another node"));
-        }
-        if members.insert(id, address.to_owned()).is_some() {
-            return Err(bad("has the id of another node"));
+/// Waits for a reason to stop. `SIGHUP` is not one: it reloads certificates, and log rotation sends it too.
+async fn stop_signal(signals: &mut Signals, stdin_closed: &CancellationToken) -> &'static str {
+    loop {
+        match stdin_closed.run_until_cancelled(signals.next()).await {
+            None => return "standard input was closed",
+            Some(kind) if kind == SignalKind::interrupt() => return "interrupted",
+            Some(kind) if kind == SignalKind::terminate() => return "terminated",
+            Some(_) => {}
         }
     }
-    Ok(members)
+}
+
+/// Returns a token that is cancelled when standard input is closed, which happens however the parent exits.
+fn watch_stdin() -> CancellationToken {
+    // A stopped process reads nothing, so only the kernel can end it together with its parent.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+    let closed = CancellationToken::new();
+    let guard = closed.clone().drop_guard();
+    std::thread::spawn(move || {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        drop(guard);
+    });
+    closed
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::plan::cluster_id, *};
+    use clap::FromArgMatches as _;
+
+    use super::*;
 
     #[test]
-    fn nodes_that_were_told_different_clusters_are_strangers() {
-        let id = |name, cluster: &str, groups| cluster_id(name, &members(cluster).unwrap(), groups);
-        assert_eq!(id(None, "1=a:1,2=b:2", 1), id(None, "2=b:2, 1=a:1", 1));
-        assert_eq!(id(Some("x"), "1=a:1,2=b:2", 1), id(Some("x"), "1=c:1,2=d:2", 1));
-        let told = [
-            id(None, "1=a:1,2=b:2", 1),
-            id(None, "1=a:1,2=b:3", 1),
-            id(None, "1=a:1", 1),
-            id(None, "1=a:1,2=b:2", 2),
-            id(Some("x"), "1=a:1,2=b:2", 1),
-            id(Some("y"), "1=a:1,2=b:2", 1),
-            id(Some("x"), "1=a:1", 1),
-            id(Some("x"), "1=a:1,2=b:2", 2),
-        ];
-        let different: std::collections::BTreeSet<u64> = told.iter().map(|id| id.0).collect();
-        assert_eq!(different.len(), told.len());
+    fn the_flags_have_the_same_defaults_as_an_embedded_node() {
+        let matches =
+            ServeOptions::augment_args(clap::Command::new("serve")).get_matches_from(["serve", "--id=1"]);
+        let config = ServeOptions::from_arg_matches(&matches).unwrap().node_config().unwrap();
+        assert_eq!(format!("{config:#?}"), format!("{:#?}", Config::new(1, "kvstore-data")));
     }
 
     #[test]
-    fn a_cluster_is_ids_and_addresses() {
-        let found = members("2=b:2, 1=[::1]:1").unwrap();
-        assert_eq!(found.into_iter().collect::<Vec<_>>(), [(1, "[::1]:1".to_owned()), (2, "b:2".to_owned())]);
+    fn members_are_parsed_as_ids_and_addresses() {
+        let members = parse_members("2=b:2, 1=[::1]:1").unwrap();
+        assert_eq!(members, [(1, "[::1]:1".to_owned()), (2, "b:2".to_owned())].into());
         for (cluster, why) in [
             ("", "has no id"),
             ("host:1", "has no id"),
-            ("x=host:1", "number above 0"),
-            ("0=host:1", "number above 0"),
+            ("x=host:1", "positive id"),
+            ("0=host:1", "positive id"),
             ("1=host", "has no port"),
-            ("1=host:0", "is no address"),
-            ("1=:1", "is no address"),
+            ("1=host:0", "invalid address"),
+            ("1=:1", "invalid address"),
             ("1=a:1,1=b:1", "id of another"),
             ("1=a:1,2=a:1", "address of another"),
         ] {
-            let refused = members(cluster).unwrap_err();
-            assert_eq!(refused.exit, Exit::Usage);
-            assert!(refused.text.contains(why) && refused.text.contains("write 1="), "{cluster}: {refused}");
+            let failure = parse_members(cluster).unwrap_err();
+            assert_eq!(failure.exit, Exit::Usage);
+            assert!(failure.text.contains(why) && failure.text.contains("write 1="), "{cluster}: {failure}");
         }
     }
 }

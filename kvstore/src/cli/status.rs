@@ -1,174 +1,215 @@
-//! `status`: what each node of a cluster says of itself.
+//! `kvstore status`: the health of a cluster and the state of each node.
 
-use std::{collections::BTreeSet, fmt::Write as _, io::IsTerminal, time::Duration};
+use std::{collections::BTreeSet, io::IsTerminal, time::Duration};
 
 use futures_util::future::join_all;
 use serde_json::json;
 
 use super::{
-    ClientOptions, Exit, Failure, Output,
-    terminal::{Table, print, reader_is_gone, run_on},
-    with_advice,
+    failure::{Exit, Failure, explain, explain_reply},
+    options::{ClientOptions, OutputFormat},
+    terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
 };
 use crate::{
-    client::{beside, shown},
+    net::{Client, ClientError, ErrorCode, redact, with_host, without_default_login},
+    resp::Value,
     server::{GroupReport, Report, Verdict},
 };
 
-/// What one endpoint answered.
-pub(super) type Answer = (String, Result<Report, String>);
+/// The width to which sentences are wrapped. The default tables fit into it too.
+const WIDTH: usize = 100;
 
-/// Asks all nodes at once.
-pub(super) async fn ask_all(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
-    let ask = |endpoint: &String| {
-        let endpoint = endpoint.clone();
-        async move {
-            let answer = Report::ask(&endpoint, None, timeout).await.map_err(|why| with_advice(&why));
-            (shown(&endpoint), answer)
-        }
-    };
-    join_all(endpoints.iter().map(ask)).await
+/// An endpoint, without its login, and its report.
+pub(super) type Answer = (String, Result<Report, NoReport>);
+
+/// Why an endpoint sent no report.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoReport {
+    #[error("{}", explain(.0))]
+    Client(#[from] ClientError),
+    #[error("{}", explain_reply(.0))]
+    Reply(String),
+    #[error("invalid report: {0}")]
+    Json(#[from] serde_json::Error),
 }
 
-/// Asks these nodes, and then the other members of which they tell. Endpoints of which none was meant are left out.
+impl NoReport {
+    /// The `STATE` column.
+    fn state(&self) -> &'static str {
+        let code = match self {
+            Self::Client(error) => error.code(),
+            Self::Reply(error) => Some(ErrorCode::of(error)),
+            Self::Json(_) => Some(ErrorCode::Other),
+        };
+        match code {
+            None => "unreachable",
+            Some(ErrorCode::NoAuth) => "password required",
+            Some(ErrorCode::WrongPass) => "wrong password",
+            Some(ErrorCode::NoPerm) => "permission denied",
+            Some(_) => "error",
+        }
+    }
+
+    fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Client(error) if error.code().is_none())
+    }
+}
+
+async fn ask(endpoint: &str, timeout: Duration) -> Result<Report, NoReport> {
+    match Client::connect(endpoint, timeout).await?.call(&[b"KV.STATUS"]).await? {
+        Value::Bulk(json) => Ok(serde_json::from_slice(&json)?),
+        other => Err(NoReport::Reply(other.to_text())),
+    }
+}
+
+/// Asks all endpoints concurrently.
+pub(super) async fn ask_all(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
+    let answers = endpoints.iter().map(|endpoint| async move {
+        let report = match ask(endpoint, timeout).await {
+            // A node that started without a majority cannot log anyone in, but reports its status to all.
+            Err(error) => ask(&without_default_login(&redact(endpoint)), timeout / 5).await.or(Err(error)),
+            report => report,
+        };
+        (redact(endpoint), report)
+    });
+    join_all(answers).await
+}
+
+fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {
+    answers.iter().filter_map(|(_, report)| report.as_ref().ok())
+}
+
+/// Asks `endpoints`, and then the other members that they report.
 async fn ask_cluster(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
     let mut answers = ask_all(endpoints, timeout).await;
-    let reports = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let known: BTreeSet<u64> = reports().map(|report| report.node_id).collect();
-    let members = reports().flat_map(|report| &report.groups).flat_map(|group| &group.members);
+    let known: BTreeSet<u64> = reports(&answers).map(|report| report.node_id).collect();
+    let members = reports(&answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
     let others: BTreeSet<String> = members
         .filter(|member| !known.contains(&member.id))
-        .filter_map(|member| Some(beside(endpoints.first()?, member.resp.as_ref()?)))
+        .filter_map(|member| Some(with_host(endpoints.first()?, member.resp.as_ref()?)))
         .filter(|address| !endpoints.contains(address))
         .collect();
-    let others: Vec<String> = others.into_iter().collect();
-    answers.extend(ask_all(&others, timeout).await);
+    answers.extend(ask_all(&Vec::from_iter(others), timeout).await);
     answers
 }
 
-/// How the cluster is, and what to do.
-fn verdict(answers: &[Answer]) -> String {
-    let reports: Vec<&Report> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
-    match answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
-        // Somebody may be there who does not tell this one.
-        Some(why) if reports.is_empty() => format!("no node tells how it is: {why}"),
-        _ => Verdict::of(&reports).text,
-    }
+/// If no endpoint sent a report, the most informative error: a reply rather than a failed connection.
+fn failure(answers: &[Answer]) -> Option<String> {
+    let errors: Option<Vec<&NoReport>> = answers.iter().map(|(_, report)| report.as_ref().err()).collect();
+    let error = errors?.into_iter().min_by_key(|error| error.is_unreachable())?;
+    Some(if error.is_unreachable() {
+        format!("no node can be reached ({error}); see --endpoints")
+    } else {
+        format!("{}: {error}", error.state())
+    })
 }
 
-/// One row for each group of each node.
-pub(super) fn table(answers: &[Answer]) -> String {
-    let mut table = Table::new(&[
-        "NODE", "ENDPOINT", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "LOG",
-        "SNAPSHOT", "HASH", "DIGEST", "STORAGE", "VERSION", "UPTIME", "IN SYNC",
-    ]);
-    for (endpoint, answer) in answers {
-        let Ok(report) = answer else {
-            table.row(["-", endpoint, "-", "unreachable"].map(str::to_owned).to_vec());
-            continue;
-        };
-        for group in &report.groups {
-            table.row(vec![
-                report.node_id.to_string(),
-                endpoint.clone(),
-                group.group.to_string(),
-                role(group),
-                group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
-                format!("{}.{}", group.ballot.round, group.ballot.node),
-                group.chosen.to_string(),
-                group.applied.to_string(),
-                group.lag.to_string(),
-                format!("{}-{}", group.first_slot, group.last_slot),
-                snapshot(group),
-                hash(group),
-                group.digest.clone().unwrap_or_else(|| "-".to_owned()),
-                report.storage.clone(),
-                report.version.clone(),
-                format!("{} s", report.uptime_seconds),
-                if group.in_sync { "yes" } else { "no" }.to_owned(),
-            ]);
-        }
-    }
-    let mut text = table.render();
-    for report in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
-        if let Some(why) = &report.level_obstacle {
-            let _ = writeln!(text, "node {}: new commands are not in use yet: {why}", report.node_id);
-        }
-        if report.stopping {
-            let _ = writeln!(text, "node {} was told to stop", report.node_id);
-        }
-        for group in &report.groups {
-            if let Some(why) = &group.out_of_sync {
-                let _ = writeln!(text, "node {}, group {}: {why}", report.node_id, group.group);
+/// A table of nodes, a table of their replicas, and a line for each problem.
+pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
+    let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
+    let titles = [
+        "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
+        "LOG", "HASH", "DIGEST",
+    ];
+    let columns = if wide { titles.len() } else { titles.len() - 3 };
+    let mut replicas = Table::new(&titles[..columns]);
+    let mut notes = Vec::new();
+    for (endpoint, report) in answers {
+        let report = match report {
+            Ok(report) => report,
+            Err(error) => {
+                nodes.row(["-", endpoint, error.state()]);
+                continue;
             }
+        };
+        let (node, uptime) = (report.node_id.to_string(), format!("{} s", report.uptime_seconds));
+        let state = match (report.stopping, report.ready) {
+            (true, _) => "stopping",
+            (false, true) => "ready",
+            (false, false) => "not ready",
+        };
+        nodes.row([&node, endpoint, state, &report.version, &report.storage, &uptime]);
+        let obstacle = report.level_obstacle.iter();
+        notes.extend(obstacle.map(|why| format!("node {node}: new commands are not enabled yet: {why}")));
+        for group in &report.groups {
+            replicas.row(replica_row(&node, group).into_iter().take(columns));
+            notes.extend(
+                group.out_of_sync.iter().map(|why| format!("node {node}, group {}: {why}", group.group)),
+            );
         }
+        notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
     }
-    for report in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
-        for alarm in &report.alarms {
-            let _ = writeln!(text, "alarm: node {}: {alarm}", report.node_id);
-        }
+    if reports(answers).next().is_none() {
+        return nodes.render();
     }
-    text
+    let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
+    format!("{}\n{}{notes}", nodes.render(), replicas.render())
 }
 
-fn role(group: &GroupReport) -> String {
-    match group.standing.as_str() {
-        _ if group.halted => "halted".to_owned(),
-        "voter" if group.is_leader => "leader".to_owned(),
-        "voter" => "follower".to_owned(),
-        other => other.to_owned(),
-    }
-}
-
-/// As of which slot, or how far it has come from another node.
-fn snapshot(group: &GroupReport) -> String {
-    match group.fetch {
+fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
+    let role = match group.standing.as_str() {
+        _ if group.halted => "halted",
+        "voter" if group.is_leader => "leader",
+        "voter" => "follower",
+        other => other,
+    };
+    let snapshot = match group.fetch {
         Some(fetch) if fetch.total_bytes > 0 => {
-            format!("{} % of {}", fetch.done_bytes * 100 / fetch.total_bytes, fetch.upto)
+            format!("fetching {}%", fetch.done_bytes * 100 / fetch.total_bytes)
         }
         Some(_) => "fetching".to_owned(),
         None if group.snapshot == 0 => "-".to_owned(),
         None => group.snapshot.to_string(),
-    }
+    };
+    [
+        node.to_owned(),
+        group.group.to_string(),
+        role.to_owned(),
+        group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
+        format!("{}.{}", group.ballot.round, group.ballot.node),
+        group.chosen.to_string(),
+        group.applied.to_string(),
+        group.lag.to_string(),
+        snapshot,
+        if group.in_sync { "yes" } else { "no" }.to_owned(),
+        format!("{}-{}", group.first_slot, group.last_slot),
+        group.hash.as_ref().map_or_else(|| "-".to_owned(), |hash| format!("{}:{}", hash.slot, hash.value)),
+        group.digest.clone().unwrap_or_else(|| "-".to_owned()),
+    ]
 }
 
-/// Up to which slot, and over all that was applied up to there.
-fn hash(group: &GroupReport) -> String {
-    let told = group.hash.as_ref();
-    told.map_or_else(|| "-".to_owned(), |hash| format!("{}:{}", hash.slot, hash.value))
-}
-
-fn json_of(answers: &[Answer]) -> serde_json::Value {
-    let nodes = answers.iter().map(|(endpoint, answer)| match answer {
+fn to_json(answers: &[Answer]) -> serde_json::Value {
+    let nodes = answers.iter().map(|(endpoint, report)| match report {
         Ok(report) => json!({"endpoint": endpoint, "status": report}),
-        Err(error) => json!({"endpoint": endpoint, "error": error}),
+        Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
     });
     nodes.collect()
 }
 
-pub(super) async fn run(options: &ClientOptions, watch: bool) -> Result<Exit, Failure> {
+pub(super) async fn run(options: &ClientOptions, watch: bool, wide: bool) -> Result<Exit, Failure> {
     if watch {
-        run_on();
+        stop_blocking();
     }
     loop {
         let answers = ask_cluster(&options.endpoints, options.timeout).await;
+        let (reports, failure) = (Vec::from_iter(reports(&answers)), failure(&answers));
         let text = match options.output {
-            Output::Table => format!("{}\n\n{}", verdict(&answers), table(&answers)),
-            Output::Json => json_of(&answers).to_string() + "\n",
+            OutputFormat::Table => {
+                let verdict = failure.clone().unwrap_or_else(|| Verdict::of(&reports).text);
+                format!("{}\n\n{}", wrap(&verdict, WIDTH).join("\n"), tables(&answers, wide))
+            }
+            OutputFormat::Json => to_json(&answers).to_string() + "\n",
         };
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         print(format_args!("{clear}{text}"));
-        if watch && reader_is_gone() {
-            return Ok(Exit::Ok);
-        }
-        let mut reports = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).peekable();
         if !watch {
-            if reports.peek().is_none() {
-                let why = answers.into_iter().find_map(|(_, answer)| answer.err()).unwrap_or_default();
-                return Err(Failure::error(format!("no node can be reached ({why}); see --endpoints")));
-            }
-            let has_leader = reports.any(|report| report.groups.iter().all(|group| group.leader.is_some()));
-            return Ok(if has_leader { Exit::Ok } else { Exit::NoQuorum });
+            let has_leaders =
+                reports.iter().any(|report| report.groups.iter().all(|group| group.leader.is_some()));
+            let exit = if has_leaders { Exit::Ok } else { Exit::NoQuorum };
+            return failure.map_or(Ok(exit), |failure| Err(Failure::error(failure)));
+        }
+        if reader_is_gone() {
+            return Ok(Exit::Ok);
         }
         tokio::select! {
             () = tokio::time::sleep(Duration::from_secs(1)) => {}

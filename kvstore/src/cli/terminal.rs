@@ -1,4 +1,4 @@
-//! What is shown to people: lines and plain text tables.
+//! Output: lines, tables and progress bars.
 
 use std::{
     fmt::{self, Write as _},
@@ -7,27 +7,29 @@ use std::{
     time::Duration,
 };
 
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
 use crate::output::Output;
 
-/// Where programs that run on show something; the others wait until all that they have to say is written.
-static SCREEN: OnceLock<Output> = OnceLock::new();
-/// Why a result could not be written.
+/// Set by long-running subcommands, which must not block on standard output.
+static QUEUE: OnceLock<Output> = OnceLock::new();
+/// The first error while writing to standard output.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
-/// From now on nothing that is shown is waited for: what runs on must not depend on who reads it.
-pub(super) fn run_on() {
-    SCREEN.get_or_init(|| Output::start(rustix::stdio::stdout()));
+/// From now on, output is queued, and dropped if the reader falls behind.
+pub(super) fn stop_blocking() {
+    QUEUE.get_or_init(|| Output::start(rustix::stdio::stdout()));
 }
 
-/// Whether nobody reads standard output any more, as after `| head`.
+/// Whether the reader of standard output has exited, as with `| head`.
 pub(super) fn reader_is_gone() -> bool {
-    SCREEN.get().is_some_and(Output::reader_is_gone)
+    QUEUE.get().is_some_and(Output::reader_is_gone)
 }
 
-/// Gives what was shown some time to be written; says why it could not be, if somebody may still miss it.
+/// Waits up to `limit` for queued output. Returns the first write error, unless the reader has exited.
 pub(super) fn finish(limit: Duration) -> Option<&'static io::Error> {
-    if let Some(screen) = SCREEN.get() {
-        screen.flush(limit);
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(limit);
     }
     FAILURE.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
@@ -37,10 +39,10 @@ pub(super) fn print(text: fmt::Arguments<'_>) {
     print_bytes(text.to_string().as_bytes());
 }
 
-/// Prints to standard output what need not be text.
+/// Prints raw bytes to standard output.
 pub(super) fn print_bytes(bytes: &[u8]) {
-    if let Some(screen) = SCREEN.get() {
-        return screen.write(bytes);
+    if let Some(queue) = QUEUE.get() {
+        return queue.write(bytes);
     }
     let mut out = io::stdout().lock();
     if let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) {
@@ -49,15 +51,24 @@ pub(super) fn print_bytes(bytes: &[u8]) {
 }
 
 /// Prints a line to standard output.
-macro_rules! say {
+macro_rules! print_line {
     ($($text:tt)*) => {
         $crate::cli::terminal::print(format_args!("{}\n", format_args!($($text)*)))
     };
 }
 
-pub(super) use say;
+pub(super) use print_line;
 
-/// Rows of cells under their titles, columns aligned.
+/// Prints a line to standard error.
+macro_rules! eprint_line {
+    ($($text:tt)*) => {
+        $crate::output::errors().write(format!("{}\n", format_args!($($text)*)).as_bytes())
+    };
+}
+
+pub(super) use eprint_line;
+
+/// A table with aligned columns.
 #[derive(Debug)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,
@@ -68,8 +79,8 @@ impl Table {
         Self { rows: vec![titles.iter().map(|title| (*title).to_owned()).collect()] }
     }
 
-    pub(super) fn row(&mut self, cells: Vec<String>) {
-        self.rows.push(cells);
+    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<String>>) {
+        self.rows.push(cells.into_iter().map(Into::into).collect());
     }
 
     pub(super) fn render(&self) -> String {
@@ -94,4 +105,26 @@ impl Table {
         }
         text
     }
+}
+
+/// Breaks `text` at spaces into lines of at most `width` bytes. A longer word gets its own line.
+pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in text.split_whitespace() {
+        let line = lines.last_mut().expect("there is a first line");
+        if !line.is_empty() && line.len() + word.len() >= width {
+            lines.push(word.to_owned());
+        } else {
+            line.push_str(if line.is_empty() { "" } else { " " });
+            line.push_str(word);
+        }
+    }
+    lines
+}
+
+/// A progress bar on standard error. It is hidden unless that is a terminal, and cleared when dropped.
+pub(super) fn progress_bar(total_bytes: u64) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("[{bar:40}] {percent:>3}%  {bytes}").expect("the template is valid");
+    ProgressBar::new(total_bytes).with_style(style.progress_chars("# ")).with_finish(ProgressFinish::AndClear)
 }

@@ -11,8 +11,8 @@ use hyper_util::{
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use crate::{
+    net::{Incoming as Guest, Listeners as Doors},
     server::Metrics,
-    tls::{Doors, Guest},
 };
 
 /// How many HTTP connections may be open at once.

@@ -11,8 +11,8 @@ use paxos::{NodeId, Slot, node::Read};
 use super::{Report, Shared, groups::value};
 use crate::{
     machine::{NodeAddresses, operations as op},
+    net::{ListenerKind as Door, TLS_SCHEME as SCHEME},
     resp::Value,
-    tls::{Door, SCHEME},
 };
 
 /// How often the directory is read when nothing happens.
@@ -151,7 +151,7 @@ impl Shared {
     pub(crate) fn endpoint_of(&self, node: NodeId, sends_password: bool) -> Option<String> {
         let plain = || self.reached(node, Door::Plain).map(|addresses| addresses.resp);
         let tls = || self.reached(node, Door::Tls).map(|addresses| format!("{SCHEME}{}", addresses.resp));
-        if self.tls().is_only_way || sends_password && crate::tls::can_check_others() {
+        if self.tls().is_only_way || sends_password && crate::net::has_ca() {
             tls().or_else(plain)
         } else {
             plain().or_else(tls)

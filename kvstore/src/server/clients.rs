@@ -16,7 +16,7 @@ use super::{
     session::{End, Line, Session},
     waits::Unblock,
 };
-use crate::tls::Door;
+use crate::net::ListenerKind as Door;
 
 /// All connected clients.
 #[derive(Debug, Default)]

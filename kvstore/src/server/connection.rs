@@ -20,8 +20,8 @@ use super::{
     socket::{Event, MAX_STANDSTILL, Socket},
 };
 use crate::{
+    net::Incoming as Guest,
     resp::{Parser, ProtocolError, write},
-    tls::Guest,
 };
 
 /// So many commands of one connection are read before the other connections have a turn.

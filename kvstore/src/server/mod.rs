@@ -70,11 +70,11 @@ pub use self::{
 use crate::{
     backup::running::Backups,
     machine::{Copies, NodeAddresses, events::Feed},
+    net::{Listeners as Doors, NodeTls},
     resp::Limits,
     shards::Shards,
-    tls::{Doors, NodeTls},
 };
-pub use crate::{input::Secret, machine::session_limits};
+pub use crate::{machine::session_limits, net::Secret};
 
 /// What a server must be told.
 #[derive(Clone, Debug)]

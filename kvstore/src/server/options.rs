@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum, value_parser};
 
 use super::{KeyspaceEvents, RoomLimits, UpgradeOptions};
-use crate::input::Secret;
+use crate::net::Secret;
 
 /// How clients are served: the flags of `serve` that concern nothing else.
 #[derive(Clone, Debug, Default, Args)]

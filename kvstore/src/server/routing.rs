@@ -5,7 +5,9 @@ use std::time::Duration;
 use paxos::{ProposeError, ReadError};
 
 use super::{Session, Shared, writer::WriteError};
-use crate::{commands::Keys, machine::NodeAddresses, resp::Args, shards::hash_slot, tls::Door};
+use crate::{
+    commands::Keys, machine::NodeAddresses, net::ListenerKind as Door, resp::Args, shards::hash_slot,
+};
 
 /// What is done with commands for a group that another node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

@@ -16,7 +16,7 @@ use super::{
     commands::users::access::Access, outbox::Outbox, pubsub::subscriptions::Subscriptions, sentinel::Port,
     tracking::choice::Choice, waits::Wait,
 };
-use crate::{backup::running::Running, resp::write, tls::Door};
+use crate::{backup::running::Running, net::ListenerKind as Door, resp::write};
 
 /// What a connection knows of its client.
 #[derive(Clone, Debug)]

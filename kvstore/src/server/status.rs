@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Secret, Shared, traffic::Second};
 use crate::{
-    client::{Client, ClientError, Login, shown, stranger},
+    net::{Client, ClientError, Login, redact as shown, without_default_login as stranger},
     resp::Value,
 };
 

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use paxos::NodeId;
 
 use super::{ClusterMode, Route, Session, Shared, availability, sentinel::Port, view::members};
-use crate::{machine::NodeAddresses, resp::write, shards::HASH_SLOTS, tls::Door};
+use crate::{machine::NodeAddresses, net::ListenerKind as Door, resp::write, shards::HASH_SLOTS};
 
 /// What a server says that is no part of a cluster.
 pub(super) const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";

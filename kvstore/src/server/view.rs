@@ -15,7 +15,7 @@ use paxos::{Node, NodeId, core::Standing, node::Group};
 use tokio::{sync::watch, time::timeout};
 
 use super::{Shared, status::LeaderChange};
-use crate::{machine::NodeAddresses, tls::Door};
+use crate::{machine::NodeAddresses, net::ListenerKind as Door};
 
 /// How many changes of leaders are remembered.
 const MAX_CHANGES: usize = 20;

@@ -352,7 +352,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
 fn a_wildcard_address_is_never_advertised() {
     for (flags, advice) in [
         (&["--join", "127.0.0.1:1", "--peer", "0.0.0.0:7101"][..], "--advertise-peer host:port"),
-        (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2"], "name its host"),
+        (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2"], "name the host"),
         (&["--cluster", "1=127.0.0.1:1", "--advertise-resp", "[::]:1"], "name one host"),
         (&["--cluster", "1=127.0.0.1:1", "--advertise-http", "db1"], "write host:port"),
     ] {

@@ -249,7 +249,7 @@ fn a_joining_node_resumes_after_a_restart() {
     let four = cluster.join_node();
     eventually("the node waits to be added", || {
         let log = cluster.log(four);
-        if log.contains("not added to the cluster yet") { Ok(()) } else { Err(log) }
+        if log.contains("not been added to the cluster yet") { Ok(()) } else { Err(log) }
     });
     cluster.kill(four);
     cluster.start_node(2);
@@ -265,7 +265,7 @@ fn a_joining_node_does_not_join_a_different_cluster() {
     let four = cluster.join_node();
     eventually("the node waits to be added", || {
         let log = cluster.log(four);
-        if log.contains("not added to the cluster yet") { Ok(()) } else { Err(log) }
+        if log.contains("not been added to the cluster yet") { Ok(()) } else { Err(log) }
     });
     cluster.kill(four);
     let other = Cluster::start(1, &["--cluster-id", "other"]);
@@ -451,7 +451,7 @@ fn writes_continue_after_a_client_shuts_down_the_leader() {
     let stopped = redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut client);
     assert!(stopped.is_err(), "the connection is closed without a reply");
     assert!(cluster.ends_well(leader));
-    assert!(cluster.log(leader).contains("a client stops this node"));
+    assert!(cluster.log(leader).contains("a client sent SHUTDOWN"));
     let mut client = cluster.connect(other);
     redis::cmd("SET").arg("a").arg(1).exec(&mut client).expect("a write");
     // The leader shut down gracefully, so its successor did not have to wait for an election timeout.

@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
-use kvstore::{backup::file::Reader, machine::Kind};
+use kvstore::{backup::Reader, machine::Kind};
 use kvstore_testkit::{Cluster, eventually, run};
 
 /// The value and expiry time of each string, by database and key.
@@ -210,7 +210,7 @@ fn backed_up_under_load(storage: &str) {
     words.extend(["--resp", &resp, "--http", &http]);
     words.extend(flags.iter().copied());
     let told = refused(&words);
-    assert!(told.contains("founded from this backup already"), "{told}");
+    assert!(told.contains("already restored from this backup"), "{told}");
 }
 
 /// Copies a file out of a cluster's directory, which is deleted with the cluster.
@@ -259,7 +259,7 @@ fn a_lost_majority(storage: &str) {
     let file = cluster.directory.path().join("backup");
     let (name, data_dir) = (file.display().to_string(), directory.display().to_string());
     let words = ["backup", "save", &name, "--data-dir", &data_dir];
-    assert!(refused(&words).contains("a node runs on it"));
+    assert!(refused(&words).contains("a node is running on it"));
     (1..=3).for_each(|node| cluster.kill(node));
     let before = files(&directory);
     kvstore(&words);
@@ -338,9 +338,9 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
         refused(&[&words[..], &place].concat())
     };
     for (file, why) in [
-        ("cut", "it is cut off after"),
-        ("damaged", "it is damaged behind byte"),
-        ("foreign", "it is not a backup of kvstore"),
+        ("cut", "it is truncated after"),
+        ("damaged", "it is corrupt after byte"),
+        ("foreign", "it is not a kvstore backup"),
         ("missing", "No such file"),
     ] {
         let told = serve(file, "new");
@@ -350,15 +350,15 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
     }
     let shown = kvstore(&["backup", "show", &at("good").display().to_string()]);
     assert!(shown.contains("GROUP  SLOT") && shown.contains("taken at node 1"), "{shown}");
-    assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is whole: 307 keys"));
+    assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is valid: 307 keys"));
 
     // A restore never overwrites existing data.
     let mut restored = Cluster::start(1, &["--restore", &at("good").display().to_string()]);
     restored.kill(1);
     let told = serve("other", &restored.data_dir(1).display().to_string());
-    assert!(told.contains("was founded from another backup"), "{told}");
+    assert!(told.contains("was restored from another backup"), "{told}");
     cluster.kill(1);
-    assert!(serve("good", "node-1").contains("was not founded from a backup"));
+    assert!(serve("good", "node-1").contains("was not restored from a backup"));
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn benchmarks_are_run_compared_and_plotted() {
     assert!(table.contains("writes/s") && table.contains("1.00"), "{table}");
     let refused = run(&["bench", "compare", &file("a.json"), &file("b.json")]);
     let error = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && error.contains("another load"), "{error}");
+    assert!(!refused.status.success() && error.contains("a different load"), "{error}");
 }
 
 #[test]

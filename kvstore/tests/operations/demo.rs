@@ -36,6 +36,7 @@ fn start(base: u16) -> (Child, BufReader<std::process::ChildStdout>) {
         .spawn()
         .expect("the demo starts");
     let mut lines = BufReader::new(demo.stdout.take().expect("its output"));
+    wait_for_line(&mut lines, &format!("web     http://127.0.0.1:{}/", base + 200));
     wait_for_line(&mut lines, "keys: k 2 kill");
     (demo, lines)
 }
@@ -87,7 +88,7 @@ fn keyboard_commands_kill_and_start_nodes_and_quit() {
         ("k 2", "node 2 is not running"),
         ("s 2", "node 2 is started"),
         ("p 1", "node 1 is paused"),
-        ("s 1", "node 1 goes on"),
+        ("s 1", "node 1 is resumed"),
         ("x", "keys: k 2 kill"),
     ] {
         writeln!(keyboard, "{line}").unwrap();
@@ -119,7 +120,13 @@ fn no_node_outlives_the_demo_however_it_ends() {
         signal(demo.id(), how);
         wait_for_end(&mut demo);
         all_end(&pids);
-        let _ = std::fs::remove_dir_all(std::env::temp_dir().join(format!("kvstore-demo-{}", demo.id())));
+        let prefix = format!("kvstore-demo-{}-", demo.id());
+        for entry in std::fs::read_dir(std::env::temp_dir()).unwrap().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                assert_eq!(how, "-KILL", "the demo did not remove its directory");
+                let _ = std::fs::remove_dir_all(entry.path());
+            }
+        }
     }
 }
 

@@ -167,7 +167,10 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
         let length = supervisor.recv(&mut buffer).expect("a notification from the node");
         String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
     };
-    assert_eq!([told(), told(), told()], ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
+    assert_eq!(told(), "READY=1");
+    for expected in ["STATUS=serving", "WATCHDOG=1", "WATCHDOG=1"] {
+        while told() != expected {}
+    }
     signal(node.id(), "-TERM");
     while told() != "STOPPING=1" {}
     assert!(wait_for_end(&mut node).success());

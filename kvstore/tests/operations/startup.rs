@@ -68,8 +68,8 @@ fn invalid_flags_are_named_in_the_error() {
         ("--id", "7", 2, &["--id 7 is not in --cluster, which has 1"]),
         ("--id", "none", 2, &["'none'", "--id"]),
         ("--cluster", "1=nowhere", 2, &["--cluster: '1=nowhere' has no port", "write 1=host:port"]),
-        ("--resp", "nowhere", 2, &["--resp nowhere is no address", "127.0.0.1:7001"]),
-        ("--http", "127.0.0.1:99999", 2, &["--http 127.0.0.1:99999 is no address"]),
+        ("--resp", "nowhere", 2, &["--resp nowhere is not a valid address", "127.0.0.1:7001"]),
+        ("--http", "127.0.0.1:99999", 2, &["--http 127.0.0.1:99999 is not a valid address"]),
         ("--storage", "floppy", 2, &["--storage", "floppy", "memory"]),
         ("--groups", "0", 2, &["--groups", "1.."]),
         ("--route", "sideways", 2, &["sideways", "forward", "redirect"]),
@@ -156,17 +156,17 @@ mod directories {
             .refused(1, &["belongs to cluster", "data directory", "--peer"]);
         here()
             .with("--cluster-id", "another")
-            .refused(1, &["cluster id (none), not another", "data directory"]);
+            .refused(1, &["--cluster-id (none), not another", "data directory"]);
         here()
             .with("--cluster", format!("{},2=127.0.0.1:{}", cluster.members(), free_ports(1)[0]))
-            .refused(1, &["was made for a cluster of the nodes 1, not 1, 2", "--cluster"]);
+            .refused(1, &["was created for a cluster of the nodes 1, not 1, 2", "--cluster"]);
         here()
             .with("--id", "2")
             .with("--cluster", format!("1=127.0.0.1:1,2=127.0.0.1:{}", free_ports(1)[0]))
-            .refused(1, &["was made with id 1, not 2", "--id 1"]);
-        here().with("--groups", "3").refused(1, &["was made with groups 2, not 3", "--groups 2"]);
+            .refused(1, &["was created with --id 1, not 2", "--id 1"]);
+        here().with("--groups", "3").refused(1, &["was created with --groups 2, not 3", "--groups 2"]);
         if cfg!(feature = "sqlite") {
-            here().with("--storage", "sqlite").refused(1, &["was made with storage wal, not sqlite"]);
+            here().with("--storage", "sqlite").refused(1, &["was created with --storage wal, not sqlite"]);
         }
         cluster.start_node(1);
         cluster.wait_until_it_reads(1);

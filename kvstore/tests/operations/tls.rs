@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use kvstore::{client::Client, tls::CertificateOptions};
+use kvstore::net::{Certificates, Client, install_certificates};
 use kvstore_testkit::{Cluster, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
 use paxos_transports::tcp::introduction;
 
@@ -189,8 +189,7 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");
     certificates(&set);
-    let trust = CertificateOptions { authorities: Some(set.join("ca.crt")), ..CertificateOptions::default() };
-    kvstore::tls::install(&trust).expect("certificates");
+    install_certificates(Certificates::from_files(None, Some(set.join("ca.crt"))).expect("certificates"));
     let redirects = ["--route", "redirect"];
     let mut cluster = Cluster::start(3, &redirects);
     let with_tls = free_ports(3);

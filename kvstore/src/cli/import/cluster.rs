@@ -169,7 +169,7 @@ impl Node {
 }
 
 fn nodes(url: &Url, timeout: Duration) -> Result<Vec<Node>> {
-    ensure!(crate::is_address(&url.address), "the cluster does not know its address");
+    ensure!(crate::net::is_address(&url.address), "the cluster does not know its address");
     let reply = Connection::open(url, timeout)?.call(&["CLUSTER", "NODES"])?;
     if let Value::Error(error) = reply {
         bail!("CLUSTER NODES is needed to find all shards of this Redis Cluster, and failed: {error}");

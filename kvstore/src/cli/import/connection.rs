@@ -15,7 +15,7 @@ use tokio::{
 
 use super::url::Url;
 use crate::{
-    client::{self, Login},
+    net::{self, ErrorCode, Login},
     resp::{Value, write::command},
 };
 
@@ -35,13 +35,15 @@ impl Connection {
     /// Connects and logs in as the URL says. The target's credentials are never sent to a source.
     pub(super) fn open(url: &Url, timeout: Duration) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let anonymous = client::stranger(&url.to_string());
-        let stream = block_on(&runtime, timeout, client::connect(&anonymous)).context("cannot connect")?;
+        let anonymous = net::without_default_login(&url.to_string());
+        let stream = block_on(&runtime, timeout, net::connect(&anonymous)).context("cannot connect")?;
         let mut connection = Self { timeout, stream, buffer: BytesMut::new(), runtime };
         if let Some(Login { user, secret }) = &url.login {
             let mut reply = connection.call(&["AUTH", user, &secret.0])?;
             // Redis 5 and many proxies only know `AUTH` without a user.
-            if user == "default" && matches!(&reply, Value::Error(error) if error.starts_with("ERR")) {
+            if user == "default"
+                && matches!(&reply, Value::Error(error) if ErrorCode::of(error) == ErrorCode::Generic)
+            {
                 reply = connection.call(&["AUTH", &secret.0])?;
             }
             if let Value::Error(error) = reply {

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     backup::{
-        file::{Reader, Record},
-        text::{Contents, Line, Taken},
+        Reader, Record,
+        export::{Contents, Entry, JsonLine},
     },
     machine::Kind,
     rdb::Snapshot,
@@ -165,10 +165,10 @@ fn read_rdb(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
 
 fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
     let mut backup = Reader::open(from)?;
-    if !backup.facts().users.is_empty() {
+    if !backup.header().users.is_empty() {
         sink.report.warn("the backup's users are not imported; 'kvstore serve --restore' restores them");
     }
-    for caveat in &backup.facts().caveats {
+    for caveat in &backup.header().caveats {
         sink.report.warn(format!("the backup may be incomplete: {caveat}"));
     }
     join_parts(sink, || {
@@ -182,7 +182,7 @@ fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
             parser.parse(&mut commands)?;
             Contents::Made { commands, count: parser.len(), is_more }
         };
-        Ok(Some(Taken { database: database.into(), key: key.to_vec(), value, deadline }))
+        Ok(Some(Entry { database: database.into(), key: key.to_vec(), value, deadline }))
     })
 }
 
@@ -196,14 +196,14 @@ fn read_json_lines(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
             }
             number += 1;
             if !line.trim_ascii().is_empty() {
-                return Line::read(&line).map(Some).map_err(|error| anyhow!("line {number}: {error}"));
+                return JsonLine::parse(&line).map(Some).map_err(|error| anyhow!("line {number}: {error}"));
             }
         }
     })
 }
 
 /// Joins the records of each collection, so that it is stored as a whole and gets its TTL last.
-fn join_parts(sink: &mut Sink, mut next: impl FnMut() -> Result<Option<Taken>>) -> Result<()> {
+fn join_parts(sink: &mut Sink, mut next: impl FnMut() -> Result<Option<Entry>>) -> Result<()> {
     let Some(mut current) = next()? else { return Ok(()) };
     while let Some(record) = next()? {
         let is_same_key = (current.database, &current.key) == (record.database, &record.key);

@@ -103,7 +103,7 @@ fn manifests_in(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 fn entries(manifest: &Path) -> Result<Vec<Entry>> {
-    let text = crate::input::decode(&fs::read(manifest)?).context("the manifest is not text")?;
+    let text = crate::net::decode_text(&fs::read(manifest)?).context("the manifest is not text")?;
     let lines =
         text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     let entry = |(line, number)| {

@@ -1,11 +1,12 @@
 //! `kvstore import`: copies keys from a running Redis, a Redis Cluster or a file.
 //!
-//! A blocking thread reads the source and hands every key to a [`Sink`], which batches them for the
-//! [`Target`]. Whatever the source holds that does not reach the target is recorded in the [`Report`], and
-//! makes the exit code non-zero.
+//! A blocking thread reads the source and hands every key to a [`sink::Sink`], which batches them for the
+//! [`target::Target`]. Whatever the source holds that does not reach the target is recorded in the
+//! [`report::Report`], and makes the exit code non-zero.
 
 mod aof;
 mod cluster;
+mod command;
 mod connection;
 mod file;
 mod manifest;
@@ -16,77 +17,4 @@ mod sink;
 mod target;
 mod url;
 
-use std::{path::Path, time::Duration};
-
-use clap::Args;
-use tokio::sync::mpsc;
-
-use self::{report::Report, sink::Sink, target::Target, url::Url};
-use super::{ClientOptions, Exit, Failure};
-
-/// The flags of `import`.
-#[derive(Clone, Debug, Args)]
-#[command(mut_arg("timeout", |timeout| timeout.default_value("1m")))]
-pub(super) struct ImportOptions {
-    /// A running Redis or Valkey, or any node of a Redis Cluster: redis://[user:password@]host[:port] (with
-    /// TLS: rediss:// and --tls-ca). Or a path, - for standard input: an RDB file, an append-only file or
-    /// directory, a backup, or the output of 'kvstore export'
-    from: String,
-    /// Read the whole source and report what would be imported, without connecting to the target
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    client: ClientOptions,
-}
-
-/// How many batches the reader may be ahead of the target.
-const MAX_QUEUED_BATCHES: usize = 4;
-
-pub(super) async fn run(options: &ImportOptions) -> Result<Exit, Failure> {
-    let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
-    let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
-    let name = url.as_ref().map_or_else(|| options.from.clone(), Url::to_string);
-
-    let (sender, mut batches) = mpsc::channel(MAX_QUEUED_BATCHES);
-    let (from, timeout) = (options.from.clone(), options.client.timeout);
-    let reader = tokio::task::spawn_blocking(move || read(&from, url.as_ref(), timeout, Sink::new(sender)));
-    let mut target = Target::new(&options.client);
-    while let Some(batch) = batches.recv().await {
-        if !options.dry_run {
-            // On failure the reader is not awaited: it may be blocked on a silent source.
-            target.store(batch).await?;
-        }
-    }
-    let (report, outcome) = reader.await.map_err(|error| Failure::error(error.to_string()))?;
-
-    if outcome.is_ok() || report.imported > 0 {
-        report.print(if options.dry_run { "would import" } else { "imported" });
-    }
-    match outcome {
-        Ok(()) if report.is_complete() => Ok(Exit::Ok),
-        Ok(()) => Err(Failure::error(format!("the import of {name} is incomplete"))),
-        Err(error) if report.imported == 0 => Err(Failure::error(format!("cannot import {name}: {error:#}"))),
-        Err(error) => Err(Failure::error(format!("the import of {name} is incomplete: {error:#}"))),
-    }
-}
-
-fn read(from: &str, url: Option<&Url>, timeout: Duration, mut sink: Sink) -> (Report, anyhow::Result<()>) {
-    let outcome = match url {
-        Some(url) => read_url(url, timeout, &mut sink),
-        None => file::read(Path::new(from), &mut sink),
-    };
-    // Also after an error, so that every key that the report counts is stored.
-    let flushed = sink.flush();
-    (sink.report, outcome.and(flushed))
-}
-
-fn read_url(url: &Url, timeout: Duration, sink: &mut Sink) -> anyhow::Result<()> {
-    if url.has_database {
-        sink.report.warn("the database number in the URL is ignored: all databases are imported");
-    }
-    if server::is_cluster(url, timeout)? {
-        cluster::read(url, timeout, sink)
-    } else {
-        server::read(url, timeout, sink)
-    }
-}
+pub(super) use self::command::{ImportOptions, run};

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::cli::{backup::keys, complain, terminal::say};
+use crate::cli::{
+    backup::keys,
+    terminal::{eprint_line, print_line},
+};
 
 /// How many example keys are listed for each reason to skip.
 const MAX_EXAMPLES: usize = 3;
@@ -50,18 +53,18 @@ impl Report {
     }
 
     pub(super) fn print(&self, verb: &str) {
-        say!("{verb} {}; {} had expired", keys(self.imported), self.expired);
+        print_line!("{verb} {}; {} had expired", keys(self.imported), self.expired);
         for warning in &self.warnings {
-            complain(format_args!("warning: {warning}"));
+            eprint_line!("warning: {warning}");
         }
         for (what, Skipped { count, examples }) in &self.skipped {
             let more = if *count > examples.len() as u64 { ", ..." } else { "" };
             let examples =
                 if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
-            complain(format_args!("not imported: {count} x {what}{examples}"));
+            eprint_line!("not imported: {count} x {what}{examples}");
         }
         for what in &self.missing {
-            complain(format_args!("missing: {what}"));
+            eprint_line!("missing: {what}");
         }
     }
 }

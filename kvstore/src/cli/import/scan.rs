@@ -8,6 +8,7 @@ use super::{
     sink::{Sink, unix_millis},
 };
 use crate::{
+    net::ErrorCode,
     rdb::{self, Key},
     resp::{Value, write::command},
 };
@@ -49,7 +50,7 @@ pub(super) fn read(server: &mut Connection, sink: &mut Sink) -> Result<()> {
         Value::Array(libraries) => {
             libraries.iter().for_each(|_| sink.report.skip(rdb::FUNCTION_LIBRARY, b""));
         }
-        Value::Error(error) if error.starts_with("NOPERM") => {
+        Value::Error(error) if ErrorCode::of(&error) == ErrorCode::NoPerm => {
             sink.report
                 .warn("FUNCTION LIST is not allowed; if the source has functions, they are not imported");
         }
@@ -68,7 +69,7 @@ fn databases(server: &mut Connection) -> Result<Vec<u64>> {
     }
     for database in 1..MAX_PROBED_DATABASES {
         match server.call(&["SELECT", &database.to_string()])? {
-            Value::Error(error) if error.starts_with("NOPERM") => {
+            Value::Error(error) if ErrorCode::of(&error) == ErrorCode::NoPerm => {
                 bail!("cannot tell which databases have keys; allow INFO or SELECT for this user")
             }
             Value::Error(_) => break,
@@ -120,8 +121,11 @@ fn dump(
             (Value::Error(error), _) | (_, Value::Error(error)) => {
                 let code = error.split(' ').next().unwrap_or_default();
                 // These depend on the key. Any other error would repeat for every key.
-                let is_about_key =
-                    matches!(code, "MOVED" | "ASK") || code == "NOPERM" && !error.contains("command");
+                let is_about_key = match ErrorCode::of(&error) {
+                    ErrorCode::Moved | ErrorCode::Ask => true,
+                    ErrorCode::NoPerm => !error.contains("command"),
+                    _ => false,
+                };
                 ensure!(is_about_key, "{error}");
                 sink.report.skip(format!("key for which the source replied {code}"), key);
             }

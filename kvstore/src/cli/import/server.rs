@@ -13,7 +13,7 @@ use super::{
     sink::{Sink, read_snapshot},
     url::Url,
 };
-use crate::{rdb::Snapshot, resp::Value};
+use crate::{net::ErrorCode, rdb::Snapshot, resp::Value};
 
 /// The shortest timeout during `SYNC`, and Redis' default `repl-timeout`: a server may pause while it forks.
 const MIN_SYNC_TIMEOUT: Duration = Duration::from_mins(1);
@@ -27,7 +27,7 @@ pub(super) fn is_cluster(url: &Url, timeout: Duration) -> Result<bool> {
             let mut pairs = fields.as_chunks().0.iter();
             pairs.find(|[name, _]| name.to_text() == "mode").map(|[_, mode]| mode.to_text())
         }
-        Value::Error(error) if error.starts_with("NOAUTH") => {
+        Value::Error(error) if ErrorCode::of(&error) == ErrorCode::NoAuth => {
             bail!("the server requires a password; write redis://user:password@host:port")
         }
         _ => None,
@@ -71,7 +71,10 @@ pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> 
     }
     let error = header.trim_start_matches('-');
     // Other codes, such as LOADING and NOMASTERLINK, mean that the server's data is not current.
-    ensure!(error.starts_with("ERR") || error.starts_with("NOPERM"), "the server rejected SYNC: {error}");
+    ensure!(
+        matches!(ErrorCode::of(error), ErrorCode::Generic | ErrorCode::NoPerm),
+        "the server rejected SYNC: {error}"
+    );
     // A new connection, since a server may close this one after the error.
     scan::read(&mut Connection::open(url, timeout)?, sink)
         .with_context(|| format!("the server rejected SYNC ({error}), and SCAN with DUMP failed"))?;

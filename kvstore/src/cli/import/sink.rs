@@ -16,7 +16,7 @@ use super::{
     target::{Batch, KeyCommands},
 };
 use crate::{
-    backup::text::{self, Contents, Taken},
+    backup::export::{self, Contents, Entry},
     machine::DATABASES,
     rdb::{
         Key, Snapshot, Value,
@@ -67,11 +67,11 @@ impl Sink {
                 return Ok(());
             }
         };
-        self.add_encoded(&Taken { database, key: name, value, deadline })
+        self.add_encoded(&Entry { database, key: name, value, deadline })
     }
 
     /// Adds a key whose value is a string or the commands that build a whole collection.
-    pub(super) fn add_encoded(&mut self, key: &Taken) -> Result<()> {
+    pub(super) fn add_encoded(&mut self, key: &Entry) -> Result<()> {
         let Some(commands) = self.commands(key) else { return Ok(()) };
         let is_full = self.batch.keys.len() >= MAX_BATCH_KEYS || self.batch_bytes >= MAX_BATCH_BYTES;
         if is_full || self.batch.database != key.database {
@@ -99,7 +99,7 @@ impl Sink {
     }
 
     /// The commands that store a key; `None`, and an entry in the report, if it has expired or is skipped.
-    fn commands(&mut self, Taken { database, key, value, deadline }: &Taken) -> Option<KeyCommands> {
+    fn commands(&mut self, Entry { database, key, value, deadline }: &Entry) -> Option<KeyCommands> {
         if deadline.is_some_and(|expires_at| expires_at <= unix_millis()) {
             self.report.expired += 1;
             return None;
@@ -115,12 +115,13 @@ impl Sink {
         let mut bytes = BytesMut::new();
         let (count, what) = match value {
             Contents::String(value) => {
-                text::set(&mut bytes, key, value, *deadline);
+                export::write_string(&mut bytes, key, value, *deadline);
                 (1, "string")
             }
-            Contents::Made { commands, count, is_more } => {
-                (count + text::make(&mut bytes, key, commands, *deadline, *is_more), "collection with a part")
-            }
+            Contents::Made { commands, count, is_more } => (
+                count + export::write_collection(&mut bytes, key, commands, *deadline, *is_more),
+                "collection with a part",
+            ),
         };
         let limit = Limits::default().max_command_bytes;
         if bytes.len() > limit && Parser::default().parse(&mut bytes).is_err() {

@@ -9,14 +9,15 @@ use std::{
 use bytes::BytesMut;
 
 use crate::{
-    cli::{ClientOptions, Failure, with_advice},
-    client::{Client, beside},
+    cli::{
+        failure::{Failure, explain, explain_reply},
+        options::ClientOptions,
+    },
+    net::{Client, ErrorCode, with_host},
     resp::Value,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Error codes after which a batch is sent again.
-const TRANSIENT_CODES: [&str; 6] = ["LOADING", "CLUSTERDOWN", "UNAVAILABLE", "UNKNOWN", "BUSY", "TRYAGAIN"];
 
 /// Keys of one database that are sent in one pipeline.
 #[derive(Debug, Default)]
@@ -40,10 +41,10 @@ enum StoreError {
 
 impl StoreError {
     fn from_reply(error: String) -> Self {
-        if error.split(' ').next().is_some_and(|code| TRANSIENT_CODES.contains(&code)) {
+        if matches!(ErrorCode::of(&error), ErrorCode::Unavailable | ErrorCode::Transient) {
             Self::Transient(error)
         } else {
-            Self::Permanent(error)
+            Self::Permanent(explain_reply(&error))
         }
     }
 }
@@ -75,9 +76,8 @@ impl<'a> Target<'a> {
                 }
                 Err(StoreError::Transient(error) | StoreError::Permanent(error)) => {
                     return Err(Failure::error(format!(
-                        "the import is incomplete: cannot write to database {} of the target: {}",
-                        batch.database,
-                        with_advice(&error)
+                        "the import is incomplete: cannot write to database {} of the target: {error}",
+                        batch.database
                     )));
                 }
             }
@@ -87,11 +87,12 @@ impl<'a> Target<'a> {
     async fn connect(&mut self) -> Result<Client, StoreError> {
         let endpoint = self.options.endpoints.iter().cycle().nth(self.next_endpoint);
         let endpoint = endpoint.ok_or_else(|| StoreError::Permanent("--endpoints is empty".into()))?;
-        let address = self.redirect.take().map_or_else(|| endpoint.clone(), |other| beside(endpoint, &other));
+        let address =
+            self.redirect.take().map_or_else(|| endpoint.clone(), |other| with_host(endpoint, &other));
         self.next_endpoint += 1;
         Client::connect(&address, self.options.timeout)
             .await
-            .map_err(|error| StoreError::Transient(error.to_string()))
+            .map_err(|error| StoreError::Transient(explain(&error)))
     }
 
     /// Sends the batch once. After `MOVED` replies, only the redirected keys remain in it.
@@ -102,7 +103,7 @@ impl<'a> Target<'a> {
         };
         // Not pipelined: if `SELECT` fails, the keys must not go to another database.
         let selected = client.call(&[b"SELECT", batch.database.to_string().as_bytes()]).await;
-        if let Value::Error(error) = selected.map_err(|error| StoreError::Transient(error.to_string()))? {
+        if let Value::Error(error) = selected.map_err(|error| StoreError::Transient(explain(&error)))? {
             return Err(StoreError::from_reply(error));
         }
         let bytes = batch.keys.iter().map(|key| &key.bytes[..]).collect::<Vec<_>>().concat();
@@ -111,14 +112,14 @@ impl<'a> Target<'a> {
         let (mut moved, mut first_error) = (BTreeMap::new(), None);
         let exchange = client.exchange(&bytes, key_of_reply.clone().count(), |reply| {
             match (key_of_reply.next(), reply) {
-                (Some(index), Value::Error(error)) if error.starts_with("MOVED") => {
+                (Some(index), Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Moved => {
                     moved.insert(index, error);
                 }
                 (_, Value::Error(error)) => _ = first_error.get_or_insert(error),
                 _ => {}
             }
         });
-        exchange.await.map_err(|error| StoreError::Transient(error.to_string()))?;
+        exchange.await.map_err(|error| StoreError::Transient(explain(&error)))?;
         if let Some(error) = first_error {
             return Err(StoreError::from_reply(error));
         }

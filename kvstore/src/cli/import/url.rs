@@ -4,7 +4,7 @@ use std::fmt;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::client::{self, Login};
+use crate::net::{Login, is_address, split_login};
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -52,13 +52,13 @@ impl Url {
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { host.to_owned() } else { format!("{host}:{DEFAULT_PORT}") };
         ensure!(
-            crate::is_address(&address) && !address.contains(','),
+            is_address(&address) && !address.contains(','),
             "expected one host or host:port; for a Redis Cluster, any node will do"
         );
         let login = if user.is_empty() && password.is_empty() {
             None
         } else {
-            client::split(&format!("redis://{user}:{password}@")).map_err(anyhow::Error::msg)?.1
+            split_login(&format!("redis://{user}:{password}@"))?.1
         };
         Ok(Self { is_tls, address, login, has_database })
     }

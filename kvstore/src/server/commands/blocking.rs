@@ -43,6 +43,7 @@ use crate::{
         self as op, Operation,
         blocking::{awaited, patience},
     },
+    net::ListenerKind as Door,
     resp::{Args, Value, is, write},
     server::{
         Session, Shared,
@@ -51,7 +52,6 @@ use crate::{
         waits::{Unblock, gone},
         writer::{Draft, WriteError},
     },
-    tls::Door,
 };
 
 /// What carries such a command out.

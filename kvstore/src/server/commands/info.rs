@@ -7,6 +7,7 @@ use paxos::{Slot, node::Read};
 use super::{ALWAYS, Context, Row, Run, Told, sentinel::other_sentinels};
 use crate::{
     machine::{DATABASES, operations as op},
+    net::ListenerKind as Door,
     resp::{Args, Value, is, write},
     server::{
         Session, Shared,
@@ -15,7 +16,6 @@ use crate::{
         sentinel::{Instances, Port, master_names},
         topology::Role,
     },
-    tls::Door,
 };
 
 pub(super) const ROWS: &[Row] =

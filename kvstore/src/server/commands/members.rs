@@ -23,8 +23,8 @@ use super::{
     subcommands::{Subcommand, named},
 };
 use crate::{
-    is_address,
     machine::operations as op,
+    net::is_address,
     resp::{Args, is},
     server::Shared,
 };

@@ -6,7 +6,7 @@ use paxos::node::PeerEvent;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 use super::{Instance, Instances, master_names};
-use crate::{server::Shared, tls::Door};
+use crate::{net::ListenerKind as Door, server::Shared};
 
 /// A channel, and a message in the format of Redis Sentinel.
 type Event = (&'static str, String);

@@ -2,7 +2,7 @@
 
 use paxos::NodeId;
 
-use crate::{machine::NodeAddresses, server::Shared, tls::Door};
+use crate::{machine::NodeAddresses, net::ListenerKind as Door, server::Shared};
 
 /// The master name in nearly every client configuration. The cluster's own name works too.
 const DEFAULT_NAME: &str = "mymaster";

@@ -46,7 +46,7 @@ impl Shared {
         } else if self.users.has_initial_password() {
             "--password-file has no effect because the cluster already stores users: clients need no password"
                 .to_owned()
-        } else if !self.options.access.protected_mode && !crate::is_loopback(address) {
+        } else if !self.options.access.protected_mode && !crate::net::is_loopback(address) {
             format!("anyone who can reach {address} has access without a password")
         } else {
             return None;

@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
+    net::ListenerKind as Door,
     resp::Parser,
     server::{clients::Clients, commands::find, sentinel::Port},
-    tls::Door,
 };
 
 fn set(users: &Users, session: &mut Session) -> Result<(), String> {

@@ -1,0 +1,111 @@
+//! Converts between the groups' states and a backup.
+//!
+//! A restored group starts from a snapshot at slot 1, stored only on the node that bootstraps the cluster.
+//! All other nodes fetch that snapshot, so they cannot diverge even if they were given different files.
+
+use std::io::{self, Read, Write};
+
+use bytes::BytesMut;
+use paxos::{
+    ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
+    StateMachine, sessions::Sessions,
+};
+
+use super::format::{FileError, GroupHeader, Header, Reader, Record, Writer};
+use crate::{
+    machine::{Copied, Kept, Keyspace, Kind, Machine, State, session_limits},
+    rdb::part,
+    shards::Shards,
+};
+
+/// The slot of a restored group's first snapshot.
+const FIRST_SLOT: Slot = Slot(1);
+
+/// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
+pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<State>, FileError> {
+    let groups = &backup.header().groups;
+    let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
+    // Keys keep their revisions, and keys from several groups may end up in one.
+    let revision = groups.iter().map(|group| group.revision).max().unwrap_or_default();
+    let mut states: Vec<State> =
+        (0..shards.groups()).map(|_| State::beginning(shards, clock, revision)).collect();
+    if let Some(first) = states.first_mut() {
+        first.put_users_back(backup.header().users.clone());
+    }
+    while let Some(record) = backup.record()? {
+        let state = &mut states[shards.group_of(record.key)];
+        let Record { kind, database, revision, deadline, key, value, .. } = record;
+        let kept = Kept { kind, database, revision, deadline, key, value };
+        state.put_back(&kept).map_err(FileError::Newer)?;
+    }
+    Ok(states)
+}
+
+/// Replaces the snapshots in `store` with one per state, in which `voter` is the only member.
+pub fn save_initial_snapshots(
+    store: &dyn SnapshotStore,
+    voter: &Member,
+    states: Vec<State>,
+) -> Result<(), SnapshotError> {
+    for (group, state) in (0..).map(GroupId).zip(states) {
+        store.remove_group(group)?;
+        let header = SnapshotHeader {
+            group,
+            upto: FIRST_SLOT,
+            membership: ChosenMembership::first(Membership::new([voter.clone()])),
+            ..SnapshotHeader::default()
+        };
+        let machine = Sessions::with_limits(Machine::holding(state, FIRST_SLOT), session_limits());
+        let source = machine.snapshot().map_err(|error| SnapshotError::Source(error.to_string()))?;
+        drop(machine);
+        store.save(&header, source)?;
+    }
+    Ok(())
+}
+
+/// Fills in the groups and users of `header`.
+pub(crate) fn describe(header: &mut Header, groups: &[Copied]) {
+    let of = |(group, Copied { applied, state }): (usize, &Copied)| {
+        let (keys, bytes) = state.keys_and_bytes();
+        let Keyspace { revision, clock, .. } = state.space;
+        GroupHeader { group: group as u32, slot: applied.0, revision, clock, keys, bytes }
+    };
+    header.groups = groups.iter().enumerate().map(of).collect();
+    // Users are stored in the first group.
+    header.users = groups.first().map(|first| first.state.user_texts()).unwrap_or_default();
+}
+
+/// Writes a complete backup of `groups`, in order.
+pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<Copied>) -> io::Result<()> {
+    let mut file = Writer::new(to, header)?;
+    // Each copy is dropped once it is written, which frees the records that the group has since overwritten.
+    for copied in groups {
+        write_state(&mut file, &copied.state)?;
+    }
+    file.end()
+}
+
+fn write_state(file: &mut Writer<impl Write>, state: &State) -> io::Result<()> {
+    let mut commands = BytesMut::new();
+    for (database, stored) in state.records() {
+        let record = Record {
+            kind: stored.kind(),
+            is_more: false,
+            database,
+            revision: stored.revision(),
+            deadline: stored.deadline(),
+            key: stored.key(),
+            value: stored.value(),
+        };
+        if record.kind == Kind::String {
+            file.record(&record)?;
+            continue;
+        }
+        for (number, part) in stored.parts().enumerate() {
+            commands.clear();
+            part::encode([&part], record.key, &mut commands);
+            file.record(&Record { is_more: number > 0, value: &commands, ..record })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The flags for certificates, TLS and logging in.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+use super::failure::Failure;
+use crate::net::{self, Certificates, Login, PeerTls, Secret, TlsConfig};
+
+/// The variable that holds the password itself. There is no such flag: it would be visible in `ps`.
+pub(super) const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
+
+/// The certificate files of a client or a node.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Certificates and login")]
+pub struct CertificateOptions {
+    /// The certificate to present, in PEM, including intermediate certificates. A node reloads it when the
+    /// file changes
+    #[arg(id = "tls-cert", long, env = "KVSTORE_TLS_CERT", value_name = "FILE", global = true)]
+    pub certificate: Option<PathBuf>,
+    /// The private key of --tls-cert, in PEM
+    #[arg(id = "tls-key", long, env = "KVSTORE_TLS_KEY", value_name = "FILE", global = true)]
+    pub key: Option<PathBuf>,
+    /// The certificate authorities (CAs) to trust, in PEM
+    #[arg(id = "tls-ca", long, env = "KVSTORE_TLS_CA", value_name = "FILE", global = true)]
+    pub authorities: Option<PathBuf>,
+}
+
+impl CertificateOptions {
+    /// Loads the certificates, if any are given, and makes them those of the process.
+    pub(crate) fn install(&self) -> Result<(), Failure> {
+        let pair = match (&self.certificate, &self.key) {
+            (None, None) if self.authorities.is_none() => return Ok(()),
+            (Some(_), None) => return Err(Failure::usage("--tls-cert needs --tls-key, its private key")),
+            (None, Some(_)) => return Err(Failure::usage("--tls-key needs --tls-cert, its certificate")),
+            _ => self.certificate.clone().zip(self.key.clone()),
+        };
+        let certificates = Certificates::from_files(pair, self.authorities.clone());
+        certificates.map(net::install_certificates).map_err(Failure::usage)
+    }
+}
+
+/// The login of a client. A node uses it to log in to other nodes.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Certificates and login")]
+pub struct LoginOptions {
+    /// The user to log in as, with the password in --password-file or KVSTORE_PASSWORD [default: default]
+    #[arg(id = "login_user", long = "user", env = "KVSTORE_USER", value_name = "NAME", global = true)]
+    pub user: Option<String>,
+    /// A file whose first line is the user's password
+    #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE", global = true)]
+    pub password_file: Option<PathBuf>,
+}
+
+impl LoginOptions {
+    /// Reads the password, if there is one, and makes it the default login of the process.
+    pub(crate) fn install(&self) -> Result<(), Failure> {
+        let secret = match &self.password_file {
+            Some(file) => read_password(file)?,
+            None => Secret(std::env::var(PASSWORD_VARIABLE).unwrap_or_default()),
+        };
+        if !secret.0.is_empty() {
+            net::install_login(Login { user: self.user.clone().unwrap_or_else(|| "default".into()), secret });
+        } else if let Some(user) = &self.user {
+            let text = format!("--user {user} needs a password, in --password-file or {PASSWORD_VARIABLE}");
+            return Err(Failure::usage(text));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn read_password(file: &std::path::Path) -> Result<Secret, Failure> {
+    Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")))
+}
+
+/// The TLS flags of `serve`.
+#[derive(Clone, Debug, Default, Args)]
+pub struct TlsOptions {
+    /// The TLS listener for Redis clients, in addition to --resp or instead of it (--resp off)
+    #[arg(id = "tls-resp", long, env = "KVSTORE_TLS_RESP", value_name = "HOST:PORT")]
+    pub resp: Option<String>,
+    /// The HTTPS listener, in addition to --http or instead of it (--http off)
+    #[arg(id = "tls-http", long, env = "KVSTORE_TLS_HTTP", value_name = "HOST:PORT")]
+    pub http: Option<String>,
+    /// Require clients of --tls-resp to present a certificate issued by --tls-ca
+    #[arg(id = "tls-client-auth", long, env = "KVSTORE_TLS_CLIENT_AUTH")]
+    pub client_auth: bool,
+    /// Mutual TLS between nodes, with certificates issued by --tls-ca. To enable it in a running cluster,
+    /// restart each node with prefer, then each node with require
+    #[arg(id = "tls-peers", long, env = "KVSTORE_TLS_PEERS", value_enum, default_value_t)]
+    pub peers: Peers,
+    /// A name that every node's certificate must be valid for, so that other certificates from --tls-ca
+    /// cannot act as nodes [default: check the host name on outgoing connections only]
+    #[arg(id = "tls-peer-name", long, env = "KVSTORE_TLS_PEER_NAME", value_name = "NAME")]
+    pub peer_name: Option<String>,
+}
+
+/// The values of `--tls-peers`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Peers {
+    /// Plaintext only
+    #[default]
+    Off,
+    /// TLS if the other node supports it
+    Prefer,
+    /// TLS only
+    Require,
+}
+
+impl TlsOptions {
+    pub(crate) fn config(&self) -> TlsConfig {
+        let Self { resp, http, client_auth, peers, peer_name } = self.clone();
+        let peers = match peers {
+            Peers::Off => PeerTls::Off,
+            Peers::Prefer => PeerTls::Prefer,
+            Peers::Require => PeerTls::Require,
+        };
+        TlsConfig { resp, http, client_auth, peers, peer_name }
+    }
+}

@@ -1,0 +1,270 @@
+//! Parses the command line and runs a subcommand.
+
+use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, process::ExitCode, time::Duration};
+
+use clap::{CommandFactory, Parser, Subcommand};
+
+#[cfg(feature = "tls")]
+use super::certs;
+use super::{
+    admin, backup, bench, config,
+    credentials::{CertificateOptions, LoginOptions},
+    demo, export,
+    failure::{Exit, Failure, in_one_line},
+    import, keys, member,
+    options::ClientOptions,
+    runtime::{block_on, unless_interrupted},
+    serve, status,
+    terminal::{self, eprint_line},
+};
+use crate::output;
+
+/// A replicated key-value store that ordinary Redis clients use unchanged.
+#[derive(Debug, Parser)]
+#[command(name = "kvstore", version, arg_required_else_help = true)]
+#[command(mut_args(|flag| { let is_rare = flag.get_id() != "password_file"; flag.hide_short_help(is_rare) }))]
+pub(super) struct CommandLine {
+    #[command(flatten)]
+    certificates: CertificateOptions,
+    #[command(flatten)]
+    login: LoginOptions,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Run one node of a cluster
+    Serve(Box<serve::ServeOptions>),
+    /// Run a local cluster to experiment with
+    Demo(demo::DemoOptions),
+    /// Print the value of a key
+    Get {
+        /// The key
+        key: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Set a key to a value
+    #[command(visible_alias = "set")]
+    Put {
+        /// The key
+        key: OsString,
+        /// The value
+        #[arg(allow_hyphen_values = true)]
+        value: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Delete keys
+    Del {
+        /// The keys
+        #[arg(required = true)]
+        keys: Vec<OsString>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Increment an integer
+    Incr {
+        /// The key
+        key: OsString,
+        /// The increment, which may be negative
+        #[arg(default_value_t = 1, allow_hyphen_values = true)]
+        by: i64,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Compare and swap: set a key only if it has the expected value
+    Cas {
+        /// The key
+        key: OsString,
+        /// The expected value
+        #[arg(allow_hyphen_values = true)]
+        old: OsString,
+        /// The new value
+        #[arg(allow_hyphen_values = true)]
+        new: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Show the health of a cluster and the state of each node
+    Status {
+        /// Refresh every second until interrupted
+        #[arg(long)]
+        watch: bool,
+        /// Also show each replica's log range, log hash and state digest
+        #[arg(long)]
+        wide: bool,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// List or change the members of the cluster
+    #[command(subcommand)]
+    Member(Box<member::MemberCommand>),
+    /// Take snapshots
+    #[command(subcommand)]
+    Snapshot(admin::SnapshotCommand),
+    /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
+    #[command(subcommand)]
+    Backup(Box<backup::BackupCommand>),
+    /// Export all keys as RESP commands or JSON lines
+    Export(Box<export::ExportOptions>),
+    /// Import the keys of a running Redis, Valkey or Redis Cluster, or of a file
+    Import(Box<import::ImportOptions>),
+    /// Show the leader, or transfer leadership
+    Leader(admin::LeaderOptions),
+    /// Benchmark a running cluster or a Redis server
+    #[command(args_conflicts_with_subcommands = true)]
+    Bench(Box<bench::BenchCommand>),
+    /// Write, check and show configuration files
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
+    /// Print a shell completion script; for bash: source <(kvstore completions bash)
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// The output directory
+        #[arg(default_value = ".")]
+        directory: std::path::PathBuf,
+    },
+    /// Create a CA and certificates for testing TLS
+    #[cfg(feature = "tls")]
+    Certs(certs::CertsOptions),
+    /// Print the version and the built-in storage engines
+    Version,
+}
+
+/// How long the program waits at exit for its output to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs the program with the process's arguments.
+pub fn main() -> ExitCode {
+    output::report_panics();
+    let resolved = match config::resolve(&CommandLine::command(), std::env::args_os().collect()) {
+        Ok(resolved) => resolved,
+        Err(failure) => return fail(&failure),
+    };
+    let command_line = match CommandLine::try_parse_from(resolved.arguments) {
+        Ok(command_line) => command_line,
+        Err(error) => return report_usage(&error),
+    };
+    let outcome = command_line.certificates.install().and_then(|()| command_line.login.install());
+    let outcome = outcome.and_then(|()| run(command_line.action, &resolved.warnings));
+    let outcome = match terminal::finish(FLUSH_TIMEOUT) {
+        Some(error) if outcome.is_ok() => Err(Failure::error(format!("cannot write the result: {error}"))),
+        _ => outcome,
+    };
+    match outcome {
+        Ok(exit) => {
+            output::errors().flush(FLUSH_TIMEOUT);
+            exit.into()
+        }
+        Err(failure) => fail(&failure),
+    }
+}
+
+fn fail(failure: &Failure) -> ExitCode {
+    eprint_line!("kvstore: {failure}");
+    output::errors().flush(FLUSH_TIMEOUT);
+    failure.exit.into()
+}
+
+fn run(action: Action, config_warnings: &[String]) -> Result<Exit, Failure> {
+    match action {
+        Action::Serve(options) => serve::run(&options, config_warnings),
+        Action::Demo(options) => block_on(demo::run(options)),
+        Action::Get { key, client } => block_on(keys::get(&client, key.as_bytes())),
+        Action::Put { key, value, client } => block_on(keys::put(&client, key.as_bytes(), value.as_bytes())),
+        Action::Del { keys, client } => block_on(keys::del(&client, &keys)),
+        Action::Incr { key, by, client } => block_on(keys::incr(&client, key.as_bytes(), by)),
+        Action::Cas { key, old, new, client } => {
+            block_on(keys::cas(&client, key.as_bytes(), old.as_bytes(), new.as_bytes()))
+        }
+        Action::Status { watch, wide, client } => block_on(status::run(&client, watch, wide)),
+        Action::Member(action) => block_on(member::run(&action)),
+        Action::Snapshot(action) => block_on(admin::snapshot(&action)),
+        Action::Backup(action) => block_on(backup::run(&action)),
+        Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
+        Action::Import(options) => block_on(import::run(&options)),
+        Action::Leader(options) => block_on(admin::leader(&options)),
+        Action::Bench(command) => block_on(bench::run(*command)),
+        Action::Config(action) => config::run(&action, &CommandLine::command()),
+        Action::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut CommandLine::command(), "kvstore", &mut script);
+            terminal::print(format_args!("{}", String::from_utf8_lossy(&script)));
+            Ok(Exit::Ok)
+        }
+        Action::Man { directory } => {
+            let written = clap_mangen::generate_to(CommandLine::command(), &directory);
+            written.map_err(|error| Failure::error(format!("{}: {error}", directory.display())))?;
+            terminal::print_line!("wrote the man pages to {}", directory.display());
+            Ok(Exit::Ok)
+        }
+        #[cfg(feature = "tls")]
+        Action::Certs(options) => certs::run(&options),
+        Action::Version => {
+            let built_in: Vec<_> =
+                paxos_backends::Backend::built_in().map(paxos_backends::Backend::name).collect();
+            terminal::print_line!("kvstore {} (storage: {})", env!("CARGO_PKG_VERSION"), built_in.join(", "));
+            Ok(Exit::Ok)
+        }
+    }
+}
+
+/// Prints help unchanged, and a usage error as one line.
+fn report_usage(error: &clap::Error) -> ExitCode {
+    if !error.use_stderr() {
+        let _ = error.print();
+        return Exit::Ok.into();
+    }
+    if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        let _ = error.print();
+        return Exit::Usage.into();
+    }
+    let message = in_one_line(error);
+    eprint_line!("kvstore: {message} (see 'kvstore --help')");
+    output::errors().flush(FLUSH_TIMEOUT);
+    Exit::Usage.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn a_usage_error_is_one_line() {
+        let message = |line: &str| {
+            let parsed = CommandLine::command().try_get_matches_from(line.split(' '));
+            in_one_line(&parsed.expect_err("a mistake"))
+        };
+        assert_eq!(
+            message("kvstore serve --idd 1"),
+            "unexpected argument '--idd' found; tip: a similar argument exists: '--id'"
+        );
+        assert_eq!(
+            message("kvstore serv"),
+            "unrecognized subcommand 'serv'; tip: a similar subcommand exists: 'serve'"
+        );
+        assert_eq!(
+            message("kvstore serve --nothing-like-this"),
+            "unexpected argument '--nothing-like-this' found"
+        );
+        assert_eq!(
+            message("kvstore serve --id x"),
+            "invalid value 'x' for '--id <ID>': invalid digit found in string"
+        );
+        assert_eq!(
+            message("kvstore serve --id"),
+            "a value is required for '--id <ID>' but none was supplied"
+        );
+    }
+}

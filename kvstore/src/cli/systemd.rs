@@ -1,0 +1,48 @@
+//! Notifications for systemd. They do nothing if it did not start the process.
+
+use std::{convert::Infallible, time::Duration};
+
+use sd_notify::NotifyState;
+
+use crate::node::Node;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) fn notify(state: NotifyState<'_>) {
+    let _ = sd_notify::notify(&[state]);
+}
+
+/// Reports `READY` at once, and then the node's state as `STATUS` and its liveness to the watchdog.
+///
+/// `READY` must not wait for a majority: `systemctl start` would hang on the first node of a cluster.
+pub(super) async fn supervise(node: &Node) -> Infallible {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return std::future::pending().await;
+    }
+    notify(NotifyState::Ready);
+    let status = async {
+        let mut reported = None;
+        loop {
+            let is_ready = node.is_ready().await;
+            if reported.replace(is_ready) != Some(is_ready) {
+                let waiting = "waiting for a majority, or catching up";
+                notify(NotifyState::Status(if is_ready { "serving" } else { waiting }));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    // Separate from `status`, which waits for groups that may be busy installing a snapshot.
+    let watchdog = async {
+        let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+        loop {
+            if node.is_alive() {
+                notify(NotifyState::Watchdog);
+            }
+            tokio::time::sleep(timeout / 3).await;
+        }
+    };
+    tokio::select! {
+        never = status => never,
+        never = watchdog => never,
+    }
+}

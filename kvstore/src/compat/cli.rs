@@ -1,0 +1,1 @@
+pub use crate::cli::options::{ClientOptions, OutputFormat as Output};

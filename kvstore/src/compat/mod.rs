@@ -1,0 +1,11 @@
+//! The public paths of earlier releases, one file per top-level module. They are mounted at their old
+//! locations and hidden from the documentation. No other code uses them.
+
+#![allow(deprecated, missing_docs, reason = "the replacements are documented")]
+
+pub(crate) mod backup;
+#[deprecated = "use the `kvstore bench` command"]
+pub mod bench;
+pub(crate) mod cli;
+pub mod client;
+pub mod tls;

@@ -1,0 +1,59 @@
+//! Addresses: `host:port`, optionally as a URL such as `rediss://user:password@host:port`.
+
+use std::net::IpAddr;
+
+use super::login::split_login;
+
+/// The URL scheme of a server that speaks TLS.
+pub const TLS_SCHEME: &str = "rediss://";
+
+/// Whether `text` has the form `host:port`.
+pub(crate) fn is_address(text: &str) -> bool {
+    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
+    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && is_port(port))
+}
+
+/// `address` without its port. An IPv6 address keeps its brackets.
+pub(crate) fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+fn ip(address: &str) -> Option<IpAddr> {
+    let ip = host(address).trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    ip.ok().map(|ip| ip.to_canonical())
+}
+
+/// Whether the host is `0.0.0.0` or `[::]`: valid for listening, but not for connecting.
+pub(crate) fn is_wildcard(address: &str) -> bool {
+    ip(address).is_some_and(|ip| ip.is_unspecified())
+}
+
+/// Whether the host is a loopback address or `localhost`. Names are not resolved.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    ip(address).map_or(host(address) == "localhost", |ip| ip.is_loopback())
+}
+
+/// `address` without its user and password, for display.
+pub fn redact(address: &str) -> String {
+    // Lists of addresses are split at commas, even inside a password. A port that is not a number may
+    // therefore be the start of a password.
+    let is_truncated = |url: &str| {
+        let port = url.split_once("://").and_then(|(_, authority)| authority.rsplit_once(':'));
+        port.is_some_and(|(_, port)| port.trim_end_matches('/').parse::<u16>().is_err())
+    };
+    let redacted = split_login(address).ok().map(|(url, _)| url).filter(|url| !is_truncated(url));
+    redacted.unwrap_or_else(|| "(an address with a login)".into())
+}
+
+/// Rewrites the address of a server outside the cluster so that it never receives this process's default
+/// login. A login in the address itself is kept.
+pub fn without_default_login(address: &str) -> String {
+    let (scheme, authority) = address.split_once("://").unwrap_or(("redis", address));
+    if authority.contains('@') { address.to_owned() } else { format!("{scheme}://:@{authority}") }
+}
+
+/// `endpoint` with its host and port replaced by `other`. The scheme and the login are kept.
+pub fn with_host(endpoint: &str, other: &str) -> String {
+    let start = endpoint.trim_end_matches('/').rfind(['@', '/']).map_or(0, |at| at + 1);
+    format!("{}{other}", &endpoint[..start])
+}

@@ -1,0 +1,184 @@
+//! A Redis client, used by the command line and by nodes that call each other.
+
+use std::{io, time::Duration};
+
+use bytes::BytesMut;
+use futures_util::StreamExt as _;
+use paxos_transports::tcp::Stream;
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+use tokio_util::codec::{Decoder, FramedRead};
+
+use super::{
+    address::{TLS_SCHEME, host, redact},
+    error_code::ErrorCode,
+    login::{Login, default_login, split_login},
+    tls,
+};
+use crate::resp::{Value, write::command};
+
+/// Why a command got no reply.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Connecting or logging in failed. The command was not sent.
+    #[error("cannot connect to {address}: {cause}")]
+    Connect {
+        /// The server's address, without the login.
+        address: String,
+        /// The underlying error.
+        cause: io::Error,
+    },
+    /// The connection failed or timed out. The command may or may not have been executed.
+    #[error("no reply from {address}: {cause}")]
+    NoReply {
+        /// The server's address, without the login.
+        address: String,
+        /// The underlying error.
+        cause: io::Error,
+    },
+}
+
+impl ClientError {
+    /// The prefix of the server's reply, if the server rejected the login.
+    pub fn code(&self) -> Option<ErrorCode> {
+        let Self::Connect { cause, .. } = self else { return None };
+        cause.get_ref()?.downcast_ref().map(|LoginRejected(reply)| ErrorCode::of(reply))
+    }
+}
+
+/// The error reply to `AUTH`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LoginRejected(String);
+
+/// A connection to one server.
+#[derive(Debug)]
+pub struct Client {
+    address: String,
+    timeout: Duration,
+    connection: Connection,
+}
+
+impl Client {
+    /// Connects to `host:port`, or with TLS to `rediss://host:port`. Uses the login in the address
+    /// (`redis://user:password@host:port`), or else the process's default login. `timeout` applies to
+    /// connecting and to each later call.
+    pub async fn connect(address: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_as(address, None, timeout).await
+    }
+
+    /// Like [`connect`](Self::connect), but `login` takes precedence over any other login.
+    pub async fn connect_as(
+        address: &str,
+        login: Option<&Login>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
+        let opened = within(timeout, Connection::open(address, login)).await;
+        let connection = opened.map_err(|cause| ClientError::Connect { address: redact(address), cause })?;
+        Ok(Self { address: redact(address), timeout, connection })
+    }
+
+    /// The server's address, without the login.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Sets the timeout of later calls.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    /// Sends one command and returns its reply, which may be an error reply.
+    pub async fn call(&mut self, args: &[&[u8]]) -> Result<Value, ClientError> {
+        let reply = within(self.timeout, self.connection.call(args)).await;
+        reply.map_err(|cause| ClientError::NoReply { address: self.address.clone(), cause })
+    }
+
+    /// Sends a pipeline of `count` encoded commands and passes each reply to `on_reply`.
+    pub async fn exchange(
+        &mut self,
+        bytes: &[u8],
+        count: usize,
+        mut on_reply: impl FnMut(Value),
+    ) -> Result<(), ClientError> {
+        let exchange = async {
+            self.connection.0.get_mut().write_all(bytes).await?;
+            for _ in 0..count {
+                on_reply(self.connection.reply().await?);
+            }
+            Ok(())
+        };
+        let outcome = within(self.timeout, exchange).await;
+        outcome.map_err(|cause| ClientError::NoReply { address: self.address.clone(), cause })
+    }
+}
+
+/// Connects and logs in like [`Client::connect`], but returns the raw stream and has no timeout.
+pub async fn connect(address: &str) -> io::Result<Stream> {
+    Ok(Connection::open(address, None).await?.0.into_inner())
+}
+
+#[derive(Debug)]
+struct Connection(FramedRead<Stream, ReplyDecoder>);
+
+impl Connection {
+    async fn open(address: &str, login: Option<&Login>) -> io::Result<Self> {
+        let (url, login_in_url) = split_login(address).map_err(io::Error::other)?;
+        let tls_address = url.strip_prefix(TLS_SCHEME);
+        let address = tls_address.or(url.strip_prefix("redis://")).unwrap_or(&url).trim_end_matches('/');
+        if address.contains("://") {
+            let advice = "write host:port or redis://host:port, or rediss://host:port for TLS";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, advice));
+        }
+        let socket = TcpStream::connect(address).await?;
+        let _ = socket.set_nodelay(true);
+        let stream = match (tls_address, tls::certificates()) {
+            (None, _) => socket.into(),
+            (Some(_), Some(certificates)) => certificates.connect(socket, host(address)).await?,
+            (Some(_), None) => return Err(io::Error::other("TLS needs --tls-ca FILE, the CAs to trust")),
+        };
+        let mut connection = Self(FramedRead::new(stream, ReplyDecoder));
+        let login = login.or(login_in_url.as_ref()).or(default_login());
+        if let Some(Login { user, secret }) = login.filter(|login| !login.is_anonymous()) {
+            let reply = connection.call(&[b"AUTH", user.as_bytes(), secret.0.as_bytes()]).await?;
+            if let Value::Error(reply) = reply {
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, LoginRejected(reply)));
+            }
+        } else if tls_address.is_some() {
+            // In TLS 1.3, only the first read shows whether the server accepted the client's certificate.
+            connection.call(&[b"PING"]).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn call(&mut self, args: &[&[u8]]) -> io::Result<Value> {
+        let mut bytes = BytesMut::new();
+        command(&mut bytes, args);
+        self.0.get_mut().write_all(&bytes).await?;
+        self.reply().await
+    }
+
+    async fn reply(&mut self) -> io::Result<Value> {
+        self.0.next().await.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    }
+}
+
+#[derive(Debug)]
+struct ReplyDecoder;
+
+impl Decoder for ReplyDecoder {
+    type Item = Value;
+    type Error = io::Error;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Value>> {
+        Value::take(buffer).map_err(io::Error::other)
+    }
+
+    /// A truncated reply ends the stream, like any other closed connection.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Value>> {
+        self.decode(buffer)
+    }
+}
+
+async fn within<T>(limit: Duration, io: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(limit, io).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}

@@ -1,0 +1,149 @@
+//! The TLS state of a running node: certificate reloading, alarms and metrics.
+
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime},
+};
+
+use paxos::metrics::{Exposition, Kind};
+use paxos_transports::tcp::Security;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    task::spawn_blocking,
+    time::sleep,
+};
+
+use super::{
+    address::TLS_SCHEME,
+    certificates::{CertificateError, Certificates},
+    tls::certificates,
+};
+
+/// How often the certificate files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// A certificate that expires within this time raises an alarm.
+const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
+
+/// The TLS settings and counters of a node.
+#[derive(Debug, Default)]
+pub struct NodeTls {
+    /// The settings of the peer transport.
+    pub security: Security,
+    /// Whether Redis clients are served only over TLS.
+    pub is_only_way: bool,
+    /// The advertised address of the TLS listener for Redis clients, if there is one.
+    pub clients: Option<String>,
+    /// Why the last reload failed.
+    reload_error: Mutex<Option<String>>,
+    failed_handshakes: AtomicU64,
+}
+
+impl NodeTls {
+    /// The state of a node that has not advertised a TLS listener yet.
+    pub fn new(security: Security, is_only_way: bool) -> Self {
+        Self { security, is_only_way, ..Self::default() }
+    }
+
+    /// The URL for calling the node at `address`. All nodes are assumed to use TLS in the same way.
+    pub fn endpoint(&self, address: &str) -> String {
+        if self.is_only_way { format!("{TLS_SCHEME}{address}") } else { address.to_owned() }
+    }
+
+    /// Counts and logs a failed TLS handshake.
+    pub fn record_failed_handshake(&self, peer: std::net::SocketAddr, error: &std::io::Error) {
+        // Logged exponentially less often, since anyone can cause this.
+        let count = self.failed_handshakes.fetch_add(1, Relaxed) + 1;
+        if count.is_power_of_two() {
+            tracing::warn!(%peer, count, "TLS handshake failed: {error}");
+        }
+    }
+
+    /// Problems that need an operator's attention.
+    pub fn alarms(&self) -> Vec<String> {
+        let reload_error = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reload_error =
+            reload_error.map(|error| format!("the new TLS certificate is not in use: {error}"));
+        let left = certificates()
+            .and_then(Certificates::expiry)
+            .map(|expiry| expiry.duration_since(SystemTime::now()));
+        let expires = match left {
+            Some(Err(_)) => Some("the TLS certificate has expired".to_owned()),
+            Some(Ok(left)) if left < MIN_VALIDITY => {
+                Some(format!("the TLS certificate expires in {} hours", left.as_secs() / 3600))
+            }
+            _ => None,
+        };
+        reload_error.into_iter().chain(expires).collect()
+    }
+
+    /// Appends the TLS metrics.
+    pub fn expose(&self, to: &mut Exposition) {
+        to.family(
+            "kvstore_tls_certificate_expiry_seconds",
+            Kind::Gauge,
+            "Expiry time of the TLS certificate, in seconds since the Unix epoch",
+        );
+        let expiry = certificates().and_then(Certificates::expiry);
+        if let Some(Ok(expiry)) = expiry.map(|expiry| expiry.duration_since(SystemTime::UNIX_EPOCH)) {
+            to.value(&[], expiry.as_secs());
+        }
+        let has_failed = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        for (name, help, value) in [
+            (
+                "kvstore_tls_certificate_refused",
+                "1 while a changed TLS certificate cannot be loaded",
+                u64::from(has_failed),
+            ),
+            (
+                "kvstore_tls_peers_in_the_clear",
+                "Open plaintext connections with other nodes",
+                self.security.plaintext_connections() as u64,
+            ),
+        ] {
+            to.family(name, Kind::Gauge, help);
+            to.value(&[], value);
+        }
+        to.family(
+            "kvstore_tls_turned_away_total",
+            Kind::Counter,
+            "Failed TLS handshakes of incoming connections",
+        );
+        to.value(&[], self.failed_handshakes.load(Relaxed));
+    }
+
+    fn record_reload(&self, reloaded: Result<bool, CertificateError>) {
+        let mut reload_error = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner);
+        match reloaded.map_err(|error| error.to_string()) {
+            Ok(is_new) => {
+                if is_new {
+                    tracing::info!("new TLS certificates are in use");
+                }
+                *reload_error = None;
+            }
+            Err(error) if reload_error.as_ref() == Some(&error) => {}
+            Err(error) => {
+                tracing::warn!("the new TLS certificate is not in use, keeping the old one: {error}");
+                *reload_error = Some(error);
+            }
+        }
+    }
+}
+
+/// Reloads the certificates when their files change, and immediately on `SIGHUP`. Runs until it is dropped.
+pub async fn reload_certificates(node: Arc<impl AsRef<NodeTls>>) {
+    let (Some(certificates), Ok(mut hangup)) = (certificates(), signal(SignalKind::hangup())) else {
+        return;
+    };
+    loop {
+        tokio::select! {
+            () = sleep(RELOAD_INTERVAL) => {}
+            _ = hangup.recv() => {}
+        }
+        if let Ok(reloaded) = spawn_blocking(move || certificates.reload()).await {
+            (*node).as_ref().record_reload(reloaded);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The process's certificates, and what a node uses them for.
+
+use std::sync::OnceLock;
+
+use paxos_transports::tcp::Security;
+
+use super::certificates::{CertificateError, Certificates};
+
+static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
+
+/// Sets the certificates for all TLS connections of this process. Only the first call has an effect.
+pub fn install_certificates(certificates: Certificates) {
+    let _ = CERTIFICATES.set(certificates);
+}
+
+/// The certificates of this process, if any are installed.
+pub fn certificates() -> Option<&'static Certificates> {
+    CERTIFICATES.get()
+}
+
+/// Whether this process can verify client certificates.
+pub(crate) fn has_ca() -> bool {
+    certificates().is_some_and(Certificates::can_verify_clients)
+}
+
+/// Where a node uses TLS. The default is nowhere.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TlsConfig {
+    /// The TLS listener for Redis clients, as `host:port`.
+    pub resp: Option<String>,
+    /// The HTTPS listener, as `host:port`.
+    pub http: Option<String>,
+    /// Whether Redis clients must present a certificate from a trusted CA.
+    pub client_auth: bool,
+    /// Whether nodes use mutual TLS with each other.
+    pub peers: PeerTls,
+    /// A name that every node's certificate must be valid for.
+    pub peer_name: Option<String>,
+}
+
+/// Whether nodes use TLS with each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PeerTls {
+    /// Plaintext only.
+    #[default]
+    Off,
+    /// TLS if the other node supports it.
+    Prefer,
+    /// TLS only.
+    Require,
+}
+
+/// A [`TlsConfig`] that is inconsistent, or that needs certificates which are not installed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TlsConfigError {
+    #[error("{0} needs --tls-cert and --tls-key; 'kvstore certs' creates test certificates")]
+    NoCertificate(&'static str),
+    #[error("--tls-client-auth needs --tls-ca, the CAs that issue client certificates")]
+    ClientAuthWithoutCa,
+    #[error("--tls-client-auth needs --tls-resp: clients of --resp present no certificate")]
+    ClientAuthWithoutListener,
+    #[error("--tls-peer-name needs --tls-peers prefer or require")]
+    PeerNameWithoutTls,
+    #[error("--tls-peers needs --tls-cert, --tls-key and --tls-ca: {0}")]
+    Peers(CertificateError),
+}
+
+impl TlsConfig {
+    /// Validates the settings against the installed certificates, and returns those of the peer transport.
+    pub(crate) fn security(&self) -> Result<Security, TlsConfigError> {
+        for (flag, listener) in [("--tls-resp", &self.resp), ("--tls-http", &self.http)] {
+            if listener.is_some() && !certificates().is_some_and(Certificates::can_serve) {
+                return Err(TlsConfigError::NoCertificate(flag));
+            }
+        }
+        match (self.peers, certificates()) {
+            _ if self.client_auth && !has_ca() => Err(TlsConfigError::ClientAuthWithoutCa),
+            _ if self.client_auth && self.resp.is_none() => Err(TlsConfigError::ClientAuthWithoutListener),
+            (PeerTls::Off, _) if self.peer_name.is_some() => Err(TlsConfigError::PeerNameWithoutTls),
+            (PeerTls::Off, _) => Ok(Security::default()),
+            (_, None) => Err(TlsConfigError::NoCertificate("--tls-peers")),
+            (peers, Some(certificates)) => certificates
+                .security(self.peer_name.clone(), peers == PeerTls::Require)
+                .map_err(TlsConfigError::Peers),
+        }
+    }
+}

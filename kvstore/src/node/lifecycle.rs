@@ -1,0 +1,175 @@
+//! Startup and graceful shutdown.
+
+use std::{sync::Arc, time::Duration};
+
+use paxos::{Ballot, node::Group};
+use paxos_transports::tcp::{Tcp, TcpConfig};
+use tokio::sync::watch;
+
+use super::{
+    bootstrap,
+    config::Config,
+    directory,
+    discovery::Introduction,
+    error::{Cause, ConfigError, Error},
+    listeners::{Addresses, Ports},
+    membership::MembershipTask,
+    open_files,
+    server::Servers,
+    store,
+};
+use crate::net::NodeTls;
+
+/// How long handing over leadership and closing the store may take.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a server may take to write its last replies.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running node. Dropping it stops it abruptly, which loses no acknowledged write; prefer
+/// [`shutdown`](Self::shutdown).
+#[derive(Debug)]
+pub struct Node {
+    id: u64,
+    addresses: Addresses,
+    request_timeout: Duration,
+    servers: Servers,
+    consensus: Arc<paxos::Node>,
+}
+
+impl Node {
+    /// Opens the data directory and starts serving. Does not wait for a majority: see
+    /// [`is_ready`](Self::is_ready). On its first start, a node that joins or restores a cluster waits for
+    /// another node to answer.
+    pub async fn start(mut config: Config) -> Result<Self, Error> {
+        config.check()?;
+        let security = config.tls.security().map_err(ConfigError::Tls)?;
+        // Ports come before the store: if the node is already running, "address in use" is the clearer error.
+        let ports = Ports::bind(&config)?;
+        config.max_clients = open_files::reserve(&config)?;
+        let stored = directory::load(&config)?;
+        let mut manifest = match &stored {
+            Some(stored) => directory::with_new_addresses(&config, stored),
+            None => bootstrap::new_manifest(&config, &security).await?,
+        };
+
+        let addresses = ports.addresses(&config, &manifest.peer);
+        let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
+        tls.clients.clone_from(&addresses.tls_resp);
+        let endpoint = tls.endpoint(&addresses.resp);
+        let introduction = Introduction {
+            groups: manifest.groups,
+            name: manifest.name.clone(),
+            clients: endpoint.clone(),
+            backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
+        };
+        let tcp = TcpConfig {
+            introduction: introduction.encode(),
+            max_inbound_connections: open_files::MAX_PEER_CONNECTIONS,
+            ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
+        };
+        let transport = Tcp::bind_with(tcp, security.clone()).map_err(Cause::Transport)?;
+
+        // The manifest is normally written under the store's lock. A restore records its random cluster id
+        // first, so that it resumes under the same id if it is interrupted.
+        let loads_backup = manifest.must_load_backup();
+        if loads_backup {
+            manifest.write(&config.data_dir)?;
+        }
+        let consensus = Arc::new(store::open(&config, &manifest, transport, security.clone()).await?);
+        if let Some(backup) = &mut manifest.backup {
+            backup.done |= loads_backup;
+        }
+        if stored.as_ref() != Some(&manifest) {
+            manifest.write(&config.data_dir)?;
+        }
+
+        let servers = Servers::start(&config, &manifest, &consensus, ports, &addresses, tls).await?;
+        tracing::info!(
+            node = config.id,
+            resp = addresses.resp,
+            sentinel = addresses.sentinel,
+            http = addresses.http,
+            storage = manifest.storage,
+            groups = manifest.groups,
+            "serving"
+        );
+        if let Some(first) = servers.groups.first() {
+            servers.background.spawn(log_leader_changes(first.leader()));
+        }
+        let has_cluster_moved = stored.is_some_and(|stored| directory::has_cluster_moved(&config, &stored));
+        let (data_dir, groups) = (config.data_dir.clone(), servers.groups.clone());
+        let membership = MembershipTask { manifest, data_dir, groups, security, endpoint, has_cluster_moved };
+        servers.background.spawn(membership.run());
+        Ok(Self { id: config.id, addresses, request_timeout: config.request_timeout(), servers, consensus })
+    }
+
+    /// The addresses that the node advertises.
+    pub const fn addresses(&self) -> &Addresses {
+        &self.addresses
+    }
+
+    /// Whether every group has a leader and this node has caught up with it, as `/readyz` reports.
+    pub async fn is_ready(&self) -> bool {
+        self.servers.is_ready().await
+    }
+
+    /// Whether no group has halted, as `/livez` reports.
+    pub fn is_alive(&self) -> bool {
+        self.servers.groups.iter().map(Group::halted).all(|reason| reason.is_none())
+    }
+
+    /// Waits until a client sends `SHUTDOWN` or the node fails. Call [`shutdown`](Self::shutdown) in either
+    /// case. Cancel safe.
+    pub async fn stop_requested(&self) -> Result<(), Error> {
+        let cause = tokio::select! {
+            () = self.servers.shutdown_requested() => return Ok(()),
+            reason = self.consensus.halted() => Cause::Halted(self.id, reason),
+            () = self.servers.resp.ended() => Cause::ServiceEnded(self.id, "Redis clients"),
+            () = self.servers.http.ended() => Cause::ServiceEnded(self.id, "HTTP"),
+        };
+        Err(cause.into())
+    }
+
+    /// Stops gracefully: answers the commands already received, hands over leadership, and closes the store.
+    /// HTTP stops last, so that it can report the shutdown. Errors are logged, since every acknowledged write
+    /// is durable already.
+    pub async fn shutdown(self) {
+        let Self { servers, consensus, request_timeout, .. } = self;
+        servers.mark_stopping();
+        servers.background.stop(Duration::ZERO).await;
+        servers.resp.stop(request_timeout + FLUSH_TIMEOUT).await;
+        let close = async {
+            // A request for status or metrics may hold a reference for a moment.
+            let mut shared = Arc::try_unwrap(consensus);
+            loop {
+                match shared {
+                    Ok(consensus) => return consensus.shutdown().await,
+                    Err(consensus) => {
+                        tokio::time::sleep(Duration::from_millis(10)).await;
+                        shared = Arc::try_unwrap(consensus);
+                    }
+                }
+            }
+        };
+        match tokio::time::timeout(CLOSE_TIMEOUT, close).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::error!(%error, "the node did not close cleanly"),
+            Err(_) => tracing::error!("the node took too long to close"),
+        }
+        servers.http.stop(FLUSH_TIMEOUT).await;
+    }
+}
+
+/// Logs the first group only, so that many groups do not flood the log.
+async fn log_leader_changes(mut leader: watch::Receiver<Option<Ballot>>) {
+    loop {
+        if let Some(ballot) = *leader.borrow_and_update() {
+            tracing::info!(leader = %ballot.node, %ballot, "the leader is known");
+        } else {
+            tracing::info!("there is no leader");
+        }
+        if leader.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Binds a node's client ports, and derives the addresses that it advertises.
+
+use std::net::SocketAddr;
+
+use tokio::net::TcpListener;
+
+use super::{config::Config, error::Cause};
+use crate::net::{self, Listeners, host, is_wildcard};
+
+const RESP_NEEDS_TLS: &str =
+    "-ERR this port speaks TLS only: connect with rediss://, as in redis-cli --tls --cacert FILE\r\n";
+const HTTP_NEEDS_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+    this port speaks TLS only: use https://\n";
+
+/// The addresses that a node advertises, as `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Addresses {
+    /// For other nodes.
+    pub peer: String,
+    /// For Redis clients: the plaintext listener, or the TLS listener if there is no other.
+    pub resp: String,
+    /// For Redis clients that use TLS.
+    pub tls_resp: Option<String>,
+    /// For clients that need a dedicated Sentinel port.
+    pub sentinel: Option<String>,
+    /// For HTTP: the plaintext listener, or the TLS listener if there is no other.
+    pub http: String,
+}
+
+/// The bound ports of a node, except the peer port.
+pub(super) struct Ports {
+    pub(super) resp: Service,
+    pub(super) sentinel: Service,
+    pub(super) http: Service,
+}
+
+/// The listeners of one service, and the addresses that they are bound to.
+pub(super) struct Service {
+    pub(super) listeners: Listeners,
+    plain: Option<SocketAddr>,
+    tls: Option<SocketAddr>,
+}
+
+type Bound = Option<(TcpListener, SocketAddr)>;
+
+impl Service {
+    #[cfg_attr(
+        not(feature = "tls"),
+        expect(unused_variables, unreachable_code, reason = "there are no certificates")
+    )]
+    fn new(plain: Bound, tls: Bound, client_auth: bool, plaintext_reply: &'static str) -> Self {
+        let ((plain_listener, plain), (tls_listener, tls)) = (plain.unzip(), tls.unzip());
+        let mut listeners = Listeners::new(plain_listener);
+        if let (Some(listener), Some(certificates)) = (tls_listener, net::certificates()) {
+            listeners = listeners.with_tls(listener, certificates.clone(), client_auth, plaintext_reply);
+        }
+        Self { listeners, plain, tls }
+    }
+
+    fn main_address(&self) -> Option<SocketAddr> {
+        self.plain.or(self.tls)
+    }
+}
+
+impl Ports {
+    pub(super) fn bind(config: &Config) -> Result<Self, Cause> {
+        let resp = |plain, tls| Service::new(plain, tls, config.tls.client_auth, RESP_NEEDS_TLS);
+        let sentinel = bind("--sentinel", config.sentinel.as_ref())?;
+        let (http, tls_http) = (config.http.as_ref(), config.tls.http.as_ref());
+        Ok(Self {
+            resp: resp(bind("--resp", config.resp.as_ref())?, bind("--tls-resp", config.tls.resp.as_ref())?),
+            // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
+            sentinel: if config.resp.is_some() { resp(sentinel, None) } else { resp(None, sentinel) },
+            http: Service::new(bind("--http", http)?, bind("--tls-http", tls_http)?, false, HTTP_NEEDS_TLS),
+        })
+    }
+
+    /// The addresses to advertise, given the advertised `peer` address.
+    pub(super) fn addresses(&self, config: &Config, peer: &str) -> Addresses {
+        let main = |service: &Service, advertised: &Option<String>| {
+            let derived = service.main_address().map(|bound| reachable(bound, peer));
+            advertised.clone().or(derived).unwrap_or_default()
+        };
+        // The other listeners for Redis clients default to the host of `--advertise-resp`.
+        let secondary =
+            |bound: SocketAddr, advertised: &Option<String>| match (advertised, &config.advertise_resp) {
+                (Some(advertised), _) => advertised.clone(),
+                (None, Some(resp)) => format!("{}:{}", host(resp), bound.port()),
+                (None, None) => reachable(bound, peer),
+            };
+        let advertised_tls =
+            if config.resp.is_some() { &config.advertise_tls_resp } else { &config.advertise_resp };
+        Addresses {
+            peer: peer.to_owned(),
+            resp: main(&self.resp, &config.advertise_resp),
+            tls_resp: self.resp.tls.map(|bound| secondary(bound, advertised_tls)),
+            sentinel: self.sentinel.main_address().map(|bound| secondary(bound, &config.advertise_sentinel)),
+            http: main(&self.http, &config.advertise_http),
+        }
+    }
+}
+
+fn bind(flag: &'static str, address: Option<&String>) -> Result<Bound, Cause> {
+    let Some(address) = address else { return Ok(None) };
+    let bound = std::net::TcpListener::bind(address).and_then(|listener| {
+        // Many clients connect at once after a restart or failover. The kernel caps the backlog at
+        // `net.core.somaxconn`.
+        let _ = rustix::net::listen(&listener, i32::MAX);
+        listener.set_nonblocking(true)?;
+        let local = listener.local_addr()?;
+        Ok(Some((TcpListener::from_std(listener)?, local)))
+    });
+    bound.map_err(|error| Cause::Listen(flag, address.clone(), error))
+}
+
+/// The address at which others reach a listener. A wildcard is replaced by the host of the peer address.
+fn reachable(bound: SocketAddr, peer: &str) -> String {
+    if !bound.ip().is_unspecified() {
+        return bound.to_string();
+    }
+    // Only a single node may have a wildcard as its peer address.
+    format!("{}:{}", if is_wildcard(peer) { "127.0.0.1" } else { host(peer) }, bound.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_listener_is_advertised_with_the_host_of_the_peer_address() {
+        for (bound, peer, expected) in [
+            ("0.0.0.0:7001", "db1.example:7101", "db1.example:7001"),
+            ("[::]:7001", "db1.example:7101", "db1.example:7001"),
+            ("10.0.0.1:7001", "db1.example:7101", "10.0.0.1:7001"),
+            ("0.0.0.0:1", "[::1]:2", "[::1]:1"),
+            ("0.0.0.0:1", "0.0.0.0:2", "127.0.0.1:1"),
+        ] {
+            assert_eq!(reachable(bound.parse().unwrap(), peer), expected);
+        }
+    }
+}

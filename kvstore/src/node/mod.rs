@@ -1,0 +1,46 @@
+//! One node of a cluster: what `kvstore serve` runs, for embedding in another program.
+//!
+//! ```no_run
+//! use kvstore::node::{Config, Node};
+//!
+//! # async fn run() -> Result<(), kvstore::node::Error> {
+//! let mut config = Config::new(1, "kvstore-data");
+//! config.cluster = Some([(1, "127.0.0.1:7101".to_owned())].into());
+//! let node = Node::start(config).await?;
+//! println!("Redis clients connect to {}", node.addresses().resp);
+//!
+//! let outcome = tokio::select! {
+//!     outcome = node.stop_requested() => outcome,
+//!     _ = tokio::signal::ctrl_c() => Ok(()),
+//! };
+//! node.shutdown().await;
+//! outcome
+//! # }
+//! ```
+//!
+//! A node runs on the caller's Tokio runtime and logs through `tracing`. It affects the process in two ways:
+//! it raises the limit of open files to fit [`Config::max_clients`], and it reloads certificates on `SIGHUP`
+//! if any are installed. Certificates, and the login with which a node calls other nodes, are process-wide:
+//! see [`net`](crate::net).
+
+mod bootstrap;
+mod config;
+mod directory;
+mod discovery;
+mod error;
+mod lifecycle;
+mod listeners;
+mod manifest;
+mod membership;
+mod open_files;
+mod restore;
+mod server;
+mod store;
+mod tasks;
+
+pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};
+pub(crate) use self::{
+    config::storage_engine,
+    directory::{backup_source, check as check_data_directory},
+    restore::open_backup,
+};

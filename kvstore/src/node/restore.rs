@@ -1,0 +1,101 @@
+//! Bootstraps a cluster from a backup.
+//!
+//! All initial members may be started with the same settings. The one with the lowest id loads the backup and
+//! starts alone, under a new random cluster id. The others join it and become voters once they have caught
+//! up. Their copies of the file therefore cannot cause divergence, and nodes of the old cluster are rejected.
+
+use std::{fs::File, io::BufReader, path::Path};
+
+use paxos::{ClusterId, Member, NodeId, SnapshotStore};
+use paxos_transports::tcp::Security;
+
+use super::{
+    config::Config,
+    discovery::{Introduction, RETRY_DELAY, probe},
+    error::{Cause, ConfigError, Error, PeerError},
+    manifest::{Manifest, RestoreState},
+};
+use crate::{
+    backup::{self, FileError, Reader},
+    shards::Shards,
+};
+
+/// Opens a backup and reads its header.
+pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
+    let opened = File::open(file).map_err(FileError::Io);
+    let reader = opened.and_then(|opened| Reader::open(BufReader::with_capacity(256 << 10, opened)));
+    Ok(reader.map_err(|error| Cause::Backup(file.into(), error))?)
+}
+
+/// Adapts the manifest of an initial member to a cluster that is restored from `file`.
+pub(super) async fn new_manifest(
+    config: &Config,
+    security: &Security,
+    file: &Path,
+    mut manifest: Manifest,
+) -> Result<Manifest, Error> {
+    let header = open_backup(file)?.header().clone();
+    if let Some((first, address)) = manifest.members.first_key_value().filter(|(id, _)| **id != config.id) {
+        let (cluster, introduction) = wait_for_first_member(security, *first, address).await?;
+        if introduction.backup.as_ref() != Some(&header.id) {
+            return Err(Cause::OtherBackup(*first, address.clone()).into());
+        }
+        introduction.check_groups(config.groups)?;
+        (manifest.cluster, manifest.groups, manifest.join) =
+            (cluster, introduction.groups, vec![address.clone()]);
+    } else {
+        // A first member that has lost its disk must not restore the old backup again and serve it alone.
+        for (node, address) in manifest.members.iter().skip(1) {
+            let answer = probe(security, address).await;
+            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&header.id)) {
+                return Err(ConfigError::AlreadyRestored(*node, address.clone()).into());
+            }
+        }
+        let groups = header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16;
+        (manifest.cluster, manifest.groups) =
+            (ClusterId(fastrand::u64(1..)), config.groups.unwrap_or(groups));
+    }
+    Ok(Manifest { backup: Some(RestoreState { id: header.id, done: false }), ..manifest })
+}
+
+async fn wait_for_first_member(
+    security: &Security,
+    node: u64,
+    address: &str,
+) -> Result<(ClusterId, Introduction), Error> {
+    let mut logged = None;
+    loop {
+        match probe(security, address).await {
+            Ok((owner, introduction)) => return Ok((owner.cluster, introduction)),
+            Err(PeerError::Io(error)) if logged.replace(error.kind()) != Some(error.kind()) => {
+                tracing::info!(why = %error, "waiting for node {node}, which restores the backup");
+            }
+            Err(PeerError::Io(_)) => {}
+            Err(error) => return Err(Cause::Peer(node, address.into(), error).into()),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Loads the backup into the first member's snapshot store, on a blocking thread. Nothing is stored unless
+/// the whole file is valid.
+pub(super) async fn load(
+    config: &Config,
+    manifest: &Manifest,
+    store: Box<dyn SnapshotStore>,
+) -> Result<Box<dyn SnapshotStore>, Error> {
+    let file =
+        config.restore.clone().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
+    let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
+    let shards = Shards::new(manifest.groups);
+    let loaded = tokio::task::spawn_blocking(move || {
+        let reader = open_backup(&file)?;
+        let keys = reader.header().keys();
+        tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
+        let states = backup::read_states(reader, shards).map_err(|error| Cause::Backup(file, error))?;
+        backup::save_initial_snapshots(&store, &voter, states).map_err(Cause::Snapshots)?;
+        tracing::info!(keys, "restored the backup");
+        Ok(store)
+    });
+    loaded.await.map_err(Cause::RestoreAborted)?
+}

@@ -1,0 +1,93 @@
+//! Opens the log and the snapshots, and starts the consensus node on them.
+
+use std::sync::Arc;
+
+use paxos::{FileSnapshots, MemorySnapshots, SnapshotStore, StorageError, core::Lease};
+use paxos_backends::Backend;
+use paxos_transports::tcp::{Security, Tcp};
+
+use super::{
+    config::Config,
+    discovery,
+    error::{Cause, Error},
+    manifest::Manifest,
+    restore, server,
+};
+
+/// The clock drift that lease reads tolerate, in thousandths.
+const MAX_DRIFT_PERMILLE: u32 = 10;
+
+/// Starts the consensus node, without groups. Loads the backup first if the manifest requires it.
+pub(super) async fn open(
+    config: &Config,
+    manifest: &Manifest,
+    transport: Tcp,
+    security: Security,
+) -> Result<paxos::Node, Error> {
+    let owner = manifest.owner();
+    // This creates and locks the data directory.
+    let storage =
+        paxos_backends::open(config.storage, &config.data_dir, owner).map_err(|error| match error {
+            StorageError::Io { .. } => Cause::StorageIo(error),
+            _ => Cause::Storage(error),
+        })?;
+    let keep = usize::from(config.snapshot_keep);
+    let mut snapshots: Box<dyn SnapshotStore> = if config.storage == Backend::Memory {
+        tracing::warn!("storage is memory: everything on this node is lost when it stops");
+        Box::new(MemorySnapshots::new().keep(keep))
+    } else {
+        Box::new(FileSnapshots::open(config.data_dir.join("snapshots")).map_err(Cause::Snapshots)?.keep(keep))
+    };
+    if manifest.must_load_backup() {
+        snapshots = restore::load(config, manifest, snapshots).await?;
+    }
+    let mut settings = consensus_config(config, manifest.groups);
+    server::fit_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
+    let seeds = Arc::new(manifest.seeds());
+    let builder = paxos::Node::builder(storage, transport).config(settings).discovery(move || {
+        let (seeds, security) = (Arc::clone(&seeds), security.clone());
+        async move { discovery::find_peers(&security, &seeds, owner).await }
+    });
+    Ok(builder.snapshots(snapshots).spawn().await.map_err(Cause::Consensus)?)
+}
+
+fn consensus_config(config: &Config, groups: u16) -> paxos::node::Config {
+    let mut node = paxos::node::Config::default();
+    node.scrub_bytes_per_second = config.scrub_bytes_per_second;
+    node.scrub_interval = config.scrub_interval;
+    node.read_timeout = config.request_timeout();
+    node.change_timeout = config.request_timeout();
+    let replica = &mut node.replica;
+    replica.election_timeout = config.election_timeout;
+    replica.heartbeat_interval = config.heartbeat_interval;
+    replica.balance_leaders = config.balance_leaders && groups > 1;
+    let lease = Lease { duration: config.election_timeout, max_drift_permille: MAX_DRIFT_PERMILLE };
+    replica.lease = config.lease_reads.then_some(lease);
+    // The groups share the node's budget, with a floor so that they do not take snapshots constantly.
+    let share = |total: u64, floor: u64| (total / u64::from(groups.max(1))).max(floor);
+    replica.snapshot_entries = config.snapshot_entries.unwrap_or(share(100_000, 10_000));
+    replica.snapshot_bytes = config.snapshot_bytes.unwrap_or(share(256 << 20, 16 << 20));
+    replica.keep_entries = config.snapshot_tail.unwrap_or(share(10_000, 1_000));
+    replica.keep_bytes = share(64 << 20, 4 << 20);
+    replica.max_cache_bytes = share(16 << 20, 256 << 10) as usize;
+    node
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_share_the_log_budget_unless_it_is_configured() {
+        let budget = |snapshot_entries, groups| {
+            let replica =
+                consensus_config(&Config { snapshot_entries, ..Config::new(1, "") }, groups).replica;
+            (replica.snapshot_entries, replica.snapshot_bytes, replica.keep_entries)
+        };
+        assert_eq!(budget(None, 1), (100_000, 256 << 20, 10_000));
+        assert_eq!(budget(None, 4), (25_000, 64 << 20, 2_500));
+        assert_eq!(budget(None, 100), (10_000, 16 << 20, 1_000));
+        assert_eq!(budget(Some(0), 100).0, 0, "zero disables the limit");
+        assert_eq!(budget(Some(50), 100).0, 50);
+    }
+}
