@@ -1,7 +1,8 @@
 //! Typed commands, replies and queries, encoded as CBOR.
 //!
 //! The state of a service is a plain serializable value, so snapshots need no code. A service with a large
-//! state or its own wire format implements [`StateMachine`] directly.
+//! state or its own wire format implements [`StateMachine`] directly. To keep typed commands, it also
+//! implements [`Service`] and uses a [`Dispatcher`].
 //!
 //! ```
 //! use paxos::typed::{Typed, TypedStateMachine};
@@ -66,10 +67,11 @@
 
 mod codec;
 mod group;
+mod service;
 
 use std::{
     boxed::Box,
-    collections::BTreeSet,
+    convert::Infallible,
     format,
     io::{self, BufReader, BufWriter, Write},
     mem::discriminant,
@@ -83,10 +85,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::codec::{Fault, MAX_LEVELS, SHALLOW};
-pub use self::group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query};
+pub use self::{
+    group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query},
+    service::{Dispatcher, Service},
+};
 use crate::{
     snapshot::{ReadBack, joined, on_deep_stack},
-    state_machine::{ApplyCommand, Chosen, MachineError, QueryError, SnapshotSource, StateMachine},
+    state_machine::{Chosen, MachineError, QueryError, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -161,7 +166,7 @@ pub fn digest(value: &impl Serialize) -> Option<u64> {
 pub struct Typed<M> {
     state: M,
     applied: Slot,
-    skipped: BTreeSet<Slot>,
+    dispatcher: Dispatcher<M>,
     /// The cached digest of the current state.
     digest: OnceLock<Option<u64>>,
 }
@@ -169,7 +174,7 @@ pub struct Typed<M> {
 impl<M: TypedStateMachine> Typed<M> {
     /// An in-memory machine with this initial state, which must be the same on every node.
     pub const fn new(state: M) -> Self {
-        Self { state, applied: Slot::ZERO, skipped: BTreeSet::new(), digest: OnceLock::new() }
+        Self { state, applied: Slot::ZERO, dispatcher: Dispatcher::new(), digest: OnceLock::new() }
     }
 
     /// Skips commands in these slots that no version of the service can decode, and that would otherwise halt
@@ -177,7 +182,7 @@ impl<M: TypedStateMachine> Typed<M> {
     /// given the same slots until a snapshot covers them.
     #[must_use]
     pub fn skip_slots(mut self, slots: impl IntoIterator<Item = Slot>) -> Self {
-        self.skipped.extend(slots);
+        self.dispatcher.skip_slots(slots);
         self
     }
 
@@ -191,20 +196,6 @@ impl<M: TypedStateMachine> Typed<M> {
     /// The current state.
     pub const fn state(&self) -> &M {
         &self.state
-    }
-
-    fn run(&mut self, command: &ApplyCommand) -> Result<Outcome<M::Reply>, MachineError> {
-        match read_command(&command.payload) {
-            Ok(decoded) => Ok(Outcome::Ok(self.state.apply(decoded))),
-            // Not CBOR, so every version rejects it and the replicas stay equal.
-            Err(why) if !codec::is_value(&command.payload) => Ok(Outcome::Err(why.to_string())),
-            Err(why) if self.skipped.contains(&command.slot) => Ok(Outcome::Err(why.to_string())),
-            Err(why) => Err(MachineError(format!(
-                "slot {slot} holds a command that this version of the service cannot read ({why}): start a version that \
-                 can; if none exists, skip it on all nodes with `Typed::skip_slots([Slot({slot})])`",
-                slot = command.slot
-            ))),
-        }
     }
 }
 
@@ -270,26 +261,19 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
             self.digest = OnceLock::new();
         }
         for command in chosen.commands {
-            replies.push(self.run(command)?.encode());
+            replies.push(self.dispatcher.apply(command, |command| Ok(self.state.apply(command)))?);
         }
         self.applied = chosen.upto;
         Ok(())
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        let answer = match codec::decode(&query) {
-            Ok(query) => Outcome::Ok(self.state.query(query)),
-            Err(why) => Outcome::Err(why.to_string()),
-        };
-        answer.encode()
+        let Ok(answer) = Dispatcher::<M>::query(&query, |query| Ok::<_, Infallible>(self.state.query(query)));
+        answer
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        let answer = match codec::decode(&query) {
-            Ok(query) => Outcome::Ok(self.state.try_query(query)?),
-            Err(why) => Outcome::Err(why.to_string()),
-        };
-        Ok(answer.encode())
+        Dispatcher::<M>::query(&query, |query| self.state.try_query(query))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

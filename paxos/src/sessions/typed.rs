@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     error::ProposeError,
-    typed::{TypedError, TypedStateMachine, decode_reply, encode_command},
+    typed::{Service, TypedError, decode_reply, encode_command},
 };
 
-/// A [`SessionClient`] of a group that runs a [`Sessions`](super::Sessions)`<`[`Typed<M>`](crate::typed::Typed)`>`.
+/// A [`SessionClient`] of a group that runs the [`Service`] `M` inside [`Sessions`](super::Sessions).
 #[derive(Debug)]
 pub struct TypedSessionClient<M, P> {
     client: SessionClient<P>,
@@ -26,7 +26,7 @@ impl<M, P> Clone for TypedSessionClient<M, P> {
     }
 }
 
-impl<M: TypedStateMachine, P: Proposer> TypedSessionClient<M, P> {
+impl<M: Service, P: Proposer> TypedSessionClient<M, P> {
     /// As [`SessionClient::new`].
     pub fn new(proposers: impl IntoIterator<Item = P>, options: ClientOptions) -> Self {
         Self { client: SessionClient::new(proposers, options), machine: PhantomData }

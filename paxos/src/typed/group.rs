@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned, de::IgnoredAny};
 
-use super::{Outcome, TypedStateMachine, codec, read_command, write_command};
+use super::{Outcome, Service, codec, read_command, write_command};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Read},
@@ -68,7 +68,7 @@ pub fn decode_reply<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, TypedError> 
     }
 }
 
-/// A typed handle of a group that runs a [`Typed<M>`](super::Typed).
+/// A typed handle of a group that runs the [`Service`] `M`.
 #[derive(Debug)]
 pub struct TypedGroup<M> {
     group: Group,
@@ -81,8 +81,8 @@ impl<M> Clone for TypedGroup<M> {
     }
 }
 
-impl<M: TypedStateMachine> TypedGroup<M> {
-    /// Wraps `group`, which must run a [`Typed<M>`](super::Typed).
+impl<M: Service> TypedGroup<M> {
+    /// Wraps `group`, which must run the service `M`.
     pub const fn new(group: Group) -> Self {
         Self { group, machine: PhantomData }
     }

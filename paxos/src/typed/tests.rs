@@ -2,6 +2,7 @@ use std::{string::ToString, vec};
 
 use super::*;
 use crate::{
+    state_machine::ApplyCommand,
     testing::state_machine::check,
     types::{Ballot, ProposalId},
 };

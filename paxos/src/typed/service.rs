@@ -1,0 +1,148 @@
+//! Typed commands and queries for state of any kind.
+
+use std::{collections::BTreeSet, fmt, format, marker::PhantomData, string::ToString};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Outcome, TypedStateMachine, codec, read_command};
+use crate::{
+    state_machine::{ApplyCommand, MachineError},
+    types::Slot,
+};
+
+/// The types that a service and its callers exchange: all that [`TypedGroup`](super::TypedGroup) and
+/// [`TypedSessionClient`](crate::sessions::TypedSessionClient) need to know.
+///
+/// Every [`TypedStateMachine`] is a `Service`. For state that is not `Clone + Serialize`, such as a database, implement
+/// this trait and [`StateMachine`](crate::StateMachine), and let a [`Dispatcher`] decode and encode.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a service with typed commands",
+    note = "implement `paxos::typed::TypedStateMachine` for state in memory, or `paxos::typed::Service` for any other"
+)]
+pub trait Service: 'static {
+    /// A replicated change.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command.
+    type Reply: Serialize + DeserializeOwned;
+    /// A read.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned;
+}
+
+#[diagnostic::do_not_recommend]
+impl<M: TypedStateMachine> Service for M {
+    type Command = M::Command;
+    type Reply = M::Reply;
+    type Query = M::Query;
+    type Answer = M::Answer;
+}
+
+/// Decodes the commands and queries of a [`Service`] and encodes their results, inside a hand-written
+/// [`StateMachine`](crate::StateMachine). The format and the treatment of unknown commands are those of
+/// [`Typed`](super::Typed).
+///
+/// ```
+/// use paxos::{ApplyCommand, MachineError, typed::{Dispatcher, Service}};
+///
+/// struct Journal {
+///     file: std::fs::File,
+///     dispatcher: Dispatcher<Self>,
+/// }
+///
+/// impl Service for Journal {
+///     type Command = String;
+///     type Reply = usize;
+///     type Query = ();
+///     type Answer = u64;
+/// }
+///
+/// impl Journal {
+///     /// Called by `StateMachine::apply` for each command.
+///     fn append(&mut self, command: &ApplyCommand) -> Result<bytes::Bytes, MachineError> {
+///         self.dispatcher.apply(command, |line| {
+///             let written = std::io::Write::write_all(&mut self.file, line.as_bytes());
+///             written.map(|()| line.len()).map_err(|error| MachineError::new(error.to_string()))
+///         })
+///     }
+/// }
+/// ```
+pub struct Dispatcher<S> {
+    skipped: BTreeSet<Slot>,
+    service: PhantomData<fn() -> S>,
+}
+
+impl<S> Dispatcher<S> {
+    /// A dispatcher that skips no slot.
+    pub const fn new() -> Self {
+        Self { skipped: BTreeSet::new(), service: PhantomData }
+    }
+
+    /// Answers undecodable commands in these slots with an error instead of halting. All nodes must skip the same slots
+    /// until their logs are trimmed past them.
+    pub fn skip_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        self.skipped.extend(slots);
+    }
+}
+
+impl<S: Service> Dispatcher<S> {
+    /// Decodes `command`, passes it to `execute` and encodes the reply. Bytes that are not valid CBOR get an error reply.
+    ///
+    /// # Errors
+    ///
+    /// The error of `execute`, or a well-formed command that this version cannot decode. Return it from
+    /// [`StateMachine::apply`](crate::StateMachine::apply), which halts the replica.
+    pub fn apply(
+        &self,
+        command: &ApplyCommand,
+        execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
+    ) -> Result<Bytes, MachineError> {
+        let reply = match read_command(&command.payload) {
+            Ok(decoded) => Outcome::Ok(execute(decoded)?),
+            // No version can decode it, so every replica gives the same reply.
+            Err(why) if !codec::is_value(&command.payload) => Outcome::Err(why.to_string()),
+            Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),
+            Err(why) => {
+                return Err(MachineError(format!(
+                    "slot {slot} holds a command that this version of the service cannot read ({why}): start a version \
+                     that can; if none exists, skip it on all nodes with `Typed::skip_slots([Slot({slot})])`, or with \
+                     the `skip_slots` of a service on disk",
+                    slot = command.slot
+                )));
+            }
+        };
+        Ok(reply.encode())
+    }
+
+    /// Decodes `query`, passes it to `answer` and encodes the result. An undecodable query gets an error reply.
+    ///
+    /// # Errors
+    ///
+    /// The error of `answer`.
+    pub fn query<E>(query: &[u8], answer: impl FnOnce(S::Query) -> Result<S::Answer, E>) -> Result<Bytes, E> {
+        let answer = match codec::decode(query) {
+            Ok(query) => Outcome::Ok(answer(query)?),
+            Err(why) => Outcome::Err(why.to_string()),
+        };
+        Ok(answer.encode())
+    }
+}
+
+impl<S> Default for Dispatcher<S> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<S> Clone for Dispatcher<S> {
+    fn clone(&self) -> Self {
+        Self { skipped: self.skipped.clone(), service: PhantomData }
+    }
+}
+
+impl<S> fmt::Debug for Dispatcher<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dispatcher").field("skipped", &self.skipped).finish()
+    }
+}
