@@ -12,6 +12,9 @@
 //! missing and stale records. A directory belongs to one node of one cluster, is open in one process at a
 //! time, and is readable only by the user who owns it.
 //!
+//! These backends store the log. To replicate a service whose own state is a SQLite database, see the module
+//! `sql` (feature `sql`).
+//!
 //! A full disk is not fatal: a batch that does not fit is returned to the caller
 //! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The
 //! exception is that `sqlite` and `leveldb` fail if another program uses up the space between their check and
@@ -37,6 +40,8 @@ mod files;
 mod leveldb;
 #[cfg(feature = "memory")]
 mod memory;
+#[cfg(feature = "sql")]
+pub mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "wal")]

@@ -7,6 +7,7 @@
 //! | `sessions` | What does exactly-once execution cost per command? |
 //! | `storage` | What are each backend's durable write throughput, recovery time and trim time? |
 //! | `cluster` | What is the write throughput of three nodes, for each backend and transport? |
+//! | `database --features sql` | What does replicating a SQLite database cost, and does the cost grow with its size? |
 //! | `engine --features engines` | What does replication cost compared with OmniPaxos and openraft? |
 //! | `types --features kv` | What does a write to a million-member value cost, for each Redis type? |
 //! | `kv --features kv` | What throughput do Redis clients get from three `kvstore` processes? |

@@ -20,6 +20,11 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
 
+#[cfg(not(any(feature = "wal", feature = "leveldb", feature = "sqlite", feature = "memory")))]
+compile_error!(
+    "kvstore needs a storage backend: enable at least one of the features `wal`, `leveldb`, `sqlite` and `memory`"
+);
+
 pub mod backup;
 pub mod cli;
 pub mod commands;

@@ -7,5 +7,7 @@ mod disk_full;
 mod faulty;
 mod opening;
 mod power;
+#[cfg(feature = "sql")]
+mod services;
 mod small_disk;
 mod support;

@@ -165,6 +165,11 @@ impl<M: StateMachine> Sessions<M> {
         &self.machine
     }
 
+    /// Discards the sessions and returns the machine inside, for example to run a conformance suite on it.
+    pub fn into_machine(self) -> M {
+        self.machine
+    }
+
     /// How many sessions live; those whose time is over count until something notices.
     pub fn sessions(&self) -> usize {
         self.table.len()

@@ -1,0 +1,134 @@
+//! Stock and orders in SQLite, replicated. The manual of `paxos_backends::sql` shows how to run it.
+
+use std::{io, path::Path, time::Duration};
+
+use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, Read, storage::Owner};
+use paxos_backends::Wal;
+use paxos_backends::sql::{self, Database, Error, Options, Outcome, SqlService, Transaction, sqlx};
+use paxos_transports::client::{ClientConfig, ServerConfig, TypedClient};
+use paxos_transports::{Tcp, TcpConfig};
+
+const CLUSTER: &str = "orders";
+const GROUP: GroupId = GroupId(1);
+const USAGE: &str =
+    "orders bootstrap|serve ID ADDRESS DIRECTORY | restock|order ADDRESSES ITEM COUNT | stock ADDRESSES ITEM";
+type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Command {
+    Restock(String, u32),
+    Order(String, u32),
+}
+
+struct Orders;
+
+impl SqlService for Orders {
+    type Command = Command;
+    type Reply = i64; // the new stock
+    type Rejection = String;
+    type Query = String; // an item
+    type Answer = i64; // its stock
+
+    const MIGRATIONS: &[&str] = &[
+        "CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, count INTEGER NOT NULL)",
+        "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL, count INTEGER NOT NULL)",
+    ];
+
+    async fn apply(tx: &mut Transaction, command: Command) -> Outcome<Self> {
+        let (item, change) = match command {
+            Command::Restock(item, count) => (item, i64::from(count)),
+            Command::Order(item, count) => {
+                let insert = sqlx::query("INSERT INTO orders (item, count) VALUES (?, ?)");
+                insert.bind(&item).bind(count).execute(&mut *tx).await?;
+                (item, -i64::from(count))
+            }
+        };
+        let update =
+            "INSERT INTO stock VALUES (?1, ?2) ON CONFLICT DO UPDATE SET count = count + ?2 RETURNING count";
+        let stock = sqlx::query_scalar(update).bind(&item).bind(change).fetch_one(tx).await?;
+        // An error rolls the whole command back, including the new order.
+        if stock < 0 { Err(Error::Rejected(format!("not enough {item} in stock"))) } else { Ok(stock) }
+    }
+
+    async fn query(db: &mut sqlx::SqliteConnection, item: String) -> sqlx::Result<i64> {
+        let stock = sqlx::query_scalar("SELECT count FROM stock WHERE item = ?").bind(item);
+        Ok(stock.fetch_optional(db).await?.unwrap_or(0))
+    }
+}
+
+/// Runs a node until it halts. Only the first start of the first node bootstraps.
+async fn serve(bootstrap: bool, id: NodeId, address: &str, directory: &Path) -> Fallible<String> {
+    let open = if bootstrap { sql::import::<Orders> } else { sql::open::<Orders> };
+    let (machine, database) = open(directory.join("orders.db"), Options::default())?;
+    let log = Wal::open(directory.join("log"), Owner { cluster: ClusterId::from_name(CLUSTER), node: id })?;
+    let tcp = Tcp::bind(TcpConfig::new(address))?;
+    let server = tcp.accept_clients(ServerConfig::default())?;
+    let snapshots = FileSnapshots::open(directory.join("snapshots"))?;
+    let node = Node::builder(log, tcp).snapshots(snapshots).spawn().await?;
+    let group = if bootstrap {
+        node.bootstrap_group(GROUP, address, machine).await?
+    } else {
+        node.join_group(GROUP, machine).await?
+    };
+    database.migrate(&group).await?;
+    server.serve::<Command>(group.clone());
+
+    let (halted, runtime) = (group.wait_halted(), tokio::runtime::Handle::current());
+    std::thread::spawn(move || {
+        for line in io::stdin().lines().map_while(Result::ok) {
+            let result = runtime.block_on(operate(&group, &database, &line));
+            println!("{}", result.unwrap_or_else(|error| format!("error: {error}")));
+        }
+    });
+    Err(halted.await.into())
+}
+
+/// Executes a line that the operator typed on the node's standard input.
+async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fallible<String> {
+    let version = group.membership().borrow().version;
+    let change = |change| group.change_membership(version, vec![change], false);
+    match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["add", id, at] => {
+            _ = change(Change::AddLearner { node: NodeId(id.parse()?), address: at.into() }).await?
+        }
+        ["promote", id] => _ = group.promote(NodeId(id.parse()?), Duration::from_mins(10)).await?,
+        ["remove", id] => _ = change(Change::Remove { node: NodeId(id.parse()?) }).await?,
+        ["checkpoint"] => _ = group.save_snapshot().await?,
+        ["backup", path] => _ = database.backup(path).await?,
+        ["status"] => {
+            let status = group.status().await;
+            return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));
+        }
+        _ => Err("expected add ID ADDRESS, promote ID, remove ID, checkpoint, backup PATH or status")?,
+    }
+    Ok("ok".into())
+}
+
+async fn connect(addresses: &str) -> Fallible<TypedClient<Command, Outcome<Orders>, String, i64>> {
+    Ok(TypedClient::connect(ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.split(',')))
+        .await?)
+}
+
+async fn run(args: &[&str]) -> Fallible<String> {
+    Ok(match *args {
+        [mode @ ("bootstrap" | "serve"), id, address, directory] => {
+            serve(mode == "bootstrap", NodeId(id.parse()?), address, directory.as_ref()).await?
+        }
+        [mode @ ("restock" | "order"), nodes, item, count] => {
+            let command = if mode == "order" { Command::Order } else { Command::Restock };
+            connect(nodes).await?.call(&command(item.into(), count.parse()?)).await??.to_string()
+        }
+        ["stock", nodes, item] => {
+            connect(nodes).await?.query(Read::Linearizable, &item.into()).await?.to_string()
+        }
+        _ => Err(format!("usage: {USAGE}"))?,
+    })
+}
+
+#[tokio::main]
+async fn main() -> Result<(), String> {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    let output = run(&args.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    output.map(|output| println!("{output}")).map_err(|error| error.to_string())
+}

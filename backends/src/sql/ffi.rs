@@ -1,0 +1,340 @@
+//! The parts of SQLite's C API that sqlx does not expose. All `unsafe` code of the adapter is here.
+
+#![allow(unsafe_code)]
+
+use std::{
+    cell::OnceCell,
+    ffi::{CStr, CString, c_char, c_int, c_void},
+    io,
+    ptr::{self, NonNull},
+    slice,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use libsqlite3_sys as sys;
+use sqlx::{ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
+
+use super::{
+    digest::{self, Value},
+    policy::{self, Action, Caller},
+};
+
+const VFS_NAME: &CStr = c"paxos";
+/// The Unix epoch, in milliseconds of the Julian calendar.
+const UNIX_EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
+
+/// State that SQLite's callbacks share with the owner of the connection.
+#[derive(Debug, Default)]
+pub(super) struct Hooks {
+    pub(super) caller: Caller,
+    /// What `'now'` evaluates to, in milliseconds since the Unix epoch.
+    pub(super) now_ms: Option<i64>,
+    /// The first rule that a statement broke.
+    pub(super) violation: Option<&'static str>,
+    pub(super) digest: u64,
+    /// The size of the WAL after the last commit.
+    pub(super) wal_pages: u64,
+}
+
+thread_local! {
+    /// The hooks of the connection that this sqlx worker thread serves: SQLite does not tell the clock who is asking.
+    static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
+}
+
+/// A connection with the authorizer, the digest function and the replicated clock installed.
+#[derive(Debug)]
+pub(super) struct HookedConnection {
+    /// Owns `handle`. Must not be replaced.
+    connection: SqliteConnection,
+    handle: NonNull<sys::sqlite3>,
+    hooks: Arc<Mutex<Hooks>>,
+}
+
+// SAFETY: the connection is opened in serialized mode, so any thread may use `handle`.
+unsafe impl Send for HookedConnection {}
+
+impl HookedConnection {
+    pub(super) async fn open(options: SqliteConnectOptions) -> sqlx::Result<Self> {
+        register_vfs()?;
+        let mut connection = options.serialized(true).vfs(VFS_NAME.to_string_lossy()).connect().await?;
+        let handle = connection.lock_handle().await?.as_raw_handle();
+        let mut this = Self { connection, handle, hooks: Arc::default() };
+        this.define("paxos_attach_thread", attach_thread)?;
+        this.define(digest::FUNCTION, update_digest)?;
+        for name in policy::FORBIDDEN_FUNCTIONS {
+            this.define(name, forbidden)?;
+        }
+        let hooks = Arc::as_ptr(&this.hooks).cast_mut().cast();
+        // SAFETY: `handle` is open, and the functions above keep `hooks` alive until it is closed.
+        unsafe {
+            sys::sqlite3_wal_hook(handle.as_ptr(), Some(record_wal_size), hooks);
+            check(sys::sqlite3_set_authorizer(handle.as_ptr(), Some(authorize), hooks))?;
+        }
+        sqlx::raw_sql("SELECT paxos_attach_thread()").execute(&mut this.connection).await?;
+        Ok(this)
+    }
+
+    /// Defines an SQL function whose user data is a strong reference to the hooks.
+    fn define(&self, name: &str, function: Function) -> io::Result<()> {
+        unsafe extern "C" fn release(hooks: *mut c_void) {
+            // SAFETY: SQLite calls this once, with the pointer from `Arc::into_raw` below.
+            drop(unsafe { Arc::from_raw(hooks.cast::<Mutex<Hooks>>()) });
+        }
+        let name = CString::new(name)?;
+        let hooks = Arc::into_raw(Arc::clone(&self.hooks)).cast_mut().cast();
+        let (db, flags) = (self.handle.as_ptr(), sys::SQLITE_UTF8 | sys::SQLITE_INNOCUOUS);
+        // SAFETY: `db` is open, and SQLite copies `name`.
+        check(unsafe {
+            sys::sqlite3_create_function_v2(
+                db,
+                name.as_ptr(),
+                -1,
+                flags,
+                hooks,
+                Some(function),
+                None,
+                None,
+                Some(release),
+            )
+        })
+    }
+
+    /// The sqlx connection. It must not be moved out of the reference.
+    pub(super) const fn sqlx(&mut self) -> &mut SqliteConnection {
+        &mut self.connection
+    }
+
+    /// Release the guard before running a statement: the callbacks take the same lock.
+    pub(super) fn hooks(&self) -> MutexGuard<'_, Hooks> {
+        lock(&self.hooks)
+    }
+
+    /// Runs `sql` on the calling thread, which saves the two thread switches of a sqlx call.
+    pub(super) fn execute(&mut self, sql: &str) -> io::Result<()> {
+        let (db, sql) = (self.handle.as_ptr(), CString::new(sql)?);
+        // SAFETY: `db` is open, and SQLite allocates `message`, which is copied before it is freed.
+        unsafe {
+            let mut message = ptr::null_mut();
+            let code = sys::sqlite3_exec(db, sql.as_ptr(), None, ptr::null_mut(), &raw mut message);
+            let error = text(message).map(|message| io::Error::other(format!("{message} (code {code})")));
+            sys::sqlite3_free(message.cast());
+            error.map_or_else(|| check(code), Err)
+        }
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        // SAFETY: `handle` is open.
+        unsafe { sys::sqlite3_get_autocommit(self.handle.as_ptr()) == 0 }
+    }
+
+    /// Whether a deferred foreign key would make `COMMIT` fail now.
+    pub(super) fn has_deferred_violations(&self) -> io::Result<bool> {
+        let (db, mut current, mut highest) = (self.handle.as_ptr(), 0, 0);
+        // SAFETY: `db` is open.
+        check(unsafe {
+            sys::sqlite3_db_status(
+                db,
+                sys::SQLITE_DBSTATUS_DEFERRED_FKS,
+                &raw mut current,
+                &raw mut highest,
+                0,
+            )
+        })?;
+        Ok(current != 0)
+    }
+
+    /// Unlike the pragma, this works inside a transaction.
+    pub(super) fn enforce_foreign_keys(&mut self, enforce: bool) -> io::Result<()> {
+        let (db, enforce) = (self.handle.as_ptr(), c_int::from(enforce));
+        // SAFETY: `db` is open, and this option takes an `int` and a nullable `int *`.
+        check(unsafe {
+            sys::sqlite3_db_config(db, sys::SQLITE_DBCONFIG_ENABLE_FKEY, enforce, ptr::null_mut::<c_int>())
+        })
+    }
+
+    pub(super) fn reset_last_insert_rowid(&mut self) {
+        // SAFETY: `handle` is open.
+        unsafe { sys::sqlite3_set_last_insert_rowid(self.handle.as_ptr(), 0) }
+    }
+
+    /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker thread.
+    pub(super) async fn close(self) -> sqlx::Result<()> {
+        self.connection.close().await
+    }
+}
+
+/// Copies all pages that `source` sees in its current read transaction.
+pub(super) async fn copy_pages(
+    source: &mut SqliteConnection,
+    target: &mut SqliteConnection,
+) -> sqlx::Result<()> {
+    let (mut source, mut target) = (source.lock_handle().await?, target.lock_handle().await?);
+    let (from, to, main) =
+        (source.as_raw_handle().as_ptr(), target.as_raw_handle().as_ptr(), c"main".as_ptr());
+    // SAFETY: both handles are open and locked until this function returns, and `backup` is finished exactly once.
+    unsafe {
+        let backup = sys::sqlite3_backup_init(to, main, from, main);
+        if backup.is_null() {
+            return Err(error(sys::sqlite3_errcode(to)).into());
+        }
+        let copied = sys::sqlite3_backup_step(backup, -1);
+        check(sys::sqlite3_backup_finish(backup))?;
+        if copied == sys::SQLITE_DONE { Ok(()) } else { Err(error(copied).into()) }
+    }
+}
+
+/// Registers a copy of the default VFS that differs only in its clock.
+fn register_vfs() -> io::Result<()> {
+    static RESULT: OnceLock<c_int> = OnceLock::new();
+    // SAFETY: a registered VFS is a valid struct, and the copy is leaked, so it outlives every connection.
+    check(*RESULT.get_or_init(|| unsafe {
+        let Some(default) = sys::sqlite3_vfs_find(ptr::null()).as_ref() else { return sys::SQLITE_ERROR };
+        let vfs =
+            sys::sqlite3_vfs { zName: VFS_NAME.as_ptr(), xCurrentTimeInt64: Some(current_time), ..*default };
+        sys::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0)
+    }))
+}
+
+type Function = unsafe extern "C" fn(*mut sys::sqlite3_context, c_int, *mut *mut sys::sqlite3_value);
+
+unsafe extern "C" fn attach_thread(
+    context: *mut sys::sqlite3_context,
+    _: c_int,
+    _: *mut *mut sys::sqlite3_value,
+) {
+    // SAFETY: the user data is the live `Arc` from `define`; the count is raised for the new owner.
+    let hooks = unsafe {
+        let hooks = sys::sqlite3_user_data(context).cast::<Mutex<Hooks>>();
+        Arc::increment_strong_count(hooks);
+        Arc::from_raw(hooks)
+    };
+    WORKER_HOOKS.with(|cell| _ = cell.set(hooks));
+}
+
+unsafe extern "C" fn current_time(_: *mut sys::sqlite3_vfs, julian_ms: *mut i64) -> c_int {
+    let now_ms = WORKER_HOOKS.with(|cell| {
+        let mut hooks = lock(cell.get()?);
+        if hooks.now_ms.is_none() {
+            hooks.violation.get_or_insert(
+                "the current time differs between replicas; put it in the command and call `Transaction::set_time`",
+            );
+        }
+        hooks.now_ms
+    });
+    let Some(now_ms) = now_ms else { return sys::SQLITE_ERROR };
+    // SAFETY: SQLite passes a valid pointer.
+    unsafe { julian_ms.write(now_ms.saturating_add(UNIX_EPOCH_JULIAN_MS)) };
+    sys::SQLITE_OK
+}
+
+unsafe extern "C" fn forbidden(
+    context: *mut sys::sqlite3_context,
+    _: c_int,
+    _: *mut *mut sys::sqlite3_value,
+) {
+    // SAFETY: `context` is valid during the call, and its user data is the pointer from `define`.
+    unsafe {
+        hooks_at(sys::sqlite3_user_data(context)).violation.get_or_insert(
+            "random(), randomblob(), total_changes() and SQLite's version differ between replicas; put the value in the command",
+        );
+        sys::sqlite3_result_error_code(context, sys::SQLITE_ERROR);
+    }
+}
+
+unsafe extern "C" fn update_digest(
+    context: *mut sys::sqlite3_context,
+    count: c_int,
+    arguments: *mut *mut sys::sqlite3_value,
+) {
+    if count < 1 {
+        return;
+    }
+    // SAFETY: SQLite passes `count` values that are valid during the call; the user data is the pointer from `define`.
+    unsafe {
+        let arguments = slice::from_raw_parts(arguments, count as usize);
+        let sign = sys::sqlite3_value_int64(arguments[0]);
+        let row = arguments[1..].iter().try_fold(0, |hash, raw| Some(digest::hash(hash, &value(*raw)?)));
+        let Some(row) = row else { return sys::sqlite3_result_error_nomem(context) };
+        let mut hooks = hooks_at(sys::sqlite3_user_data(context));
+        hooks.digest = hooks.digest.wrapping_add(row.wrapping_mul(sign as u64));
+    }
+}
+
+/// Returns `None` if SQLite is out of memory.
+///
+/// # Safety
+///
+/// `raw` must be a function argument, and `'a` must end with the call.
+unsafe fn value<'a>(raw: *mut sys::sqlite3_value) -> Option<Value<'a>> {
+    // SAFETY: `sqlite3_value_bytes` is the length of the buffer that was requested just before.
+    unsafe {
+        let bytes = |start: *const u8| match sys::sqlite3_value_bytes(raw) {
+            0 => Some(&[][..]),
+            length => (!start.is_null()).then(|| slice::from_raw_parts(start, length as usize)),
+        };
+        Some(match sys::sqlite3_value_type(raw) {
+            sys::SQLITE_INTEGER => Value::Integer(sys::sqlite3_value_int64(raw)),
+            sys::SQLITE_FLOAT => Value::Real(sys::sqlite3_value_double(raw)),
+            sys::SQLITE_TEXT => Value::Text(bytes(sys::sqlite3_value_text(raw))?),
+            sys::SQLITE_BLOB => Value::Blob(bytes(sys::sqlite3_value_blob(raw).cast())?),
+            _ => Value::Null,
+        })
+    }
+}
+
+unsafe extern "C" fn authorize(
+    hooks: *mut c_void,
+    code: c_int,
+    subject: *const c_char,
+    detail: *const c_char,
+    database: *const c_char,
+    _trigger: *const c_char,
+) -> c_int {
+    // SAFETY: `hooks` is the pointer from `open`, and the strings are null or valid during the call.
+    let (mut hooks, action) = unsafe {
+        let subject = text(subject).unwrap_or_default();
+        (hooks_at(hooks), Action { code, subject, detail: text(detail), database: text(database) })
+    };
+    let Some(objection) = policy::objection(hooks.caller, &action) else { return sys::SQLITE_OK };
+    hooks.violation.get_or_insert(objection);
+    sys::SQLITE_DENY
+}
+
+unsafe extern "C" fn record_wal_size(
+    hooks: *mut c_void,
+    _: *mut sys::sqlite3,
+    _: *const c_char,
+    pages: c_int,
+) -> c_int {
+    // SAFETY: `hooks` is the pointer from `open`.
+    unsafe { hooks_at(hooks) }.wal_pages = pages as u64;
+    sys::SQLITE_OK
+}
+
+/// # Safety
+///
+/// `hooks` must point to a `Mutex<Hooks>` that outlives `'a`.
+unsafe fn hooks_at<'a>(hooks: *mut c_void) -> MutexGuard<'a, Hooks> {
+    // SAFETY: guaranteed by the caller.
+    lock(unsafe { &*hooks.cast() })
+}
+
+/// # Safety
+///
+/// `raw` must be null, or a C string that outlives `'a`.
+unsafe fn text<'a>(raw: *const c_char) -> Option<&'a str> {
+    // SAFETY: guaranteed by the caller.
+    (!raw.is_null()).then(|| unsafe { CStr::from_ptr(raw) })?.to_str().ok()
+}
+
+fn lock(hooks: &Mutex<Hooks>) -> MutexGuard<'_, Hooks> {
+    hooks.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn check(code: c_int) -> io::Result<()> {
+    if code == sys::SQLITE_OK { Ok(()) } else { Err(error(code)) }
+}
+
+fn error(code: c_int) -> io::Error {
+    io::Error::other(sys::Error::new(code))
+}

@@ -1,0 +1,97 @@
+//! The files next to the database.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use paxos::directory;
+
+pub(super) fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
+    let mut name = database.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+pub(super) fn parent(file: &Path) -> &Path {
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Keeps other replicas off the database until the lock is dropped, and removes what a crash left behind.
+pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
+    directory::create(parent(database))?;
+    let lock = directory::private().append(true).create(true).open(with_suffix(database, "-lock"))?;
+    let lock = directory::Lock::acquire(lock).map_err(|error| match error {
+        TryLockError::WouldBlock => {
+            io::Error::other("another replica has it open; each needs a file of its own")
+        }
+        TryLockError::Error(error) => error,
+    })?;
+    ignore_missing(fs::remove_dir_all(with_suffix(database, "-tmp")))?;
+    Ok(lock)
+}
+
+/// Creates an empty file that only its owner can read, unless it exists. SQLite gives its own files the same permissions.
+pub(super) fn create(path: &Path) -> io::Result<()> {
+    // An existing database is not opened: closing any descriptor of a file drops this process's SQLite locks on it.
+    match directory::private().write(true).create_new(true).open(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes a database. The main file goes first: without its WAL it would be inconsistent.
+fn remove(database: &Path) -> io::Result<()> {
+    ignore_missing(fs::remove_file(database))?;
+    directory::sync(parent(database))?;
+    ["-wal", "-shm"]
+        .iter()
+        .try_for_each(|suffix| ignore_missing(fs::remove_file(with_suffix(database, suffix))))
+}
+
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// A database file that is removed on drop.
+pub(super) struct Temporary(PathBuf);
+
+impl Temporary {
+    /// Creates one in the directory that [`lock`] clears.
+    pub(super) fn next_to(database: &Path) -> io::Result<Self> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let directory = with_suffix(database, "-tmp");
+        directory::create(&directory)?;
+        Self::at(directory.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
+    }
+
+    pub(super) fn at(path: PathBuf) -> io::Result<Self> {
+        remove(&path)?;
+        create(&path)?;
+        Ok(Self(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Durably replaces `database` by this file, which must be closed. A crash leaves the old database, none, or this one.
+    pub(super) fn replace(self, database: &Path) -> io::Result<()> {
+        File::options().write(true).open(&self.0)?.sync_all()?;
+        remove(database)?;
+        // The old WAL must be gone for good before the new file appears.
+        directory::sync(parent(database))?;
+        fs::rename(&self.0, database)?;
+        directory::sync(parent(database))
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.0) {
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove a temporary database");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The `StateMachine` over a database.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::File,
+    io::{self, Read, Write},
+    marker::PhantomData,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures_executor::block_on;
+use paxos::{
+    ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
+    SnapshotSource, StateMachine,
+    typed::{Dispatcher, Service},
+};
+
+use super::{
+    Outcome, SqlService, files,
+    migration::Migration,
+    readers::{Readers, View},
+    snapshot::{self, Snapshot},
+    writer::{State, Unreplicated, Writer},
+};
+
+/// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside [`Sessions`](paxos::sessions::Sessions).
+///
+/// As a [`Service`] it names the types for [`TypedSessionClient`](paxos::sessions::TypedSessionClient), which calls commands,
+/// and for [`TypedGroup`](paxos::typed::TypedGroup), which asks queries.
+pub struct SqlMachine<S> {
+    /// `None` after a failed restore.
+    writer: Option<Writer>,
+    readers: Arc<Readers>,
+    dispatcher: Dispatcher<Self>,
+    _lock: paxos::directory::Lock,
+    service: PhantomData<fn() -> S>,
+}
+
+impl<S: SqlService> Service for SqlMachine<S> {
+    type Command = S::Command;
+    type Reply = Outcome<S>;
+    type Query = S::Query;
+    type Answer = S::Answer;
+}
+
+impl<S: SqlService> SqlMachine<S> {
+    pub(super) fn open(readers: Arc<Readers>, unreplicated: Unreplicated) -> sqlx::Result<Self> {
+        let lock = files::lock(&readers.path)?;
+        let writer = Writer::open::<S>(&readers.path, &readers.options, unreplicated)?;
+        let mut dispatcher = Dispatcher::new();
+        dispatcher.skip(readers.options.skip.iter().copied());
+        Ok(Self { writer: Some(writer), readers, dispatcher, _lock: lock, service: PhantomData })
+    }
+
+    fn state(&self) -> State {
+        self.writer.as_ref().map(Writer::state).unwrap_or_default()
+    }
+
+    /// Runs one step on the write connection.
+    fn write<T>(&mut self, step: impl FnOnce(&mut Writer) -> sqlx::Result<T>) -> Result<T, MachineError> {
+        step(self.writer.as_mut().ok_or_else(closed)?).map_err(|error| failure(&self.readers, error))
+    }
+
+    fn execute(&mut self, command: &ApplyCommand) -> Result<Bytes, MachineError> {
+        if let Some(migration) = Migration::decode(&command.payload) {
+            let outcome = self.write(|writer| writer.migrate::<S>(&migration))?;
+            return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
+        }
+        let writer = self.writer.as_mut().ok_or_else(closed)?;
+        self.dispatcher.apply(command, |command| {
+            writer.apply::<S>(command).map_err(|error| failure(&self.readers, error))
+        })
+    }
+
+    fn replace(&mut self, upto: Slot, from: &mut dyn Read) -> sqlx::Result<()> {
+        let Readers { path, options, .. } = &*self.readers;
+        let copy = snapshot::receive(from, path)?;
+        let mut received = Writer::open::<S>(copy.path(), options, Unreplicated::Reject)?;
+        let applied = received.state().applied;
+        received.set_provenance(self.state().provenance)?;
+        received.close()?;
+        // `close` does not report a failed checkpoint, but leaves the WAL behind then.
+        if files::with_suffix(copy.path(), "-wal").try_exists()? {
+            return Err(io::Error::other("cannot checkpoint the received snapshot").into());
+        }
+        if applied != upto {
+            return Err(io::Error::other(format!("the snapshot holds slot {applied}, not {upto}")).into());
+        }
+        self.readers.exclusively(|| {
+            self.writer.take().map(Writer::close).transpose()?;
+            copy.replace(path)?;
+            self.writer = Some(Writer::open::<S>(path, options, Unreplicated::Reject)?);
+            Ok(())
+        })
+    }
+}
+
+impl<S: SqlService> StateMachine for SqlMachine<S> {
+    fn applied(&self) -> Slot {
+        self.state().applied
+    }
+
+    /// Commits survive a crash of the process; checkpoints make them survive a power failure.
+    fn durable(&self) -> Slot {
+        self.applied()
+    }
+
+    fn may_block(&self) -> bool {
+        true
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        let first = replies.len();
+        // Commands that roll back the whole transaction. The batch starts again without them.
+        let mut excluded = BTreeMap::new();
+        'batch: loop {
+            replies.truncate(first);
+            self.write(Writer::begin)?;
+            for (index, command) in chosen.commands.iter().enumerate() {
+                let reply = excluded.get(&index).cloned().map_or_else(|| self.execute(command), Ok)?;
+                if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
+                    excluded.insert(index, reply);
+                    self.write(Writer::forget_statements)?;
+                    continue 'batch;
+                }
+                replies.push(reply);
+            }
+            let readers = Arc::clone(&self.readers);
+            return self.write(|writer| writer.commit(chosen.upto, &readers));
+        }
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        self.try_query(query).unwrap_or_default()
+    }
+
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        Reading::<S, _>::new(Arc::clone(&self.readers)).view()?.query(query)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        Some(Arc::new(Reading::<S, _>::new(Arc::clone(&self.readers))))
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        let view = self.readers.view().map_err(|error| failure(&self.readers, error))?;
+        Ok(Box::new(Snapshot { view: view.for_copy() }))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+        self.replace(upto, from).map_err(|error| failure(&self.readers, error))
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.state().digest)
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        true
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        Some(self)
+    }
+}
+
+impl<S: SqlService> Persistent for SqlMachine<S> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.state().provenance
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.write(|writer| writer.set_provenance(Some(provenance)))
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(SyncWal(self.writer.as_ref().ok_or_else(closed)?.wal_file())))
+    }
+}
+
+impl<S> Drop for SqlMachine<S> {
+    fn drop(&mut self) {
+        // The last connection to close moves the WAL into the database. If that fails, the next start recovers it.
+        let _ = self.readers.exclusively(|| self.writer.take().map(Writer::close));
+    }
+}
+
+impl<S> fmt::Debug for SqlMachine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqlMachine").field("path", &self.readers.path).finish_non_exhaustive()
+    }
+}
+
+/// A checkpoint without bytes. Commits that have left the WAL were synced to the database first.
+struct SyncWal(Arc<File>);
+
+impl SnapshotSource for SyncWal {
+    fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}
+
+/// The pool or a view, together with the service that interprets queries.
+struct Reading<S, T>(T, PhantomData<fn() -> S>);
+
+impl<S, T> Reading<S, T> {
+    const fn new(source: T) -> Self {
+        Self(source, PhantomData)
+    }
+}
+
+impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
+        let view = self.0.view().map_err(|error| QueryError::new(error.to_string()))?;
+        Ok(Box::new(Reading::<S, _>::new(view)))
+    }
+
+    fn max_views(&self) -> usize {
+        self.0.options.readers.max(1)
+    }
+}
+
+impl<S: SqlService> ReadView for Reading<S, View> {
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
+        Dispatcher::<SqlMachine<S>>::query(&query, |query| block_on(S::query(self.0.connection(), query)))
+            .map_err(|error| QueryError::new(error.to_string()))
+    }
+}
+
+fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
+    MachineError(super::database::with_path(&readers.path, error).to_string())
+}
+
+fn closed() -> MachineError {
+    MachineError::new("the database is closed after a failed restore")
+}

@@ -1,0 +1,132 @@
+//! Schema migrations.
+//!
+//! A migration is a command that carries its script, so all replicas run it at the same slot, including those whose program
+//! predates it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use paxos::{
+    Group, ProposeError,
+    sessions::{Answer, Command},
+};
+use sqlx::AssertSqlSafe;
+use xxhash_rust::xxh64::xxh64;
+
+use super::{
+    SqlService, Transaction,
+    digest::{self, Table},
+    policy::Caller,
+};
+
+/// No CBOR value starts with 0xFF, so no typed command does.
+const PREFIX: &[u8] = b"\xffmigrate";
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations stay in force.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MigrationError {
+    /// The migration was rolled back on every replica.
+    #[error("migration {version} failed: {reason}")]
+    Failed {
+        /// Its position in [`SqlService::MIGRATIONS`], from 1.
+        version: u32,
+        /// The error text.
+        reason: String,
+    },
+    /// This node cannot propose it.
+    #[error("cannot propose a migration: {0}")]
+    Propose(#[from] ProposeError),
+}
+
+pub(super) struct Migration {
+    pub(super) version: u32,
+    pub(super) script: String,
+}
+
+impl Migration {
+    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
+        let (version, script) = payload.strip_prefix(PREFIX)?.split_first_chunk()?;
+        Some(Self { version: u32::from_be_bytes(*version), script: str::from_utf8(script).ok()?.to_owned() })
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        [PREFIX, &self.version.to_be_bytes(), self.script.as_bytes()].concat().into()
+    }
+
+    /// Returns once this node has applied the migration. It is idempotent, so it needs no session. The reply is empty on
+    /// success, and the error text otherwise.
+    pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
+        let command = Command::Bare(self.encode()).encode();
+        let reply = loop {
+            match group.propose(command.clone()).await {
+                Ok(reply) => break reply,
+                Err(
+                    error
+                    @ (ProposeError::Stopped(_) | ProposeError::Leaving | ProposeError::TooLarge { .. }),
+                ) => {
+                    return Err(error.into());
+                }
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        };
+        let reason = match Answer::decode(&reply) {
+            Some(Answer::Reply(reason)) if reason.is_empty() => return Ok(()),
+            Some(Answer::Reply(reason)) => String::from_utf8_lossy(&reason).into_owned(),
+            _ => "the group does not run this database".into(),
+        };
+        Err(MigrationError::Failed { version: self.version, reason })
+    }
+
+    /// Runs the script unless it has run already.
+    pub(super) async fn run<S: SqlService>(&self, transaction: &mut Transaction) -> sqlx::Result<()> {
+        let Self { version, script } = self;
+        let connection = transaction.connection.sqlx();
+        let known = sqlx::query_as(
+            "SELECT coalesce(max(version), 0), (SELECT script FROM paxos_migrations WHERE version = ?) FROM paxos_migrations",
+        );
+        let (current, earlier): (i64, Option<String>) =
+            known.bind(version).persistent(false).fetch_one(&mut *connection).await?;
+        match earlier {
+            Some(earlier) if earlier == *script => return Ok(()),
+            Some(_) => {
+                let why = "it differs from the script that has run under this number; restore it and append a new one";
+                return Err(sqlx::Error::InvalidArgument(why.into()));
+            }
+            None if i64::from(*version) != current + 1 => {
+                return Err(sqlx::Error::InvalidArgument(format!(
+                    "the next migration is number {}",
+                    current + 1
+                )));
+            }
+            None => {}
+        }
+        // The triggers name every column, which would make `DROP COLUMN` fail.
+        sqlx::raw_sql(AssertSqlSafe(digest::drop_triggers(connection).await?)).execute(connection).await?;
+
+        transaction.enter(Caller::Migration)?;
+        let result = sqlx::raw_sql(AssertSqlSafe(script.as_str())).execute(&mut *transaction).await;
+        transaction.leave()?.map_or(result, Err)?;
+
+        let connection = transaction.connection.sqlx();
+        if S::FOREIGN_KEYS {
+            let violation = sqlx::query_scalar::<_, String>(
+                "SELECT min(\"table\") FROM pragma_foreign_key_check HAVING count(*)",
+            );
+            if let Some(table) = violation.persistent(false).fetch_optional(&mut *connection).await? {
+                return Err(sqlx::Error::InvalidArgument(format!(
+                    "FOREIGN KEY constraint failed in table {table}"
+                )));
+            }
+        }
+        let triggers: String = digest::tables(connection).await?.iter().map(Table::create_triggers).collect();
+        sqlx::raw_sql(AssertSqlSafe(triggers)).execute(&mut *connection).await?;
+        let record = sqlx::query("INSERT INTO paxos_migrations VALUES (?, ?)").bind(version).bind(script);
+        record.persistent(false).execute(connection).await?;
+        // Hashing the changed rows would take a scan of the database; the script stands in for them.
+        let mut hooks = transaction.connection.hooks();
+        hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
+        Ok(())
+    }
+}

@@ -1,0 +1,37 @@
+//! Settings of one replica.
+
+use std::time::Duration;
+
+use paxos::{Slot, sessions::Limits};
+
+/// How a database is run. Only `sessions` and `skip` must be the same on all replicas.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// How many queries run at once, each on a connection of its own. Default 8.
+    pub readers: usize,
+    /// A query that runs longer fails. Default 30 s.
+    pub query_timeout: Duration,
+    /// The page cache of the write connection. Default 16 MiB.
+    pub cache_bytes: u64,
+    /// A read transaction keeps SQLite from resetting its WAL. At this size, running queries are interrupted and commands wait
+    /// for the reset. While a snapshot or backup is copied, the limit is higher by the size of the database. Default 256 MiB.
+    pub max_wal_bytes: u64,
+    /// The limits of the exactly-once sessions.
+    pub sessions: Limits,
+    /// Slots whose commands no version of the service can decode: see [`Dispatcher::skip`](paxos::typed::Dispatcher::skip).
+    pub skip: Vec<Slot>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            readers: 8,
+            query_timeout: Duration::from_secs(30),
+            cache_bytes: 16 << 20,
+            max_wal_bytes: 256 << 20,
+            sessions: Limits::default(),
+            skip: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The pool of read-only connections.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Instant,
+};
+
+use futures_executor::block_on;
+use sqlx::{ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
+
+use super::Options;
+
+/// How many SQLite instructions a query runs between two checks of its deadline: about a millisecond.
+const PROGRESS_INSTRUCTIONS: i32 = 50_000;
+
+#[derive(Debug)]
+pub(super) struct Readers {
+    pub(super) path: PathBuf,
+    pub(super) options: Options,
+    pool: Mutex<Pool>,
+    /// Set while the writer needs running queries to end, so that it can reset the WAL.
+    pub(super) interrupt: Arc<AtomicBool>,
+    /// How many views are being copied, for a snapshot or a backup. Those are never interrupted.
+    pub(super) copies: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    idle: Vec<Reader>,
+    /// Counts replacements of the file. A reader of an older generation still has the old file open.
+    generation: u64,
+}
+
+#[derive(Debug)]
+struct Reader {
+    connection: SqliteConnection,
+    generation: u64,
+    /// The schema version that its cached statements were prepared for.
+    schema: i64,
+    deadline: Arc<Mutex<Instant>>,
+}
+
+impl Readers {
+    pub(super) fn new(path: &Path, options: Options) -> Self {
+        Self {
+            path: path.to_owned(),
+            options,
+            pool: Mutex::default(),
+            interrupt: Arc::default(),
+            copies: AtomicUsize::new(0),
+        }
+    }
+
+    /// Starts a read transaction that sees every commit so far. Blocks.
+    pub(super) fn view(self: &Arc<Self>) -> sqlx::Result<View> {
+        // The lock is held while connecting, so that the database and its WAL are not replaced in between.
+        let mut reader = {
+            let mut pool = lock(&self.pool);
+            pool.idle.pop().map_or_else(|| block_on(self.connect(pool.generation)), Ok)?
+        };
+        *lock(&reader.deadline) = Instant::now() + self.options.query_timeout;
+        let begin = sqlx::query_scalar("BEGIN; SELECT coalesce(max(version), 0) FROM paxos_migrations");
+        let schema = block_on(begin.fetch_one(&mut reader.connection))?;
+        if schema != reader.schema {
+            // sqlx caches the columns of a statement, which a migration may change.
+            block_on(reader.connection.clear_cached_statements())?;
+            reader.schema = schema;
+        }
+        Ok(View { reader: Some(reader), readers: Arc::clone(self), is_copy: false })
+    }
+
+    async fn connect(&self, generation: u64) -> sqlx::Result<Reader> {
+        let options = SqliteConnectOptions::new().filename(&self.path).read_only(true);
+        let mut connection = options.disable_statement_logging().connect().await?;
+        // The first read opens the WAL.
+        sqlx::raw_sql("SELECT 1 FROM paxos_state").execute(&mut connection).await?;
+        let deadline = Arc::new(Mutex::new(Instant::now()));
+        let (interrupt, until) = (Arc::clone(&self.interrupt), Arc::clone(&deadline));
+        let proceed = move || !interrupt.load(Ordering::Relaxed) && Instant::now() < *lock(&until);
+        connection.lock_handle().await?.set_progress_handler(PROGRESS_INSTRUCTIONS, proceed);
+        Ok(Reader { connection, generation, schema: 0, deadline })
+    }
+
+    /// Closes the idle connections and runs `action` while no new one can be opened. Open views finish on the old files.
+    pub(super) fn exclusively<T>(&self, action: impl FnOnce() -> T) -> T {
+        let mut pool = lock(&self.pool);
+        pool.generation += 1;
+        for reader in pool.idle.drain(..) {
+            // A read-only connection has nothing to lose.
+            let _ = block_on(reader.connection.close());
+        }
+        action()
+    }
+}
+
+/// A read transaction. Dropping it blocks briefly, and returns the connection to the pool.
+pub(super) struct View {
+    /// `None` only during `drop`.
+    reader: Option<Reader>,
+    readers: Arc<Readers>,
+    is_copy: bool,
+}
+
+impl View {
+    pub(super) fn connection(&mut self) -> &mut SqliteConnection {
+        &mut self.reader.as_mut().expect("the reader is present until the view is dropped").connection
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.readers.path
+    }
+
+    /// Lets the WAL grow by the size of the database while this view is open.
+    pub(super) fn for_copy(mut self) -> Self {
+        self.readers.copies.fetch_add(1, Ordering::Relaxed);
+        self.is_copy = true;
+        self
+    }
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        let Some(mut reader) = self.reader.take() else { return };
+        // Ends any statement that a query left running.
+        *lock(&reader.deadline) = Instant::now();
+        let ended = block_on(sqlx::query("ROLLBACK").execute(&mut reader.connection));
+        self.readers.copies.fetch_sub(self.is_copy.into(), Ordering::Relaxed);
+        let mut pool = lock(&self.readers.pool);
+        if ended.is_ok()
+            && reader.generation == pool.generation
+            && pool.idle.len() < self.readers.options.readers
+        {
+            pool.idle.push(reader);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,240 @@
+//! The write connection, and the adapter's own tables.
+
+use std::{fmt::Write, fs::File, io, path::Path, sync::Arc};
+
+use futures_executor::block_on;
+use paxos::{Provenance, Slot, directory};
+use sqlx::{
+    ConnectOptions,
+    sqlite::{SqliteConnectOptions, SqliteSynchronous},
+};
+
+use super::{
+    Error, Options, Outcome, SqlService, Transaction, digest,
+    ffi::HookedConnection,
+    files,
+    migration::Migration,
+    policy::{self, Caller},
+    readers::Readers,
+    wal::{CHECKPOINT_BYTES, Wal},
+};
+
+/// The version of the tables below and of the digest.
+const FORMAT: i64 = 1;
+
+/// `paxos_state` has one row. A backup has `paxos_migrations` only.
+const SCHEMA: &str = "
+    CREATE TABLE paxos_state (format INTEGER NOT NULL, applied INTEGER NOT NULL, digest INTEGER NOT NULL, provenance BLOB);
+    CREATE TABLE IF NOT EXISTS paxos_migrations (version INTEGER PRIMARY KEY, script TEXT NOT NULL);";
+
+/// What to do with a database that has tables, but not ours.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unreplicated {
+    Reject,
+    Import,
+}
+
+/// The committed contents of `paxos_state`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct State {
+    pub(super) applied: Slot,
+    pub(super) digest: u64,
+    pub(super) provenance: Option<Provenance>,
+}
+
+/// All methods block. After an error, only [`close`](Self::close) may be called.
+#[derive(Debug)]
+pub(super) struct Writer {
+    transaction: Transaction,
+    state: State,
+    wal: Wal,
+    /// Commits are not synced; syncing this file makes all of them durable.
+    wal_file: Arc<File>,
+}
+
+impl Writer {
+    pub(super) fn open<S: SqlService>(
+        path: &Path,
+        options: &Options,
+        unreplicated: Unreplicated,
+    ) -> sqlx::Result<Self> {
+        files::create(path)?;
+        let settings = SqliteConnectOptions::new()
+            .filename(path)
+            .synchronous(SqliteSynchronous::Normal)
+            .foreign_keys(S::FOREIGN_KEYS)
+            .pragma("cache_size", format!("-{}", options.cache_bytes >> 10))
+            .pragma("journal_size_limit", (2 * CHECKPOINT_BYTES).to_string())
+            .disable_statement_logging();
+        let mut connection = block_on(HookedConnection::open(settings))?;
+        let (state, page_bytes) = match block_on(load(&mut connection, unreplicated)) {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                let _ = block_on(connection.close());
+                return Err(error);
+            }
+        };
+        let wal_file = File::options().write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))?;
+        wal_file.sync_data()?;
+        directory::sync(files::parent(path))?;
+        let transaction = Transaction::new(connection);
+        Ok(Self { transaction, state, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
+    }
+
+    pub(super) fn close(self) -> sqlx::Result<()> {
+        block_on(self.transaction.connection.close())
+    }
+
+    pub(super) const fn state(&self) -> State {
+        self.state
+    }
+
+    pub(super) fn wal_file(&self) -> Arc<File> {
+        Arc::clone(&self.wal_file)
+    }
+
+    /// Stores `provenance`, and makes everything durable.
+    pub(super) fn set_provenance(&mut self, provenance: Option<Provenance>) -> sqlx::Result<()> {
+        let update = sqlx::query("UPDATE paxos_state SET provenance = ?")
+            .bind(provenance.map(|provenance| provenance.to_bytes().to_vec()));
+        block_on(update.persistent(false).execute(self.connection().sqlx()))?;
+        self.state.provenance = provenance;
+        Ok(self.wal_file.sync_data()?)
+    }
+
+    /// Starts the transaction of a batch.
+    pub(super) fn begin(&mut self) -> sqlx::Result<()> {
+        self.transaction.connection.hooks().digest = self.state.digest;
+        Ok(self.connection().execute("BEGIN IMMEDIATE")?)
+    }
+
+    /// Whether the last command rolled back the whole batch, with `OR ROLLBACK` or `RAISE(ROLLBACK)`.
+    pub(super) fn is_batch_lost(&self) -> bool {
+        !self.transaction.connection.in_transaction()
+    }
+
+    /// sqlx caches the columns of each statement, so this is needed whenever the schema may have changed.
+    pub(super) fn forget_statements(&mut self) -> sqlx::Result<()> {
+        block_on(sqlx::Connection::clear_cached_statements(self.connection().sqlx()))
+    }
+
+    /// Commits the batch atomically with the slot and the digest.
+    pub(super) fn commit(&mut self, applied: Slot, readers: &Readers) -> sqlx::Result<()> {
+        let digest = self.connection().hooks().digest;
+        let (slot, signed) = (applied.0.cast_signed(), digest.cast_signed());
+        self.connection()
+            .execute(&format!("UPDATE paxos_state SET applied = {slot}, digest = {signed}; COMMIT"))?;
+        self.state = State { applied, digest, ..self.state };
+        self.wal.maintain(&mut self.transaction.connection, readers)
+    }
+
+    /// Executes one command of the batch. The outer error is a fault of this replica.
+    pub(super) fn apply<S: SqlService>(&mut self, command: S::Command) -> sqlx::Result<Outcome<S>> {
+        self.in_savepoint(|transaction| {
+            transaction.enter(Caller::Command)?;
+            let outcome = block_on(S::apply(transaction, command));
+            Ok(transaction.leave()?.map_or(outcome, |error| Err(error.into())))
+        })
+    }
+
+    /// Executes one migration of the batch. The outer error is a fault of this replica.
+    pub(super) fn migrate<S: SqlService>(
+        &mut self,
+        migration: &Migration,
+    ) -> sqlx::Result<Result<(), Error<String>>> {
+        // Rebuilding a table drops the old one, which would cascade. The keys are checked afterwards instead.
+        self.connection().enforce_foreign_keys(false)?;
+        let outcome = self.in_savepoint(|transaction| match block_on(migration.run::<S>(transaction)) {
+            Err(error) if policy::is_deterministic(&error) => Ok(Err(error.into())),
+            result => result.map(Ok),
+        })?;
+        self.connection().enforce_foreign_keys(S::FOREIGN_KEYS)?;
+        self.forget_statements()?;
+        Ok(outcome)
+    }
+
+    /// Runs `action`, and undoes its changes if the inner result is an error.
+    fn in_savepoint<T, E>(
+        &mut self,
+        action: impl FnOnce(&mut Transaction) -> sqlx::Result<Result<T, E>>,
+    ) -> sqlx::Result<Result<T, E>> {
+        let digest = self.connection().hooks().digest;
+        self.connection().execute("SAVEPOINT command")?;
+        let outcome = action(&mut self.transaction)?;
+        if self.is_batch_lost() {
+            return Ok(outcome);
+        }
+        if outcome.is_err() {
+            self.connection().execute("ROLLBACK TO command")?;
+            self.connection().hooks().digest = digest;
+        }
+        self.connection().execute("RELEASE command")?;
+        Ok(outcome)
+    }
+
+    const fn connection(&mut self) -> &mut HookedConnection {
+        &mut self.transaction.connection
+    }
+}
+
+/// Returns the state and the page size, after creating our tables if necessary. A rejected file is not changed.
+async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> sqlx::Result<(State, u64)> {
+    let invalid = |why: String| sqlx::Error::Io(io::Error::new(io::ErrorKind::InvalidData, why));
+    let schema = "SELECT count(*) > 0, count(*) FILTER (WHERE name = 'paxos_state') > 0 FROM sqlite_schema";
+    let (has_tables, is_replicated): (bool, bool) =
+        sqlx::query_as(schema).fetch_one(connection.sqlx()).await?;
+    if has_tables && !is_replicated && unreplicated == Unreplicated::Reject {
+        return Err(invalid(
+            "it holds data that no group has written. To replicate that data, open it on one node with `sql::import` and \
+             call `Node::bootstrap_group`; start the other nodes without a file"
+                .into(),
+        ));
+    }
+    let mode: String = sqlx::query_scalar("PRAGMA journal_mode = WAL").fetch_one(connection.sqlx()).await?;
+    if mode != "wal" {
+        return Err(invalid(format!(
+            "SQLite cannot use WAL mode here (it reports {mode}); use a local file system"
+        )));
+    }
+    if !is_replicated {
+        adopt(connection, (unreplicated == Unreplicated::Import).then_some(Provenance::IMPORTED)).await?;
+    }
+    let format: i64 =
+        sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;
+    if format != FORMAT {
+        return Err(invalid(format!(
+            "it has format {format}, and this release reads format {FORMAT}; upgrade it"
+        )));
+    }
+    let state =
+        sqlx::query_as("SELECT applied, digest, provenance, page_size FROM paxos_state, pragma_page_size");
+    let (applied, digest, provenance, page_bytes): (i64, i64, Option<Vec<u8>>, i64) =
+        state.persistent(false).fetch_one(connection.sqlx()).await?;
+    let provenance = provenance.map(|bytes| {
+        Provenance::from_bytes(&bytes).ok_or_else(|| invalid("its provenance is malformed".into()))
+    });
+    let state = State {
+        applied: Slot(applied.cast_unsigned()),
+        digest: digest.cast_unsigned(),
+        provenance: provenance.transpose()?,
+    };
+    sqlx::Connection::clear_cached_statements(connection.sqlx()).await?;
+    Ok((state, page_bytes.cast_unsigned()))
+}
+
+/// Adds our tables and triggers in one transaction, and computes the digest of the existing rows.
+async fn adopt(connection: &mut HookedConnection, provenance: Option<Provenance>) -> sqlx::Result<()> {
+    connection.execute("BEGIN IMMEDIATE")?;
+    let mut sql = digest::drop_triggers(connection.sqlx()).await? + SCHEMA;
+    for table in digest::tables(connection.sqlx()).await? {
+        let _ = write!(sql, "{}{}", table.scan(), table.create_triggers());
+    }
+    connection.execute(&sql)?;
+    let digest = connection.hooks().digest.cast_signed();
+    let insert = sqlx::query("INSERT INTO paxos_state VALUES (?, 0, ?, ?)").bind(FORMAT).bind(digest);
+    insert
+        .bind(provenance.map(|provenance| provenance.to_bytes().to_vec()))
+        .execute(connection.sqlx())
+        .await?;
+    Ok(connection.execute("COMMIT")?)
+}

@@ -1,0 +1,268 @@
+//! Both on-disk machines in a cluster of one process, through the same library calls.
+
+use std::{collections::BTreeMap, fs, marker::PhantomData, path::Path, time::Duration};
+
+use paxos::{
+    Change, ClusterId, FileSnapshots, Group, GroupId, Member, Membership, Node, NodeError, NodeId, Read,
+    StateMachine,
+    sessions::{ClientOptions, Sessions, TypedSessionClient},
+    storage::Owner,
+    typed::{Service, TypedGroup},
+};
+use paxos_backends::{
+    Wal,
+    sql::{self, MigrationError, Options, Outcome, SqlMachine, SqlService, Transaction, sqlx},
+};
+use paxos_transports::Network;
+use tempfile::TempDir;
+
+use super::{
+    leveldb::Counters,
+    sql::{Shell, Step, outside, run},
+};
+
+const GROUP: GroupId = GroupId(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A machine with one counter, which is 100 in the imported state.
+trait Counter: Service + StateMachine + Sized {
+    fn open(directory: &Path) -> Sessions<Self>;
+    async fn import(directory: &Path) -> Sessions<Self>;
+    fn increment() -> Self::Command;
+    async fn read(group: TypedGroup<Self>) -> Option<u64>;
+}
+
+impl Counter for SqlMachine<Shell> {
+    fn open(directory: &Path) -> Sessions<Self> {
+        sql::open(directory.join("db"), Options::default()).unwrap().0
+    }
+
+    async fn import(directory: &Path) -> Sessions<Self> {
+        fs::create_dir_all(directory).unwrap();
+        outside(&directory.join("db"), "CREATE TABLE t (k, v); INSERT INTO t VALUES (0, 100)").await.unwrap();
+        sql::import(directory.join("db"), Options::default()).unwrap().0
+    }
+
+    fn increment() -> Vec<Step> {
+        vec![run("UPDATE t SET v = v + 1")]
+    }
+
+    async fn read(group: TypedGroup<Self>) -> Option<u64> {
+        Some(group.query(Read::Linearizable, &"SELECT v FROM t".into()).await.ok()?.parse().unwrap())
+    }
+}
+
+impl Counter for Counters {
+    fn open(directory: &Path) -> Sessions<Self> {
+        Sessions::new(Self::open(directory))
+    }
+
+    async fn import(directory: &Path) -> Sessions<Self> {
+        Sessions::new(Self::import(directory, 0, 100))
+    }
+
+    fn increment() -> u8 {
+        0
+    }
+
+    async fn read(group: TypedGroup<Self>) -> Option<u64> {
+        group.query(Read::Linearizable, &0).await.ok()
+    }
+}
+
+struct Cluster<M> {
+    nodes: BTreeMap<u64, (Node, Group)>,
+    network: Network,
+    directory: TempDir,
+    machine: PhantomData<M>,
+}
+
+impl<M: Counter> Cluster<M> {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        Self { nodes: BTreeMap::new(), network: Network::new(), directory, machine: PhantomData }
+    }
+
+    /// `part` is `log` or `state`.
+    fn path(&self, id: u64, part: &str) -> std::path::PathBuf {
+        self.directory.path().join(format!("{id}-{part}"))
+    }
+
+    async fn spawn(&self, id: u64) -> Node {
+        let (directory, node) = (self.path(id, "log"), NodeId(id));
+        let log =
+            Wal::open(directory.join("wal"), Owner { cluster: ClusterId::from_name("test"), node }).unwrap();
+        let snapshots = FileSnapshots::open(directory.join("snapshots")).unwrap();
+        Node::builder(log, self.network.transport(node)).snapshots(snapshots).spawn().await.unwrap()
+    }
+
+    async fn start(&mut self, id: u64) {
+        let node = self.spawn(id).await;
+        let group = node.join_group(GROUP, M::open(&self.path(id, "state"))).await.unwrap();
+        self.nodes.insert(id, (node, group));
+    }
+
+    async fn stop(&mut self, id: u64) {
+        self.nodes.remove(&id).unwrap().0.shutdown().await.unwrap();
+    }
+
+    async fn bootstrap() -> Self {
+        let mut cluster = Self::new();
+        let node = cluster.spawn(1).await;
+        let group =
+            node.bootstrap_group(GROUP, "1", M::import(&cluster.path(1, "state")).await).await.unwrap();
+        cluster.nodes.insert(1, (node, group.clone()));
+        cluster.expect(100).await;
+        for id in [2, 3] {
+            cluster.start(id).await;
+            let version = group.membership().borrow().version;
+            let add = Change::AddLearner { node: NodeId(id), address: id.to_string() };
+            group.change_membership(version, vec![add], false).await.unwrap();
+            group.promote(NodeId(id), TIMEOUT).await.unwrap();
+        }
+        cluster
+    }
+
+    async fn increment(&self, times: u64) {
+        let options = ClientOptions { deadline: TIMEOUT, ..ClientOptions::default() };
+        let client =
+            TypedSessionClient::<M, _>::new(self.nodes.values().map(|(_, group)| group.clone()), options);
+        for _ in 0..times {
+            client.call(&M::increment()).await.unwrap();
+        }
+    }
+
+    /// Checks the counter on every node, and waits until all vote and have the same digest.
+    async fn expect(&self, value: u64) {
+        let settled = async {
+            loop {
+                let mut states = Vec::new();
+                for (id, (_, group)) in &self.nodes {
+                    assert_eq!(group.halted(), None, "node {id}");
+                    let read = M::read(TypedGroup::new(group.clone())).await;
+                    assert!(
+                        read.is_none_or(|read| read == value),
+                        "node {id} reads {read:?} instead of {value}"
+                    );
+                    let status = group.status().await;
+                    let votes = status.replica.standing == paxos::core::Standing::Voter;
+                    states.push(read.and(status.digest).filter(|_| votes));
+                }
+                if states.iter().all(|digest| digest.is_some() && *digest == states[0]) {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, settled).await.expect("the replicas did not converge");
+    }
+}
+
+async fn members_get_the_imported_state_and_heal_after_losing_their_log_or_database<M: Counter>() {
+    let mut cluster = Cluster::<M>::bootstrap().await;
+    let mut value = 100;
+    for lost in [&[][..], &["state"], &["log"], &["log", "state"]] {
+        cluster.increment(3).await;
+        cluster.nodes[&3].1.read_barrier().await.unwrap();
+        cluster.nodes[&3].1.save_snapshot().await.unwrap();
+        cluster.increment(3).await;
+        cluster.stop(3).await;
+        lost.iter().for_each(|part| fs::remove_dir_all(cluster.path(3, part)).unwrap());
+        cluster.increment(3).await;
+        cluster.start(3).await;
+        value += 9;
+        cluster.expect(value).await;
+    }
+}
+
+async fn imported_state_is_rejected_without_a_bootstrap<M: Counter>() {
+    let cluster = Cluster::<M>::new();
+    let members = Membership::new([Member::voter(NodeId(1), "1")]);
+    let node = cluster.spawn(1).await;
+    let added = node.add_group(GROUP, members, M::import(&cluster.path(1, "state")).await).await;
+    assert!(matches!(&added, Err(NodeError::ForeignState(why)) if why.contains("bootstrap")), "{added:?}");
+}
+
+#[tokio::test]
+async fn sqlite_members_get_the_imported_state_and_heal_after_losing_their_log_or_database() {
+    members_get_the_imported_state_and_heal_after_losing_their_log_or_database::<SqlMachine<Shell>>().await;
+}
+
+#[tokio::test]
+async fn leveldb_members_get_the_imported_state_and_heal_after_losing_their_log_or_database() {
+    members_get_the_imported_state_and_heal_after_losing_their_log_or_database::<Counters>().await;
+}
+
+#[tokio::test]
+async fn imported_state_of_either_kind_is_rejected_without_a_bootstrap() {
+    imported_state_is_rejected_without_a_bootstrap::<SqlMachine<Shell>>().await;
+    imported_state_is_rejected_without_a_bootstrap::<Counters>().await;
+}
+
+#[tokio::test]
+async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebuilt() {
+    let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
+    cluster.expect(100).await;
+    cluster.stop(3).await;
+    let file = cluster.path(3, "state").join("db");
+    let trigger =
+        outside(&file, "SELECT sql FROM sqlite_schema WHERE name = 'paxos_update_t'").await.unwrap();
+    outside(&file, &format!("DROP TRIGGER paxos_update_t; UPDATE t SET v = 0; {trigger}")).await.unwrap();
+    cluster.increment(1).await;
+    for _ in 0..2 {
+        cluster.start(3).await;
+        let why = tokio::time::timeout(TIMEOUT, cluster.nodes[&3].1.wait_halted()).await.unwrap();
+        assert!(why.contains("quarantined"), "{why}");
+        cluster.stop(3).await;
+    }
+    cluster.increment(1).await;
+    cluster.expect(102).await;
+
+    ["log", "state"].iter().for_each(|part| fs::remove_dir_all(cluster.path(3, part)).unwrap());
+    cluster.start(3).await;
+    cluster.expect(102).await;
+    let mut comparisons = cluster.nodes[&3].1.digest_comparison();
+    let verified = comparisons.wait_for(|latest| latest.as_ref().is_some_and(|it| it.equal.len() == 2));
+    tokio::time::timeout(TIMEOUT, verified).await.unwrap().unwrap();
+}
+
+/// The next release of [`Shell`], whose last migration is wrong.
+struct Upgraded;
+
+impl SqlService for Upgraded {
+    type Command = Vec<Step>;
+    type Reply = String;
+    type Rejection = String;
+    type Query = String;
+    type Answer = String;
+
+    const MIGRATIONS: &[&str] = &["UPDATE t SET v = v * 2", "UPDATE t SET v = 0; DROP TABLE missing"];
+
+    async fn apply(transaction: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
+        Shell::apply(transaction, steps).await
+    }
+
+    async fn query(connection: &mut sqlx::SqliteConnection, sql: String) -> sqlx::Result<String> {
+        Shell::query(connection, sql).await
+    }
+}
+
+#[tokio::test]
+async fn the_first_upgraded_node_migrates_all_replicas_exactly_once() {
+    let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
+    for (id, value) in [(3, 201), (2, 202)] {
+        cluster.stop(id).await;
+        let (machine, database) =
+            sql::open::<Upgraded>(cluster.path(id, "state").join("db"), Options::default()).unwrap();
+        let node = cluster.spawn(id).await;
+        let group = node.join_group(GROUP, machine).await.unwrap();
+        let error = database.migrate(&group).await.unwrap_err();
+        assert!(
+            matches!(&error, MigrationError::Failed { version: 2, reason } if reason.contains("missing")),
+            "{error}"
+        );
+        cluster.nodes.insert(id, (node, group));
+        cluster.increment(1).await;
+        cluster.expect(value).await;
+    }
+}

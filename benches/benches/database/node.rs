@@ -1,0 +1,93 @@
+//! The service, and the node process that runs it.
+
+use std::{io, path::Path, time::Duration};
+
+use paxos::{
+    Change, ClusterId, FileSnapshots, GroupId, Node, NodeId, Read, storage::Owner, typed::TypedGroup,
+};
+use paxos_backends::{
+    Wal,
+    sql::{
+        self, Options, Outcome, SqlMachine, SqlService, Transaction,
+        sqlx::{self, SqliteConnection, SqliteExecutor},
+    },
+};
+use paxos_transports::{Tcp, TcpConfig, client::ServerConfig};
+
+pub(crate) const CLUSTER: &str = "accounts";
+pub(crate) const GROUP: GroupId = GroupId(1);
+
+pub(crate) struct Accounts;
+
+/// The small transaction: updates one account and appends one row.
+pub(crate) async fn deposit<E>(db: &mut E, account: i64) -> sqlx::Result<()>
+where
+    for<'e> &'e mut E: SqliteExecutor<'e>,
+{
+    sqlx::query("UPDATE accounts SET balance = balance + 1 WHERE id = ?")
+        .bind(account)
+        .execute(&mut *db)
+        .await?;
+    sqlx::query("INSERT INTO deposits (account) VALUES (?)").bind(account).execute(db).await?;
+    Ok(())
+}
+
+impl SqlService for Accounts {
+    type Command = i64;
+    type Reply = ();
+    type Rejection = String;
+    /// The first and the last account.
+    type Query = (i64, i64);
+    /// Their total balance.
+    type Answer = i64;
+
+    async fn apply(transaction: &mut Transaction, account: i64) -> Outcome<Self> {
+        Ok(deposit(transaction, account).await?)
+    }
+
+    async fn query(db: &mut SqliteConnection, (first, last): (i64, i64)) -> sqlx::Result<i64> {
+        // `instr` makes a scan of 300 MB take longer than 2 s.
+        let sum =
+            "SELECT sum(balance + instr(hex(hex(hex(notes))), 'x')) FROM accounts WHERE id BETWEEN ? AND ?";
+        sqlx::query_scalar(sum).bind(first).bind(last).fetch_one(db).await
+    }
+}
+
+/// Prints a line after the first linearizable read, and another for each line of input: a node to add (`ID ADDRESS`), or
+/// nothing. Each line is the leader's ballot. Ends with its input.
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run(bootstrap: bool, id: NodeId, address: &str, directory: &Path) {
+    let open = if bootstrap { sql::import::<Accounts> } else { sql::open::<Accounts> };
+    let (machine, _) = open(directory.join("db"), Options::default()).unwrap();
+    let log =
+        Wal::open(directory.join("log"), Owner { cluster: ClusterId::from_name(CLUSTER), node: id }).unwrap();
+    let tcp = Tcp::bind(TcpConfig::new(address)).unwrap();
+    let server = tcp.accept_clients(ServerConfig::default()).unwrap();
+    let snapshots = FileSnapshots::open(directory.join("snapshots")).unwrap();
+    let node = Node::builder(log, tcp).snapshots(snapshots).spawn().await.unwrap();
+    let group = if bootstrap {
+        node.bootstrap_group(GROUP, address, machine).await
+    } else {
+        node.join_group(GROUP, machine).await
+    };
+    let group = group.unwrap();
+    server.serve::<i64>(group.clone());
+
+    let accounts = TypedGroup::<SqlMachine<Accounts>>::new(group.clone());
+    while accounts.query(Read::Linearizable, &(1, 1)).await.is_err() {
+        assert_eq!(group.halted(), None);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    loop {
+        println!("{:?}", *group.leader().borrow());
+        let Some(Ok(line)) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await.unwrap() else {
+            return;
+        };
+        if let Some((id, address)) = line.split_once(' ') {
+            let (node, version) = (NodeId(id.parse().unwrap()), group.membership().borrow().version);
+            let add = Change::AddLearner { node, address: address.into() };
+            group.change_membership(version, vec![add], false).await.unwrap();
+            group.promote(node, Duration::from_hours(1)).await.unwrap();
+        }
+    }
+}
