@@ -89,7 +89,7 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
     let change = |change| group.change_membership(version, vec![change], false);
     match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["add", id, at] => {
-            _ = change(Change::AddLearner { node: NodeId(id.parse()?), address: at.into() }).await?
+            _ = change(Change::AddLearner { node: NodeId(id.parse()?), address: at.into() }).await?;
         }
         ["promote", id] => _ = group.promote(NodeId(id.parse()?), Duration::from_mins(10)).await?,
         ["remove", id] => _ = change(Change::Remove { node: NodeId(id.parse()?) }).await?,

@@ -19,7 +19,8 @@ use super::{
 ///
 /// # Errors
 ///
-/// The file is in use by another replica, is damaged, or holds data that no group has written: see [`import`].
+/// The file is in use by another replica, is damaged, or holds data that no group has written: see
+/// [`import`].
 pub fn open<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
@@ -29,8 +30,8 @@ pub fn open<S: SqlService>(
 
 /// Opens an existing file or a backup, for [`bootstrap_group`](paxos::Node::bootstrap_group) on one node.
 ///
-/// It reads every row once, switches the file to WAL mode, and adds two tables and three triggers per table, all named
-/// `paxos_*`. From then on other programs cannot change its rows.
+/// It reads every row once, switches the file to WAL mode, and adds two tables and three triggers per table,
+/// all named `paxos_*`. From then on other programs cannot change its rows.
 ///
 /// # Errors
 ///
@@ -73,8 +74,9 @@ pub struct Database<S> {
 }
 
 impl<S: SqlService> Database<S> {
-    /// Runs those of [`SqlService::MIGRATIONS`] that have not run yet, each at one slot on all replicas. Call it on every
-    /// node at every start, before serving. If one is pending here, it waits until this node has caught up with a leader.
+    /// Runs those of [`SqlService::MIGRATIONS`] that have not run yet, each at one slot on all replicas. Call
+    /// it on every node at every start, before serving. If one is pending here, it waits until this node has
+    /// caught up with a leader.
     ///
     /// # Errors
     ///
@@ -97,7 +99,8 @@ impl<S: SqlService> Database<S> {
     /// Runs `read` in a read transaction, on a blocking thread. It sees what this node has applied; call
     /// [`Group::read_barrier`] first to make it linearizable.
     ///
-    /// Prefer this to connections of your own: those keep reading the old file after a snapshot has replaced it.
+    /// Prefer this to connections of your own: those keep reading the old file after a snapshot has replaced
+    /// it.
     pub async fn read<T: Send + 'static>(
         &self,
         read: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T> + Send + 'static,
@@ -105,8 +108,9 @@ impl<S: SqlService> Database<S> {
         self.with_view(|mut view| block_on(read(view.connection()))).await
     }
 
-    /// Copies what this node has applied to a new file at `path`, while commands continue, and returns the slot. The backup
-    /// is an ordinary, writable SQLite database. It appears only when it is complete and durable.
+    /// Copies what this node has applied to a new file at `path`, while commands continue, and returns the
+    /// slot. The backup is an ordinary, writable SQLite database. It appears only when it is complete and
+    /// durable.
     pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<Slot> {
         let target = path.as_ref().to_owned();
         let backup = self.with_view(move |view| snapshot::back_up(view.for_copy(), &target));

@@ -1,16 +1,16 @@
 //! The incremental digest: the wrapping sum of the hashes of all rows added, minus those of all rows removed.
 //!
-//! Triggers on every table report each change to an SQL function. The sum does not depend on the order of the changes, on
-//! batching or on the page layout. It is stored with the applied slot and compared between releases, so neither the hash nor
-//! the triggers may ever change.
+//! Triggers on every table report each change to an SQL function. The sum does not depend on the order of the
+//! changes, on batching or on the page layout. It is stored with the applied slot and compared between
+//! releases, so neither the hash nor the triggers may ever change.
 
 use std::fmt::Write;
 
 use sqlx::{Row, SqliteConnection};
 use xxhash_rust::xxh64::xxh64;
 
-/// The function that the triggers call, with a sign, a table name and column values. Only the write connection defines it.
-/// Any other writer fails with "no such function", followed by this name.
+/// The function that the triggers call, with a sign, a table name and column values. Only the write
+/// connection defines it. Any other writer fails with "no such function", followed by this name.
 pub(super) const FUNCTION: &str = "paxos_replicated_database_is_read_only";
 
 /// Keeps a call below SQLite's limit on function arguments.
@@ -39,8 +39,8 @@ pub(super) fn hash(seed: u64, value: &Value<'_>) -> u64 {
     }
 }
 
-/// A table of the service. Virtual tables cannot have triggers, and the contents of their shadow tables depend on batching:
-/// the digest covers neither.
+/// A table of the service. Virtual tables cannot have triggers, and the contents of their shadow tables
+/// depend on batching: the digest covers neither.
 pub(super) struct Table {
     name: String,
     columns: Vec<String>,

@@ -37,7 +37,8 @@ pub(super) struct Hooks {
 }
 
 thread_local! {
-    /// The hooks of the connection that this sqlx worker thread serves: SQLite does not tell the clock who is asking.
+    /// The hooks of the connection that this sqlx worker thread serves: SQLite does not tell the clock who is
+    /// asking.
     static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
 }
 
@@ -157,7 +158,8 @@ impl HookedConnection {
         unsafe { sys::sqlite3_set_last_insert_rowid(self.handle.as_ptr(), 0) }
     }
 
-    /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker thread.
+    /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker
+    /// thread.
     pub(super) async fn close(self) -> sqlx::Result<()> {
         self.connection.close().await
     }
@@ -171,7 +173,8 @@ pub(super) async fn copy_pages(
     let (mut source, mut target) = (source.lock_handle().await?, target.lock_handle().await?);
     let (from, to, main) =
         (source.as_raw_handle().as_ptr(), target.as_raw_handle().as_ptr(), c"main".as_ptr());
-    // SAFETY: both handles are open and locked until this function returns, and `backup` is finished exactly once.
+    // SAFETY: both handles are open and locked until this function returns, and `backup` is finished exactly
+    // once.
     unsafe {
         let backup = sys::sqlite3_backup_init(to, main, from, main);
         if backup.is_null() {
@@ -249,7 +252,8 @@ unsafe extern "C" fn update_digest(
     if count < 1 {
         return;
     }
-    // SAFETY: SQLite passes `count` values that are valid during the call; the user data is the pointer from `define`.
+    // SAFETY: SQLite passes `count` values that are valid during the call; the user data is the pointer from
+    // `define`.
     unsafe {
         let arguments = slice::from_raw_parts(arguments, count as usize);
         let sign = sys::sqlite3_value_int64(arguments[0]);

@@ -33,9 +33,11 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
     Ok(lock)
 }
 
-/// Creates an empty file that only its owner can read, unless it exists. SQLite gives its own files the same permissions.
+/// Creates an empty file that only its owner can read, unless it exists. SQLite gives its own files the same
+/// permissions.
 pub(super) fn create(path: &Path) -> io::Result<()> {
-    // An existing database is not opened: closing any descriptor of a file drops this process's SQLite locks on it.
+    // An existing database is not opened: closing any descriptor of a file drops this process's SQLite locks
+    // on it.
     match directory::private().write(true).create_new(true).open(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
@@ -77,7 +79,8 @@ impl Temporary {
         &self.0
     }
 
-    /// Durably replaces `database` by this file, which must be closed. A crash leaves the old database, none, or this one.
+    /// Durably replaces `database` by this file, which must be closed. A crash leaves the old database, none,
+    /// or this one.
     pub(super) fn replace(self, database: &Path) -> io::Result<()> {
         File::options().write(true).open(&self.0)?.sync_all()?;
         remove(database)?;

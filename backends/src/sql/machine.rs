@@ -25,10 +25,11 @@ use super::{
     writer::{State, Unreplicated, Writer},
 };
 
-/// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside [`Sessions`](paxos::sessions::Sessions).
+/// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside
+/// [`Sessions`](paxos::sessions::Sessions).
 ///
-/// As a [`Service`] it names the types for [`TypedSessionClient`](paxos::sessions::TypedSessionClient), which calls commands,
-/// and for [`TypedGroup`](paxos::typed::TypedGroup), which asks queries.
+/// As a [`Service`] it names the types for [`TypedSessionClient`](paxos::sessions::TypedSessionClient), which
+/// calls commands, and for [`TypedGroup`](paxos::typed::TypedGroup), which asks queries.
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
@@ -50,7 +51,7 @@ impl<S: SqlService> SqlMachine<S> {
         let lock = files::lock(&readers.path)?;
         let writer = Writer::open::<S>(&readers.path, &readers.options, unreplicated)?;
         let mut dispatcher = Dispatcher::new();
-        dispatcher.skip(readers.options.skip.iter().copied());
+        dispatcher.skip_slots(readers.options.skip_slots.iter().copied());
         Ok(Self { writer: Some(writer), readers, dispatcher, _lock: lock, service: PhantomData })
     }
 
@@ -182,7 +183,8 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
 
 impl<S> Drop for SqlMachine<S> {
     fn drop(&mut self) {
-        // The last connection to close moves the WAL into the database. If that fails, the next start recovers it.
+        // The last connection to close moves the WAL into the database. If that fails, the next start
+        // recovers it.
         let _ = self.readers.exclusively(|| self.writer.take().map(Writer::close));
     }
 }

@@ -1,7 +1,7 @@
 //! Schema migrations.
 //!
-//! A migration is a command that carries its script, so all replicas run it at the same slot, including those whose program
-//! predates it.
+//! A migration is a command that carries its script, so all replicas run it at the same slot, including those
+//! whose program predates it.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use super::{
 const PREFIX: &[u8] = b"\xffmigrate";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations stay in force.
+/// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations
+/// stay in force.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
@@ -55,8 +56,8 @@ impl Migration {
         [PREFIX, &self.version.to_be_bytes(), self.script.as_bytes()].concat().into()
     }
 
-    /// Returns once this node has applied the migration. It is idempotent, so it needs no session. The reply is empty on
-    /// success, and the error text otherwise.
+    /// Returns once this node has applied the migration. It is idempotent, so it needs no session. The reply
+    /// is empty on success, and the error text otherwise.
     pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
         let command = Command::Bare(self.encode()).encode();
         let reply = loop {

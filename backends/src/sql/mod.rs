@@ -1,8 +1,8 @@
 //! Replicates a service whose state is a SQLite database (feature `sql`).
 //!
-//! Implement [`SqlService`], [`open`] or [`import`] the file, and give the machine to a node. The adapter stores the applied
-//! slot with the data, batches commands into transactions, makes them exactly-once, runs queries in parallel, and provides
-//! checkpoints, snapshots, a digest and schema migrations.
+//! Implement [`SqlService`], [`open`] or [`import`] the file, and give the machine to a node. The adapter
+//! stores the applied slot with the data, batches commands into transactions, makes them exactly-once, runs
+//! queries in parallel, and provides checkpoints, snapshots, a digest and schema migrations.
 //!
 #![doc = include_str!("manual.md")]
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use paxos::{Slot, sessions::Limits};
 
-/// How a database is run. Only `sessions` and `skip` must be the same on all replicas.
+/// How a database is run. Only `sessions` and `skip_slots` must be the same on all replicas.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
@@ -14,13 +14,15 @@ pub struct Options {
     pub query_timeout: Duration,
     /// The page cache of the write connection. Default 16 MiB.
     pub cache_bytes: u64,
-    /// A read transaction keeps SQLite from resetting its WAL. At this size, running queries are interrupted and commands wait
-    /// for the reset. While a snapshot or backup is copied, the limit is higher by the size of the database. Default 256 MiB.
+    /// A read transaction keeps SQLite from resetting its WAL. At this size, running queries are interrupted
+    /// and commands wait for the reset. While a snapshot or backup is copied, the limit is higher by the size
+    /// of the database. Default 256 MiB.
     pub max_wal_bytes: u64,
     /// The limits of the exactly-once sessions.
     pub sessions: Limits,
-    /// Slots whose commands no version of the service can decode: see [`Dispatcher::skip`](paxos::typed::Dispatcher::skip).
-    pub skip: Vec<Slot>,
+    /// Slots whose commands no version of the service can decode: see
+    /// [`Dispatcher::skip_slots`](paxos::typed::Dispatcher::skip_slots).
+    pub skip_slots: Vec<Slot>,
 }
 
 impl Default for Options {
@@ -31,7 +33,7 @@ impl Default for Options {
             cache_bytes: 16 << 20,
             max_wal_bytes: 256 << 20,
             sessions: Limits::default(),
-            skip: Vec::new(),
+            skip_slots: Vec::new(),
         }
     }
 }

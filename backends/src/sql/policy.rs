@@ -11,8 +11,8 @@ pub(super) enum Caller {
     Migration,
 }
 
-/// Built-in functions whose result differs between replicas. They are replaced by one that fails, which also covers column
-/// defaults: the authorizer never sees those.
+/// Built-in functions whose result differs between replicas. They are replaced by one that fails, which also
+/// covers column defaults: the authorizer never sees those.
 pub(super) const FORBIDDEN_FUNCTIONS: [&str; 9] = [
     "random",
     "randomblob",
@@ -69,7 +69,8 @@ pub(super) fn objection(caller: Caller, action: &Action<'_>) -> Option<&'static 
     }
 }
 
-/// Whether `sql` contains the `'localtime'` modifier. SQLite has no hook for the time zone, so only the text can be checked.
+/// Whether `sql` contains the `'localtime'` modifier. SQLite has no hook for the time zone, so only the text
+/// can be checked.
 pub(super) fn uses_local_time(sql: &str) -> bool {
     const MODIFIER: &[u8] = b"'localtime'";
     sql.as_bytes().windows(MODIFIER.len()).any(|window| window.eq_ignore_ascii_case(MODIFIER))

@@ -85,7 +85,8 @@ impl Readers {
         Ok(Reader { connection, generation, schema: 0, deadline })
     }
 
-    /// Closes the idle connections and runs `action` while no new one can be opened. Open views finish on the old files.
+    /// Closes the idle connections and runs `action` while no new one can be opened. Open views finish on the
+    /// old files.
     pub(super) fn exclusively<T>(&self, action: impl FnOnce() -> T) -> T {
         let mut pool = lock(&self.pool);
         pool.generation += 1;

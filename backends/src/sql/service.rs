@@ -22,8 +22,8 @@ pub trait SqlService: 'static {
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned;
 
-    /// SQL scripts that change the schema, oldest first, for [`Database::migrate`](super::Database::migrate). Append to the
-    /// list; never edit or remove a script that has run.
+    /// SQL scripts that change the schema, oldest first, for [`Database::migrate`](super::Database::migrate).
+    /// Append to the list; never edit or remove a script that has run.
     const MIGRATIONS: &[&str] = &[];
 
     /// Whether foreign keys are enforced. Must be the same on all replicas.
@@ -31,12 +31,12 @@ pub trait SqlService: 'static {
 
     /// Executes a command. An error rolls back this command only, and is its reply.
     ///
-    /// It runs on every replica, and may run again after a crash or a rollback. It must depend on nothing but `command` and
-    /// the database, and change nothing but the database.
+    /// It runs on every replica, and may run again after a crash or a rollback. It must depend on nothing but
+    /// `command` and the database, and change nothing but the database.
     fn apply(transaction: &mut Transaction, command: Self::Command) -> impl Future<Output = Outcome<Self>>;
 
-    /// Answers a query inside a read transaction, in parallel with commands and other queries. The caller receives an error
-    /// as [`ReadError::Failed`](paxos::ReadError::Failed).
+    /// Answers a query inside a read transaction, in parallel with commands and other queries. The caller
+    /// receives an error as [`ReadError::Failed`](paxos::ReadError::Failed).
     fn query(
         connection: &mut SqliteConnection,
         query: Self::Query,
@@ -48,7 +48,8 @@ pub type Outcome<S> = Result<<S as SqlService>::Reply, Error<<S as SqlService>::
 
 /// Why a command was rolled back. Every replica reaches the same verdict.
 ///
-/// Faults of one machine, such as an I/O error or a full disk, are never reported this way: they halt the replica.
+/// Faults of one machine, such as an I/O error or a full disk, are never reported this way: they halt the
+/// replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error<R> {
     /// The service rejected the command.

@@ -1,7 +1,7 @@
 //! Copies of the database: snapshots for peers, and backups.
 //!
-//! A snapshot is `MAGIC`, the length of the file as a big-endian `u64`, and the file. Copying pages preserves rowids and the
-//! physical order of rows.
+//! A snapshot is `MAGIC`, the length of the file as a big-endian `u64`, and the file. Copying pages preserves
+//! rowids and the physical order of rows.
 
 use std::{
     fs::File,
@@ -57,7 +57,8 @@ pub(super) fn receive(from: &mut dyn Read, database: &Path) -> io::Result<Tempor
     Ok(copy)
 }
 
-/// Writes `view` to `path` as an ordinary database, without the triggers and the state that tie it to a group.
+/// Writes `view` to `path` as an ordinary database, without the triggers and the state that tie it to a
+/// group.
 pub(super) fn back_up(view: View, path: &Path) -> sqlx::Result<Slot> {
     if path.try_exists()? {
         let why = format!("{} exists; choose another name for the backup", path.display());

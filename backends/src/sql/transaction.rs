@@ -17,11 +17,12 @@ use super::{
     policy::{self, Caller},
 };
 
-/// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to `execute`,
-/// `fetch_one` and the like.
+/// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to
+/// `execute`, `fetch_one` and the like.
 ///
-/// It sees every error, so a command cannot hide one: an I/O error halts the replica and non-deterministic SQL rolls the
-/// command back, whatever the command returns. `fetch` reads all rows before it yields the first.
+/// It sees every error, so a command cannot hide one: an I/O error halts the replica and non-deterministic
+/// SQL rolls the command back, whatever the command returns. `fetch` reads all rows before it yields the
+/// first.
 #[derive(Debug)]
 pub struct Transaction {
     pub(super) connection: HookedConnection,
@@ -44,13 +45,15 @@ impl Transaction {
         Self { connection, status: Status::Idle }
     }
 
-    /// Sets what `CURRENT_TIMESTAMP` and `'now'` evaluate to for the rest of this command, in milliseconds since the Unix
-    /// epoch. Take the value from the command. Without this call, a statement that reads the clock fails.
+    /// Sets what `CURRENT_TIMESTAMP` and `'now'` evaluate to for the rest of this command, in milliseconds
+    /// since the Unix epoch. Take the value from the command. Without this call, a statement that reads the
+    /// clock fails.
     pub fn set_time(&mut self, unix_ms: i64) {
         self.connection.hooks().now_ms = Some(unix_ms);
     }
 
-    /// Applies the rules for `caller` until [`leave`](Self::leave), and hides what earlier commands left on the connection.
+    /// Applies the rules for `caller` until [`leave`](Self::leave), and hides what earlier commands left on
+    /// the connection.
     pub(super) fn enter(&mut self, caller: Caller) -> io::Result<()> {
         self.connection.reset_last_insert_rowid();
         // Sets `changes()` to 0.
@@ -112,7 +115,8 @@ impl Transaction {
                 self.status = Status::Failed(violation.into());
                 return Err(sqlx::Error::InvalidArgument(violation.into()));
             }
-            // `OR ROLLBACK` or `RAISE(ROLLBACK)` ended the transaction; another statement would commit by itself.
+            // `OR ROLLBACK` or `RAISE(ROLLBACK)` ended the transaction; another statement would commit by
+            // itself.
             (Err(error), None) if !in_transaction => Status::Failed(error.to_string()),
             _ => Status::Idle,
         };
@@ -163,7 +167,8 @@ impl<'c> Executor<'c> for &'c mut Transaction {
         'c: 'e,
         E: 'q + Execute<'q, Sqlite>,
     {
-        // sqlx's worker runs ahead of the consumer, so how far a half-read stream gets would depend on timing.
+        // sqlx's worker runs ahead of the consumer, so how far a half-read stream gets would depend on
+        // timing.
         let all = async move {
             let statement = Statement::new(query)?;
             let digest = self.start(&statement.sql)?;

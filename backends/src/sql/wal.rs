@@ -1,6 +1,7 @@
 //! Keeps SQLite's WAL bounded.
 //!
-//! SQLite's automatic checkpoints are off: they ignore I/O errors, and never reset the WAL while reads overlap.
+//! SQLite's automatic checkpoints are off: they ignore I/O errors, and never reset the WAL while reads
+//! overlap.
 
 use std::{
     sync::atomic::Ordering,
@@ -16,7 +17,8 @@ use super::{ffi::HookedConnection, readers::Readers};
 pub(super) const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// Long enough for short queries to end.
 const SHORT_WAIT: Duration = Duration::from_millis(5);
-/// How long each batch waits above the limit. Bounded, so that a reader in another process cannot hang the node.
+/// How long each batch waits above the limit. Bounded, so that a reader in another process cannot hang the
+/// node.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -65,9 +67,11 @@ impl Wal {
     }
 }
 
-/// Moves the WAL into the database. Returns whether all readers left it within `wait`, so that the next commit resets it.
+/// Moves the WAL into the database. Returns whether all readers left it within `wait`, so that the next
+/// commit resets it.
 fn checkpoint(connection: &mut HookedConnection, wait: Duration) -> sqlx::Result<bool> {
-    // SQLite's busy handler waits for one reader slot, which new readers can keep occupied; a retry looks at all again.
+    // SQLite's busy handler waits for one reader slot, which new readers can keep occupied; a retry looks at
+    // all again.
     connection.execute("PRAGMA busy_timeout = 0")?;
     let mut deadline = None;
     let is_reset = loop {

@@ -177,7 +177,8 @@ impl Writer {
     }
 }
 
-/// Returns the state and the page size, after creating our tables if necessary. A rejected file is not changed.
+/// Returns the state and the page size, after creating our tables if necessary. A rejected file is not
+/// changed.
 async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> sqlx::Result<(State, u64)> {
     let invalid = |why: String| sqlx::Error::Io(io::Error::new(io::ErrorKind::InvalidData, why));
     let schema = "SELECT count(*) > 0, count(*) FILTER (WHERE name = 'paxos_state') > 0 FROM sqlite_schema";

@@ -1,7 +1,7 @@
 //! What does replicating a SQLite database cost, and does the cost grow with its size?
 //!
-//! `PAXOS_BENCH_MB` lists the sizes (default `300,3000`; the disk needs seven times their sum). The measurements alternate
-//! for several rounds, and a summary of medians follows criterion's report.
+//! `PAXOS_BENCH_MB` lists the sizes (default `300,3000`; the disk needs seven times their sum). The
+//! measurements alternate for several rounds, and a summary of medians follows criterion's report.
 
 mod node;
 mod setup;

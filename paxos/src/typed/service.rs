@@ -14,8 +14,9 @@ use crate::{
 /// The types that a service and its callers exchange: all that [`TypedGroup`](super::TypedGroup) and
 /// [`TypedSessionClient`](crate::sessions::TypedSessionClient) need to know.
 ///
-/// Every [`TypedStateMachine`] is a `Service`. For state that is not `Clone + Serialize`, such as a database, implement
-/// this trait and [`StateMachine`](crate::StateMachine), and let a [`Dispatcher`] decode and encode.
+/// Every [`TypedStateMachine`] is a `Service`. For state that is not `Clone + Serialize`, such as a database,
+/// implement this trait and [`StateMachine`](crate::StateMachine), and let a [`Dispatcher`] decode and
+/// encode.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
     note = "implement `paxos::typed::TypedStateMachine` for state in memory, or `paxos::typed::Service` for any other"
@@ -79,15 +80,16 @@ impl<S> Dispatcher<S> {
         Self { skipped: BTreeSet::new(), service: PhantomData }
     }
 
-    /// Answers undecodable commands in these slots with an error instead of halting. All nodes must skip the same slots
-    /// until their logs are trimmed past them.
+    /// Answers undecodable commands in these slots with an error instead of halting. All nodes must skip the
+    /// same slots until their logs are trimmed past them.
     pub fn skip_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
         self.skipped.extend(slots);
     }
 }
 
 impl<S: Service> Dispatcher<S> {
-    /// Decodes `command`, passes it to `execute` and encodes the reply. Bytes that are not valid CBOR get an error reply.
+    /// Decodes `command`, passes it to `execute` and encodes the reply. Bytes that are not valid CBOR get an
+    /// error reply.
     ///
     /// # Errors
     ///
@@ -115,7 +117,8 @@ impl<S: Service> Dispatcher<S> {
         Ok(reply.encode())
     }
 
-    /// Decodes `query`, passes it to `answer` and encodes the result. An undecodable query gets an error reply.
+    /// Decodes `query`, passes it to `answer` and encodes the result. An undecodable query gets an error
+    /// reply.
     ///
     /// # Errors
     ///

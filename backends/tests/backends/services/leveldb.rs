@@ -1,6 +1,7 @@
 //! Counters in LevelDB: a second on-disk machine, which uses only the public API of `paxos`.
 //!
-//! Unlike the SQLite adapter it has no parallel readers and no transactions, and its handle cannot leave its thread.
+//! Unlike the SQLite adapter it has no parallel readers and no transactions, and its handle cannot leave its
+//! thread.
 
 use std::{
     collections::BTreeMap,
@@ -182,7 +183,8 @@ impl<F: FnOnce(&mut dyn Write) -> io::Result<()> + Send> SnapshotSource for Defe
     }
 }
 
-/// `rusty-leveldb` never syncs by itself. The tests write too little for a compaction to remove a file meanwhile.
+/// `rusty-leveldb` never syncs by itself. The tests write too little for a compaction to remove a file
+/// meanwhile.
 fn sync(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         File::open(entry?.path())?.sync_all()?;

@@ -1,6 +1,7 @@
 //! The example `orders` as three processes.
 //!
-//! `PAXOS_CHAOS_ROUNDS` sets how often each fault is injected (default 1), and `PAXOS_CHAOS_SEED` their order and victims.
+//! `PAXOS_CHAOS_ROUNDS` sets how often each fault is injected (default 1), and `PAXOS_CHAOS_SEED` their order
+//! and victims.
 
 use std::{
     collections::BTreeMap,
@@ -123,7 +124,8 @@ impl Cluster {
         self.processes.insert(id, Process { child, lines });
     }
 
-    /// Repeats `line` at the oldest node until the answer is `ok`, or contains `done`: an earlier attempt took effect.
+    /// Repeats `line` at the oldest node until the answer is `ok`, or contains `done`: an earlier attempt
+    /// took effect.
     fn operate(&mut self, line: &str, done: &str) {
         let process = self.processes.values_mut().next().unwrap();
         eventually(|| match process.console(line) {
@@ -134,8 +136,8 @@ impl Cluster {
 
     fn add(&mut self, id: u64) {
         self.start("serve", id);
-        self.operate(&format!("add {id} {}", self.ports[&id].address), "already");
-        self.operate(&format!("promote {id}"), "already");
+        self.operate(&format!("add {id} {}", self.ports[&id].address), "is already a member");
+        self.operate(&format!("promote {id}"), "is already a voter");
     }
 
     fn statuses(&mut self) -> Vec<String> {
@@ -190,7 +192,7 @@ impl Cluster {
             }
             Fault::Replace => {
                 self.processes.remove(&victim);
-                self.operate(&format!("remove {victim}"), "member");
+                self.operate(&format!("remove {victim}"), "is not a member");
                 self.add(self.ports.keys().last().unwrap() + 1);
             }
         }
@@ -264,7 +266,7 @@ fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
     assert_eq!(orders(&["stock", &nodes, "nails"]).as_deref(), Ok("3"));
 
     let backup = cluster.directory.path().join("backup.db");
-    cluster.operate(&format!("backup {}", backup.display()), "ok");
+    cluster.operate(&format!("backup {}", backup.display()), "exists");
     assert_eq!(sqlite(&backup, "SELECT count(*) FROM orders"), "1");
     assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
 
@@ -307,7 +309,8 @@ enum Request {
     Order(String, u32),
 }
 
-/// The stock of one item. The input is the change, or 0 for a read; the output is the new stock, or `None` if rejected.
+/// The stock of one item. The input is the change, or 0 for a read; the output is the new stock, or `None` if
+/// rejected.
 #[derive(Debug)]
 struct Stock;
 
