@@ -100,8 +100,8 @@ impl SqliteEngine {
             return Err(StorageError::Corrupt(error));
         }
         let parent = self.path.parent().unwrap_or(Path::new(".")).to_owned();
-        if let Some(room) = directory::room(&parent) {
-            let share = room.total / CHECKPOINTS_ON_DISK;
+        if let Some(space) = directory::disk_space(&parent) {
+            let share = space.total / CHECKPOINTS_ON_DISK;
             self.max_unchecked_bytes = share.clamp(MIN_CHECKPOINT_BYTES, CHECKPOINT_BYTES);
         }
         if is_new {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use paxos::{
     Ballot, ClusterId, Entry, EntryKind, GroupId, NodeId, Slot, StorageId,
-    core::{Checkpoint, Message},
+    core::{LogHash, Message},
     wire::{Envelope, Frames, Outgoing},
 };
 
@@ -43,7 +43,7 @@ fn heartbeat() -> Message {
         chosen: Slot(2_000_000),
         round: 100_000,
         lease: Duration::from_millis(400),
-        checkpoint: Checkpoint { slot: Slot(2_000_000), hash: 0x0123_4567_89ab_cdef },
+        checkpoint: LogHash { slot: Slot(2_000_000), hash: 0x0123_4567_89ab_cdef },
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use paxos::{
     Ballot, ClusterId, Entry, EntryKind, GroupId, Incarnation, NodeId, ProposalId, Slot, StorageId,
     core::{
-        Checkpoint, Config, Message,
+        Config, LogHash, Message,
         batch::{self, Command},
     },
     wire::{Envelope, Frames, Outgoing},
@@ -158,6 +158,6 @@ fn heartbeat() -> Message {
         chosen: Slot(2_000_000),
         round: 100_000,
         lease: Duration::from_millis(400),
-        checkpoint: Checkpoint { slot: Slot(2_000_000), hash: u64::MAX },
+        checkpoint: LogHash { slot: Slot(2_000_000), hash: u64::MAX },
     }
 }

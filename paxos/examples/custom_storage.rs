@@ -59,7 +59,7 @@ enum Defect {
     DropsTheSecondGroupOfABatch,
     AcknowledgesBeforeWriting,
     KeepsTheFirstOfTwoEntries,
-    GoesOnAfterAnError,
+    ContinuesAfterAnError,
     LosesTheLastBatch,
     NeverSyncs,
     SyncsTheFileOnly,
@@ -151,7 +151,7 @@ impl OneFile {
             return Ok(());
         };
         let error = StorageError::io(format!("writing {}", self.path.display()), error);
-        if self.defect != Defect::GoesOnAfterAnError {
+        if self.defect != Defect::ContinuesAfterAnError {
             self.failed = Some(error.clone());
         }
         Err(error)
@@ -476,6 +476,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_storage_that_continues_after_an_error_is_caught() {
-        is_caught(Defect::GoesOnAfterAnError, "a_fault_at_any_call_loses_nothing_acknowledged").await;
+        is_caught(Defect::ContinuesAfterAnError, "a_fault_at_any_call_loses_nothing_acknowledged").await;
     }
 }

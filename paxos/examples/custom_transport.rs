@@ -66,7 +66,7 @@ impl State {
             wanted.extend(reachable.map(|to| (*from, *to)));
         }
         let Self { nodes, links } = self;
-        let tell = |node: NodeId, event| {
+        let notify = |node: NodeId, event| {
             if let Some(node) = nodes.get(&node) {
                 // Fails only if the node is stopping.
                 let _ = node.events.send(event);
@@ -75,13 +75,13 @@ impl State {
         links.retain(|(from, to), _| {
             let keep = wanted.contains(&(*from, *to));
             if !keep {
-                tell(*from, Incoming::Disconnected(*to));
+                notify(*from, Incoming::Disconnected(*to));
             }
             keep
         });
         for (from, to) in wanted {
             links.entry((from, to)).or_insert_with(|| {
-                tell(from, Incoming::Connected(to));
+                notify(from, Incoming::Connected(to));
                 Link::to(nodes[&to].inbox.clone())
             });
         }

@@ -23,7 +23,7 @@ use paxos_backends::Memory;
 use paxos_transports::Network;
 
 /// The number of commands in each batch of a client.
-const BURST: usize = 100;
+const BATCH: usize = 100;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -117,8 +117,8 @@ async fn client(group: Group, commands: usize) -> usize {
     // The number 1 in CBOR.
     let one = Bytes::from_static(&[1]);
     let mut applied = 0;
-    for _ in 0..commands.div_ceil(BURST) {
-        let replies = group.propose_all(vec![one.clone(); BURST], None).await;
+    for _ in 0..commands.div_ceil(BATCH) {
+        let replies = group.propose_all(vec![one.clone(); BATCH], None).await;
         applied += replies.iter().filter(|reply| reply.is_ok()).count();
     }
     applied

@@ -129,7 +129,7 @@ struct Front {
 type Answer<T> = Result<Json<T>, (StatusCode, String)>;
 
 /// The request timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn front(front: Front) -> Router {
     Router::new()
@@ -157,7 +157,7 @@ async fn take(
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_ms = since_1970.as_millis().try_into().unwrap_or(u64::MAX);
     let command = Command::Take { name, owner: owner.clone(), ttl_ms, now_ms };
-    match front.locks.propose_within(&command, PATIENCE).await.map_err(refused)? {
+    match front.locks.propose_within(&command, TIMEOUT).await.map_err(refused)? {
         Some(held) if held.owner != owner => {
             Err((StatusCode::CONFLICT, format!("{} holds it until {}\n", held.owner, held.until_ms)))
         }
@@ -171,7 +171,7 @@ async fn release(
     Query(By { owner, .. }): Query<By>,
 ) -> Answer<Option<Held>> {
     let command = Command::Release { name, owner };
-    front.locks.propose_within(&command, PATIENCE).await.map(Json).map_err(refused)
+    front.locks.propose_within(&command, TIMEOUT).await.map(Json).map_err(refused)
 }
 
 async fn look(State(front): State<Front>, Path(name): Path<String>) -> Answer<Option<Held>> {
@@ -321,7 +321,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     // Answer pending requests first. `shutdown` then transfers leadership and closes the files.
     drop(stop);
-    if tokio::time::timeout(PATIENCE, serving).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, serving).await.is_err() {
         eprintln!("some clients are still connected");
     }
     let node = Arc::into_inner(node).ok_or("a request is still being answered")?;

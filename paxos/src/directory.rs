@@ -91,13 +91,13 @@ pub fn make_existing_directory_private(path: &Path) -> io::Result<()> {
 fn narrow(path: &Path, found: &fs::Metadata) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     const OTHERS: u32 = 0o077;
-    const ANYBODY_CREATES: u32 = 0o1000;
+    const STICKY: u32 = 0o1000;
     let mode = found.permissions().mode();
-    if mode & OTHERS == 0 || (found.is_dir() && mode & ANYBODY_CREATES != 0) {
+    if mode & OTHERS == 0 || (found.is_dir() && mode & STICKY != 0) {
         return Ok(());
     }
     match fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777 & !OTHERS)) {
-        Err(error) if is_none_of_ours(&error) => Ok(()),
+        Err(error) if is_not_permitted(&error) => Ok(()),
         narrowed => narrowed,
     }
 }
@@ -109,27 +109,35 @@ fn narrow(_: &Path, _: &fs::Metadata) -> io::Result<()> {
 
 /// The capacity and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The space available to this process.
     pub free: u64,
     /// The total capacity.
     pub total: u64,
 }
 
+#[doc(hidden)] // renamed to `DiskSpace`
+pub type Room = DiskSpace;
+
 /// The capacity and free space of the file system that holds `path`, or `None` if they are unavailable.
-pub fn room(path: &Path) -> Option<Room> {
+pub fn disk_space(path: &Path) -> Option<DiskSpace> {
     #[cfg(unix)]
     {
         let found = rustix::fs::statvfs(path).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         // File systems with an unlimited or unknown size report 0 blocks.
-        (found.f_blocks > 0).then(|| Room { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+        (found.f_blocks > 0).then(|| DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
     #[cfg(not(unix))]
     {
         let _ = path;
         None
     }
+}
+
+#[doc(hidden)] // renamed to `disk_space`
+pub fn room(path: &Path) -> Option<DiskSpace> {
+    disk_space(path)
 }
 
 /// Creates a placeholder file that reserves `bytes` of disk space. Fails where `fallocate` is unavailable.
@@ -159,8 +167,8 @@ pub fn create_by(
 ) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
-    let is_there = path.is_dir();
-    if !is_there {
+    let exists = path.is_dir();
+    if !exists {
         if !parent.is_dir() {
             create_by(parent, make, sync)?;
         }
@@ -170,7 +178,7 @@ pub fn create_by(
         }
     }
     match sync(parent) {
-        Err(error) if is_there && is_none_of_ours(&error) => Ok(()),
+        Err(error) if exists && is_not_permitted(&error) => Ok(()),
         synced => synced,
     }
 }
@@ -178,7 +186,7 @@ pub fn create_by(
 /// Whether the error means that the directory belongs to another user or that its file system does not
 /// support the operation. An example is a data volume mounted in a container's read-only root. Whoever
 /// created the entry is then responsible for its durability.
-fn is_none_of_ours(error: &io::Error) -> bool {
+fn is_not_permitted(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::PermissionDenied
@@ -255,9 +263,9 @@ mod tests {
     #[test]
     fn free_space_is_reported_and_can_be_reserved() {
         let directory = tempfile::tempdir().unwrap();
-        let room = room(directory.path()).unwrap();
-        assert!(room.free <= room.total && room.total > 0, "{room:?}");
-        assert_eq!(super::room(&directory.path().join("missing")), None);
+        let space = disk_space(directory.path()).unwrap();
+        assert!(space.free <= space.total && space.total > 0, "{space:?}");
+        assert_eq!(disk_space(&directory.path().join("missing")), None);
         let file = directory.path().join("file");
         if occupy(&file, 1 << 20).is_ok() {
             use std::os::unix::fs::MetadataExt as _;

@@ -45,7 +45,7 @@ pub struct SnapshotHeader {
     pub membership: ChosenMembership,
     /// Which commands the state has seen: the same command in a later slot is a copy.
     pub origins: Origins,
-    /// The running hash over everything applied up to `upto` ([`Checkpoint`](crate::core::Checkpoint)); zero if it is not
+    /// The running hash over everything applied up to `upto` ([`LogHash`](crate::core::LogHash)); zero if it is not
     /// known.
     pub hash: u64,
 }

@@ -160,11 +160,18 @@ impl StorageError {
     /// Converts [`Full`](Self::Full) into [`NoRoom`](Self::NoRoom) with `batch`, and leaves other errors
     /// unchanged. Use this only if nothing of the batch has been written.
     #[must_use]
-    pub fn giving_back(self, batch: WriteBatch) -> Self {
+    pub fn with_batch(self, batch: WriteBatch) -> Self {
         match self {
             Self::Full { doing, cause } => Self::NoRoom { batch, doing, cause },
             other => other,
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `with_batch`")]
+    #[must_use]
+    pub fn giving_back(self, batch: WriteBatch) -> Self {
+        self.with_batch(batch)
     }
 
     /// The `Poisoned` error that later calls return after this error.

@@ -22,7 +22,7 @@ pub struct Peer {
 /// A second process that runs with a member's identity, usually from a copy of its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Double {
+pub struct Duplicate {
     /// The duplicated node.
     pub node: NodeId,
     /// The node's address in the membership, where the original responds.
@@ -33,7 +33,10 @@ pub struct Double {
     pub is_here: bool,
 }
 
-impl Double {
+#[doc(hidden)] // renamed to `Duplicate`
+pub type Double = Duplicate;
+
+impl Duplicate {
     /// A duplicate of the node at `original`.
     pub fn new(node: NodeId, original: impl Into<String>, copy: impl Into<String>) -> Self {
         Self { node, original: original.into(), copy: copy.into(), is_here: false }
@@ -212,8 +215,8 @@ pub trait Transport: Send + Sync + 'static {
 
     /// The duplicate processes that this transport has detected in the last minute. Their frames must not be
     /// delivered, because a duplicate reuses the original's ballots. A node halts if it is reported as a
-    /// duplicate itself ([`Double::is_here`]).
-    fn doubles(&self) -> Vec<Double> {
+    /// duplicate itself ([`Duplicate::is_here`]).
+    fn doubles(&self) -> Vec<Duplicate> {
         Vec::new()
     }
 
@@ -248,7 +251,7 @@ impl<T: Transport + ?Sized> Transport for Box<T> {
         (**self).counters(peer)
     }
 
-    fn doubles(&self) -> Vec<Double> {
+    fn doubles(&self) -> Vec<Duplicate> {
         (**self).doubles()
     }
 

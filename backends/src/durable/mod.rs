@@ -267,7 +267,7 @@ impl<E: Engine> Storage for Store<E> {
         self.running("written to")?.check(&batch)?;
         match self.ensure_space(&batch) {
             Ok(()) => {}
-            Err(full @ StorageError::Full { .. }) => return Err(full.giving_back(batch)),
+            Err(full @ StorageError::Full { .. }) => return Err(full.with_batch(batch)),
             Err(error) => return self.fail(error),
         }
         let written = match self.commit(&batch).await {

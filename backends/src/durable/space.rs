@@ -6,7 +6,7 @@ use std::{
 };
 
 use paxos::{
-    directory::{self, Room},
+    directory::{self, DiskSpace},
     storage::StorageError,
 };
 
@@ -29,8 +29,8 @@ const MIN_RECLAIM_BYTES: u64 = 256 << 10;
 /// Whether the disk is full enough that `dropped` bytes should be reclaimed immediately.
 pub(super) fn should_reclaim(store: &Path, dropped: u64) -> bool {
     dropped >= MIN_RECLAIM_BYTES
-        && directory::room(store).is_some_and(|room| {
-            room.free < room.total / SCARCE_FRACTION && dropped >= room.total / RECLAIM_FRACTION
+        && directory::disk_space(store).is_some_and(|space| {
+            space.free < space.total / SCARCE_FRACTION && dropped >= space.total / RECLAIM_FRACTION
         })
 }
 
@@ -49,8 +49,8 @@ pub(crate) struct Extent {
     allow(dead_code, reason = "some engines check free space themselves")
 )]
 pub(crate) fn require(path: &Path, bytes: u64) -> Result<(), StorageError> {
-    match directory::room(path) {
-        Some(Room { free, .. }) if free < bytes => Err(disk_full(path, bytes, free)),
+    match directory::disk_space(path) {
+        Some(DiskSpace { free, .. }) if free < bytes => Err(disk_full(path, bytes, free)),
         _ => Ok(()),
     }
 }
@@ -78,10 +78,10 @@ impl Reserve {
     /// reserve left by an earlier incarnation.
     pub(super) fn open(store: &Path, needed: u64) -> Self {
         let path = store.join(RESERVE);
-        let room = directory::room(store);
-        let bytes = room.map_or(0, |room| needed.min(room.total / MAX_DISK_FRACTION));
+        let space = directory::disk_space(store);
+        let bytes = space.map_or(0, |space| needed.min(space.total / MAX_DISK_FRACTION));
         let mut exists = path.exists();
-        if exists && room.is_some_and(|room| room.free < bytes) {
+        if exists && space.is_some_and(|space| space.free < bytes) {
             tracing::warn!(directory = %store.display(), "disk full: releasing the reserved space to open the store");
             exists = fs::remove_file(&path).is_err();
         }
@@ -94,7 +94,7 @@ impl Reserve {
             return;
         }
         self.next_try = commit + RETRY_COMMITS;
-        let free = directory::room(&self.path.with_file_name("")).map_or(0, |room| room.free);
+        let free = directory::disk_space(&self.path.with_file_name("")).map_or(0, |space| space.free);
         if free / MIN_RESERVES_FREE >= self.bytes {
             match directory::occupy(&self.path, self.bytes) {
                 Ok(()) => self.exists = true,
@@ -125,7 +125,7 @@ mod tests {
     fn requiring_more_than_the_free_space_fails() {
         let store = tempfile::tempdir().expect("a temporary directory");
         require(store.path(), 0).expect("zero bytes are always available");
-        if directory::room(store.path()).is_some() {
+        if directory::disk_space(store.path()).is_some() {
             let refused = require(store.path(), u64::MAX);
             assert!(matches!(refused, Err(StorageError::Full { .. })), "{refused:?}");
         }

@@ -23,7 +23,7 @@ use std::{
 use bytes::{BufMut, Bytes};
 use paxos::{
     GroupId, Slot,
-    directory::{self, Room},
+    directory::{self, DiskSpace},
     storage::{Finding, Owner, StorageError},
 };
 use rusty_leveldb::{DB, DBIterator, LdbIterator, Options, Status, infolog::Logger};
@@ -165,7 +165,7 @@ impl Engine for LevelDbEngine {
             let error = format!("{}: the database, or its file CURRENT, is missing", path.display());
             return Err(StorageError::Corrupt(error));
         }
-        let total = self.path.parent().and_then(directory::room).map_or(u64::MAX, |room| room.total);
+        let total = self.path.parent().and_then(directory::disk_space).map_or(u64::MAX, |space| space.total);
         let options = options(&self.health, total);
         let opened = catch_unwind(AssertUnwindSafe(|| DB::open(&path, options)));
         self.db = Some(self.outcome("opening", opened)?);
@@ -186,7 +186,7 @@ impl Engine for LevelDbEngine {
     /// compaction, which deletes its inputs only after writing all its output and cannot be rolled back if it
     /// fails.
     fn ensure_space(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
-        let Some(Room { free, .. }) = directory::room(&self.path) else {
+        let Some(DiskSpace { free, .. }) = directory::disk_space(&self.path) else {
             return Ok(());
         };
         let batch = 2 * (extent.bytes + extent.changes * KEY_BYTES) + SMALL_FILES_BYTES;
@@ -233,8 +233,8 @@ impl Engine for LevelDbEngine {
 
     /// Forces a compaction. Otherwise deleted records disappear only when later writes trigger one.
     async fn give_back(&mut self) -> Result<(), StorageError> {
-        let has_space = match (directory::room(&self.path), bytes_in(&self.path)) {
-            (Some(room), Ok(held)) => held <= MAX_COMPACTION_BYTES && room.free >= held + SMALL_FILES_BYTES,
+        let has_space = match (directory::disk_space(&self.path), bytes_in(&self.path)) {
+            (Some(space), Ok(held)) => held <= MAX_COMPACTION_BYTES && space.free >= held + SMALL_FILES_BYTES,
             _ => false,
         };
         if !has_space {

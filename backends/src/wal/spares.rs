@@ -174,7 +174,7 @@ impl Spares {
     }
 
     fn largest_part(&self) -> u64 {
-        directory::room(&self.directory).map_or(u64::MAX, |room| room.free / MAX_DISK_FRACTION)
+        directory::disk_space(&self.directory).map_or(u64::MAX, |space| space.free / MAX_DISK_FRACTION)
     }
 
     /// Starts preparing a file of `bytes` in the background, unless a spare is ready or being prepared.

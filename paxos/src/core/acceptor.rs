@@ -10,10 +10,10 @@ use core::{mem, time::Duration};
 use super::{
     Base,
     alarm::Alarm,
-    log::{After, Followed},
+    log::{Deferred, Followed},
     message::Message,
-    next::Next,
-    report::{Checkpoint, Life, Pulse, Reported},
+    report::{HeartbeatState, IncarnationState, LogHash, Reported},
+    transition::Transition,
 };
 use crate::planted;
 use crate::types::{Accepted, Ballot, Entry, NodeId, Slot};
@@ -23,29 +23,29 @@ const DAMAGED_SLOT_BYTES: usize = 9;
 
 /// Maximum number of chosen slots that a promise reports as damaged. A candidate that is further behind must
 /// learn them from other peers.
-const MAX_UNTOLD_SLOTS: u64 = 1 << 16;
+const MAX_REPORTED_DAMAGED_SLOTS: u64 = 1 << 16;
 
 /// Phase 1: promise a ballot and report accepted entries.
 impl Base {
     /// The lowest ballot that this acceptor does not refuse.
-    pub(super) fn floor(&self) -> Ballot {
+    pub(super) fn min_ballot(&self) -> Ballot {
         self.log.promised().max(self.leader().unwrap_or(Ballot::ZERO))
     }
 
     /// Answers a pre-vote request.
-    pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
+    pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none();
         // A candidate that needs entries trimmed here would first have to fetch a snapshot, whereas this node
         // could lead immediately.
-        let granted = is_free && ballot > self.floor() && self.log.trimmed() <= chosen;
+        let granted = is_free && ballot > self.min_ballot() && self.log.trimmed() <= chosen;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
     }
 
-    pub(super) fn on_prepare(&mut self, ballot: Ballot, first: Slot, released: Option<Ballot>) -> Next {
-        if ballot < self.floor() {
-            self.send(ballot.node, Message::Refuse { ballot, promised: self.floor() });
-            return Next::Stay;
+    pub(super) fn on_prepare(&mut self, ballot: Ballot, first: Slot, released: Option<Ballot>) -> Transition {
+        if ballot < self.min_ballot() {
+            self.send(ballot.node, Message::Refuse { ballot, promised: self.min_ballot() });
+            return Transition::Stay;
         }
         let is_new = ballot > self.log.promised();
         if is_new {
@@ -54,25 +54,25 @@ impl Base {
             let holder = if self.has_granted(ballot) { Some(ballot) } else { released };
             if self.bound_until(holder).is_some() {
                 // The candidate will retry.
-                return Next::Stay;
+                return Transition::Stay;
             }
             self.log.promise(ballot);
         }
-        self.postpone_election();
+        self.reset_election_timer();
         self.report(ballot, first);
-        if is_new { Next::Follow(None) } else { Next::Stay }
+        if is_new { Transition::Follow(None) } else { Transition::Stay }
     }
 
     /// Sends the `Promise`, in chunks: every entry accepted above the commit index, and every damaged slot
     /// that may have held one.
     fn report(&mut self, ballot: Ballot, first: Slot) {
-        let chosen = self.claimed_watermark(first);
+        let chosen = self.claimed_commit_index(first);
         let known = first.max(chosen.next());
         let mut slots: BTreeMap<Slot, Option<&Accepted>> = BTreeMap::new();
         slots.extend(self.log.from(known).map(|(slot, accepted)| (slot, Some(accepted))));
         if !planted::is("damaged_slot_reported_empty") {
-            let untold = (known.0..=self.log.chosen().0).map(Slot);
-            let damaged = untold.chain(self.log.damage.lost_from(self.log.chosen().next()));
+            let unreported = (known.0..=self.log.chosen().0).map(Slot);
+            let damaged = unreported.chain(self.log.damage.lost_from(self.log.chosen().next()));
             slots.extend(damaged.map(|slot| (slot, None)));
         }
         let empty = |first| Reported { first, last: Slot::MAX, entries: vec![], damaged: vec![] };
@@ -106,12 +106,14 @@ impl Base {
     /// The commit index to report to a candidate that needs the slots from `first` on. If this node cannot
     /// supply a chosen entry, it reports a lower index so that the candidate does not wait to learn that
     /// entry. Other voters may hold it as accepted without knowing that it is chosen.
-    fn claimed_watermark(&self, first: Slot) -> Slot {
+    fn claimed_commit_index(&self, first: Slot) -> Slot {
         let chosen = self.log.chosen();
         let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
         let lost = if is_gone { Some(first) } else { self.log.damage.first_from(first) };
         match lost {
-            Some(lost) if lost <= chosen && chosen.since(lost) < MAX_UNTOLD_SLOTS => lost.previous(),
+            Some(lost) if lost <= chosen && chosen.since(lost) < MAX_REPORTED_DAMAGED_SLOTS => {
+                lost.previous()
+            }
             _ => chosen,
         }
     }
@@ -140,7 +142,7 @@ impl Base {
                 _ => self.log.put(slot, Accepted { ballot, entry }),
             }
         }
-        self.on_leader_watermark(ballot, chosen);
+        self.on_leader_commit_index(ballot, chosen);
         self.acknowledge();
     }
 
@@ -151,13 +153,13 @@ impl Base {
             return;
         }
         let waits = !planted::is("accepted_before_sync");
-        if !waits || self.log.gate.after(After::Accepted { ballot, upto, is_told: false }).is_some() {
-            self.unsettled |= self.log.accepted_durably(ballot, upto, false);
+        if !waits || self.log.gate.after(Deferred::Accepted { ballot, upto, is_sent: false }).is_some() {
+            self.needs_flush |= self.log.accepted_durably(ballot, upto, false);
         }
     }
 
     /// Handles the leader's commit index: entries up to `chosen` that were accepted at `ballot` are chosen.
-    pub(super) fn on_leader_watermark(&mut self, ballot: Ballot, chosen: Slot) {
+    pub(super) fn on_leader_commit_index(&mut self, ballot: Ballot, chosen: Slot) {
         if planted::is("watermark_of_any_ballot") {
             while self.log.chosen() < chosen && self.log.get(self.log.chosen().next()).is_some() {
                 self.advance_chosen();
@@ -172,7 +174,7 @@ impl Base {
                 self.advance_chosen();
             }
         }
-        self.log.note_watermark(ballot.node, chosen);
+        self.log.note_commit_index(ballot.node, chosen);
     }
 }
 
@@ -180,7 +182,7 @@ impl Base {
 impl Base {
     /// Handles a heartbeat from the current leader, whose commit index is `chosen`.
     pub(super) fn on_heartbeat(&mut self, ballot: Ballot, chosen: Slot) {
-        self.on_leader_watermark(ballot, chosen);
+        self.on_leader_commit_index(ballot, chosen);
         let Followed { received, durable, .. } = self.log.followed();
         if received > durable {
             // Nothing else acknowledges entries of this ballot that were recovered from disk or learned.
@@ -194,14 +196,14 @@ impl Base {
         ballot: Ballot,
         round: u64,
         lease: Duration,
-        checkpoint: Checkpoint,
+        checkpoint: LogHash,
     ) {
         let from = ballot.node;
         if self.leader() != Some(ballot) {
             if !self.log.members().voters().any(|voter| voter == from) {
                 // A leader that is no longer a voter keeps leading until the voters confirm the new
                 // membership.
-                self.tell_membership(from);
+                self.send_membership(from);
             }
             return;
         }
@@ -209,7 +211,7 @@ impl Base {
         let checkpoint = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);
         let Followed { received, durable: accepted, .. } = self.log.followed();
-        let pulse = Pulse {
+        let pulse = HeartbeatState {
             round,
             received,
             accepted,
@@ -217,13 +219,17 @@ impl Base {
             ready: self.could_lead(),
             leased,
             checkpoint,
-            life: Life { incarnation: self.incarnation, began: self.log.began(), holds: self.log.holds() },
+            life: IncarnationState {
+                incarnation: self.incarnation,
+                began: self.log.began(),
+                holds: self.log.holds(),
+            },
         };
         self.send(from, Message::HeartbeatReply { ballot, pulse });
     }
 
     /// Handles the leader's request to quiesce. This replica complies if it is caught up and idle.
-    pub(super) fn rest_with_leader(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
+    pub(super) fn on_quiesce(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
         let is_in_step = self.log.chosen() >= chosen && self.has_nothing_to_do();
         if self.leader() == Some(ballot) && is_in_step && self.nodes.is_alive(ballot.node) {
             self.wait_until(None);
@@ -234,6 +240,6 @@ impl Base {
     /// Whether every entry known to be chosen is applied, and no write, request or load is pending.
     pub(super) fn has_nothing_to_do(&self) -> bool {
         let is_up_to_date = self.applying.applied() == self.log.chosen() && !self.log.lags();
-        is_up_to_date && self.log.is_at_rest() && self.requests.is_idle() && self.loading.is_idle()
+        is_up_to_date && self.log.is_idle() && self.requests.is_idle() && self.loading.is_idle()
     }
 }

@@ -8,7 +8,7 @@ use super::{
     audit::History,
     batch,
     io::{ChosenCommand, ChosenEntry, Output, Token},
-    report::{Checkpoint, Holding},
+    report::{DurableState, LogHash},
 };
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, ProposalId, Slot};
@@ -34,7 +34,7 @@ impl Applying {
     /// Starts after the given snapshot, or at the start of the log if its `upto` is zero.
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
-        let history = History::after(Checkpoint { slot: upto, hash });
+        let history = History::after(LogHash { slot: upto, hash });
         Self { origins, history, is_stuck: false, is_held: false, needs_log: false, awaited_at: Vec::new() }
     }
 
@@ -63,14 +63,14 @@ impl Applying {
     /// Resumes from an installed snapshot.
     pub(super) fn install(&mut self, upto: Slot, origins: Origins, hash: u64) {
         self.origins = origins;
-        self.history = History::after(Checkpoint { slot: upto, hash });
+        self.history = History::after(LogHash { slot: upto, hash });
     }
 }
 
 impl Base {
     /// Whether applying waits because the store still holds nothing of this group.
     pub(super) fn awaits_first_write(&self) -> bool {
-        self.applying.needs_log && self.log.holds() == Holding::default()
+        self.applying.needs_log && self.log.holds() == DurableState::default()
     }
 
     /// Emits the chosen entry at `slot`, which must follow the applied index. Returns false if applying has
@@ -100,8 +100,8 @@ impl Base {
             },
         }
         // Applying a local command frees forwarding capacity, and may complete a drain.
-        let makes_room = !self.leads() && self.requests.proposals.has_unforwarded();
-        self.unsettled |= makes_room || self.requests.is_draining();
+        let frees_window = !self.leads() && self.requests.proposals.has_unforwarded();
+        self.needs_flush |= frees_window || self.requests.is_draining();
         self.applying.history.add(slot, &accepted.entry, chosen.commands.len());
         self.outputs.push_back(Output::Apply(chosen));
         true

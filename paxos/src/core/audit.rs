@@ -26,32 +26,32 @@ use super::{
     Base,
     alarm::Alarm,
     hash,
-    next::Next,
-    report::{Checkpoint, Holding},
+    report::{DurableState, LogHash},
+    transition::Transition,
 };
 use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
 
-/// A checkpoint is recorded every `CHECKPOINT_SLOTS` slots, and the last `MAX_CHECKPOINTS` are retained.
-const CHECKPOINT_SLOTS: u64 = 32;
+/// A checkpoint is recorded every `HASH_INTERVAL_SLOTS` slots, and the last `MAX_CHECKPOINTS` are retained.
+const HASH_INTERVAL_SLOTS: u64 = 32;
 const MAX_CHECKPOINTS: usize = 128;
 
 /// A replica's current running hash and its recent checkpoints.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct History {
-    latest: Checkpoint,
+    latest: LogHash,
     /// Oldest first.
-    earlier: VecDeque<Checkpoint>,
+    earlier: VecDeque<LogHash>,
     /// The last leader for which a mismatch alarm was raised, to avoid repeating it.
     differed_from: Option<Ballot>,
 }
 
 impl History {
     /// Starts at a snapshot or at the start of the log.
-    pub(super) const fn after(latest: Checkpoint) -> Self {
+    pub(super) const fn after(latest: LogHash) -> Self {
         Self { latest, earlier: VecDeque::new(), differed_from: None }
     }
 
-    pub(super) const fn latest(&self) -> Checkpoint {
+    pub(super) const fn latest(&self) -> LogHash {
         self.latest
     }
 
@@ -61,22 +61,22 @@ impl History {
             self.latest.slot = slot;
             return;
         }
-        if self.latest.slot.0.is_multiple_of(CHECKPOINT_SLOTS) {
+        if self.latest.slot.0.is_multiple_of(HASH_INTERVAL_SLOTS) {
             if self.earlier.len() == MAX_CHECKPOINTS {
                 self.earlier.pop_front();
             }
             self.earlier.push_back(self.latest);
         }
-        self.latest = Checkpoint { slot, hash: hash::extend(self.latest.hash, slot, entry, commands) };
+        self.latest = LogHash { slot, hash: hash::extend(self.latest.hash, slot, entry, commands) };
     }
 
     /// The checkpoint at `slot`, or an unknown one if none is retained.
-    pub(super) fn at(&self, slot: Slot) -> Checkpoint {
+    pub(super) fn at(&self, slot: Slot) -> LogHash {
         self.newest_upto(slot).filter(|checkpoint| checkpoint.slot == slot).unwrap_or_default()
     }
 
     /// The newest retained checkpoint at or below `slot`.
-    pub(super) fn newest_upto(&self, slot: Slot) -> Option<Checkpoint> {
+    pub(super) fn newest_upto(&self, slot: Slot) -> Option<LogHash> {
         let mut known = core::iter::once(&self.latest).chain(self.earlier.iter().rev());
         known.find(|checkpoint| checkpoint.slot <= slot).copied()
     }
@@ -88,7 +88,7 @@ impl super::Replica {
     /// driver must poll afterwards, as after `step`.
     pub(crate) fn quarantine_diverged(&mut self, slot: Slot) {
         if self.base.log.quarantine().is_none() {
-            self.turn(Next::Quarantine(Quarantine::Diverged { slot }));
+            self.transition(Transition::Quarantine(Quarantine::Diverged { slot }));
         }
     }
 }
@@ -96,40 +96,45 @@ impl super::Replica {
 impl Base {
     /// Compares the checkpoint in a heartbeat with the local hash at that slot, and returns the latter for
     /// the reply.
-    pub(super) fn compare_with_leader(&mut self, leader: Ballot, theirs: Checkpoint) -> Checkpoint {
+    pub(super) fn compare_with_leader(&mut self, leader: Ballot, theirs: LogHash) -> LogHash {
         let history = &mut self.applying.history;
         let own = history.at(theirs.slot);
         if own.differs(theirs) && history.differed_from != Some(leader) {
             history.differed_from = Some(leader);
             self.alarm(Alarm::HashesDiffer { slot: own.slot, peer: leader.node });
         }
-        if theirs.is_known() { own } else { Checkpoint::default() }
+        if theirs.is_known() { own } else { LogHash::default() }
     }
 
     /// The leader reports that a quorum has the hash `right`. Quarantines this replica only if its own hash
     /// differs.
-    pub(super) fn on_diverged(&self, ballot: Ballot, right: Checkpoint) -> Next {
+    pub(super) fn on_diverged(&self, ballot: Ballot, right: LogHash) -> Transition {
         let own = self.applying.history.at(right.slot);
         if self.leader() == Some(ballot) && own.differs(right) {
-            Next::Quarantine(Quarantine::Diverged { slot: own.slot })
+            Transition::Quarantine(Quarantine::Diverged { slot: own.slot })
         } else {
-            Next::Stay
+            Transition::Stay
         }
     }
 
     /// The leader reports that this disk once held `lost`. Quarantines this replica only if the current
     /// incarnation started without it.
-    pub(super) fn on_rolled_back(&self, ballot: Ballot, incarnation: Incarnation, lost: Holding) -> Next {
-        let is_meant = self.leader() == Some(ballot) && incarnation == self.incarnation;
-        if is_meant && self.log.began().lacks(lost) {
-            Next::Quarantine(Quarantine::RolledBack { slot: lost.slot })
+    pub(super) fn on_rolled_back(
+        &self,
+        ballot: Ballot,
+        incarnation: Incarnation,
+        lost: DurableState,
+    ) -> Transition {
+        let is_addressee = self.leader() == Some(ballot) && incarnation == self.incarnation;
+        if is_addressee && self.log.began().lacks(lost) {
+            Transition::Quarantine(Quarantine::RolledBack { slot: lost.slot })
         } else {
-            Next::Stay
+            Transition::Stay
         }
     }
 
     /// Reports the quarantine, if any, to the driver. The quarantine must already be durable.
-    pub(super) fn tell_quarantine(&mut self) {
+    pub(super) fn report_quarantine(&mut self) {
         if let Some(why) = self.log.quarantine() {
             self.alarm(Alarm::Quarantined(why));
         }

@@ -191,7 +191,7 @@ impl Base {
     }
 
     /// Ends transfers, gives up a full snapshot that is no longer needed, and starts a save that is due.
-    pub(super) fn tend_checkpoints(&mut self) {
+    pub(super) fn poll_checkpoints(&mut self) {
         if self.snapshots.checkpoints.is_none() {
             return;
         }
@@ -255,7 +255,7 @@ impl Replica {
             return;
         }
         base.now = base.now.max(now);
-        base.unsettled = true;
+        base.needs_flush = true;
         if let Some(checkpoints) = &mut base.snapshots.checkpoints {
             checkpoints.last = checkpoints.last.max(upto);
         }

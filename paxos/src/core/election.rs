@@ -13,9 +13,9 @@ use super::{
     alarm::Alarm,
     io::Output,
     message::Message,
-    next::Next,
     promises::{Promises, is_quorum},
     report::{AcceptorId, Reported},
+    transition::Transition,
 };
 use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
 
@@ -32,24 +32,24 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Starts a pre-vote if this node is eligible to lead. `in_vain` means that the previous pre-vote did not
+    /// Starts a pre-vote if this node is eligible to lead. `is_retry` means that the previous pre-vote did not
     /// produce a leader.
-    pub(super) fn begin(base: &mut Base, in_vain: bool) -> Option<Self> {
+    pub(super) fn begin(base: &mut Base, is_retry: bool) -> Option<Self> {
         if !base.is_voter() {
-            base.nudge_voters();
+            base.announce_membership();
             return None;
         }
         if base.bound_until(None).is_some() {
-            base.hasten_election();
+            base.schedule_early_election();
             return None;
         }
         if !base.could_lead() {
             return None;
         }
-        if in_vain {
+        if is_retry {
             // This node may have been removed without knowing it. Peers can reply only after it has sent them
             // its address.
-            base.nudge_voters();
+            base.announce_membership();
         }
         let ballot = base.next_ballot()?;
         let others = base.log.members().voters().filter(|voter| *voter != base.identity.node).collect();
@@ -57,17 +57,17 @@ impl PreVote {
         Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
     }
 
-    pub(super) fn on_granted(&mut self, base: &Base, (from, storage): AcceptorId) -> Next {
+    pub(super) fn on_granted(&mut self, base: &Base, (from, storage): AcceptorId) -> Transition {
         self.granted.insert(from, storage);
         self.conclude(base)
     }
 
     /// Becomes a candidate if a quorum has granted the pre-vote.
-    pub(super) fn conclude(&self, base: &Base) -> Next {
+    pub(super) fn conclude(&self, base: &Base) -> Transition {
         if is_quorum(base.log.members(), |node| self.granted.get(&node).copied()) {
-            Next::Stand { released: None, by_hand: false }
+            Transition::Campaign { released: None, by_hand: false }
         } else {
-            Next::Stay
+            Transition::Stay
         }
     }
 }
@@ -78,7 +78,7 @@ pub(super) struct Candidate {
     pub(super) ballot: Ballot,
     /// The promises received so far, including this node's own once it is durable.
     pub(super) promises: Promises,
-    ask_again_at: Time,
+    retry_at: Time,
     /// The ballot of the leader that is transferring leadership to this candidate.
     released: Option<Ballot>,
     /// A client explicitly asked for this node to lead.
@@ -91,11 +91,11 @@ pub(super) struct Candidate {
 impl Candidate {
     /// Starts phase 1 at a new ballot, unless a granted lease forbids it. `released` and `by_hand` are as in
     /// the fields.
-    pub(super) fn stand(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
+    pub(super) fn campaign(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
         if base.bound_until(released).is_some() {
             return None;
         }
-        base.postpone_election();
+        base.reset_election_timer();
         let ballot = base.next_ballot()?;
         base.log.promise_own(ballot);
         // An accepted membership may already be chosen and may have moved a voter, whose promise must then
@@ -107,12 +107,12 @@ impl Candidate {
         let voters = base.log.members().voters().map(|voter| (voter, from)).collect();
         base.ask_for_promises(ballot, voters, released);
         let promises = Promises::default();
-        let ask_again_at = base.ask_again_at();
-        Some(Self { ballot, promises, ask_again_at, released, by_hand, reaches_accepted })
+        let retry_at = base.retry_at();
+        Some(Self { ballot, promises, retry_at, released, by_hand, reaches_accepted })
     }
 
     /// Counts this node's own promise, which is now durable.
-    pub(super) fn on_own_promise(&mut self, base: &mut Base) -> Next {
+    pub(super) fn on_own_promise(&mut self, base: &mut Base) -> Transition {
         let chosen = base.log.chosen();
         let damaged = base.log.damage.lost_from(chosen.next()).collect();
         self.promises.take_own(base.own(), chosen, damaged);
@@ -125,53 +125,53 @@ impl Candidate {
         from: AcceptorId,
         chosen: Slot,
         reported: Reported,
-        patience: Time,
-    ) -> Next {
+        deadline: Time,
+    ) -> Transition {
         if self.promises.take(from, chosen, base.log.chosen(), reported) {
-            self.ask_again_at = base.ask_again_at();
-            base.wait_until(Some(patience));
+            self.retry_at = base.retry_at();
+            base.wait_until(Some(deadline));
         }
-        base.log.note_watermark(from.0, chosen);
+        base.log.note_commit_index(from.0, chosen);
         self.conclude(base)
     }
 
     /// Becomes leader once a quorum has reported completely and the local commit index has reached the
     /// highest one reported.
-    pub(super) fn conclude(&self, base: &mut Base) -> Next {
+    pub(super) fn conclude(&self, base: &mut Base) -> Transition {
         if !self.promises.are_complete(base.log.members(), base.log.chosen()) {
-            return Next::Stay;
+            return Transition::Stay;
         }
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
         if is_too_low || !base.is_voter() {
             // The ballot was picked before this node learned the current membership.
-            base.postpone_election();
-            base.hasten_election();
-            return Next::Follow(None);
+            base.reset_election_timer();
+            base.schedule_early_election();
+            return Transition::Follow(None);
         }
-        Next::Lead
+        Transition::Lead
     }
 
     /// Retries missing promises or chunks. Starts a new pre-vote if the election timer has expired.
-    pub(super) fn on_time(&mut self, base: &mut Base) -> Next {
+    pub(super) fn on_time(&mut self, base: &mut Base) -> Transition {
         if !self.promises.has(base.identity.node) {
             // The own promise is not durable yet, and a new ballot would only queue behind it.
-            return Next::Stay;
+            return Transition::Stay;
         }
         if base.is_election_due() {
-            return Next::PreVote;
+            return Transition::PreVote;
         }
-        if base.now >= self.ask_again_at {
-            self.ask_again_at = base.ask_again_at();
+        if base.now >= self.retry_at {
+            self.retry_at = base.retry_at();
             let missing = self.promises.missing(base.log.members(), base.log.chosen());
             base.ask_for_promises(self.ballot, missing, self.released);
         }
-        Next::Stay
+        Transition::Stay
     }
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let waits = self.promises.has(base.identity.node);
-        let election_at = base.election_at().unwrap_or(self.ask_again_at);
-        waits.then_some(self.ask_again_at.min(election_at))
+        let election_at = base.election_at().unwrap_or(self.retry_at);
+        waits.then_some(self.retry_at.min(election_at))
     }
 }
 
@@ -216,19 +216,25 @@ impl Base {
     }
 
     /// Handles the leader's request that this node take over.
-    pub(super) fn on_take_over(&mut self, ballot: Ballot, start: Slot, chosen: Slot, by_hand: bool) -> Next {
+    pub(super) fn on_take_over(
+        &mut self,
+        ballot: Ballot,
+        start: Slot,
+        chosen: Slot,
+        by_hand: bool,
+    ) -> Transition {
         // This node may already have stopped following the sender, because a membership change removed it.
         let has_left =
-            self.leader().is_none() && self.log.followed().ballot == ballot && self.floor() <= ballot;
+            self.leader().is_none() && self.log.followed().ballot == ballot && self.min_ballot() <= ballot;
         let is_followed = self.leader() == Some(ballot);
         // Only the current leader can transfer leadership.
         if !(is_followed || has_left) || !self.could_lead() {
-            return Next::Stay;
+            return Transition::Stay;
         }
         if is_followed {
             self.hear_leader(ballot, start);
         }
-        self.on_leader_watermark(ballot, chosen);
-        Next::Stand { released: Some(ballot), by_hand }
+        self.on_leader_commit_index(ballot, chosen);
+        Transition::Campaign { released: Some(ballot), by_hand }
     }
 }

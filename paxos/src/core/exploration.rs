@@ -20,7 +20,7 @@ impl Replica {
     /// [`Self::poll`] has returned `None`.
     pub fn left_undone(&self) -> Option<Output> {
         let mut replica = self.clone();
-        replica.base.unsettled = true;
+        replica.base.needs_flush = true;
         replica.poll()
     }
 
@@ -46,6 +46,6 @@ impl Replica {
         self.base
             .following
             .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
-        self.base.log.count_writes_anew();
+        self.base.log.renumber_writes();
     }
 }

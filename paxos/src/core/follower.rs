@@ -51,9 +51,9 @@ impl Base {
     }
 
     /// Records the current leader, or that none is known. This does not change the role; the caller does that
-    /// through [`Next`](super::next::Next).
+    /// through [`Transition`](super::transition::Transition).
     pub(super) fn set_leader(&mut self, leader: Option<Ballot>) {
-        self.unsettled = true;
+        self.needs_flush = true;
         if self.leader() == leader {
             return;
         }
@@ -74,14 +74,14 @@ impl Base {
 
     /// Whether the leader is presumed alive, in which case pre-votes are refused.
     pub(super) fn hears_leader(&self) -> bool {
-        let rests = self.following.election_at.is_none();
+        let is_quiesced = self.following.election_at.is_none();
         let recently = || self.now.since(self.following.heard_at) < self.config.election_timeout;
-        self.leads() || (self.leader().is_some() && (rests || recently()))
+        self.leads() || (self.leader().is_some() && (is_quiesced || recently()))
     }
 
     /// Resets the election timer.
-    pub(super) fn postpone_election(&mut self) {
-        self.following.election_at = Some(self.draw_patience());
+    pub(super) fn reset_election_timer(&mut self) {
+        self.following.election_at = Some(self.random_election_deadline());
     }
 
     /// When the election timer fires. `None` while quiesced.
@@ -99,14 +99,14 @@ impl Base {
     }
 
     /// Returns a random time between one and two election timeouts from now.
-    pub(super) fn draw_patience(&mut self) -> Time {
+    pub(super) fn random_election_deadline(&mut self) -> Time {
         let timeout = self.config.election_timeout;
         self.now.plus(timeout + self.following.rng.up_to(timeout))
     }
 
     /// Schedules an election as soon as any granted lease has expired, with jitter to avoid dueling
     /// candidates.
-    pub(super) fn hasten_election(&mut self) {
+    pub(super) fn schedule_early_election(&mut self) {
         let from = self.bound_until(None).unwrap_or(self.now);
         let soon = self.following.rng.up_to(self.config.heartbeat_interval / 2);
         self.following.election_at = Some(from.plus(soon));
@@ -122,7 +122,7 @@ impl Base {
     /// Treats the leader as just heard from, and resets the election timer.
     pub(super) fn expect_leader(&mut self) {
         self.following.heard_at = self.now;
-        self.postpone_election();
+        self.reset_election_timer();
     }
 }
 

@@ -24,7 +24,7 @@ impl Replica {
         Status {
             group: base.log.group(),
             phase: self.role.phase(),
-            resting: self.is_resting(),
+            resting: self.is_quiesced(),
             leader: base.leader(),
             promised: base.log.promised(),
             chosen: base.log.chosen(),

@@ -14,7 +14,7 @@ const MAX_SERVED_PEERS: usize = 64;
 #[derive(Clone, Copy, Debug, Hash)]
 enum Purpose {
     Apply,
-    Teach(NodeId),
+    SendLearned(NodeId),
     /// The result is discarded because a snapshot was installed in the meantime.
     Nothing,
 }
@@ -54,22 +54,22 @@ impl Base {
         if first < self.log.first_in_memory() {
             let waiting = &self.loading.waiting;
             let may_wait = waiting.len() < MAX_SERVED_PEERS && waiting.iter().all(|(peer, ..)| *peer != from);
-            if self.can_teach(from, first) && may_wait {
+            if self.can_send_learned(from, first) && may_wait {
                 self.loading.waiting.push_back((from, first, upto));
             }
             return;
         }
         let entries = self.log.run(first, upto.next(), self.config.max_message_bytes).cloned().collect();
-        self.teach(from, first, entries);
+        self.send_learned(from, first, entries);
     }
 
     /// Whether storage can supply slot `first`. If not, replies with `Trimmed` or an empty `Learned`.
-    fn can_teach(&mut self, peer: NodeId, first: Slot) -> bool {
+    fn can_send_learned(&mut self, peer: NodeId, first: Slot) -> bool {
         let is_trimmed = first <= self.log.trimmed();
         if is_trimmed && !self.lacks_snapshot() {
             self.send(peer, Message::Trimmed { snapshot: self.offered_snapshot() });
         } else if is_trimmed || self.log.damage.has(first) {
-            self.teach(peer, first, Vec::new());
+            self.send_learned(peer, first, Vec::new());
         } else {
             return true;
         }
@@ -78,7 +78,7 @@ impl Base {
 
     /// Sends chosen entries from `first` on. An empty list only reports the commit index, and the peer asks
     /// another node.
-    pub(super) fn teach(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
+    pub(super) fn send_learned(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }
 
@@ -92,7 +92,7 @@ impl Base {
             let Some(accepted) = self.log.get(slot).cloned() else {
                 return;
             };
-            self.feed(slot, &accepted);
+            self.apply_loaded(slot, &accepted);
         }
     }
 
@@ -102,7 +102,7 @@ impl Base {
     }
 
     /// Applies the next chosen entry, and takes a snapshot if one is due.
-    fn feed(&mut self, slot: Slot, accepted: &Accepted) {
+    fn apply_loaded(&mut self, slot: Slot, accepted: &Accepted) {
         if self.apply(slot, accepted) {
             self.count_applied(slot, accepted.entry.size());
         }
@@ -127,8 +127,8 @@ impl Base {
             return self.load(next, self.log.chosen().min(last), Purpose::Apply);
         }
         while let Some((peer, first, upto)) = self.loading.waiting.pop_front() {
-            if self.can_teach(peer, first) {
-                return self.load(first, upto.min(last), Purpose::Teach(peer));
+            if self.can_send_learned(peer, first) {
+                return self.load(first, upto.min(last), Purpose::SendLearned(peer));
             }
         }
     }
@@ -151,8 +151,12 @@ impl Base {
         match purpose {
             Purpose::Nothing => {}
             // The entries were trimmed during the read, so reply with `Trimmed`.
-            Purpose::Teach(peer) if first <= self.log.trimmed() => _ = self.can_teach(peer, first),
-            Purpose::Teach(peer) => self.teach(peer, first, run.map(|(_, accepted)| accepted).collect()),
+            Purpose::SendLearned(peer) if first <= self.log.trimmed() => {
+                _ = self.can_send_learned(peer, first);
+            }
+            Purpose::SendLearned(peer) => {
+                self.send_learned(peer, first, run.map(|(_, accepted)| accepted).collect());
+            }
             Purpose::Apply if run.peek().is_none() && !self.waits_for_repair() => {
                 self.stop_applying(Alarm::Missing { slot: first });
             }
@@ -160,7 +164,7 @@ impl Base {
                 for (slot, accepted) in run {
                     let is_next = slot == self.applying.applied().next() && slot <= self.log.chosen();
                     if is_next && self.applying.may_apply() {
-                        self.feed(slot, &accepted);
+                        self.apply_loaded(slot, &accepted);
                     }
                 }
             }

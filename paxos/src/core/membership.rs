@@ -10,7 +10,7 @@ use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
 
 /// Hints from peers about memberships that this node has not learned from the log yet.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Told {
+pub(super) struct MembershipHints {
     /// The slot of a later membership that bars this node from voting, and this node's standing in it.
     barred: Option<(Slot, Standing)>,
     /// The newest membership that a peer has sent, and its slot. A lagging or joining node finds its peers
@@ -35,7 +35,7 @@ impl Base {
     /// This node's standing in the newest membership that it knows of.
     pub(super) fn standing(&self) -> Standing {
         let latest = self.log.membership();
-        match self.told.barred {
+        match self.hints.barred {
             Some((at, standing)) if at > latest.at => standing,
             _ => standing_in(&latest.membership, self.own()),
         }
@@ -56,9 +56,9 @@ impl Base {
 
     /// Resets the driver's peer addresses to the newest known chosen membership, because an accepted one may
     /// never be chosen. A leader that re-proposes it emits its addresses again.
-    pub(super) fn reach_members_as_told(&mut self) {
-        let (at, told) = &self.told.members;
-        let members = if *at > self.log.membership().at { told } else { self.log.members() };
+    pub(super) fn reset_peer_addresses(&mut self) {
+        let (at, hinted) = &self.hints.members;
+        let members = if *at > self.log.membership().at { hinted } else { self.log.members() };
         self.outputs.push_back(Output::Peers(members.clone()));
     }
 
@@ -90,7 +90,7 @@ impl Base {
 
     /// Reacts to a new membership taking effect.
     pub(super) fn on_new_membership(&mut self) {
-        self.told.informed.clear();
+        self.hints.informed.clear();
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         let leads_no_more = |leader: NodeId| !membership.voters().any(|voter| voter == leader);
         let has_to_go = self.leader_elsewhere().is_some_and(|leader| leads_no_more(leader.node));
@@ -98,7 +98,7 @@ impl Base {
         if has_to_go {
             // The leader is no longer a voter and is about to step down.
             self.set_leader(None);
-            self.hasten_election();
+            self.schedule_early_election();
         }
     }
 }
@@ -110,9 +110,9 @@ impl Base {
     /// are not barred merely for not being voters, because they may belong to a later membership.
     pub(super) fn is_barred(&self, from: AcceptorId, message: &Message) -> bool {
         let members = self.log.members();
-        let is_behind = |watermark| watermark <= self.log.chosen();
+        let is_behind = |commit_index| commit_index <= self.log.chosen();
         matches!(standing_in(members, from), Standing::NotAdmitted | Standing::Removed)
-            || (message.watermark_of_leader().is_some_and(is_behind)
+            || (message.leader_commit_index().is_some_and(is_behind)
                 && members.version > 0
                 && !members.may_vote(from.0, from.1))
     }
@@ -120,8 +120,8 @@ impl Base {
     /// Handles a barred node's attempt to lead, or its membership query, by replying with the current
     /// membership. The sender's commit index is still valid and may show that this node is the one that lags.
     /// Returns false if the message is of another kind and should be processed normally.
-    pub(super) fn turn_away(&mut self, from: NodeId, message: &Message) -> bool {
-        let watermark = match message {
+    pub(super) fn reject_barred(&mut self, from: NodeId, message: &Message) -> bool {
+        let commit_index = match message {
             Message::Members { membership, .. } if self.log.members().contradicts(membership) => {
                 self.alarm(Alarm::FoundedTwice { peer: from });
                 return true;
@@ -135,20 +135,20 @@ impl Base {
                 Slot::ZERO
             }
             Message::Canvass { .. } | Message::Prepare { .. } => Slot::ZERO,
-            message => match message.watermark_of_leader() {
-                Some(watermark) => watermark,
+            message => match message.leader_commit_index() {
+                Some(commit_index) => commit_index,
                 None => return false,
             },
         };
-        self.log.note_watermark(from, watermark);
-        if watermark <= self.log.chosen() {
-            self.tell_membership(from);
+        self.log.note_commit_index(from, commit_index);
+        if commit_index <= self.log.chosen() {
+            self.send_membership(from);
         }
         true
     }
 
     /// Sends the current membership to a node that it bars from leading.
-    pub(super) fn tell_membership(&mut self, to: NodeId) {
+    pub(super) fn send_membership(&mut self, to: NodeId) {
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         self.send(to, Message::NotAdmitted { at, membership });
     }
@@ -159,10 +159,10 @@ impl Base {
     /// Records this node's standing in a membership that it has not learned yet. Returns whether it is a
     /// voter there.
     pub(super) fn on_later_membership(&mut self, from: NodeId, at: Slot, membership: &Membership) -> bool {
-        self.log.note_watermark(from, at);
+        self.log.note_commit_index(from, at);
         let standing = standing_in(membership, self.own());
         if matches!(standing, Standing::NotAdmitted | Standing::Removed) {
-            self.told.barred = Some((at, standing));
+            self.hints.barred = Some((at, standing));
         }
         standing == Standing::Voter
     }
@@ -171,45 +171,45 @@ impl Base {
     pub(super) fn on_members(&mut self, from: NodeId, at: Slot, membership: Membership) {
         let latest = self.log.membership();
         if at <= latest.at && latest.membership.version > 0 {
-            return self.hint_watermark(from);
+            return self.hint_commit_index(from);
         }
-        self.log.note_watermark(from, at);
-        if at > self.told.members.0 {
-            self.told.members = (at, membership.clone());
+        self.log.note_commit_index(from, at);
+        if at > self.hints.members.0 {
+            self.hints.members = (at, membership.clone());
             self.outputs.push_back(Output::Peers(membership));
         }
     }
 
     /// Sends a peer the commit index, which prompts it to catch up.
-    pub(super) fn hint_watermark(&mut self, to: NodeId) {
-        self.teach(to, self.log.chosen().next(), Vec::new());
+    pub(super) fn hint_commit_index(&mut self, to: NodeId) {
+        self.send_learned(to, self.log.chosen().next(), Vec::new());
     }
 
     /// The peers that can be asked for entries: the members, the leader and `source`. After all members were
     /// replaced, only the last two may have them.
-    pub(super) fn teachers(&self, source: Option<NodeId>) -> Vec<NodeId> {
-        let mut teachers: Vec<NodeId> = match self.log.members().version {
-            0 => self.told.members.1.members.iter().map(|member| member.node).collect(),
+    pub(super) fn catch_up_sources(&self, source: Option<NodeId>) -> Vec<NodeId> {
+        let mut catch_up_sources: Vec<NodeId> = match self.log.members().version {
+            0 => self.hints.members.1.members.iter().map(|member| member.node).collect(),
             _ => self.other_members().collect(),
         };
-        teachers.extend(source.into_iter().chain(self.leader().map(|ballot| ballot.node)));
-        teachers.retain(|node| *node != self.identity.node);
-        teachers.sort_unstable();
-        teachers.dedup();
-        teachers
+        catch_up_sources.extend(source.into_iter().chain(self.leader().map(|ballot| ballot.node)));
+        catch_up_sources.retain(|node| *node != self.identity.node);
+        catch_up_sources.sort_unstable();
+        catch_up_sources.dedup();
+        catch_up_sources
     }
 
     /// Sends the membership to the voters when there is no leader and this node cannot become one. They may
     /// not know yet that they are voters, or this node may have been removed without being told.
-    pub(super) fn nudge_voters(&mut self) {
+    pub(super) fn announce_membership(&mut self) {
         let ChosenMembership { at, membership, .. } = self.log.membership();
         let own = self.identity.node;
-        let knows_better = |(told, standing)| told > *at && standing == Standing::Removed;
-        if self.told.barred.is_some_and(knows_better) {
+        let knows_better = |(hinted, standing)| hinted > *at && standing == Standing::Removed;
+        if self.hints.barred.is_some_and(knows_better) {
             return;
         }
         let has_left = membership.member(own).is_none();
-        let asked = |node: &NodeId| *node != own && !(has_left && self.told.informed.contains(node));
+        let asked = |node: &NodeId| *node != own && !(has_left && self.hints.informed.contains(node));
         let to = membership.voters().filter(asked).collect();
         let message = Message::Members { at: *at, membership: membership.clone() };
         self.send_all(to, message);
@@ -218,7 +218,7 @@ impl Base {
     /// Records that `node` knows the current membership if its commit index `chosen` covers it.
     pub(super) fn note_informed(&mut self, node: NodeId, chosen: Slot) {
         if chosen >= self.log.membership().at {
-            self.told.informed.insert(node);
+            self.hints.informed.insert(node);
         }
     }
 }

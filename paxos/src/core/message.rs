@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     rejection::TransferRejection,
-    report::{Checkpoint, Holding, Pulse, Reported},
+    report::{DurableState, HeartbeatState, LogHash, Reported},
 };
 use crate::types::{Accepted, Ballot, Change, ChangeRejection, Entry, Incarnation, Membership, NodeId, Slot};
 
@@ -101,14 +101,14 @@ pub enum Message {
         /// The requested lease duration, or zero for no lease.
         lease: Duration,
         /// The leader's running hash at a slot that the receiver should also have applied.
-        checkpoint: Checkpoint,
+        checkpoint: LogHash,
     },
     /// Answers [`Message::Heartbeat`].
     HeartbeatReply {
         /// The leader's ballot.
         ballot: Ballot,
         /// The sender's state.
-        pulse: Pulse,
+        pulse: HeartbeatState,
     },
     /// Carries a new commit index when there is no `Accept` to piggyback it on. Has no reply.
     Chosen {
@@ -238,7 +238,7 @@ pub enum Message {
         /// As in [`Message::Heartbeat`].
         round: u64,
         /// As in [`Message::Heartbeat`].
-        checkpoint: Checkpoint,
+        checkpoint: LogHash,
     },
     /// Answers [`Message::Rest`]: the sender is caught up and has stopped its election timer.
     Rests {
@@ -305,7 +305,7 @@ pub enum Message {
         /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
         /// The quorum's checkpoint.
-        right: Checkpoint,
+        right: LogHash,
     },
     /// Tells the receiver that its disk was rolled back. The receiver verifies this and quarantines itself.
     RolledBack {
@@ -314,13 +314,13 @@ pub enum Message {
         /// The receiver's incarnation that started without the lost state.
         incarnation: Incarnation,
         /// The state that the receiver had previously reported as durable.
-        lost: Holding,
+        lost: DurableState,
     },
 }
 
 impl Message {
     /// The leader's commit index, if this is a replication or heartbeat message from a leader.
-    pub(super) const fn watermark_of_leader(&self) -> Option<Slot> {
+    pub(super) const fn leader_commit_index(&self) -> Option<Slot> {
         match self {
             Self::Accept { chosen, .. }
             | Self::Heartbeat { chosen, .. }
@@ -331,7 +331,7 @@ impl Message {
     }
 
     /// The ballot of a message from a leader or candidate. It must belong to the sender.
-    pub(super) const fn ballot_of_speaker(&self) -> Option<Ballot> {
+    pub(super) const fn sender_ballot(&self) -> Option<Ballot> {
         match self {
             Self::Prepare { ballot, .. }
             | Self::Accept { ballot, .. }

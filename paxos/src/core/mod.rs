@@ -54,7 +54,7 @@
 //! | pending reads from storage | `loading` |
 //! | hints about memberships not yet learned from the log | `membership` |
 //! | requests to peers for missing or damaged entries | `catch_up` |
-//! | the role | `Replica::turn`, which performs the transition that a role returns (`next`) |
+//! | the role | `Replica::transition`, which performs the transition that a role returns (`transition`) |
 //!
 //! A module calls only the modules above it in this table, except that any module may query the current
 //! leader.
@@ -93,7 +93,6 @@ mod loading;
 mod log;
 mod membership;
 mod message;
-mod next;
 mod nodes;
 mod promises;
 mod rejection;
@@ -103,6 +102,7 @@ mod role;
 mod routing;
 mod snapshots;
 mod status;
+mod transition;
 mod waking;
 
 use alloc::{collections::VecDeque, sync::Arc};
@@ -117,7 +117,7 @@ pub use self::{
     lease::Lease,
     message::Message,
     rejection::{Rejection, TransferRejection},
-    report::{Checkpoint, Holding, Life, Pulse, Reported},
+    report::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
 use self::{
@@ -126,16 +126,31 @@ use self::{
     follower::Following,
     leader::{ChangeRequest, Leader},
     loading::Loading,
-    log::{After, Log},
-    membership::Told,
-    next::Next,
+    log::{Deferred, Log},
+    membership::MembershipHints,
     nodes::Nodes,
     report::AcceptorId,
-    requests::{Asker, Requests},
+    requests::{Requester, Requests},
     role::Role,
     snapshots::Snapshots,
+    transition::Transition,
 };
 use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
+
+#[doc(hidden)] // renamed to `LogHash`
+pub type Checkpoint = LogHash;
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `DurableState`")]
+pub type Holding = DurableState;
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `IncarnationState`")]
+pub type Life = IncarnationState;
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `HeartbeatState`")]
+pub type Pulse = HeartbeatState;
 
 #[doc(hidden)]
 #[deprecated(since = "0.2.1", note = "moved to `paxos::address_book`")]
@@ -166,7 +181,7 @@ struct Base {
     log: Log,
     following: Following,
     nodes: Nodes,
-    told: Told,
+    hints: MembershipHints,
     applying: Applying,
     catch_up: CatchUp,
     loading: Loading,
@@ -174,7 +189,7 @@ struct Base {
     requests: Requests,
     /// Another `flush` pass is needed: an input arrived, or the last pass created work for a stage that had
     /// already run.
-    unsettled: bool,
+    needs_flush: bool,
     outputs: VecDeque<Output>,
 }
 
@@ -191,8 +206,8 @@ impl Replica {
             panic!("{error}");
         }
         let mut base = Base::new(config, start, now);
-        base.postpone_election();
-        base.tell_quarantine();
+        base.reset_election_timer();
+        base.report_quarantine();
         Self { base, role: Role::Follower }
     }
 
@@ -200,7 +215,7 @@ impl Replica {
     /// than a previous time, the previous time is used.
     pub fn step(&mut self, now: Time, input: Input) {
         self.base.now = self.base.now.max(now);
-        self.base.unsettled = true;
+        self.base.needs_flush = true;
         // A quarantined replica still answers client requests, and must see its quarantine record become
         // durable.
         let passes = || input.is_request() || matches!(input, Input::Persisted(_) | Input::Cancel { .. });
@@ -213,13 +228,13 @@ impl Replica {
             Input::Tick => {}
             Input::Message { from, storage, message } => {
                 let is_barred = base.is_barred((from, storage), &message);
-                if from != base.identity.node && !(is_barred && base.turn_away(from, &message)) {
+                if from != base.identity.node && !(is_barred && base.reject_barred(from, &message)) {
                     let next = self.on_message((from, storage), message);
-                    self.turn(next);
+                    self.transition(next);
                 }
             }
             Input::Persisted(id) => {
-                base.unsettled |= base.awaits_first_write();
+                base.needs_flush |= base.awaits_first_write();
                 base.log.persisted(id);
                 while let Some(released) = self.base.log.gate.released() {
                     self.release(released);
@@ -240,13 +255,13 @@ impl Replica {
             },
             Input::ChangeMembership { token, expected, changes, force } => match &mut self.role {
                 Role::Leader(leader) => {
-                    leader.on_change(base, Asker::Own(token), ChangeRequest { expected, changes, force });
+                    leader.on_change(base, Requester::Own(token), ChangeRequest { expected, changes, force });
                 }
                 _ => base.ask_for_change(token, expected, changes, force),
             },
             Input::Cancel { token } => {
                 if let Role::Leader(leader) = &mut self.role
-                    && leader.forget_asker(token)
+                    && leader.forget_requester(token)
                 {
                     base.outputs.push_back(Output::Unknown { token });
                 } else {
@@ -281,28 +296,28 @@ impl Replica {
     }
 
     /// Performs an action that the log deferred until a write was durable.
-    fn release(&mut self, released: After) {
+    fn release(&mut self, released: Deferred) {
         match released {
-            After::Send(message) => self.base.send(message.0, message.1),
-            After::Accepted { ballot, upto, is_told } => {
-                self.base.unsettled |= self.base.log.accepted_durably(ballot, upto, is_told);
+            Deferred::Send(message) => self.base.send(message.0, message.1),
+            Deferred::Accepted { ballot, upto, is_sent } => {
+                self.base.needs_flush |= self.base.log.accepted_durably(ballot, upto, is_sent);
             }
-            After::OwnPromise { ballot } => {
+            Deferred::OwnPromise { ballot } => {
                 if let Role::Candidate(candidate) = &mut self.role
                     && candidate.ballot == ballot
                 {
                     let next = candidate.on_own_promise(&mut self.base);
-                    self.turn(next);
+                    self.transition(next);
                 }
             }
-            After::Quarantined => self.base.tell_quarantine(),
+            Deferred::Quarantined => self.base.report_quarantine(),
         }
     }
 
     /// Returns the next output, or `None` when there is nothing left to do.
     pub fn poll(&mut self) -> Option<Output> {
-        while self.base.unsettled && self.base.outputs.is_empty() && self.base.log.quarantine().is_none() {
-            self.base.unsettled = false;
+        while self.base.needs_flush && self.base.outputs.is_empty() && self.base.log.quarantine().is_none() {
+            self.base.needs_flush = false;
             self.flush();
         }
         self.base.outputs.pop_front().or_else(|| self.base.log.gate.take_write())
@@ -322,9 +337,9 @@ impl Replica {
     /// that write is durable; other writes may be reported with the next input. Valid from when `poll`
     /// returns `None` until the next `step`.
     pub fn awaits(&self) -> Option<PersistId> {
-        let waits = |what: &After| match (what, &self.role) {
-            (After::Accepted { is_told: true, .. }, _) => false,
-            (After::Accepted { ballot, .. }, role) if ballot.node == self.base.identity.node => {
+        let waits = |what: &Deferred| match (what, &self.role) {
+            (Deferred::Accepted { is_sent: true, .. }, _) => false,
+            (Deferred::Accepted { ballot, .. }, role) if ballot.node == self.base.identity.node => {
                 matches!(role, Role::Leader(leader) if leader.is_next_chosen(&self.base, true))
             }
             _ => true,
@@ -334,36 +349,36 @@ impl Replica {
 
     /// Turns the stepped inputs into outputs. It runs once per cycle, so that inputs share entries, messages
     /// and writes. Each stage runs after the stages that create work for it. A stage that creates work for an
-    /// earlier one must set `unsettled` to force another pass; the simulator checks that no work is left
+    /// earlier one must set `needs_flush` to force another pass; the simulator checks that no work is left
     /// over.
     fn flush(&mut self) {
         self.send_acknowledgement();
         self.on_time();
-        self.lead(Leader::tend_reconfiguration);
+        self.lead(Leader::poll_reconfiguration);
         self.base.refuse_when_leaving();
         self.lead(|leader, base| {
             leader.propose_waiting(base);
             leader.replicate(base);
-            leader.hand_over(base)
+            leader.poll_transfer(base)
         });
         self.base.forward_waiting();
         self.base.apply_chosen();
         let next = self.base.catch_up();
-        self.turn(next);
+        self.transition(next);
         self.base.end_proposals_of_removed();
         self.base.answer_drain();
         self.base.ask_for_reads();
         self.lead(|leader, base| {
             leader.serve_reads(base);
-            leader.tell_watermark(base);
-            Next::Stay
+            leader.send_commit_index(base);
+            Transition::Stay
         });
-        self.base.tend_checkpoints();
+        self.base.poll_checkpoints();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
             self.base.trim(&peers.unwrap_or_default());
         }
-        self.base.log.write_watermark(self.base.now, self.base.config.heartbeat_interval);
+        self.base.log.write_commit_index(self.base.now, self.base.config.heartbeat_interval);
     }
 
     /// The latest time at which the driver must step [`Input::Tick`]. Valid from when `poll` returns `None`
@@ -376,7 +391,7 @@ impl Replica {
         let times = [
             self.role_deadline(),
             base.forward_deadline(),
-            base.questions_deadline(),
+            base.read_index_deadline(),
             base.transfers_deadline(),
             base.catch_up_deadline(),
             base.checkpoints_deadline(),
@@ -400,13 +415,13 @@ impl Base {
         Self {
             following: Following::new(config.lease, seed, now),
             nodes: Nodes::default(),
-            told: Told::default(),
+            hints: MembershipHints::default(),
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),
             loading: Loading::default(),
             snapshots: Snapshots::new(upto, log.damage.count() > 0),
             requests: Requests::new(incarnation),
-            unsettled: true,
+            needs_flush: true,
             outputs: VecDeque::new(),
             config,
             identity,
@@ -447,7 +462,7 @@ impl Base {
     }
 
     /// The retry time for a request sent now.
-    fn ask_again_at(&self) -> Time {
+    fn retry_at(&self) -> Time {
         self.now.plus(self.config.heartbeat_interval * 2)
     }
 
@@ -467,7 +482,7 @@ impl Base {
 
     /// Sends a message that asserts durable state, once all preceding writes are durable.
     fn send_when_durable(&mut self, to: NodeId, message: Message) {
-        if let Some(After::Send(message)) = self.log.gate.after(After::Send((to, message).into())) {
+        if let Some(Deferred::Send(message)) = self.log.gate.after(Deferred::Send((to, message).into())) {
             self.send(message.0, message.1);
         }
     }

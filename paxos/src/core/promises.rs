@@ -57,19 +57,19 @@ impl Promises {
             return false;
         }
         let within = |slot: &Slot| (first..=last).contains(slot);
-        let told = report.covered;
-        report.covered = told.max(last);
+        let covered = report.covered;
+        report.covered = covered.max(last);
         // A slot that was reported intact stays intact, even if a later chunk lists it as damaged. A damaged
         // slot becomes intact when the acceptor recovers its record.
         report.damaged.retain(|slot| !within(slot) || damaged.contains(slot));
-        let untold = damaged.into_iter().filter(|slot| within(slot) && *slot > told);
-        report.damaged.extend(untold);
+        let unreported = damaged.into_iter().filter(|slot| within(slot) && *slot > covered);
+        report.damaged.extend(unreported);
         for (slot, accepted) in entries {
             if within(&slot) && !planted::is("promise_entries_dropped") {
                 self.find(slot, accepted, planted::is("wrong_ballot_of_promises"));
             }
         }
-        last > told
+        last > covered
     }
 
     /// Records the candidate's own promise. Its entries are added when phase 1 ends, by
@@ -121,15 +121,15 @@ impl Promises {
 
     /// Whether a quorum of `members` has reported on `slot`. A voter whose record of it is damaged does not
     /// count.
-    pub(super) fn tell_of(&self, slot: Slot, members: &Membership) -> bool {
+    pub(super) fn quorum_reported(&self, slot: Slot, members: &Membership) -> bool {
         let is_whole = self.reports.values().all(|report| report.damaged.is_empty());
         if is_whole || planted::is("damaged_slot_counts") {
             return true;
         }
-        let tells = |report: &&Report| {
+        let covers = |report: &&Report| {
             report.covered == Slot::MAX && report.chosen < slot && !report.damaged.contains(&slot)
         };
-        is_quorum(members, |node| self.reports.get(&node).filter(tells).map(|report| report.storage))
+        is_quorum(members, |node| self.reports.get(&node).filter(covers).map(|report| report.storage))
     }
 
     /// The voters whose promises are incomplete, each with the first slot still needed. `known` is the local

@@ -32,7 +32,7 @@ impl Reported {
 
 /// The state that a replica reports in a [`Message::HeartbeatReply`](super::Message::HeartbeatReply).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Pulse {
+pub struct HeartbeatState {
     /// The round of the heartbeat being answered.
     pub round: u64,
     /// Like `upto` in [`Message::Accepted`](super::Message::Accepted), but including entries that are not
@@ -49,22 +49,22 @@ pub struct Pulse {
     pub leased: bool,
     /// The sender's running hash at the slot of the leader's checkpoint. Unknown if the sender does not have
     /// it or the leader sent none.
-    pub checkpoint: Checkpoint,
+    pub checkpoint: LogHash,
     /// The sender's incarnation and durable state, for rollback detection.
-    pub life: Life,
+    pub life: IncarnationState,
 }
 
 /// The running hash at a slot. Replicas compare it to check that they have applied the same entries.
-/// It is unrelated to the checkpoints of a state machine that keeps its state on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
-pub struct Checkpoint {
+#[serde(rename = "Checkpoint")]
+pub struct LogHash {
     /// The last slot that the hash covers.
     pub slot: Slot,
     /// The hash, or zero if it is unknown because the replica started from a snapshot without one.
     pub hash: u64,
 }
 
-impl Checkpoint {
+impl LogHash {
     pub(super) const fn is_known(self) -> bool {
         self.hash != 0
     }
@@ -77,14 +77,14 @@ impl Checkpoint {
 
 /// A summary of a replica's durable state. Neither field ever decreases on a correct disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Holding {
+pub struct DurableState {
     /// The highest slot that holds an entry, or did before it was trimmed.
     pub slot: Slot,
     /// The highest ballot promised.
     pub promised: Ballot,
 }
 
-impl Holding {
+impl DurableState {
     /// Whether either field is behind that of `other`.
     pub(super) fn lacks(self, other: Self) -> bool {
         self.slot < other.slot || self.promised < other.promised
@@ -98,18 +98,18 @@ impl Holding {
 
 /// An incarnation of a replica, with its durable state at startup and now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Life {
+pub struct IncarnationState {
     /// The incarnation number.
     pub incarnation: Incarnation,
     /// The durable state when the incarnation started.
-    pub began: Holding,
+    pub began: DurableState,
     /// The current durable state.
-    pub holds: Holding,
+    pub holds: DurableState,
 }
 
-impl Life {
+impl IncarnationState {
     /// A copy with `held` joined into `holds`.
-    pub(super) fn with(self, held: Holding) -> Self {
+    pub(super) fn with(self, held: DurableState) -> Self {
         Self { holds: self.holds.join(held), ..self }
     }
 }

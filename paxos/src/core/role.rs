@@ -8,11 +8,11 @@ use super::{
     alarm::Alarm,
     election::{Candidate, PreVote},
     leader::Leader,
-    log::After,
+    log::Deferred,
     message::Message,
-    next::Next,
     report::{AcceptorId, Reported},
     status::Phase,
+    transition::Transition,
 };
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
@@ -49,85 +49,85 @@ impl Role {
 impl Replica {
     /// Performs the transition `next`. The common cases, which keep the role, are inlined.
     #[inline]
-    pub(super) fn turn(&mut self, next: Next) {
+    pub(super) fn transition(&mut self, next: Transition) {
         match next {
-            Next::Stay => {}
-            Next::Follow(leader) if matches!(self.role, Role::Follower) => self.base.set_leader(leader),
-            _ => self.take_another_role(next),
+            Transition::Stay => {}
+            Transition::Follow(leader) if matches!(self.role, Role::Follower) => self.base.set_leader(leader),
+            _ => self.switch_role(next),
         }
     }
 
     #[cold]
-    fn take_another_role(&mut self, next: Next) {
+    fn switch_role(&mut self, next: Transition) {
         match next {
-            Next::Stay => {}
-            Next::Follow(leader) => {
+            Transition::Stay => {}
+            Transition::Follow(leader) => {
                 match mem::replace(&mut self.role, Role::Follower) {
                     Role::Leader(ended) => ended.end(&mut self.base),
-                    Role::Candidate(ended) if ended.reaches_accepted => self.base.reach_members_as_told(),
+                    Role::Candidate(ended) if ended.reaches_accepted => self.base.reset_peer_addresses(),
                     Role::Candidate(_) | Role::Follower | Role::PreVote(_) => {}
                 }
                 self.base.set_leader(leader);
             }
-            Next::StepDown => {
-                self.base.postpone_election();
-                self.turn(Next::Follow(None));
+            Transition::StepDown => {
+                self.base.reset_election_timer();
+                self.transition(Transition::Follow(None));
             }
-            Next::PreVote => {
-                let in_vain = matches!(self.role, Role::PreVote(_));
-                self.turn(Next::StepDown);
-                if let Some(pre_vote) = PreVote::begin(&mut self.base, in_vain) {
+            Transition::PreVote => {
+                let is_retry = matches!(self.role, Role::PreVote(_));
+                self.transition(Transition::StepDown);
+                if let Some(pre_vote) = PreVote::begin(&mut self.base, is_retry) {
                     let next = pre_vote.conclude(&self.base);
                     self.role = Role::PreVote(pre_vote);
-                    self.turn(next);
+                    self.transition(next);
                 }
             }
-            Next::Stand { released, by_hand } => {
-                self.turn(Next::Follow(None));
-                if let Some(candidate) = Candidate::stand(&mut self.base, released, by_hand) {
+            Transition::Campaign { released, by_hand } => {
+                self.transition(Transition::Follow(None));
+                if let Some(candidate) = Candidate::campaign(&mut self.base, released, by_hand) {
                     let ballot = candidate.ballot;
                     self.role = Role::Candidate(candidate);
-                    if let Some(durable) = self.base.log.gate.after(After::OwnPromise { ballot }) {
+                    if let Some(durable) = self.base.log.gate.after(Deferred::OwnPromise { ballot }) {
                         self.release(durable);
                     }
                 }
             }
-            Next::Lead => {
+            Transition::Lead => {
                 if let Role::Candidate(elected) = mem::replace(&mut self.role, Role::Follower) {
                     let Candidate { ballot, promises, by_hand, reaches_accepted, .. } = elected;
                     if reaches_accepted {
-                        self.base.reach_members_as_told();
+                        self.base.reset_peer_addresses();
                     }
                     let leader = Leader::begin(&mut self.base, ballot, promises, by_hand);
                     self.role = Role::Leader(Box::new(leader));
                 }
             }
-            Next::Quarantine(why) => {
-                self.turn(Next::Follow(None));
+            Transition::Quarantine(why) => {
+                self.transition(Transition::Follow(None));
                 self.base.log.enter_quarantine(why);
-                if self.base.log.gate.after(After::Quarantined).is_some() {
-                    self.base.tell_quarantine();
+                if self.base.log.gate.after(Deferred::Quarantined).is_some() {
+                    self.base.report_quarantine();
                 }
             }
         }
     }
 
     /// If this node is the leader, runs `act` and performs the transition that it returns.
-    pub(super) fn lead(&mut self, act: impl FnOnce(&mut Leader, &mut Base) -> Next) {
+    pub(super) fn lead(&mut self, act: impl FnOnce(&mut Leader, &mut Base) -> Transition) {
         if let Role::Leader(leader) = &mut self.role {
             let next = act(leader, &mut self.base);
-            self.turn(next);
+            self.transition(next);
         }
     }
 
     /// Follows the leader at `ballot`, or sends `Refuse` if the ballot is too low. Returns whether it is
     /// followed.
     pub(super) fn follow(&mut self, ballot: Ballot, start: Slot) -> bool {
-        if ballot < self.base.floor() && !planted::is("accept_below_promise") {
-            self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.floor() });
+        if ballot < self.base.min_ballot() && !planted::is("accept_below_promise") {
+            self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.min_ballot() });
             return false;
         }
-        self.turn(Next::Follow(Some(ballot)));
+        self.transition(Transition::Follow(Some(ballot)));
         self.base.hear_leader(ballot, start);
         true
     }
@@ -141,21 +141,21 @@ impl Replica {
             && leader.ballot() == ballot
         {
             leader.on_own_accepted(base, upto);
-        } else if ballot.node != base.identity.node && ballot >= base.floor() {
+        } else if ballot.node != base.identity.node && ballot >= base.min_ballot() {
             base.send(ballot.node, Message::Accepted { ballot, upto, chosen: base.log.chosen() });
         }
     }
 
     pub(super) fn on_time(&mut self) {
         let base = &mut self.base;
-        base.tend_transfers();
+        base.poll_transfers();
         let next = match &mut self.role {
             Role::Leader(leader) => leader.on_time(base),
             Role::Candidate(candidate) => candidate.on_time(base),
-            _ if base.is_election_due() => Next::PreVote,
-            _ => Next::Stay,
+            _ if base.is_election_due() => Transition::PreVote,
+            _ => Transition::Stay,
         };
-        self.turn(next);
+        self.transition(next);
     }
 
     pub(super) fn role_deadline(&self) -> Option<Time> {
@@ -171,11 +171,11 @@ impl Replica {
         if !base.is_plausible(from.0, chosen, &reported) {
             return;
         }
-        let patience = base.draw_patience();
+        let deadline = base.random_election_deadline();
         match &mut self.role {
             Role::Candidate(candidate) if candidate.ballot == ballot => {
-                let next = candidate.on_promise(base, from, chosen, reported, patience);
-                self.turn(next);
+                let next = candidate.on_promise(base, from, chosen, reported, deadline);
+                self.transition(next);
             }
             Role::Leader(leader) if leader.ballot() == ballot => {
                 leader.on_promise(base, from, chosen, reported);
@@ -193,7 +193,7 @@ impl Replica {
             Role::Follower | Role::PreVote(_) => return,
         };
         if own == ballot && promised > ballot {
-            self.turn(Next::StepDown);
+            self.transition(Transition::StepDown);
         }
     }
 
@@ -202,7 +202,7 @@ impl Replica {
         let (newly, is_other) = self.base.on_learned(from, first, entries, chosen);
         if let Role::Leader(leader) = &mut self.role {
             let next = leader.on_learned(&mut self.base, &newly, is_other);
-            self.turn(next);
+            self.transition(next);
         } else if !newly.is_empty() {
             self.review_candidacy(members_of);
         }
@@ -217,7 +217,7 @@ impl Replica {
         }
         if let Role::Leader(_) = self.role {
             // Another leader has had entries chosen beyond this leader's commit index.
-            self.turn(Next::StepDown);
+            self.transition(Transition::StepDown);
         } else {
             self.review_candidacy(members_of);
         }
@@ -229,11 +229,13 @@ impl Replica {
         let members_changed = self.base.log.membership().at > members_of;
         match &self.role {
             // The promises may be void: a voter whose address changed is a different acceptor.
-            Role::PreVote(_) | Role::Candidate(_) if members_changed => self.turn(Next::Follow(None)),
+            Role::PreVote(_) | Role::Candidate(_) if members_changed => {
+                self.transition(Transition::Follow(None));
+            }
             Role::Candidate(candidate) => {
-                self.base.postpone_election();
+                self.base.reset_election_timer();
                 let next = candidate.conclude(&mut self.base);
-                self.turn(next);
+                self.transition(next);
             }
             _ => {}
         }
@@ -248,7 +250,7 @@ impl Replica {
             return base.alarm(Alarm::HeldFromBefore { peer: from });
         }
         match at.cmp(&latest.at) {
-            Ordering::Less => base.hint_watermark(from),
+            Ordering::Less => base.hint_commit_index(from),
             Ordering::Equal => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.on_removal_acknowledged(base, sender);
@@ -257,7 +259,7 @@ impl Replica {
             Ordering::Greater => {
                 let may_vote = base.on_later_membership(from, at, membership);
                 if !may_vote && !matches!(self.role, Role::Follower) {
-                    self.turn(Next::StepDown);
+                    self.transition(Transition::StepDown);
                 }
             }
         }

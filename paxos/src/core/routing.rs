@@ -3,23 +3,23 @@
 use core::time::Duration;
 
 use super::{
-    Replica, leader::ChangeRequest, message::Message, next::Next, rejection::TransferRejection,
-    report::AcceptorId, requests::Asker, role::Role,
+    Replica, leader::ChangeRequest, message::Message, rejection::TransferRejection, report::AcceptorId,
+    requests::Requester, role::Role, transition::Transition,
 };
 use crate::planted;
 use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
 
 impl Replica {
-    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) -> Next {
+    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) -> Transition {
         let (from, base) = (sender.0, &mut self.base);
-        if message.ballot_of_speaker().is_some_and(|ballot| ballot.node != from) {
-            return Next::Stay;
+        if message.sender_ballot().is_some_and(|ballot| ballot.node != from) {
+            return Transition::Stay;
         }
         match message {
-            Message::Canvass { ballot, chosen } => self.on_canvass(from, ballot, chosen),
+            Message::Canvass { ballot, chosen } => self.on_pre_vote(from, ballot, chosen),
             Message::CanvassReply { ballot, granted, highest, chosen } => {
                 base.log.note_ballot(highest);
-                base.log.note_watermark(from, chosen);
+                base.log.note_commit_index(from, chosen);
                 if granted
                     && let Role::PreVote(pre_vote) = &mut self.role
                     && pre_vote.ballot == ballot
@@ -38,14 +38,14 @@ impl Replica {
                 }
             }
             Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint } => {
-                self.on_watermark(ballot, start, chosen);
+                self.on_commit_index(ballot, start, chosen);
                 self.base.answer_heartbeat(ballot, round, lease, checkpoint);
             }
-            Message::Chosen { ballot, start, chosen } => self.on_watermark(ballot, start, chosen),
+            Message::Chosen { ballot, start, chosen } => self.on_commit_index(ballot, start, chosen),
             Message::Rest { ballot, start, chosen, round, checkpoint } => {
-                self.on_watermark(ballot, start, chosen);
+                self.on_commit_index(ballot, start, chosen);
                 self.base.answer_heartbeat(ballot, round, Duration::ZERO, checkpoint);
-                self.base.rest_with_leader(ballot, chosen, round);
+                self.base.on_quiesce(ballot, chosen, round);
             }
             Message::Learn { from: first, upto } => base.on_learn(from, first, upto),
             Message::Learned { from: first, entries, chosen } => {
@@ -75,11 +75,11 @@ impl Replica {
             Message::Diverged { ballot, right } => return base.on_diverged(ballot, right),
             message => self.on_message_to_leader(sender, message),
         }
-        Next::Stay
+        Transition::Stay
     }
 
     /// Handles the commit index in a leader's `Heartbeat`, `Rest` or `Chosen`.
-    fn on_watermark(&mut self, ballot: Ballot, start: Slot, chosen: Slot) {
+    fn on_commit_index(&mut self, ballot: Ballot, start: Slot, chosen: Slot) {
         if self.follow(ballot, start) {
             self.base.on_heartbeat(ballot, chosen);
         }
@@ -89,16 +89,16 @@ impl Replica {
     /// the requests that expect a reply and drops the rest.
     fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
         let (from, base) = (sender.0, &mut self.base);
-        let asker = |number| Asker::Peer { node: from, number };
+        let requester = |number| Requester::Peer { node: from, number };
         let Role::Leader(leader) = &mut self.role else {
             return match message {
-                Message::ReadIndex { token } => base.answer_read(asker(token), None),
+                Message::ReadIndex { token } => base.answer_read(requester(token), None),
                 Message::TransferLeadership { request, .. } => {
                     let reason = TransferRejection::NoLeader;
                     base.send(from, Message::TransferRefused { request, reason });
                 }
                 Message::ChangeMembership { token, .. } => {
-                    base.answer_change(asker(token), Err(ChangeRejection::NoLeader));
+                    base.answer_change(requester(token), Err(ChangeRejection::NoLeader));
                 }
                 _ => {}
             };
@@ -112,18 +112,18 @@ impl Replica {
             }
             Message::HeartbeatReply { ballot, pulse } if ballot == own => {
                 let next = leader.on_heartbeat_reply(base, sender, pulse);
-                self.turn(next);
+                self.transition(next);
             }
-            Message::Rests { ballot, round } if ballot == own => leader.on_rests(base, from, round),
+            Message::Rests { ballot, round } if ballot == own => leader.on_quiesced(base, from, round),
             Message::Forward { ballot, incarnation, first, commands } if ballot == own => {
                 leader.on_forward(base, ProposalId { node: from, incarnation, sequence: first }, commands);
             }
-            Message::ReadIndex { token } => leader.on_read_index(base, asker(token)),
+            Message::ReadIndex { token } => leader.on_read_index(base, requester(token)),
             Message::TransferLeadership { request, to } => {
                 leader.on_transfer_request(base, from, request, to);
             }
             Message::ChangeMembership { token, expected, changes, force } => {
-                leader.on_change(base, asker(token), ChangeRequest { expected, changes, force });
+                leader.on_change(base, requester(token), ChangeRequest { expected, changes, force });
             }
             Message::Drained { ballot, number } if ballot == own => leader.on_drained(from, number),
             _ => {}

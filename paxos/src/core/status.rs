@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use serde::Serialize;
 
-use super::report::Checkpoint;
+use super::report::LogHash;
 use crate::types::{Ballot, GroupId, Membership, NodeId, Quarantine, Slot};
 
 /// A replica's status, for operators and tests.
@@ -28,7 +28,7 @@ pub struct Status {
     /// The last slot passed to the state machine.
     pub applied: Slot,
     /// The running hash at `applied`. It is equal on all replicas at the same slot.
-    pub checkpoint: Checkpoint,
+    pub checkpoint: LogHash,
     /// Why the replica is quarantined, if it is.
     pub quarantine: Option<Quarantine>,
     /// The slot of the newest durable local snapshot, or zero if there is none.

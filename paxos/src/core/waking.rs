@@ -1,17 +1,23 @@
 //! Wakes a quiesced replica, and handles the driver's connectivity and liveness reports. For how a group
-//! quiesces, see [`leader::rest`](super::leader).
+//! quiesces, see [`leader::quiescence`](super::leader).
 
-use super::{Replica, io::Input, next::Next, role::Role};
+use super::{Replica, io::Input, role::Role, transition::Transition};
 use crate::planted;
 use crate::types::{Ballot, NodeId, Slot};
 
 impl Replica {
     /// Whether the replica has quiesced: it sends nothing and has no timers until an input wakes it.
-    pub const fn is_resting(&self) -> bool {
+    pub const fn is_quiesced(&self) -> bool {
         match &self.role {
-            Role::Leader(leader) => leader.is_resting(),
+            Role::Leader(leader) => leader.is_quiesced(),
             _ => self.base.election_at().is_none(),
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `is_quiesced`")]
+    pub const fn is_resting(&self) -> bool {
+        self.is_quiesced()
     }
 
     /// Wakes the replica if `input` creates work.
@@ -29,7 +35,7 @@ impl Replica {
     fn wake(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.wake(&self.base);
-        } else if self.is_resting() {
+        } else if self.is_quiesced() {
             // Restart the election timer. The leader is woken too, and gets the usual time to respond.
             self.base.expect_leader();
         }
@@ -55,8 +61,8 @@ impl Replica {
         if let Role::Leader(leader) = &mut self.role {
             leader.pause(peer);
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {
-            self.turn(Next::Follow(None));
-            self.base.hasten_election();
+            self.transition(Transition::Follow(None));
+            self.base.schedule_early_election();
         }
     }
 
@@ -69,7 +75,7 @@ impl Replica {
 
     pub(super) fn on_peer_silent(&mut self, peer: NodeId) {
         self.base.nodes.on_silent(peer);
-        if !self.is_resting() {
+        if !self.is_quiesced() {
             return;
         }
         if let Role::Leader(leader) = &self.role {
@@ -84,14 +90,14 @@ impl Replica {
     /// Handles a pre-vote request. If this replica is quiesced, the sender is either its leader, which has
     /// evidently stepped down, or a node that has lost contact with the leader, which must then wake and
     /// respond.
-    pub(super) fn on_canvass(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
-        if self.is_resting() {
+    pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
+        if self.is_quiesced() {
             if self.base.leader().is_some_and(|leader| leader.node == from && leader < ballot) {
-                self.turn(Next::StepDown);
+                self.transition(Transition::StepDown);
             } else {
                 self.wake();
             }
         }
-        self.base.on_canvass(from, ballot, chosen);
+        self.base.on_pre_vote(from, ballot, chosen);
     }
 }

@@ -268,10 +268,10 @@ impl Limiter {
     fn adjust(&mut self, now: Time, fastest: Duration, open: usize) {
         // Under overload there is no telling a slower network from a queue.
         self.baseline.note(now, fastest, self.limit == self.max);
-        let bearable = self.target.max(self.baseline.least.saturating_mul(2));
-        let is_slow = fastest > bearable && open >= MIN_LIMIT;
+        let acceptable = self.target.max(self.baseline.least.saturating_mul(2));
+        let is_slow = fastest > acceptable && open >= MIN_LIMIT;
         if is_slow && self.was_slow {
-            let in_good_time = (self.pace * bearable.as_secs_f64()) as usize;
+            let in_good_time = (self.pace * acceptable.as_secs_f64()) as usize;
             let limit = in_good_time.min(self.limit).max(MIN_LIMIT).min(self.max);
             if limit < self.limit {
                 self.limit = limit;

@@ -236,7 +236,7 @@ impl Audit {
     }
 
     /// Judges this replica by the reports so far; `None` until its own and a peer's have arrived.
-    pub(super) fn judge(&mut self, now: Time, round: Round, members: &Membership) -> Option<Verdict> {
+    pub(super) fn evaluate(&mut self, now: Time, round: Round, members: &Membership) -> Option<Verdict> {
         let reports = self.reports(round).filter(|reports| reports.len() > 1)?;
         let (_, own) = *reports.get(&self.own)?;
         let quorum = |holds: &dyn Fn(&Report) -> bool| {
@@ -286,7 +286,7 @@ mod tests {
             let report = Report { digest, is_stable, cost: Duration::ZERO };
             audit.on_report(at(0), ROUND, (NodeId(node), StorageId(disk)), report, &voters());
         }
-        audit.judge(at(0), ROUND, &voters()).unwrap().is_outvoted
+        audit.evaluate(at(0), ROUND, &voters()).unwrap().is_outvoted
     }
 
     #[test]

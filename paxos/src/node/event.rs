@@ -27,14 +27,14 @@ pub(super) enum Event {
         storage: StorageId,
         message: Message,
         /// How many bytes of the group's inbox it takes.
-        room: u32,
+        reserved: u32,
     },
-    /// A peer's message about state digests; `room` as for `Message`.
+    /// A peer's message about state digests; `reserved` as for `Message`.
     Audit {
         from: NodeId,
         storage: StorageId,
         message: AuditMessage,
-        room: u32,
+        reserved: u32,
     },
     /// This replica's digest, if the machine has one.
     Digested {

@@ -12,7 +12,7 @@ use super::{
     audit::DigestComparison,
     event::Event,
     query::Inspection,
-    request::{Answers, Burst, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
+    request::{Answers, Batch, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
     status::{GroupStatus, InSync},
     trace::Trace,
@@ -86,7 +86,7 @@ impl Group {
         if let (_, Some(refusal)) = admitted {
             return reply.send(Err(self.0.refused(refusal, 1)));
         }
-        self.0.hand_over(UserRequest::Propose { command, reply, since, deadline });
+        self.0.submit(UserRequest::Propose { command, reply, since, deadline });
     }
 
     fn deadline(&self, since: Instant, timeout: Option<Duration>) -> Option<Time> {
@@ -115,17 +115,17 @@ impl Group {
         let asked = match <[Bytes; 1]>::try_from(commands) {
             // Most bursts have one command: a client that waits for each reply.
             Ok([command]) => Ok(self.propose_one(command, timeout)),
-            Err(commands) => Err(self.propose_burst(commands, timeout)),
+            Err(commands) => Err(self.propose_batch(commands, timeout)),
         };
         async move {
             match asked {
                 Ok(one) => vec![one.await],
-                Err(burst) => burst.await,
+                Err(batch) => batch.await,
             }
         }
     }
 
-    fn propose_burst(
+    fn propose_batch(
         &self,
         mut commands: Vec<Bytes>,
         timeout: Option<Duration>,
@@ -134,14 +134,14 @@ impl Group {
         let (reply, outcomes) = oneshot::channel();
         let since = Instant::now();
         let deadline = self.deadline(since, timeout);
-        let burst = Burst::new(count, reply, Trace::of(self.id(), self.node(), &commands));
+        let batch = Batch::new(count, reply, Trace::of(self.id(), self.node(), &commands));
         let (admitted, refusal) = self.0.admissions.commands.admit(&commands, timeout);
         if let Some(refusal) = refusal {
-            burst.set_from(admitted, Err(self.0.refused(refusal, count - admitted)));
+            batch.set_from(admitted, Err(self.0.refused(refusal, count - admitted)));
             commands.truncate(admitted);
         }
         if !commands.is_empty() {
-            self.0.hand_over(UserRequest::ProposeAll { commands, burst, since, deadline });
+            self.0.submit(UserRequest::ProposeAll { commands, batch, since, deadline });
         }
         async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }
     }
@@ -237,7 +237,7 @@ impl Group {
         let deadline = self.0.clock.time_of(since).plus(self.0.read_timeout);
         let timeout = (read == Read::Linearizable).then_some(self.0.read_timeout);
         match self.0.admissions.reads.admit_all(queries.all(), timeout) {
-            Ok(()) => self.0.hand_over(UserRequest::Read(ReadRequest { read, queries, since, deadline })),
+            Ok(()) => self.0.submit(UserRequest::Read(ReadRequest { read, queries, since, deadline })),
             Err(refusal) => self.0.refuse_reads(queries, refusal),
         }
         async move {
@@ -295,7 +295,7 @@ impl Group {
     ) -> Result<oneshot::Receiver<T>, Duration> {
         let (reply, answer) =
             Responder::new(&self.0.responders).ok_or_else(|| self.0.admissions.commands.retry_after())?;
-        self.0.tell(event(reply));
+        self.0.notify(event(reply));
         Ok(answer)
     }
 
@@ -368,13 +368,18 @@ impl Group {
     /// Stops dropping old entries of the log on this node (true), say while it is being copied, or goes on with it
     /// (false). Counts until the node stops.
     pub fn pause_trimming(&self, paused: bool) {
-        self.0.tell(Event::PauseTrimming(paused));
+        self.0.notify(Event::PauseTrimming(paused));
     }
 
     /// Has these nodes learn of each command as soon as it is chosen, while this node leads: because somebody there waits for
     /// what others write. The rest may learn of it with the next heartbeat, which costs the cluster less. Each call names all.
+    pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
+        self.0.notify(Event::HurryTo(nodes));
+    }
+
+    #[doc(hidden)] // renamed to `notify_promptly`
     pub fn hurry_to(&self, nodes: Vec<NodeId>) {
-        self.0.tell(Event::HurryTo(nodes));
+        self.notify_promptly(nodes);
     }
 
     /// Whether this node is in step with the group now: see [`GroupStatus::in_sync`].
@@ -422,7 +427,7 @@ impl Group {
     /// Asks all replicas to compare their state digests now, whatever that costs. The result appears in
     /// [`digest_comparison`](Self::digest_comparison).
     pub fn compare_digests(&self) {
-        self.0.tell(Event::CompareDigests);
+        self.0.notify(Event::CompareDigests);
     }
 
     /// What the group has counted on this node.

@@ -19,14 +19,14 @@ pub(super) enum Dropped {
 ///
 /// A transport waits for a busy group, so that the remote feels it, but only for a moment: the connection is shared
 /// with other groups, and a group that is stuck must not stop those. While a group is stuck its messages are dropped.
-pub(super) struct InboxRoom {
+pub(super) struct InboxCapacity {
     free_bytes: Semaphore,
     max_bytes: u32,
     max_wait: Duration,
     stuck: AtomicBool,
 }
 
-impl InboxRoom {
+impl InboxCapacity {
     pub(super) fn new(max_bytes: usize, max_wait: Duration) -> Self {
         let max_bytes = u32::try_from(max_bytes.min(Semaphore::MAX_PERMITS)).unwrap_or(u32::MAX);
         Self {
@@ -38,23 +38,23 @@ impl InboxRoom {
     }
 
     /// Takes room for a message that came in a frame of this many bytes; returns how much, to be
-    /// [given back](Self::give_back) when the group takes the message in. `None` if there is none now.
+    /// [given back](Self::release) when the group takes the message in. `None` if there is none now.
     pub(super) fn take_now(&self, frame_bytes: usize) -> Option<u32> {
-        let room = self.needed(frame_bytes);
-        self.free_bytes.try_acquire_many(room).ok()?.forget();
-        Some(room)
+        let reserved = self.needed(frame_bytes);
+        self.free_bytes.try_acquire_many(reserved).ok()?.forget();
+        Some(reserved)
     }
 
     /// As [`take_now`](Self::take_now), when there is room.
     pub(super) async fn take(&self, frame_bytes: usize) -> Result<u32, Dropped> {
-        if let Some(room) = self.take_now(frame_bytes) {
-            return Ok(room);
+        if let Some(reserved) = self.take_now(frame_bytes) {
+            return Ok(reserved);
         }
         if self.stuck.load(Relaxed) {
             return Err(Dropped::Busy);
         }
-        let room = self.needed(frame_bytes);
-        match timeout(self.max_wait, self.free_bytes.acquire_many(room)).await {
+        let reserved = self.needed(frame_bytes);
+        match timeout(self.max_wait, self.free_bytes.acquire_many(reserved)).await {
             Ok(Ok(permit)) => permit.forget(),
             Ok(Err(_)) => return Err(Dropped::Ended),
             Err(_) => {
@@ -62,7 +62,7 @@ impl InboxRoom {
                 return Err(Dropped::Busy);
             }
         }
-        Ok(room)
+        Ok(reserved)
     }
 
     /// A frame larger than the whole room waits until all of it is free.
@@ -71,7 +71,7 @@ impl InboxRoom {
     }
 
     /// The group has taken in messages of this many bytes.
-    pub(super) fn give_back(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.free_bytes.add_permits(bytes);
         self.stuck.store(false, Relaxed);
     }
@@ -90,31 +90,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_group_keeps_a_transport_waiting_once_only() {
-        let room = InboxRoom::new(100, MAX_WAIT);
-        assert_eq!(room.take(60).await, Ok(60));
+        let inbox = InboxCapacity::new(100, MAX_WAIT);
+        assert_eq!(inbox.take(60).await, Ok(60));
         let began = tokio::time::Instant::now();
-        assert_eq!(room.take(60).await, Err(Dropped::Busy));
+        assert_eq!(inbox.take(60).await, Err(Dropped::Busy));
         assert_eq!(began.elapsed(), MAX_WAIT);
-        assert_eq!(room.take(60).await, Err(Dropped::Busy));
+        assert_eq!(inbox.take(60).await, Err(Dropped::Busy));
         assert_eq!(began.elapsed(), MAX_WAIT, "refused at once");
-        room.give_back(60);
-        assert_eq!(room.take(60).await, Ok(60));
+        inbox.release(60);
+        assert_eq!(inbox.take(60).await, Ok(60));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_frame_larger_than_the_room_goes_alone() {
-        let room = InboxRoom::new(100, MAX_WAIT);
-        assert_eq!(room.take(1_000).await, Ok(100));
-        assert_eq!(room.take(1).await, Err(Dropped::Busy));
-        room.give_back(100);
-        assert_eq!(room.take(1).await, Ok(1));
+        let inbox = InboxCapacity::new(100, MAX_WAIT);
+        assert_eq!(inbox.take(1_000).await, Ok(100));
+        assert_eq!(inbox.take(1).await, Err(Dropped::Busy));
+        inbox.release(100);
+        assert_eq!(inbox.take(1).await, Ok(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waits_for_a_group_that_has_ended() {
-        let room = InboxRoom::new(100, MAX_WAIT);
-        assert_eq!(room.take(100).await, Ok(100));
-        room.close();
-        assert_eq!(room.take(100).await, Err(Dropped::Ended));
+        let inbox = InboxCapacity::new(100, MAX_WAIT);
+        assert_eq!(inbox.take(100).await, Ok(100));
+        inbox.close();
+        assert_eq!(inbox.take(100).await, Err(Dropped::Ended));
     }
 }

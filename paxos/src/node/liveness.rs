@@ -82,7 +82,7 @@ pub(super) struct Liveness {
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
     /// What the service on this node says of itself with every beat.
-    pub(super) facts: Mutex<Bytes>,
+    pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
 }
 
@@ -95,7 +95,7 @@ impl Liveness {
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             addresses: Mutex::default(),
             connected: Mutex::default(),
-            facts: Mutex::default(),
+            metadata: Mutex::default(),
             events: broadcast::Sender::new(MAX_WAITING_EVENTS),
         }
     }
@@ -113,14 +113,14 @@ impl Liveness {
         if frame.takes_announcements() {
             peers.announced(from, beat, announcement, now);
         }
-        self.tell(changes);
+        self.notify(changes);
         Ok(())
     }
 
     pub(super) fn connected(&self, peer: NodeId) {
         let _in_order = lock(&self.peers);
         lock(&self.connected).insert(peer);
-        self.routes.tell_all(|| Event::Connected(peer));
+        self.routes.notify_all(|| Event::Connected(peer));
         let _ = self.events.send(PeerEvent::Connected(peer));
     }
 
@@ -128,7 +128,7 @@ impl Liveness {
         let mut in_order = lock(&self.peers);
         in_order.disconnected(peer);
         lock(&self.connected).remove(&peer);
-        self.routes.tell_all(|| Event::Disconnected(peer));
+        self.routes.notify_all(|| Event::Disconnected(peer));
         let _ = self.events.send(PeerEvent::Disconnected(peer));
     }
 
@@ -137,17 +137,17 @@ impl Liveness {
         let peers = lock(&self.peers);
         self.routes.add(group.clone());
         for peer in lock(&self.connected).iter() {
-            group.tell(Event::Connected(*peer));
+            group.notify(Event::Connected(*peer));
         }
         for change in peers.known() {
-            group.tell(Event::Peer(change));
+            group.notify(Event::Peer(change));
         }
     }
 
-    fn tell(&self, changes: Vec<Change>) {
+    fn notify(&self, changes: Vec<Change>) {
         for change in changes {
             tracing::debug!(?change, "peer");
-            self.routes.tell_all(|| Event::Peer(change));
+            self.routes.notify_all(|| Event::Peer(change));
             // Nobody listens: fine.
             let _ = self.events.send(match change {
                 Change::Alive(peer) => PeerEvent::Alive(peer),
@@ -171,7 +171,7 @@ impl Liveness {
         // A clock before 1970 is wrong, whatever it shows.
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock_millis = clock.as_millis().try_into().unwrap_or(u64::MAX);
-        Announcement { clock_millis, facts: lock(&self.facts).clone() }
+        Announcement { clock_millis, facts: lock(&self.metadata).clone() }
     }
 
     pub(super) fn health(&self) -> Vec<PeerHealth> {
@@ -191,9 +191,11 @@ impl Liveness {
                 incarnation: health.incarnation,
                 heard_before: health.heard_before,
                 round_trip: health.round_trip,
-                wall_clock: announcement.as_ref().map(|said| Duration::from_millis(said.clock_millis)),
+                wall_clock: announcement
+                    .as_ref()
+                    .map(|announced| Duration::from_millis(announced.clock_millis)),
                 wall_clock_bounds: wall_clocks.remove(&node),
-                announced: announcement.map(|said| said.facts),
+                announced: announcement.map(|announced| announced.facts),
             }
         };
         health.into_iter().map(of_peer).collect()
@@ -210,7 +212,7 @@ pub(super) async fn keep_watch(environment: Arc<Environment>) {
         let beats: Vec<_> = {
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(environment.clock.now());
-            liveness.tell(changes);
+            liveness.notify(changes);
             beats.into_iter().map(|(peer, beat)| (peer, beat, peers.takes_announcements(peer))).collect()
         };
         // The clock is read after the beats are dated: who hears them knows how long they have been on their way at the most.

@@ -193,7 +193,7 @@ impl Machine {
 
     /// Whether a step can be taken now.
     pub(super) fn has_step(&self) -> bool {
-        !self.steps.is_empty() && !self.is_away() && (self.state_users == 0 || !self.is_restore_next())
+        !self.steps.is_empty() && !self.is_lent() && (self.state_users == 0 || !self.is_restore_next())
     }
 
     pub(super) fn is_restore_next(&self) -> bool {
@@ -218,17 +218,17 @@ impl Machine {
         self.waiting_bytes
     }
 
-    pub(super) const fn is_away(&self) -> bool {
+    pub(super) const fn is_lent(&self) -> bool {
         self.inner.is_none()
     }
 
     /// Gives the machine away; what is pushed meanwhile waits.
-    pub(super) fn send_away(&mut self) -> Option<Box<dyn AnyMachine>> {
+    pub(super) fn lend(&mut self) -> Option<Box<dyn AnyMachine>> {
         self.inner.take()
     }
 
     /// Takes the machine back, at the slot where it is now.
-    pub(super) fn come_back(&mut self, machine: Box<dyn AnyMachine>, applied: Slot) {
+    pub(super) fn reclaim(&mut self, machine: Box<dyn AnyMachine>, applied: Slot) {
         self.applied = applied;
         self.inner = Some(machine);
         self.open_reader();
@@ -391,8 +391,8 @@ mod tests {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("there is no run");
         };
-        let Applied { machine: back, run, .. } = run.apply(machine.send_away().unwrap(), Instant::now());
-        machine.come_back(back?, run.upto);
+        let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), Instant::now());
+        machine.reclaim(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();
         machine.recycle(run);
         Ok(answers)

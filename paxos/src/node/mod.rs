@@ -9,8 +9,8 @@
 //! # The way of a write
 //!
 //! 1. [`Group::propose`] asks [`admission`] whether the group has room for the command, and
-//!    [hands it over](shared::Shared::hand_over) to the group's [`worker`].
-//! 2. The worker begins a turn (`Worker::take_turn`) with everything that has arrived. The group's [`driver`]
+//!    [hands it over](shared::Shared::submit) to the group's [`worker`].
+//! 2. The worker begins a turn (`Worker::run_iteration`) with everything that has arrived. The group's [`driver`]
 //!    [notes who waits](driver::Driver::take_request) for the command, and gives it to the replica.
 //! 3. The driver [carries out](driver::Driver::act) what the replica wants: an `Accept` for the peers, and a
 //!    [write](storage::Write), which takes along what may be said when it is durable.
@@ -20,7 +20,7 @@
 //!    acknowledgement leaves from there; a leader is [woken](durable::Durable) if its own vote decides.
 //! 6. The followers' acknowledgements come in through the [`router`], and are [events](event::Event) of another turn. When
 //!    the replica counts a quorum, the command is chosen, and goes to the [state machine](machine::Machine::push).
-//! 7. At the [end of the turn](driver::Driver::end_turn) the machine applies it, and the user gets the
+//! 7. At the [end of the turn](driver::Driver::end_iteration) the machine applies it, and the user gets the
 //!    [reply](request::Reply::send).
 
 // The way of a write leads through private parts. That the links exist is checked all the same.
@@ -91,7 +91,7 @@ use self::{
     removing::UnfinishedGroups,
     router::Router,
     shared::Routes,
-    worker::{Seat, Workers},
+    worker::{Registration, Workers},
 };
 use crate::{
     address_book::AddressBook,
@@ -134,7 +134,7 @@ pub struct Node {
 struct Served {
     handle: Group,
     /// The worker owns it: if that goes away with its runtime, so does the driver, and whoever waits is answered.
-    seat: Weak<Seat>,
+    registration: Weak<Registration>,
     /// Closes when everything of the group has ended on this node.
     ended: oneshot::Receiver<Infallible>,
 }
@@ -327,16 +327,16 @@ impl Node {
     ///
     /// It has more than [`MAX_METADATA_BYTES`](crate::peers::Announcement::MAX_METADATA_BYTES); what was announced before
     /// stays.
-    pub fn announce(&self, facts: impl Into<Bytes>) -> Result<(), NodeError> {
-        let facts = facts.into();
-        if facts.len() > Announcement::MAX_METADATA_BYTES {
+    pub fn announce(&self, metadata: impl Into<Bytes>) -> Result<(), NodeError> {
+        let metadata = metadata.into();
+        if metadata.len() > Announcement::MAX_METADATA_BYTES {
             return Err(NodeError::Configuration(format!(
                 "a node cannot announce {} bytes with every beat; keep it below {}",
-                facts.len(),
+                metadata.len(),
                 Announcement::MAX_METADATA_BYTES + 1
             )));
         }
-        *lock(&self.environment.liveness.facts) = facts;
+        *lock(&self.environment.liveness.metadata) = metadata;
         Ok(())
     }
 
@@ -344,22 +344,32 @@ impl Node {
     /// little a moment later. Never waits. A letter arrives at most once, and in the order in which this node sent them; not at
     /// a peer that is not connected or does not keep up; returns how many of those there are.
     ///
-    /// Whoever takes them is named by [`take_letters`](Self::take_letters) there.
-    pub fn send_letter(&self, letter: impl Into<Bytes>) -> usize {
+    /// Whoever takes them is named by [`on_broadcast`](Self::on_broadcast) there.
+    pub fn broadcast(&self, message: impl Into<Bytes>) -> usize {
         let peers = self.environment.liveness.peers();
         if peers.is_empty() {
             return 0;
         }
-        let Ok(letter) = Outgoing::encode_letter(self.environment.identity, letter.into()) else {
+        let Ok(message) = Outgoing::encode_peer_message(self.environment.identity, message.into()) else {
             return peers.len();
         };
-        peers.into_iter().filter(|peer| self.environment.transport.send(*peer, &letter).is_err()).count()
+        peers.into_iter().filter(|peer| self.environment.transport.send(*peer, &message).is_err()).count()
     }
 
-    /// Has peers' [letters](Self::send_letter) handed over as they come. `take` is called by the transport's tasks, for the
+    #[doc(hidden)] // renamed to `broadcast`
+    pub fn send_letter(&self, message: impl Into<Bytes>) -> usize {
+        self.broadcast(message)
+    }
+
+    /// Has peers' [letters](Self::broadcast) handed over as they come. `handler` is called by the transport's tasks, for the
     /// letters of one peer in their order, and must not block. The first call counts.
+    pub fn on_broadcast(&self, handler: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
+        let _ = self.router.peer_message_handler.set(Box::new(handler));
+    }
+
+    #[doc(hidden)] // renamed to `on_broadcast`
     pub fn take_letters(&self, take: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
-        let _ = self.router.letters.set(Box::new(take));
+        self.on_broadcast(take);
     }
 
     /// What happens to the links with the peers from now on. A receiver that falls more than 256 events behind misses
@@ -386,7 +396,7 @@ impl Node {
     /// takes proposals any more, what waits is answered, the transport and the store are closed, in this order. On
     /// return another node may use the store.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
-        self.hand_groups_over().await;
+        self.transfer_leaderships().await;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
         for served in groups.into_values() {
@@ -409,7 +419,7 @@ impl Node {
     }
 
     /// A clean stop shall not cost an election timeout.
-    async fn hand_groups_over(&self) {
+    async fn transfer_leaderships(&self) {
         let limit = self.environment.config.max_hand_over;
         if limit.is_zero() {
             return;
@@ -457,8 +467,8 @@ impl fmt::Debug for Node {
 /// The result of a call, or what it was that panicked and what the panic said.
 fn caught<T>(what: &str, call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let said = panic.downcast_ref::<&str>().copied();
-        let said = said.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-        format!("{what}: {}", said.unwrap_or("no message"))
+        let message = panic.downcast_ref::<&str>().copied();
+        let message = message.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+        format!("{what}: {}", message.unwrap_or("no message"))
     })
 }

@@ -11,8 +11,9 @@ use crate::{
 impl Node {
     /// Everything that the node, its groups and its transport have counted, in Prometheus' text format.
     pub fn prometheus(&self) -> String {
-        let seats: Vec<_> = lock(&self.groups).values().filter_map(|served| served.seat.upgrade()).collect();
-        seats.iter().for_each(|seat| seat.refresh());
+        let registrations: Vec<_> =
+            lock(&self.groups).values().filter_map(|served| served.registration.upgrade()).collect();
+        registrations.iter().for_each(|registration| registration.refresh());
         let groups = self.groups().iter().map(|group| (group.id(), group.metrics().clone())).collect();
         let mut to = Exposition::default();
         expose(&mut to, &self.metrics, &groups);

@@ -53,7 +53,7 @@ pub struct Answers {
 
 pub(super) enum UserRequest {
     Propose { command: Bytes, reply: Reply, since: Instant, deadline: Option<Time> },
-    ProposeAll { commands: Vec<Bytes>, burst: Arc<Burst>, since: Instant, deadline: Option<Time> },
+    ProposeAll { commands: Vec<Bytes>, batch: Arc<Batch>, since: Instant, deadline: Option<Time> },
     Read(ReadRequest),
 }
 
@@ -81,14 +81,14 @@ pub(super) type Outcome = Result<Bytes, ProposeError>;
 pub(super) enum Reply {
     One(oneshot::Sender<Outcome>, Trace),
     Callback(Callback, Trace),
-    Burst { burst: Arc<Burst>, position: usize },
+    Batch { batch: Arc<Batch>, position: usize },
 }
 
 impl Reply {
     pub(super) fn trace(&self) -> &Trace {
         match self {
             Self::One(_, trace) | Self::Callback(_, trace) => trace,
-            Self::Burst { burst, .. } => &burst.trace,
+            Self::Batch { batch, .. } => &batch.trace,
         }
     }
 
@@ -97,7 +97,7 @@ impl Reply {
             // Nobody listens any more: fine.
             Self::One(reply, _) => drop(reply.send(outcome)),
             Self::Callback(mut callback, _) => callback.call(outcome),
-            Self::Burst { burst, position } => lock(&burst.outcomes)[position] = outcome,
+            Self::Batch { batch, position } => lock(&batch.outcomes)[position] = outcome,
         }
     }
 }
@@ -126,13 +126,13 @@ impl Drop for Callback {
 }
 
 /// Collects the outcomes of a burst of proposals, and hands them over when the last proposal lets go of it.
-pub(super) struct Burst {
+pub(super) struct Batch {
     outcomes: Mutex<Vec<Outcome>>,
     reply: Option<oneshot::Sender<Vec<Outcome>>>,
     trace: Trace,
 }
 
-impl Burst {
+impl Batch {
     pub(super) fn new(commands: usize, reply: oneshot::Sender<Vec<Outcome>>, trace: Trace) -> Arc<Self> {
         Arc::new(Self {
             outcomes: Mutex::new(std::vec![Err(ProposeError::Unknown); commands]),
@@ -147,7 +147,7 @@ impl Burst {
     }
 }
 
-impl Drop for Burst {
+impl Drop for Batch {
     fn drop(&mut self) {
         let outcomes = mem::take(self.outcomes.get_mut().unwrap_or_else(PoisonError::into_inner));
         if let Some(reply) = self.reply.take() {
@@ -272,10 +272,10 @@ mod tests {
         assert_eq!(heard.try_recv(), Ok(Err(ProposeError::Unknown)));
 
         let (reply, mut outcomes) = oneshot::channel();
-        let burst = Burst::new(2, reply, Trace::default());
-        Reply::Burst { burst: burst.clone(), position: 1 }.send(Ok(Bytes::from_static(b"done")));
+        let batch = Batch::new(2, reply, Trace::default());
+        Reply::Batch { batch: batch.clone(), position: 1 }.send(Ok(Bytes::from_static(b"done")));
         assert!(outcomes.try_recv().is_err(), "one of the burst is still open");
-        drop(Reply::Burst { burst, position: 0 });
+        drop(Reply::Batch { batch, position: 0 });
         let expected = std::vec![Err(ProposeError::Unknown), Ok(Bytes::from_static(b"done"))];
         assert_eq!(outcomes.try_recv(), Ok(expected));
     }

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Takes the letters of other nodes' services.
-pub(super) type TakeLetter = Box<dyn Fn(NodeId, Bytes) + Send + Sync>;
+pub(super) type PeerMessageHandler = Box<dyn Fn(NodeId, Bytes) + Send + Sync>;
 
 pub(super) struct Router {
     pub(super) identity: Identity,
@@ -35,7 +35,7 @@ pub(super) struct Router {
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) liveness: Arc<Liveness>,
     /// Whoever takes letters; without one they are dropped.
-    pub(super) letters: OnceLock<TakeLetter>,
+    pub(super) peer_message_handler: OnceLock<PeerMessageHandler>,
     pub(super) closed: AtomicBool,
 }
 
@@ -43,7 +43,7 @@ impl Router {
     /// Takes nothing any more, and tells all groups to stop.
     pub(super) fn close(&self) {
         self.closed.store(true, Relaxed);
-        self.routes.tell_all(|| Event::Stop("the node was shut down"));
+        self.routes.notify_all(|| Event::Stop("the node was shut down"));
     }
 
     /// Counts and logs a frame that could not be decoded.
@@ -66,15 +66,17 @@ impl Router {
             );
         } else if frame.is_beat() {
             self.well_formed(self.liveness.heard(frame));
-        } else if frame.is_letter() {
-            if let (Some(letter), Some(take)) = (self.well_formed(frame.letter()), self.letters.get()) {
-                take(from, letter);
+        } else if frame.is_peer_message() {
+            if let (Some(message), Some(handler)) =
+                (self.well_formed(frame.peer_message()), self.peer_message_handler.get())
+            {
+                handler(from, message);
             }
         } else if frame.is_audit() {
             let (group, message) = self.well_formed(frame.audit())?;
             let group = self.routes.get(group)?;
-            let room = group.inbox.take_now(frame.len())?;
-            group.tell(Event::Audit { from, storage: prefix.storage, message, room });
+            let reserved = group.inbox.take_now(frame.len())?;
+            group.notify(Event::Audit { from, storage: prefix.storage, message, reserved });
         } else if let Some(group) = self.routes.get(prefix.group) {
             return Some((group, prefix));
         } else {
@@ -89,20 +91,20 @@ impl Router {
         for frame in frames.iter() {
             let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };
             let Some(message) = self.well_formed(frame.message()) else { continue };
-            let room = if let Some(room) = group.inbox.take_now(frame.len()) {
-                Ok(room)
+            let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {
+                Ok(reserved)
             } else {
                 // Nobody else waits for a busy group.
-                Shared::tell_all(mem::take(&mut events));
+                Shared::notify_all(mem::take(&mut events));
                 group.inbox.take(frame.len()).await
             };
-            match room {
-                Ok(room) => events.push((group, Event::Message { from, storage, message, room })),
+            match reserved {
+                Ok(reserved) => events.push((group, Event::Message { from, storage, message, reserved })),
                 Err(Dropped::Busy) => group.metrics.dropped_messages.increment(),
                 Err(Dropped::Ended) => self.metrics.unknown_group_frames.increment(),
             }
         }
-        Shared::tell_all(events);
+        Shared::notify_all(events);
     }
 }
 

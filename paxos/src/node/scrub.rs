@@ -43,7 +43,7 @@ async fn read_log(environment: &Environment, metrics: &NodeMetrics, group: &Arc<
         metrics.scrubbed_bytes.add(bytes as u64);
         if !read.damaged.is_empty() {
             metrics.scrub_damaged_slots.add(read.damaged.len() as u64);
-            group.tell(Event::Damaged(read));
+            group.notify(Event::Damaged(read));
         }
         match upto {
             Some(upto) => next = upto.next().max(first()),

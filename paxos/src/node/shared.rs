@@ -17,7 +17,7 @@ use super::{
     audit::DigestComparison,
     durable::Durable,
     event::Event,
-    inbox::InboxRoom,
+    inbox::InboxCapacity,
     lock,
     request::{Queries, UserRequest},
     status::GroupStatus,
@@ -37,7 +37,7 @@ pub(super) struct Shared {
     pub(super) responders: Arc<Semaphore>,
     /// The mailbox of the worker in which the group has its turns.
     pub(super) mailbox: Mailbox,
-    pub(super) inbox: InboxRoom,
+    pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
@@ -101,9 +101,9 @@ impl Shared {
                 self.admissions.commands.ended(Weight::of(slice::from_ref(&command)));
                 reply.send(Err(self.refused(Refusal::Stopped, 1)));
             }
-            UserRequest::ProposeAll { commands, burst, .. } => {
+            UserRequest::ProposeAll { commands, batch, .. } => {
                 self.admissions.commands.ended(Weight::of(&commands));
-                burst.set_from(0, Err(self.refused(Refusal::Stopped, commands.len())));
+                batch.set_from(0, Err(self.refused(Refusal::Stopped, commands.len())));
             }
             UserRequest::Read(read) => {
                 self.admissions.reads.ended(read.queries.weight());
@@ -113,12 +113,12 @@ impl Shared {
     }
 
     /// Tells the group something, unless it has ended. Never waits: what bounds the events is said at each.
-    pub(super) fn tell(self: &Arc<Self>, event: Event) {
+    pub(super) fn notify(self: &Arc<Self>, event: Event) {
         let _ = self.mailbox.events.send(Mail::One(self.clone(), event));
     }
 
     /// Tells several groups something; those of one worker hear it in one piece.
-    pub(super) fn tell_all(events: Vec<(Arc<Self>, Event)>) {
+    pub(super) fn notify_all(events: Vec<(Arc<Self>, Event)>) {
         let Some((first, _)) = events.first() else { return };
         let worker = first.mailbox.events.clone();
         if events.iter().all(|(group, _)| group.mailbox.events.same_channel(&worker)) {
@@ -126,13 +126,13 @@ impl Shared {
             let _ = worker.send(Mail::Many(events));
         } else {
             for (group, event) in events {
-                group.tell(event);
+                group.notify(event);
             }
         }
     }
 
     /// Hands over a request that was let in.
-    pub(super) fn hand_over(self: &Arc<Self>, request: UserRequest) {
+    pub(super) fn submit(self: &Arc<Self>, request: UserRequest) {
         let handed_over = self.mailbox.requests.send((self.clone(), request));
         if let Err(mpsc::error::SendError((_, request))) = handed_over {
             self.refuse_stopped(request);
@@ -167,7 +167,7 @@ impl Routes {
     pub(super) fn remove(&self, group: GroupId) {
         let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
         if let Some(group) = removed {
-            group.tell(Event::Stop("the group was removed"));
+            group.notify(Event::Stop("the group was removed"));
         }
     }
 
@@ -179,9 +179,9 @@ impl Routes {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    pub(super) fn tell_all(&self, event: impl Fn() -> Event) {
+    pub(super) fn notify_all(&self, event: impl Fn() -> Event) {
         for group in self.all() {
-            group.tell(event());
+            group.notify(event());
         }
     }
 }

@@ -12,8 +12,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct SlowLog {
     threshold: Duration,
-    said: Option<Instant>,
-    unsaid: u64,
+    logged_at: Option<Instant>,
+    suppressed: u64,
 }
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct SlowLogs {
 
 impl SlowLog {
     pub(super) const fn new(threshold: Duration) -> Self {
-        Self { threshold, said: None, unsaid: 0 }
+        Self { threshold, logged_at: None, suppressed: 0 }
     }
 
     /// Notes how long an operation took. If it is to be logged, returns how many slow ones went unlogged before it.
@@ -33,12 +33,12 @@ impl SlowLog {
         if took < self.threshold {
             return None;
         }
-        if self.said.is_some_and(|said| now.duration_since(said) < PAUSE) {
-            self.unsaid += 1;
+        if self.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < PAUSE) {
+            self.suppressed += 1;
             return None;
         }
-        self.said = Some(now);
-        Some(std::mem::take(&mut self.unsaid))
+        self.logged_at = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Starting a node, and starting its groups.
 
 mod bootstrap;
-mod doubles;
+mod duplicates;
 
 use std::{
     boxed::Box,
@@ -27,7 +27,7 @@ use super::{
     driver::{Driver, Unconfirmed},
     durable::Durable,
     event::Event,
-    inbox::InboxRoom,
+    inbox::InboxCapacity,
     liveness::{self, Liveness},
     load::{Loaded, Range},
     lock,
@@ -84,7 +84,7 @@ async fn confirm_history(group: Group, pause: Duration) {
 /// Groups look whether the node has halted at the beginning of each turn, and would not begin one for that alone.
 async fn wake_when_halted(mut reason: watch::Receiver<Option<String>>, routes: Arc<Routes>) {
     if reason.wait_for(Option::is_some).await.is_ok() {
-        routes.tell_all(|| Event::Wake);
+        routes.notify_all(|| Event::Wake);
     }
 }
 
@@ -121,7 +121,7 @@ impl Node {
             routes: routes.clone(),
             metrics: metrics.clone(),
             liveness: liveness.clone(),
-            letters: OnceLock::new(),
+            peer_message_handler: OnceLock::new(),
             closed: AtomicBool::new(false),
         });
         let inbox = transport::Inbox::new(identity, router.clone());
@@ -149,7 +149,7 @@ impl Node {
         let mut background = vec![
             tokio::spawn(liveness::keep_watch(environment.clone())),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
-            tokio::spawn(doubles::watch(environment.clone())),
+            tokio::spawn(duplicates::watch(environment.clone())),
         ];
         background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
         if environment.config.scrub_bytes_per_second > 0 {
@@ -305,7 +305,7 @@ impl Node {
         }
         let chosen = recovered.hard_state.chosen.max(newest);
         let tail = self.load_tail(group, recovered, chosen, &mut damaged).await?;
-        self.tell_damage(group, &damaged, &in_force);
+        self.log_damage(group, &damaged, &in_force);
         let start = Start {
             group,
             identity: self.environment.identity,
@@ -349,7 +349,7 @@ impl Node {
         Ok(group)
     }
 
-    fn tell_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
+    fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
         let node = self.environment.identity.node;
         if let (Some(first), Some(last)) = (damaged.first(), damaged.last()) {
             tracing::error!(
@@ -537,7 +537,7 @@ impl Node {
             },
             responders: Arc::new(Semaphore::new(MAX_RESPONDERS)),
             mailbox: worker.mailbox.clone(),
-            inbox: InboxRoom::new(config.max_inbox_bytes, config.max_inbox_wait),
+            inbox: InboxCapacity::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
@@ -552,10 +552,10 @@ impl Node {
         let (has_ended, ended) = oneshot::channel();
         let driver =
             Driver::new(self.environment.clone(), group.clone(), replica, machine, unconfirmed, has_ended);
-        let seat = worker.seat(group.clone(), driver);
+        let registration = worker.register(group.clone(), driver);
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");
-        lock(&self.groups).insert(id, Served { handle: Group(group.clone()), seat, ended });
+        lock(&self.groups).insert(id, Served { handle: Group(group.clone()), registration, ended });
         Group(group)
     }
 }

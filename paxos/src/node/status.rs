@@ -90,7 +90,7 @@ impl GroupStatus {
     fn obstacle(&self, lag_slots: u64, max_lag_slots: u64) -> Option<Obstacle> {
         let replica = &self.replica;
         let takes_part = matches!(replica.standing, Standing::Voter | Standing::Learner);
-        let gravest_first = [
+        let by_severity = [
             self.halted.clone().map(Obstacle::Halted),
             replica.stranded.map(Obstacle::Stranded),
             replica.fetch.map(Obstacle::Fetching),
@@ -99,6 +99,6 @@ impl GroupStatus {
             replica.leader.is_none().then_some(Obstacle::NoLeader),
             (lag_slots > max_lag_slots).then_some(Obstacle::Behind { lag_slots }),
         ];
-        gravest_first.into_iter().flatten().next()
+        by_severity.into_iter().flatten().next()
     }
 }

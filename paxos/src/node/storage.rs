@@ -53,7 +53,7 @@ const LINGER: Duration = Duration::from_millis(20);
 const MAX_JOBS_AT_ONCE: usize = 1_024;
 
 /// How often a write for which there is no room is tried again.
-const ROOM_RETRY: Duration = Duration::from_millis(100);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 
 /// One group's write, and what is to be done when it is durable.
 pub(super) struct Write {
@@ -184,7 +184,7 @@ struct Server<S> {
 /// Why no more jobs are served.
 enum Exit {
     /// Nobody can ask any more.
-    Deserted,
+    Abandoned,
     /// The store is to be closed; whom to tell.
     Closed(oneshot::Sender<Result<(), StorageError>>),
     Failed(StorageError),
@@ -209,7 +209,7 @@ impl<S: Storage> Server<S> {
         }
         let Err(end) = self.serve().await;
         match end {
-            Exit::Deserted => {}
+            Exit::Abandoned => {}
             Exit::Closed(reply) => {
                 let result = self.storage.close().await;
                 // Whoever hears that the store is closed may open it again.
@@ -235,7 +235,7 @@ impl<S: Storage> Server<S> {
                     continue;
                 }
                 if received.is_empty() {
-                    return Err(Exit::Deserted);
+                    return Err(Exit::Abandoned);
                 }
                 if let Some(policy) = &mut self.yielding {
                     policy.yield_now();
@@ -335,7 +335,7 @@ impl<S: Storage> Server<S> {
         if took > self.slow_sync {
             tracing::warn!(millis = took.as_millis() as u64, bytes, sync, "slow write of the store");
         }
-        self.tell(merged.writes.drain(..));
+        self.notify(merged.writes.drain(..));
         Ok(())
     }
 
@@ -366,7 +366,7 @@ impl<S: Storage> Server<S> {
                 }
                 Err(error) => return Err(error.into()),
             }
-            self.serve_reads(&batch, began + ROOM_RETRY).await?;
+            self.serve_reads(&batch, began + DISK_FULL_RETRY).await?;
         }
     }
 
@@ -387,7 +387,7 @@ impl<S: Storage> Server<S> {
                 }
             }
             match timeout_at(until, self.jobs.recv_many(&mut received, MAX_JOBS_AT_ONCE)).await {
-                Ok(0) => return Err(Exit::Deserted),
+                Ok(0) => return Err(Exit::Abandoned),
                 Ok(_) => self.waiting.extend(received.drain(..)),
                 Err(_) => return Ok(()),
             }
@@ -403,7 +403,7 @@ impl<S: Storage> Server<S> {
     }
 
     /// Lets the messages leave that waited for these writes, sorted by group, and tells the groups that they are durable.
-    fn tell(&self, writes: impl Iterator<Item = Write>) {
+    fn notify(&self, writes: impl Iterator<Item = Write>) {
         let mut outbox = Outbox::default();
         let mut acknowledgement = None;
         let mut answers = Vec::new();
@@ -435,7 +435,7 @@ impl<S: Storage> Server<S> {
             let refused = outbox.flush(&*transport, &self.halt).into_iter();
             answers.extend(refused.map(|(group, peer)| (group, Event::Refused(peer))));
         }
-        Shared::tell_all(answers);
+        Shared::notify_all(answers);
     }
 }
 

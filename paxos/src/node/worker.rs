@@ -27,7 +27,7 @@ use tokio::{
 use super::{
     Environment, caught,
     deadlines::Deadlines,
-    driver::{Driver, End, Turn},
+    driver::{Driver, End, Iteration},
     event::Event,
     lock,
     request::UserRequest,
@@ -43,13 +43,13 @@ use crate::{
 const FAR: Duration = Duration::from_hours(1);
 
 /// A group's place in a worker.
-pub(super) struct Seat {
+pub(super) struct Registration {
     shared: Arc<Shared>,
     /// `None` once the group has ended.
     driver: Mutex<Option<Driver>>,
 }
 
-impl Seat {
+impl Registration {
     /// Lets gauges and the last known status follow the replica now, unless the group is at work.
     pub(super) fn refresh(&self) {
         if let Ok(mut driver) = self.driver.try_lock()
@@ -65,7 +65,7 @@ impl Seat {
 pub(super) struct WorkerHandle {
     pub(super) mailbox: Mailbox,
     /// The worker ends with its last group, once nobody has a handle any more.
-    groups: mpsc::UnboundedSender<Arc<Seat>>,
+    groups: mpsc::UnboundedSender<Arc<Registration>>,
 }
 
 impl WorkerHandle {
@@ -73,16 +73,16 @@ impl WorkerHandle {
     fn spawn(environment: Arc<Environment>, alive: mpsc::Sender<Infallible>) -> Self {
         let (events, mail) = mpsc::unbounded_channel();
         let (requests, requested) = mpsc::unbounded_channel();
-        let (groups, newcomers) = mpsc::unbounded_channel();
+        let (groups, new_groups) = mpsc::unbounded_channel();
         let worker = Worker {
-            newcomers,
+            new_groups,
             mail,
             requests: requested,
             taken_request: None,
             groups: BTreeMap::new(),
             deadlines: Deadlines::default(),
             busy: Vec::new(),
-            turn: Turn::new(environment.clock.now()),
+            iteration: Iteration::new(environment.clock.now()),
             environment,
             is_closing: false,
             _alive: alive,
@@ -92,11 +92,11 @@ impl WorkerHandle {
     }
 
     /// The group has its turns in this worker from now on.
-    pub(super) fn seat(self, shared: Arc<Shared>, driver: Driver) -> Weak<Seat> {
-        let seat = Arc::new(Seat { shared, driver: Mutex::new(Some(driver)) });
+    pub(super) fn register(self, shared: Arc<Shared>, driver: Driver) -> Weak<Registration> {
+        let registration = Arc::new(Registration { shared, driver: Mutex::new(Some(driver)) });
         // Fails only if the runtime has ended.
-        let _ = self.groups.send(seat.clone());
-        Arc::downgrade(&seat)
+        let _ = self.groups.send(registration.clone());
+        Arc::downgrade(&registration)
     }
 }
 
@@ -133,16 +133,16 @@ impl Workers {
 
 struct Worker {
     environment: Arc<Environment>,
-    newcomers: mpsc::UnboundedReceiver<Arc<Seat>>,
+    new_groups: mpsc::UnboundedReceiver<Arc<Registration>>,
     mail: mpsc::UnboundedReceiver<Mail>,
     requests: mpsc::UnboundedReceiver<(Arc<Shared>, UserRequest)>,
     /// Received, and not looked at yet.
     taken_request: Option<(Arc<Shared>, UserRequest)>,
-    groups: BTreeMap<GroupId, Arc<Seat>>,
+    groups: BTreeMap<GroupId, Arc<Registration>>,
     deadlines: Deadlines,
     /// The groups of this turn; between two turns, those that left something to be done.
-    busy: Vec<Arc<Seat>>,
-    turn: Turn,
+    busy: Vec<Arc<Registration>>,
+    iteration: Iteration,
     /// No more groups come.
     is_closing: bool,
     _alive: mpsc::Sender<Infallible>,
@@ -163,13 +163,13 @@ impl Worker {
                         first_mail = mail;
                     }
                     request = self.requests.recv() => self.taken_request = request,
-                    newcomer = self.newcomers.recv(), if !self.is_closing => self.admit(newcomer),
+                    new_group = self.new_groups.recv(), if !self.is_closing => self.admit(new_group),
                     () = timer.as_mut() => {}
                 }
             }
             // What else has arrived comes first, and has its part in the turn.
             yield_now().await;
-            self.take_turn(first_mail);
+            self.run_iteration(first_mail);
             self.arm(timer.as_mut(), &mut armed);
         }
     }
@@ -177,14 +177,14 @@ impl Worker {
     /// Sets the timer, unless it is due early enough anyway: a deadline that moves on with every message then costs an
     /// idle turn now and then, not a timer operation each time.
     fn arm(&self, timer: Pin<&mut Sleep>, armed: &mut Time) {
-        let due = self.deadlines.next().unwrap_or_else(|| self.turn.now.plus(FAR));
+        let due = self.deadlines.next().unwrap_or_else(|| self.iteration.now.plus(FAR));
         if due < *armed || timer.is_elapsed() {
             timer.reset(self.environment.clock.instant_of(due));
             *armed = due;
         }
     }
 
-    fn take_turn(&mut self, first_mail: Option<Mail>) {
+    fn run_iteration(&mut self, first_mail: Option<Mail>) {
         if let Some(why) = self.environment.halt.reason() {
             for group in self.groups.values().cloned().collect::<Vec<_>>() {
                 self.end(&group, End::Halted(why.clone()));
@@ -192,10 +192,10 @@ impl Worker {
         }
         // All that has come before the look at the clock: whoever was held up must not take that for silence.
         let waiting = self.mail.len();
-        self.turn.looked = Instant::now();
-        self.turn.now = self.environment.clock.time_of(self.turn.looked);
+        self.iteration.clock_read_at = Instant::now();
+        self.iteration.now = self.environment.clock.time_of(self.iteration.clock_read_at);
         // Before the first mail for them.
-        self.admit_newcomers();
+        self.admit_new_groups();
         if let Some(mail) = first_mail {
             self.take_mail(mail);
         }
@@ -216,15 +216,15 @@ impl Worker {
         self.busy = busy;
     }
 
-    fn admit_newcomers(&mut self) {
-        while let Some(newcomer) = next_of(&mut self.newcomers) {
-            self.admit(Some(newcomer));
+    fn admit_new_groups(&mut self) {
+        while let Some(new_group) = next_of(&mut self.new_groups) {
+            self.admit(Some(new_group));
         }
     }
 
     /// A group has its turns here from now on; or no more will come.
-    fn admit(&mut self, newcomer: Option<Arc<Seat>>) {
-        match newcomer {
+    fn admit(&mut self, new_group: Option<Arc<Registration>>) {
+        match new_group {
             Some(group) => {
                 self.groups.insert(group.shared.id, group.clone());
                 self.include(group, |_, _| Ok(()));
@@ -245,31 +245,31 @@ impl Worker {
     }
 
     fn take_event(&mut self, group: &Arc<Shared>, event: Event) {
-        if let Some(group) = self.seat_of(group) {
-            self.include(group, |driver, turn| driver.take_event(turn, event));
+        if let Some(group) = self.registration_of(group) {
+            self.include(group, |driver, iteration| driver.take_event(iteration, event));
         }
     }
 
     /// `None` if the group has ended, even if another one has its id now.
-    fn seat_of(&self, group: &Arc<Shared>) -> Option<Arc<Seat>> {
-        self.groups.get(&group.id).filter(|seat| Arc::ptr_eq(&seat.shared, group)).cloned()
+    fn registration_of(&self, group: &Arc<Shared>) -> Option<Arc<Registration>> {
+        self.groups.get(&group.id).filter(|registration| Arc::ptr_eq(&registration.shared, group)).cloned()
     }
 
     /// Takes in so many requests that the turn stays short: a burst counts for all of its commands.
     fn take_requests(&mut self) {
-        let mut room = self.environment.config.max_turn_inputs;
-        while room > 0
+        let mut budget = self.environment.config.max_turn_inputs;
+        while budget > 0
             && let Some((group, request)) = self.taken_request.take().or_else(|| next_of(&mut self.requests))
         {
-            room = room.saturating_sub(request.count());
-            let seat = self.seat_of(&group).or_else(|| {
+            budget = budget.saturating_sub(request.count());
+            let registration = self.registration_of(&group).or_else(|| {
                 // Another thread may have added the group since this turn began.
-                self.admit_newcomers();
-                self.seat_of(&group)
+                self.admit_new_groups();
+                self.registration_of(&group)
             });
-            match seat {
-                Some(seat) => self.include(seat, |driver, turn| {
-                    driver.take_request(turn, request);
+            match registration {
+                Some(registration) => self.include(registration, |driver, iteration| {
+                    driver.take_request(iteration, request);
                     Ok(())
                 }),
                 None => group.refuse_stopped(request),
@@ -278,7 +278,7 @@ impl Worker {
     }
 
     fn take_deadlines(&mut self) {
-        let now = self.turn.now;
+        let now = self.iteration.now;
         while let Some(id) = self.deadlines.pop(now) {
             let Some(group) = self.groups.get(&id).cloned() else { continue };
             match self.drive(&group, |driver, _| Ok(driver.due())).flatten() {
@@ -295,22 +295,26 @@ impl Worker {
     /// Does a part of a turn with a group. An error or a panic ends the group; `None` if it has ended, now or before.
     fn drive<T>(
         &mut self,
-        group: &Seat,
-        part: impl FnOnce(&mut Driver, &mut Turn) -> Result<T, End>,
+        group: &Registration,
+        part: impl FnOnce(&mut Driver, &mut Iteration) -> Result<T, End>,
     ) -> Option<T> {
         let done = {
             let mut driver = lock(&group.driver);
             let driver = driver.as_mut()?;
-            caught("the replica broke an invariant", || part(driver, &mut self.turn))
+            caught("the replica broke an invariant", || part(driver, &mut self.iteration))
         };
         done.map_err(End::Broken).flatten().map_err(|end| self.end(group, end)).ok()
     }
 
     /// Does something with a group, which has a part in this turn then.
-    fn include(&mut self, group: Arc<Seat>, part: impl FnOnce(&mut Driver, &mut Turn) -> Result<(), End>) {
-        let was_busy = self.drive(&group, |driver, turn| {
+    fn include(
+        &mut self,
+        group: Arc<Registration>,
+        part: impl FnOnce(&mut Driver, &mut Iteration) -> Result<(), End>,
+    ) {
+        let was_busy = self.drive(&group, |driver, iteration| {
             let was_busy = mem::replace(&mut driver.is_busy, true);
-            part(driver, turn).map(|()| was_busy)
+            part(driver, iteration).map(|()| was_busy)
         });
         if was_busy == Some(false) {
             self.busy.push(group);
@@ -318,31 +322,32 @@ impl Worker {
     }
 
     /// Carries out what the groups want; then sends all their messages, and hands over all their writes.
-    fn act(&mut self, busy: &[Arc<Seat>]) {
+    fn act(&mut self, busy: &[Arc<Registration>]) {
         for (index, group) in busy.iter().enumerate() {
-            let earlier_writes = self.turn.writes.len();
+            let earlier_writes = self.iteration.writes.len();
             if self.drive(group, Driver::act).is_none() {
                 // The group has ended, and nothing counts on its writes yet.
-                self.turn.writes.truncate(earlier_writes);
+                self.iteration.writes.truncate(earlier_writes);
             }
-            self.turn.outbox.sign(index);
+            self.iteration.outbox.sign(index);
         }
-        for (index, peer) in self.turn.outbox.flush(&*self.environment.transport, &self.environment.halt) {
-            self.drive(&busy[index], |driver, turn| driver.take_event(turn, Event::Refused(peer)));
+        for (index, peer) in self.iteration.outbox.flush(&*self.environment.transport, &self.environment.halt)
+        {
+            self.drive(&busy[index], |driver, iteration| driver.take_event(iteration, Event::Refused(peer)));
         }
-        let writes = mem::take(&mut self.turn.writes);
+        let writes = mem::take(&mut self.iteration.writes);
         if !writes.is_empty() {
             self.environment.storage.send(Job::Write(writes));
         }
-        self.turn.applying_since = None;
-        self.turn.answering_since = None;
-        self.turn.looked = Instant::now();
+        self.iteration.applying_since = None;
+        self.iteration.answering_since = None;
+        self.iteration.clock_read_at = Instant::now();
     }
 
     /// Ends a group's turn. Returns whether it has left something for the next one.
-    fn finish(&mut self, group: &Seat) -> bool {
-        let done = self.drive(group, |driver, turn| {
-            driver.end_turn(turn)?;
+    fn finish(&mut self, group: &Registration) -> bool {
+        let done = self.drive(group, |driver, iteration| {
+            driver.end_iteration(iteration)?;
             Ok((driver.is_busy, driver.due()))
         });
         let Some((is_busy, due)) = done else { return false };
@@ -353,7 +358,7 @@ impl Worker {
     }
 
     /// The group has no more turns: everybody who waits for it is answered.
-    fn end(&mut self, group: &Seat, end: End) {
+    fn end(&mut self, group: &Registration, end: End) {
         let Some(driver) = lock(&group.driver).take() else {
             return;
         };

@@ -15,13 +15,13 @@ use crate::{
 struct Text {
     applied: Slot,
     on_disk: bool,
-    said: String,
+    contents: String,
     runs: usize,
 }
 
 impl Text {
     fn on_disk(applied: u64, text: &str) -> Self {
-        Self { applied: Slot(applied), on_disk: true, said: text.into(), runs: 0 }
+        Self { applied: Slot(applied), on_disk: true, contents: text.into(), runs: 0 }
     }
 }
 
@@ -40,15 +40,15 @@ impl StateMachine for Text {
             if &command.payload[..] == b"fail" {
                 return Err(MachineError::new("asked to"));
             }
-            self.said.push_str(&String::from_utf8_lossy(&command.payload));
-            replies.push(self.said.clone().into());
+            self.contents.push_str(&String::from_utf8_lossy(&command.payload));
+            replies.push(self.contents.clone().into());
         }
         self.applied = chosen.upto;
         Ok(())
     }
 
     fn query(&self, _: Bytes) -> Bytes {
-        format!("{} in {} runs", self.said, self.runs).into()
+        format!("{} in {} runs", self.contents, self.runs).into()
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
@@ -56,11 +56,11 @@ impl StateMachine for Text {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
-        self.said.clear();
+        self.contents.clear();
         // Leaves the last line to others.
         let mut text = String::new();
         from.read_to_string(&mut text).map_err(|error| MachineError(error.to_string()))?;
-        self.said = text.trim_end().into();
+        self.contents = text.trim_end().into();
         self.applied = upto;
         Ok(())
     }
@@ -68,7 +68,7 @@ impl StateMachine for Text {
 
 impl SnapshotSource for Text {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        writeln!(to, "{}", self.said)
+        writeln!(to, "{}", self.contents)
     }
 }
 

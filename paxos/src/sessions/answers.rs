@@ -13,7 +13,7 @@ const MAX_SHARED_ANSWER_BYTES: usize = 64;
 /// Wraps replies. Most are short, and nearly each command has one, on every replica.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answers {
-    room: BytesMut,
+    buffer: BytesMut,
     /// The last short answer: machines say the same again and again, so most answers share its bytes.
     last: Bytes,
 }
@@ -28,12 +28,12 @@ impl Answers {
         if bytes > MAX_SHARED_ANSWER_BYTES {
             return Answer::wrap(reply);
         }
-        if self.room.capacity() < bytes {
-            self.room = BytesMut::with_capacity(SHARED_BYTES);
+        if self.buffer.capacity() < bytes {
+            self.buffer = BytesMut::with_capacity(SHARED_BYTES);
         }
-        self.room.put_u8(Answer::REPLY);
-        self.room.put_slice(reply);
-        self.last = self.room.split().freeze();
+        self.buffer.put_u8(Answer::REPLY);
+        self.buffer.put_slice(reply);
+        self.last = self.buffer.split().freeze();
         self.last.clone()
     }
 }

@@ -68,8 +68,8 @@ pub(super) fn freeze<M>(sessions: &Sessions<M>, machine: Box<dyn SnapshotSource>
 
 impl Frozen {
     fn tables(&self) -> Vec<u8> {
-        let living = |(_, session): &(Place, &Session)| session.id != SessionId::default();
-        let mut sessions: Vec<(Place, &Session)> = self.sessions.iter().filter(living).collect();
+        let is_live = |(_, session): &(Place, &Session)| session.id != SessionId::default();
+        let mut sessions: Vec<(Place, &Session)> = self.sessions.iter().filter(is_live).collect();
         sessions.sort_unstable_by_key(|(_, session)| session.used);
         let mut bytes = Vec::new();
         for word in self.limits.words() {

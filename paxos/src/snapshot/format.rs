@@ -112,8 +112,8 @@ impl Write for Blocks<'_> {
         if self.failed.is_some() {
             return Err(io::Error::other("an earlier write failed"));
         }
-        let room = BLOCK_BYTES - self.block.len();
-        let taken = bytes.len().min(room);
+        let remaining = BLOCK_BYTES - self.block.len();
+        let taken = bytes.len().min(remaining);
         self.block.extend_from_slice(&bytes[..taken]);
         if self.block.len() == BLOCK_BYTES
             && let Err(error) = self.flush_block()

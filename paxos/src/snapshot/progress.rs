@@ -26,8 +26,8 @@ impl Progress {
         offset: u64,
         chunk: &Chunk,
     ) -> Result<bool, SnapshotError> {
-        let room = self.total.saturating_sub(self.bytes);
-        if offset == self.bytes && chunk.data.len() as u64 > room {
+        let remaining = self.total.saturating_sub(self.bytes);
+        if offset == self.bytes && chunk.data.len() as u64 > remaining {
             return Err(SnapshotError::Damaged {
                 group,
                 upto: self.upto,

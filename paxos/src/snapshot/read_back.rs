@@ -85,7 +85,7 @@ where
             let checking =
                 on_deep_stack(scope, move || check(&mut BufReader::with_capacity(PIECE_BYTES, reader)))?;
             // Afterwards both pipes are closed, and whoever is still at one of them ends.
-            let stored = hand_on(written, to, copy);
+            let stored = tee(written, to, copy);
             let (wrote, checked) = (joined(writing), joined(checking));
             stored?;
             wrote?;
@@ -97,7 +97,7 @@ where
 }
 
 /// Copies to both, until the end. An error is that of `to`: whoever reads the copy may stop when he has enough.
-fn hand_on(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<()> {
+fn tee(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<()> {
     let mut copy = Some(copy);
     let mut piece = vec![0; PIECE_BYTES];
     loop {
@@ -121,11 +121,11 @@ pub(crate) fn on_deep_stack<'scope, T: Send + 'scope>(
 
 /// What a thread has come to; a panic is an error.
 pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
-    let said = |panic: Box<dyn Any + Send>| {
+    let message = |panic: Box<dyn Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(|text| String::from(*text));
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
     };
-    thread.join().unwrap_or_else(|panic| Err(io::Error::other(format!("it panicked: {}", said(panic)))))
+    thread.join().unwrap_or_else(|panic| Err(io::Error::other(format!("it panicked: {}", message(panic)))))
 }
 
 #[cfg(test)]

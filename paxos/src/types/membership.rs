@@ -1,7 +1,7 @@
 //! Memberships: the members of a group, with their roles, addresses and storage ids.
 
+mod address;
 mod change;
-mod place;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
@@ -145,9 +145,12 @@ impl Membership {
     /// `first_round`, the group was therefore bootstrapped twice.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         let has_other_disk = |voter: &Member| {
-            let told = other.member(voter.node).filter(|told| told.first_round == voter.first_round);
-            told.is_some_and(|told| {
-                told.storage.is_some() && voter.storage.is_some() && told.storage != voter.storage
+            let other_voter =
+                other.member(voter.node).filter(|other_voter| other_voter.first_round == voter.first_round);
+            other_voter.is_some_and(|other_voter| {
+                other_voter.storage.is_some()
+                    && voter.storage.is_some()
+                    && other_voter.storage != voter.storage
             })
         };
         self.is_quorum(has_other_disk)
@@ -214,8 +217,8 @@ mod tests {
             membership
         };
         let before = with([(1, 0), (2, 0), (3, 0)]);
-        let anew = with([(11, 0), (12, 0), (0, 0)]);
-        assert!(before.contradicts(&anew) && anew.contradicts(&before));
+        let rebootstrapped = with([(11, 0), (12, 0), (0, 0)]);
+        assert!(before.contradicts(&rebootstrapped) && rebootstrapped.contradicts(&before));
         for exchanged in [
             with([(11, 9), (12, 99), (3, 0)]),
             with([(11, 0), (2, 0), (3, 0)]),

@@ -12,7 +12,7 @@ use core::time::Duration;
 use super::{
     Lane, Outgoing, Prefix, WireError,
     field::{Field, FrameReader},
-    letter::NO_GROUP,
+    peer_message::NO_GROUP,
     writer::FrameWriter,
 };
 use crate::types::{GroupId, Identity, Slot};
@@ -50,7 +50,7 @@ pub(crate) enum AuditMessage {
 pub(super) struct Audit(pub(super) GroupId, pub(super) AuditMessage);
 
 impl Field for Audit {
-    fn room(&self) -> usize {
+    fn size_hint(&self) -> usize {
         // Enough for the largest type.
         48
     }
@@ -110,7 +110,7 @@ mod tests {
         for message in [request, AuditMessage::Start(round), AuditMessage::Report(round, report)] {
             let frames = Outgoing::encode_audit(sender, GroupId(4), message).unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
-            assert!(frame.is_audit() && !frame.is_beat() && !frame.is_letter());
+            assert!(frame.is_audit() && !frame.is_beat() && !frame.is_peer_message());
             assert_eq!((frame.prefix().group, frame.audit()), (NO_GROUP, Ok((GroupId(4), message))));
         }
     }

@@ -27,7 +27,7 @@ const TAKES_ANNOUNCEMENTS: GroupId = GroupId(1);
 
 /// The contents of a beat frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct BeatFrame {
     pub(super) beat: Beat,
     pub(super) announcement: Option<Announcement>,
 }
@@ -41,8 +41,8 @@ pub(super) fn takes_announcements(prefix: Prefix) -> bool {
 }
 
 impl Field for Beat {
-    fn room(&self) -> usize {
-        self.incarnation.room() + self.sent_micros.room() + self.echo.room()
+    fn size_hint(&self) -> usize {
+        self.incarnation.size_hint() + self.sent_micros.size_hint() + self.echo.size_hint()
     }
 
     fn put(&self, to: &mut FrameWriter) {
@@ -61,8 +61,8 @@ impl Field for Beat {
 }
 
 impl Field for Announcement {
-    fn room(&self) -> usize {
-        self.clock_millis.room() + self.facts.room()
+    fn size_hint(&self) -> usize {
+        self.clock_millis.size_hint() + self.facts.size_hint()
     }
 
     fn put(&self, to: &mut FrameWriter) {
@@ -80,9 +80,9 @@ impl Field for Announcement {
     }
 }
 
-impl Field for Told {
-    fn room(&self) -> usize {
-        1 + self.beat.room() + self.announcement.as_ref().map_or(0, Field::room)
+impl Field for BeatFrame {
+    fn size_hint(&self) -> usize {
+        1 + self.beat.size_hint() + self.announcement.as_ref().map_or(0, Field::size_hint)
     }
 
     fn put(&self, to: &mut FrameWriter) {
@@ -109,7 +109,7 @@ impl Field for Told {
 impl Outgoing {
     /// Encodes a beat. Never fails, because a beat is small.
     pub fn encode_beat(sender: Identity, beat: &Beat) -> Result<Self, WireError> {
-        Self::encode_told(sender, Told { beat: *beat, announcement: None })
+        Self::encode_beat_frame(sender, BeatFrame { beat: *beat, announcement: None })
     }
 
     /// Encodes a beat with an announcement. Send it only to peers that advertise support
@@ -120,13 +120,13 @@ impl Outgoing {
         beat: &Beat,
         announcement: Announcement,
     ) -> Result<Self, WireError> {
-        Self::encode_told(sender, Told { beat: *beat, announcement: Some(announcement) })
+        Self::encode_beat_frame(sender, BeatFrame { beat: *beat, announcement: Some(announcement) })
     }
 
-    fn encode_told(sender: Identity, told: Told) -> Result<Self, WireError> {
+    fn encode_beat_frame(sender: Identity, contents: BeatFrame) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: TAKES_ANNOUNCEMENTS };
-        Self::of(&(prefix, told), Lane::Control)
+        Self::of(&(prefix, contents), Lane::Control)
     }
 }
 
@@ -149,13 +149,16 @@ mod tests {
     #[test]
     fn a_beat_round_trips_and_is_not_a_protocol_message() {
         let echo = Echo { incarnation: Incarnation(4), sent_micros: 5, held_micros: 6 };
-        let said = Announcement { clock_millis: 9, facts: Bytes::from_static(b"facts") };
-        for (echo, announcement) in
-            [(None, None), (Some(echo), None), (None, Some(said.clone())), (Some(echo), Some(said))]
-        {
+        let announcement = Announcement { clock_millis: 9, facts: Bytes::from_static(b"facts") };
+        for (echo, announcement) in [
+            (None, None),
+            (Some(echo), None),
+            (None, Some(announcement.clone())),
+            (Some(echo), Some(announcement)),
+        ] {
             let outgoing = match announcement.clone() {
                 None => Outgoing::encode_beat(SENDER, &beat(echo)),
-                Some(said) => Outgoing::encode_announcing_beat(SENDER, &beat(echo), said),
+                Some(announcement) => Outgoing::encode_announcing_beat(SENDER, &beat(echo), announcement),
             };
             let frames = outgoing.unwrap().to_frames();
             let frame = frames.iter().next().unwrap();

@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Envelope, INLINE_BYTES, Prefix, WireError, writer::FrameWriter};
 use crate::{
-    core::{Checkpoint, Holding, Life, Pulse, Reported, TransferRejection},
+    core::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported, TransferRejection},
     peers::Echo,
     types::{
         Accepted, Ballot, Change, ChangeRejection, ClusterId, Entry, EntryKind, GroupId, Incarnation,
@@ -20,7 +20,7 @@ use crate::{
 /// A type that can be encoded as part of a message.
 pub(super) trait Field: Sized {
     /// The bytes to reserve in the frame's buffer. This is only a hint; the buffer grows as needed.
-    fn room(&self) -> usize;
+    fn size_hint(&self) -> usize;
 
     /// Appends the encoded field.
     fn put(&self, to: &mut FrameWriter);
@@ -58,8 +58,8 @@ impl<'a> FrameReader<'a> {
     /// The reason why decoding failed.
     #[cold]
     fn why(mut self) -> WireError {
-        let told = self.error.take();
-        told.unwrap_or_else(|| self.malformed("unexpected end of frame"))
+        let error = self.error.take();
+        error.unwrap_or_else(|| self.malformed("unexpected end of frame"))
     }
 
     /// Records a decoding error and returns `None`.
@@ -85,7 +85,7 @@ macro_rules! integers {
     ($($name:ty)*) => {$(
         impl Field for $name {
             #[inline]
-            fn room(&self) -> usize {
+            fn size_hint(&self) -> usize {
                 size_of::<Self>()
             }
 
@@ -111,8 +111,8 @@ macro_rules! structs {
     ($($name:ident { $($field:tt),* })*) => {$(
         impl Field for $name {
             #[inline]
-            fn room(&self) -> usize {
-                0 $(+ self.$field.room())*
+            fn size_hint(&self) -> usize {
+                0 $(+ self.$field.size_hint())*
             }
 
             #[inline]
@@ -139,10 +139,10 @@ structs! {
     Entry { kind, payload }
     Accepted { ballot, entry }
     Reported { first, last, entries, damaged }
-    Checkpoint { slot, hash }
-    Holding { slot, promised }
-    Life { incarnation, began, holds }
-    Pulse { round, received, accepted, chosen, ready, leased, checkpoint, life }
+    LogHash { slot, hash }
+    DurableState { slot, promised }
+    IncarnationState { incarnation, began, holds }
+    HeartbeatState { round, received, accepted, chosen, ready, leased, checkpoint, life }
     Echo { incarnation, sent_micros, held_micros }
     Prefix { cluster, from, storage, group }
     Envelope { cluster, from, storage, group, message }
@@ -150,7 +150,7 @@ structs! {
 
 impl Field for bool {
     #[inline]
-    fn room(&self) -> usize {
+    fn size_hint(&self) -> usize {
         1
     }
 
@@ -171,7 +171,7 @@ impl Field for bool {
 
 impl Field for EntryKind {
     #[inline]
-    fn room(&self) -> usize {
+    fn size_hint(&self) -> usize {
         1
     }
 
@@ -190,7 +190,7 @@ impl Field for EntryKind {
 /// Encoded as nanoseconds, saturating at about 584 years.
 impl Field for Duration {
     #[inline]
-    fn room(&self) -> usize {
+    fn size_hint(&self) -> usize {
         8
     }
 
@@ -208,8 +208,8 @@ impl Field for Duration {
 /// Encoded as a presence flag, followed by the value if there is one.
 impl<T: Field> Field for Option<T> {
     #[inline]
-    fn room(&self) -> usize {
-        1 + self.as_ref().map_or(0, T::room)
+    fn size_hint(&self) -> usize {
+        1 + self.as_ref().map_or(0, T::size_hint)
     }
 
     #[inline]
@@ -228,8 +228,8 @@ impl<T: Field> Field for Option<T> {
 
 impl<A: Field, B: Field> Field for (A, B) {
     #[inline]
-    fn room(&self) -> usize {
-        self.0.room() + self.1.room()
+    fn size_hint(&self) -> usize {
+        self.0.size_hint() + self.1.size_hint()
     }
 
     #[inline]
@@ -248,8 +248,8 @@ impl<A: Field, B: Field> Field for (A, B) {
 /// is rejected.
 impl<T: Field> Field for Vec<T> {
     #[inline]
-    fn room(&self) -> usize {
-        4 + self.iter().map(T::room).sum::<usize>()
+    fn size_hint(&self) -> usize {
+        4 + self.iter().map(T::size_hint).sum::<usize>()
     }
 
     #[inline]
@@ -276,7 +276,7 @@ impl<T: Field> Field for Vec<T> {
 /// overflows implies an oversized frame, which is rejected.
 impl Field for Bytes {
     #[inline]
-    fn room(&self) -> usize {
+    fn size_hint(&self) -> usize {
         4 + if self.len() <= INLINE_BYTES { self.len() } else { 0 }
     }
 
@@ -300,7 +300,7 @@ impl Field for Bytes {
 macro_rules! in_cbor {
     ($($name:ty),*) => {$(
         impl Field for $name {
-            fn room(&self) -> usize {
+            fn size_hint(&self) -> usize {
                 0
             }
 

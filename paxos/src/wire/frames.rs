@@ -4,9 +4,9 @@ use bytes::{Buf, Bytes};
 
 use super::{
     CHECKSUM, CHECKSUMMED_FROM, LENGTH, MAGIC, MAX_FRAME_BYTES, PREFIX_BYTES, Prefix, VERSION, WireError,
-    beat::{self, Told},
+    beat::{self, BeatFrame},
     field::{Field, FrameReader},
-    letter::{self, Letter},
+    peer_message::{self, PeerMessage},
 };
 use crate::{
     core::Message,
@@ -29,14 +29,15 @@ impl Frames {
     pub fn verify(bytes: Bytes) -> Result<Self, WireError> {
         let mut rest = &bytes[..];
         loop {
-            let told = frame_length(rest, MAX_FRAME_BYTES)?.unwrap_or(PREFIX_BYTES);
-            let Some((frame, behind)) = rest.split_at_checked(told) else {
+            let declared = frame_length(rest, MAX_FRAME_BYTES)?.unwrap_or(PREFIX_BYTES);
+            let Some((frame, behind)) = rest.split_at_checked(declared) else {
                 let found = rest.len();
-                return Err(WireError::Length { found, told });
+                return Err(WireError::Length { found, told: declared });
             };
-            let (found, told) = (crc32c::crc32c(&frame[CHECKSUMMED_FROM..]), (&frame[CHECKSUM]).get_u32_le());
-            if found != told {
-                return Err(WireError::Checksum { found, told });
+            let (found, declared) =
+                (crc32c::crc32c(&frame[CHECKSUMMED_FROM..]), (&frame[CHECKSUM]).get_u32_le());
+            if found != declared {
+                return Err(WireError::Checksum { found, told: declared });
             }
             if behind.is_empty() {
                 return Ok(Self(bytes));
@@ -113,7 +114,7 @@ impl<'a> Frame<'a> {
     ///
     /// As for [`message`](Self::message).
     pub fn beat(&self) -> Result<Beat, WireError> {
-        self.told().map(|told| told.beat)
+        self.beat_frame().map(|frame| frame.beat)
     }
 
     /// Decodes the announcement attached to a beat, if any.
@@ -122,12 +123,18 @@ impl<'a> Frame<'a> {
     ///
     /// As for [`message`](Self::message).
     pub fn announcement(&self) -> Result<Option<Announcement>, WireError> {
-        self.told().map(|told| told.announcement)
+        self.beat_frame().map(|frame| frame.announcement)
     }
 
-    /// Whether it holds a [`letter`](Self::letter) instead of a [`message`](Self::message).
+    /// Whether it holds a [`peer_message`](Self::peer_message) instead of a [`message`](Self::message).
+    pub fn is_peer_message(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES).copied().is_some_and(peer_message::is_peer_message)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `is_peer_message`")]
     pub fn is_letter(&self) -> bool {
-        self.bytes.get(PREFIX_BYTES).copied().is_some_and(letter::is_letter)
+        self.is_peer_message()
     }
 
     /// Decodes the frame as an application-level peer message. The result is a slice of the received bytes.
@@ -135,8 +142,14 @@ impl<'a> Frame<'a> {
     /// # Errors
     ///
     /// As for [`message`](Self::message).
+    pub fn peer_message(&self) -> Result<Bytes, WireError> {
+        self.from(PREFIX_BYTES).take_all().map(|PeerMessage(payload)| payload)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `peer_message`")]
     pub fn letter(&self) -> Result<Bytes, WireError> {
-        self.from(PREFIX_BYTES).take_all().map(|Letter(letter)| letter)
+        self.peer_message()
     }
 
     #[cfg(feature = "runtime")]
@@ -150,7 +163,7 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all().map(|super::audit::Audit(group, message)| (group, message))
     }
 
-    fn told(&self) -> Result<Told, WireError> {
+    fn beat_frame(&self) -> Result<BeatFrame, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }
 

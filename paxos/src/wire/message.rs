@@ -11,9 +11,9 @@ macro_rules! messages {
     ($($kind:literal $name:ident { $($field:ident),* })*) => {
         impl Field for Message {
             #[inline]
-            fn room(&self) -> usize {
+            fn size_hint(&self) -> usize {
                 1 + match self {
-                    $(Self::$name { $($field),* } => 0 $(+ $field.room())*,)*
+                    $(Self::$name { $($field),* } => 0 $(+ $field.size_hint())*,)*
                 }
             }
 

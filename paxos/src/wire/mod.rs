@@ -16,8 +16,8 @@ pub(crate) mod audit;
 mod beat;
 mod field;
 mod frames;
-mod letter;
 mod message;
+mod peer_message;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -158,7 +158,7 @@ impl Outgoing {
 
     /// Builds a frame from `contents`, which start at the cluster id.
     fn of(contents: &impl Field, lane: Lane) -> Result<Self, WireError> {
-        let mut writer = FrameWriter::new(contents.room());
+        let mut writer = FrameWriter::new(contents.size_hint());
         contents.put(&mut writer);
         writer.finish(lane)
     }

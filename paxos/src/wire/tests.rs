@@ -17,7 +17,7 @@ use proptest::{collection::vec as many, prelude::*, strategy::ValueTree, test_ru
 use self::any::any_message;
 use super::*;
 use crate::{
-    core::Checkpoint,
+    core::LogHash,
     types::{Ballot, Entry, EntryKind, Identity, Incarnation, Slot},
 };
 
@@ -66,7 +66,7 @@ fn heartbeat() -> Message {
         chosen: Slot(2_000_000),
         round: 100_000,
         lease: Duration::from_millis(400),
-        checkpoint: Checkpoint { slot: Slot(2_000_000), hash: u64::MAX },
+        checkpoint: LogHash { slot: Slot(2_000_000), hash: u64::MAX },
     }
 }
 

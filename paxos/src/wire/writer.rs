@@ -17,9 +17,9 @@ pub(super) struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Starts a frame with capacity for `room` bytes after the checksum.
-    pub(super) fn new(room: usize) -> Self {
-        let mut buffer = Vec::with_capacity(CHECKSUMMED_FROM + room);
+    /// Starts a frame with capacity for `capacity` bytes after the checksum.
+    pub(super) fn new(capacity: usize) -> Self {
+        let mut buffer = Vec::with_capacity(CHECKSUMMED_FROM + capacity);
         let [p, x] = MAGIC;
         // Length and checksum are filled in at the end.
         let start: [u8; CHECKSUMMED_FROM] = [p, x, VERSION, 0, 0, 0, 0, 0, 0, 0, 0];

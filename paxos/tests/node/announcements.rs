@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 /// The announcement of each peer, as seen by node 1.
 fn announced(cluster: &Cluster) -> Vec<Option<String>> {
     let peers = cluster.nodes[&1].peers().into_iter();
-    let text = |facts: bytes::Bytes| String::from_utf8_lossy(&facts).into_owned();
+    let text = |metadata: bytes::Bytes| String::from_utf8_lossy(&metadata).into_owned();
     peers.map(|peer| peer.announced.map(text)).collect()
 }
 

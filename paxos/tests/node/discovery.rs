@@ -128,7 +128,7 @@ async fn discovery_is_retried_after_a_panic() {
     let mut cluster = left_behind("moved").await;
     let first = Arc::new(AtomicBool::new(true));
     restart_with(&mut cluster, move || {
-        assert!(!first.swap(false, Relaxed), "told to panic");
+        assert!(!first.swap(false, Relaxed), "asked to panic");
         vec![at("moved", 1), at("moved", 2)]
     })
     .await;

@@ -58,7 +58,7 @@ impl Storage for Store {
         if self.disk.is_full.load(SeqCst) && batch.ops.iter().any(is_large) {
             self.disk.refused.fetch_add(1, SeqCst);
             let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-            return Err(StorageError::io("writing", full).giving_back(batch));
+            return Err(StorageError::io("writing", full).with_batch(batch));
         }
         self.inner.write(batch).await
     }

@@ -172,12 +172,12 @@ async fn two_second_disk_writes_do_not_cause_an_election() {
 async fn a_machine_that_fails_halts_its_group_only() {
     for command in ["fail", "panic"] {
         let node = Node::spawn(config(), Disk::new(1), Network::default().transport()).await.unwrap();
-        let sick = node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
+        let faulty = node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
         let well = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
-        assert_eq!(sick.propose(text(command)).await, Err(ProposeError::Unknown), "the command was chosen");
-        let why = sick.status().await.halted.unwrap();
-        assert!(why.contains(&format!("told to {command}")), "{why}");
-        assert_eq!(sick.propose(text("more")).await, Err(ProposeError::Stopped(why.clone())));
+        assert_eq!(faulty.propose(text(command)).await, Err(ProposeError::Unknown), "the command was chosen");
+        let why = faulty.status().await.halted.unwrap();
+        assert!(why.contains(&format!("asked to {command}")), "{why}");
+        assert_eq!(faulty.propose(text("more")).await, Err(ProposeError::Stopped(why.clone())));
         assert_eq!(well.propose(text("fine")).await.unwrap(), "1");
         assert_eq!(well.halted(), None);
         assert!(node.prometheus().contains("paxos_group_halted{group=\"1\"} 1"));
@@ -195,16 +195,19 @@ async fn a_halted_group_returns_its_reason_to_every_request() {
     let why = group.status().await.halted.unwrap();
     for _ in 0..1_100 {
         assert_eq!(group.propose(text("x")).await, Err(ProposeError::Stopped(why.clone())));
-        let burst = group.propose_all(vec![text("x"); 2], None).await;
-        assert!(burst.iter().all(|outcome| *outcome == Err(ProposeError::Stopped(why.clone()))));
+        let batch = group.propose_all(vec![text("x"); 2], None).await;
+        assert!(batch.iter().all(|outcome| *outcome == Err(ProposeError::Stopped(why.clone()))));
         let read = group.query(Read::Linearizable, Bytes::new()).await;
         assert_eq!(read, Err(ReadError::Stopped(why.clone())));
         let transferred = group.transfer_leadership(paxos::NodeId(1)).await;
-        assert!(matches!(&transferred, Err(TransferError::Stopped(said)) if *said == why), "{transferred:?}");
+        assert!(
+            matches!(&transferred, Err(TransferError::Stopped(reason)) if *reason == why),
+            "{transferred:?}"
+        );
         let changed = group.change_membership(1, Vec::new(), false).await;
-        assert!(matches!(&changed, Err(ChangeError::Stopped(said)) if *said == why), "{changed:?}");
+        assert!(matches!(&changed, Err(ChangeError::Stopped(reason)) if *reason == why), "{changed:?}");
         let saved = group.save_snapshot().await;
-        assert!(matches!(&saved, Err(SnapshotError::Stopped(said)) if *said == why), "{saved:?}");
+        assert!(matches!(&saved, Err(SnapshotError::Stopped(reason)) if *reason == why), "{saved:?}");
     }
 }
 

@@ -25,7 +25,7 @@ async fn with_two_groups(config: Config) -> Cluster {
     cluster
 }
 
-async fn resting(cluster: &Cluster) {
+async fn quiesced(cluster: &Cluster) {
     for group in cluster.nodes.values().flat_map(Node::groups) {
         while !group.status().await.replica.resting {
             sleep(Duration::from_millis(100)).await;
@@ -37,7 +37,7 @@ async fn resting(cluster: &Cluster) {
 async fn idle_groups_send_nothing_and_wake_on_demand() {
     let cluster = with_two_groups(config()).await;
     cluster.group(1).propose(text("a")).await.unwrap();
-    resting(&cluster).await;
+    quiesced(&cluster).await;
     // Wait for the digest comparison that follows the last write.
     sleep(Duration::from_secs(30)).await;
     let sent = cluster.network.messages();
@@ -71,17 +71,17 @@ async fn acknowledgements_for_one_write_of_many_groups_are_sent_as_one_batch() {
     sleep(Duration::from_secs(1)).await;
     let after = cluster.network.acknowledgements();
     assert_eq!(after.alone, before.alone, "every acknowledgement is sent in a batch after a write");
-    let in_bursts = after.in_bursts - before.in_bursts;
-    assert!(in_bursts >= 2 * u64::from(GROUPS), "{after:?}");
-    let bursts = after.bursts - before.bursts;
-    assert!(bursts <= in_bursts / 2, "{bursts} batches for {in_bursts} acknowledgements");
+    let in_batches = after.in_batches - before.in_batches;
+    assert!(in_batches >= 2 * u64::from(GROUPS), "{after:?}");
+    let batches = after.batches - before.batches;
+    assert!(batches <= in_batches / 2, "{batches} batches for {in_batches} acknowledgements");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_quiesced_group_replaces_a_partitioned_leader_promptly() {
     let cluster = with_two_groups(config()).await;
     let leader = cluster.leader().await;
-    resting(&cluster).await;
+    quiesced(&cluster).await;
     cluster.network.cut_off(leader);
     let follower = 1 + leader % 3;
     let mut known = cluster.group(follower).leader();
@@ -126,8 +126,8 @@ async fn heartbeats_from_another_cluster_are_rejected() {
     sleep(Duration::from_millis(10)).await;
     let node = &cluster.nodes[&1];
     assert_eq!(node.metrics().stranger_frames.get(), 1);
-    let lives = node.peers().into_iter().filter_map(|peer| peer.incarnation);
-    assert!(lives.into_iter().all(|life| life.0 < 99));
+    let incarnations = node.peers().into_iter().filter_map(|peer| peer.incarnation);
+    assert!(incarnations.into_iter().all(|incarnation| incarnation.0 < 99));
 }
 
 #[tokio::test(start_paused = true)]

@@ -126,8 +126,8 @@ mod leases {
         group.propose(text("a")).await.unwrap();
         cluster.network.cut_off(leader);
         assert_eq!(group.query(Read::Lease, text("")).await.unwrap(), "a");
-        let burst = group.query_all(Read::Lease, vec![text("")], usize::MAX);
-        assert_eq!(burst.await.unwrap().answers, ["a"]);
+        let batch = group.query_all(Read::Lease, vec![text("")], usize::MAX);
+        assert_eq!(batch.await.unwrap().answers, ["a"]);
         assert_eq!(group.metrics().lease_reads.get(), 2);
         tokio::time::sleep(Duration::from_millis(400)).await;
         let late = group.query(Read::Lease, text(""));

@@ -21,8 +21,8 @@ impl StateMachine for List {
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for ApplyCommand { payload, .. } in chosen.commands {
             match &**payload {
-                b"fail" => return Err(MachineError::new("told to fail")),
-                b"panic" => panic!("told to panic"),
+                b"fail" => return Err(MachineError::new("asked to fail")),
+                b"panic" => panic!("asked to panic"),
                 b"block" => std::thread::sleep(Duration::from_millis(500)),
                 b"slow" => std::thread::sleep(Duration::from_millis(1)),
                 _ => {}
@@ -35,7 +35,7 @@ impl StateMachine for List {
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        assert_ne!(&*query, b"panic", "told to panic");
+        assert_ne!(&*query, b"panic", "asked to panic");
         Bytes::from(
             self.commands
                 .iter()

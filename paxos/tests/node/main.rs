@@ -5,6 +5,7 @@
 
 #[cfg(feature = "testing")]
 mod announcements;
+mod broadcasts;
 mod cluster;
 mod digests;
 mod discovery;
@@ -13,7 +14,6 @@ mod doubles;
 mod failures;
 mod groups;
 mod leadership;
-mod letters;
 mod list;
 mod machines;
 mod membership;

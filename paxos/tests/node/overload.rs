@@ -23,17 +23,17 @@ async fn excess_proposals_are_rejected_and_accepted_ones_complete() {
     let group = cluster.group(cluster.leader().await);
     // These calls do not yield, so the group sees them all at once.
     let open: Vec<_> = (0..15).map(|index| group.propose(text(&index.to_string()))).collect();
-    let burst = group.propose_all(vec![text("x"); 20], None);
+    let batch = group.propose_all(vec![text("x"); 20], None);
     let mut outcomes = Vec::new();
     for proposal in open {
         outcomes.push(proposal.await);
     }
     assert!(outcomes[..10].iter().all(Result::is_ok));
     assert!(outcomes[10..].iter().all(is_overloaded));
-    assert!(burst.await.iter().all(is_overloaded));
-    let burst = group.propose_all(vec![text("x"); 20], None).await;
-    assert!(burst[..10].iter().all(Result::is_ok), "the queue admits ten commands");
-    assert!(burst[10..].iter().all(is_overloaded));
+    assert!(batch.await.iter().all(is_overloaded));
+    let batch = group.propose_all(vec![text("x"); 20], None).await;
+    assert!(batch[..10].iter().all(Result::is_ok), "the queue admits ten commands");
+    assert!(batch[10..].iter().all(is_overloaded));
     assert_eq!(group.metrics().rejected.queue_full.get(), 35);
     assert_eq!(group.metrics().proposals_committed.get(), 20);
 }

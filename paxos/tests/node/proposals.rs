@@ -40,15 +40,15 @@ async fn proposals_keep_their_call_order_regardless_of_polling_order() {
 async fn batches_and_callbacks_are_answered_in_order() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
-    let burst = group.propose_all((1..=50).map(|index| text(&index.to_string())).collect(), None);
+    let batch = group.propose_all((1..=50).map(|index| text(&index.to_string())).collect(), None);
     let (done, called) = tokio::sync::oneshot::channel();
     group.propose_with(text("last"), None, Box::new(move |outcome| done.send(outcome).unwrap()));
-    let replies = burst.await.into_iter().map(|reply| reply.unwrap());
+    let replies = batch.await.into_iter().map(|reply| reply.unwrap());
     assert!(replies.eq((1..=50).map(|index: u32| index.to_string())));
     assert_eq!(called.await.unwrap().unwrap(), "51");
     assert!(group.propose_all(Vec::new(), None).await.is_empty());
-    let burst = group.query_all(Read::Linearizable, vec![Bytes::new(); 2], usize::MAX);
-    let answers = burst.await.unwrap().answers;
+    let batch = group.query_all(Read::Linearizable, vec![Bytes::new(); 2], usize::MAX);
+    let answers = batch.await.unwrap().answers;
     assert_eq!(answers[0], answers[1]);
     assert!(answers[0].ends_with(b"50 last"));
 }
@@ -60,10 +60,10 @@ async fn a_read_batch_is_answered_up_to_its_byte_limit_but_at_least_once() {
     group.propose(text("four")).await.unwrap();
     for (max_answer_bytes, answered) in [(0, 1), (4, 1), (5, 2), (8, 2), (12, 3), (usize::MAX, 3)] {
         let queries = vec![text("a"), text("b"), text("c")];
-        let burst = group.query_all(Read::Linearizable, queries.clone(), max_answer_bytes);
-        let burst = burst.await.unwrap();
-        assert_eq!(burst.answers, vec!["four"; answered], "{max_answer_bytes}");
-        assert_eq!(burst.unanswered, queries[answered..], "{max_answer_bytes}");
+        let batch = group.query_all(Read::Linearizable, queries.clone(), max_answer_bytes);
+        let batch = batch.await.unwrap();
+        assert_eq!(batch.answers, vec!["four"; answered], "{max_answer_bytes}");
+        assert_eq!(batch.unanswered, queries[answered..], "{max_answer_bytes}");
     }
 }
 
@@ -80,7 +80,7 @@ async fn a_panicking_query_fails_only_itself() {
     let group = cluster.group(1);
     group.propose(text("a")).await.unwrap();
     let failed = group.query(Read::Linearizable, text("panic")).await;
-    assert!(matches!(failed, Err(ReadError::Failed(why)) if why.contains("told to panic")));
+    assert!(matches!(failed, Err(ReadError::Failed(why)) if why.contains("asked to panic")));
     assert_eq!(cluster.list(1).await, "a");
 }
 
@@ -98,8 +98,8 @@ async fn without_a_quorum_every_request_ends_at_its_deadline() {
     // The node has stepped down by now, so new proposals never leave it.
     let kept = group.propose_within(text("kept"), Duration::from_secs(1)).await;
     assert_eq!(kept, Err(ProposeError::Expired));
-    let burst = group.propose_all(vec![text("a"), text("b")], Some(Duration::from_secs(1))).await;
-    assert_eq!(burst, [Err(ProposeError::Expired), Err(ProposeError::Expired)]);
+    let batch = group.propose_all(vec![text("a"), text("b")], Some(Duration::from_secs(1))).await;
+    assert_eq!(batch, [Err(ProposeError::Expired), Err(ProposeError::Expired)]);
     let stale = group.query(Read::Stale { at_least: Slot(1_000) }, Bytes::new()).await;
     assert_eq!(stale, Err(ReadError::Expired));
 

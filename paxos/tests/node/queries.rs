@@ -42,8 +42,8 @@ impl Database {
 
     fn answer(&self, query: &[u8], contents: Bytes) -> Result<Bytes, QueryError> {
         match query {
-            b"fail" => return Err(QueryError::new("told to fail")),
-            b"panic" => panic!("told to panic"),
+            b"fail" => return Err(QueryError::new("asked to fail")),
+            b"panic" => panic!("asked to panic"),
             b"scan" => {
                 self.0.running_scans.send_modify(|scans| *scans += 1);
                 let (may_finish, limit) = (self.0.may_finish.lock().unwrap(), Duration::from_secs(30));
@@ -221,8 +221,8 @@ async fn a_query_that_fails_or_panics_fails_only_that_read() {
         let failed = group.query(STALE, text("fail"));
         let panicked = group.query(STALE, text("panic"));
         let answered = group.query(STALE, text("get"));
-        assert_eq!(failed.await, Err(ReadError::Failed("told to fail".into())));
-        assert_eq!(panicked.await, Err(ReadError::Failed("query panicked: told to panic".into())));
+        assert_eq!(failed.await, Err(ReadError::Failed("asked to fail".into())));
+        assert_eq!(panicked.await, Err(ReadError::Failed("query panicked: asked to panic".into())));
         assert_eq!(answered.await.unwrap(), "");
         assert_eq!((group.halted(), group.metrics().rejected.failed.get()), (None, 2));
     }

@@ -111,10 +111,10 @@ async fn foreign_and_malformed_frames_are_counted_and_ignored() {
     };
     let frame = |envelope: &wire::Envelope| wire::Outgoing::encode(envelope).unwrap().to_frames();
     cluster.network.inject(1, frame(&stranger));
-    let myself =
+    let own_id =
         wire::Envelope { cluster: ClusterId::from_name("test"), from: NodeId(1), ..stranger.clone() };
-    cluster.network.inject(1, frame(&myself));
-    let elsewhere = wire::Envelope { from: NodeId(2), group: GroupId(99), ..myself };
+    cluster.network.inject(1, frame(&own_id));
+    let elsewhere = wire::Envelope { from: NodeId(2), group: GroupId(99), ..own_id };
     cluster.network.inject(1, frame(&elsewhere));
     let known = wire::Envelope { group: GROUP, ..elsewhere };
     cluster.network.inject(1, garbage(&known));

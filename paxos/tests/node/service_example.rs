@@ -10,7 +10,7 @@ use std::{
 };
 
 /// A generous timeout, even on a loaded machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Process {
     child: Child,
@@ -68,7 +68,7 @@ impl Process {
     /// Returns the status and body, or `None` if there is no response.
     fn ask(&self, method: &str, path: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(&self.http).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         let host = &self.http;
         write!(stream, "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").ok()?;
         let mut answer = String::new();
@@ -78,14 +78,14 @@ impl Process {
     }
 
     /// Retries until the request succeeds, to wait out startup and elections. The request must be idempotent.
-    fn insist(&self, method: &str, path: &str) -> String {
+    fn retry(&self, method: &str, path: &str) -> String {
         let began = Instant::now();
         loop {
             match self.ask(method, path) {
                 Some((200, body)) => return body,
                 // An earlier attempt succeeded, but its response was lost.
                 Some((409, why)) if method == "DELETE" && why.contains("is not a member") => return why,
-                other if began.elapsed() > PATIENCE => panic!("{method} {path} at {}: {other:?}", self.http),
+                other if began.elapsed() > TIMEOUT => panic!("{method} {path} at {}: {other:?}", self.http),
                 _ => sleep(Duration::from_millis(50)),
             }
         }
@@ -93,7 +93,7 @@ impl Process {
 
     fn ends_well(&mut self) {
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < TIMEOUT {
             if let Some(status) = self.child.try_wait().unwrap() {
                 assert!(status.success(), "{status}");
                 return;
@@ -109,37 +109,37 @@ fn three_processes_survive_a_crash_add_a_fourth_and_remove_one() {
     let data = tempfile::tempdir().unwrap();
     let listen: Vec<String> = (0..4).map(|_| free_address()).collect();
     let members = format!("1={},2={},3={}", listen[0], listen[1], listen[2]);
-    let founder = |node: usize| Process::new(node, &listen[node - 1], data.path(), Some(&members));
-    let (mut one, mut two, mut three) = (founder(1), founder(2), founder(3));
+    let initial_member = |node: usize| Process::new(node, &listen[node - 1], data.path(), Some(&members));
+    let (mut one, mut two, mut three) = (initial_member(1), initial_member(2), initial_member(3));
 
-    let held = one.insist("PUT", "/locks/printer?owner=ann&ttl_ms=3600000");
+    let held = one.retry("PUT", "/locks/printer?owner=ann&ttl_ms=3600000");
     assert!(held.contains(r#""owner":"ann""#), "{held}");
     let (status, why) = two.ask("PUT", "/locks/printer?owner=bob&ttl_ms=1").unwrap();
     assert!(status == 409 && why.contains("ann holds it"), "{status} {why}");
 
     three.kill();
-    one.insist("PUT", "/locks/scanner?owner=bob&ttl_ms=3600000");
+    one.retry("PUT", "/locks/scanner?owner=bob&ttl_ms=3600000");
     three.start_again();
-    assert!(three.insist("GET", "/locks/scanner").contains("bob"), "the node has caught up");
-    three.insist("POST", "/snapshot");
+    assert!(three.retry("GET", "/locks/scanner").contains("bob"), "the node has caught up");
+    three.retry("POST", "/snapshot");
 
     let mut four = Process::new(4, &listen[3], data.path(), None);
-    two.insist("POST", &format!("/members/4?address={}", listen[3]));
-    let promoted = two.insist("POST", "/members/4/promote");
+    two.retry("POST", &format!("/members/4?address={}", listen[3]));
+    let promoted = two.retry("POST", "/members/4/promote");
     assert_eq!(promoted.matches(r#""voter""#).count(), 4, "{promoted}");
-    assert!(four.insist("GET", "/locks/printer").contains("ann"));
+    assert!(four.retry("GET", "/locks/printer").contains("ann"));
 
-    two.insist("DELETE", "/members/1");
+    two.retry("DELETE", "/members/1");
     one.ends_well();
     let asked = Command::new("kill").args(["-TERM", &two.child.id().to_string()]).status().unwrap();
     assert!(asked.success());
     two.ends_well();
-    assert_eq!(three.insist("DELETE", "/locks/printer?owner=ann"), "null");
-    assert_eq!(four.insist("GET", "/locks/printer"), "null");
+    assert_eq!(three.retry("DELETE", "/locks/printer?owner=ann"), "null");
+    assert_eq!(four.retry("GET", "/locks/printer"), "null");
 
-    let status = four.insist("GET", "/status");
+    let status = four.retry("GET", "/status");
     assert!(status.contains(r#""standing":"voter""#), "{status}");
-    assert!(four.insist("GET", "/metrics").contains("paxos_applied_index"));
+    assert!(four.retry("GET", "/metrics").contains("paxos_applied_index"));
     four.kill();
 }
 

@@ -16,7 +16,7 @@ use crate::list::List;
 
 /// How a node handles the next batch.
 #[derive(Clone, Copy, Debug)]
-enum Turn {
+enum Behavior {
     Refuse,
     Overloaded,
     /// Returns `Unknown` without applying the batch.
@@ -37,7 +37,7 @@ struct Log(Arc<Mutex<State>>);
 
 struct State {
     machine: Sessions<List>,
-    turns: [VecDeque<Turn>; 2],
+    behaviors: [VecDeque<Behavior>; 2],
     delayed: Vec<Bytes>,
     asked: Vec<u64>,
 }
@@ -61,35 +61,35 @@ impl State {
     }
 }
 
-struct Seat(Log, u64);
+struct FakeNode(Log, u64);
 
-impl Proposer for Seat {
+impl Proposer for FakeNode {
     async fn propose_all(&self, commands: Vec<Bytes>, _: Duration) -> Vec<Result<Bytes, ProposeError>> {
         let all = |error: ProposeError| vec![Err(error); commands.len()];
-        let turn = {
+        let behavior = {
             let mut state = self.0.0.lock().unwrap();
             state.asked.push(self.1);
-            state.turns[self.1 as usize - 1].pop_front()
+            state.behaviors[self.1 as usize - 1].pop_front()
         };
         let mut state = self.0.0.lock().unwrap();
-        match turn {
-            Some(Turn::Refuse) => return all(ProposeError::Stopped("down".into())),
-            Some(Turn::Overloaded) => {
+        match behavior {
+            Some(Behavior::Refuse) => return all(ProposeError::Stopped("down".into())),
+            Some(Behavior::Overloaded) => {
                 let retry_after = Duration::from_millis(40);
                 return all(ProposeError::Overloaded { retry_after });
             }
-            Some(Turn::NotLeader(node)) => return all(ProposeError::NotLeader { leader: Some(node) }),
-            Some(Turn::TooLarge) => return all(ProposeError::TooLarge { bytes: 9, max: 8 }),
-            Some(Turn::Lose) => return all(ProposeError::Unknown),
-            Some(Turn::LoseReply) => {
+            Some(Behavior::NotLeader(node)) => return all(ProposeError::NotLeader { leader: Some(node) }),
+            Some(Behavior::TooLarge) => return all(ProposeError::TooLarge { bytes: 9, max: 8 }),
+            Some(Behavior::Lose) => return all(ProposeError::Unknown),
+            Some(Behavior::LoseReply) => {
                 state.apply(commands.clone());
                 return all(ProposeError::Unknown);
             }
-            Some(Turn::Delay) => {
+            Some(Behavior::Delay) => {
                 state.delayed.extend(commands.iter().cloned());
                 return all(ProposeError::Unknown);
             }
-            Some(Turn::NeverAnswer) => {}
+            Some(Behavior::NeverAnswer) => {}
             None => {
                 let replies = state.apply(commands);
                 let delayed = std::mem::take(&mut state.delayed);
@@ -110,22 +110,22 @@ impl Log {
     fn new(limits: Limits) -> Self {
         Self(Arc::new(Mutex::new(State {
             machine: Sessions::with_limits(List::default(), limits),
-            turns: [VecDeque::new(), VecDeque::new()],
+            behaviors: [VecDeque::new(), VecDeque::new()],
             delayed: Vec::new(),
             asked: Vec::new(),
         })))
     }
 
-    fn turns(&self, node: usize, turns: impl IntoIterator<Item = Turn>) {
-        self.0.lock().unwrap().turns[node - 1].extend(turns);
+    fn behaviors(&self, node: usize, behaviors: impl IntoIterator<Item = Behavior>) {
+        self.0.lock().unwrap().behaviors[node - 1].extend(behaviors);
     }
 
-    fn client(&self) -> SessionClient<Seat> {
+    fn client(&self) -> SessionClient<FakeNode> {
         self.client_with(ClientOptions::default())
     }
 
-    fn client_with(&self, options: ClientOptions) -> SessionClient<Seat> {
-        SessionClient::new([1, 2].map(|node| Seat(self.clone(), node)), options)
+    fn client_with(&self, options: ClientOptions) -> SessionClient<FakeNode> {
+        SessionClient::new([1, 2].map(|node| FakeNode(self.clone(), node)), options)
     }
 
     fn effects(&self) -> String {
@@ -138,7 +138,7 @@ impl Log {
         std::mem::take(&mut self.0.lock().unwrap().asked)
     }
 
-    fn close_behind_the_clients_back(&self, client: &SessionClient<Seat>) {
+    fn close_behind_the_clients_back(&self, client: &SessionClient<FakeNode>) {
         let session = client.session().unwrap();
         let close = Command::Close { session, stamp_ms: 0 };
         self.0.lock().unwrap().apply(vec![close.encode()]);
@@ -148,21 +148,21 @@ impl Log {
 #[tokio::test(start_paused = true)]
 async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
     let every = [
-        Turn::Refuse,
-        Turn::Overloaded,
-        Turn::Lose,
-        Turn::LoseReply,
-        Turn::Delay,
-        Turn::NeverAnswer,
-        Turn::NotLeader(NodeId(2)),
+        Behavior::Refuse,
+        Behavior::Overloaded,
+        Behavior::Lose,
+        Behavior::LoseReply,
+        Behavior::Delay,
+        Behavior::NeverAnswer,
+        Behavior::NotLeader(NodeId(2)),
     ];
     for first in every {
         for second in every {
             let log = Log::new(Limits::default());
             let client = log.client();
             assert_eq!(client.call("a").await.unwrap(), "1");
-            log.turns(1, [first]);
-            log.turns(2, [second]);
+            log.behaviors(1, [first]);
+            log.behaviors(2, [second]);
             assert_eq!(client.call("b").await.unwrap(), "2", "{first:?} {second:?}");
             assert_eq!(client.call("c").await.unwrap(), "3");
             assert_eq!(log.effects(), "a b c", "{first:?} {second:?}");
@@ -174,13 +174,13 @@ async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
 async fn batches_are_retried_in_order_and_share_one_window() {
     let log = Log::new(Limits::default());
     let client = log.client_with(ClientOptions { window: 3, ..ClientOptions::default() });
-    log.turns(1, [Turn::LoseReply, Turn::Delay]);
-    let burst = |from: u32, to: u32| {
+    log.behaviors(1, [Behavior::LoseReply, Behavior::Delay]);
+    let batch = |from: u32, to: u32| {
         let client = client.clone();
         let commands = (from..to).map(|number| Bytes::from(number.to_string())).collect();
         async move { client.call_all(commands).await }
     };
-    let (first, second) = tokio::join!(burst(0, 7), burst(7, 9));
+    let (first, second) = tokio::join!(batch(0, 7), batch(7, 9));
     assert!(first.iter().chain(&second).all(Result::is_ok));
     let effects = log.effects();
     let mut numbers: Vec<u32> = effects.split(' ').map(|number| number.parse().unwrap()).collect();
@@ -194,20 +194,20 @@ async fn an_error_reports_whether_the_command_may_have_executed() {
     let log = Log::new(Limits::default());
     let client = log.client();
     client.call("a").await.unwrap();
-    log.turns(1, [Turn::Refuse; 1_000]);
-    log.turns(2, [Turn::Overloaded; 1_000]);
+    log.behaviors(1, [Behavior::Refuse; 1_000]);
+    log.behaviors(2, [Behavior::Overloaded; 1_000]);
     let error = client.call("b").await.unwrap_err();
     assert!(error.is_definite(), "{error}");
 
-    log.0.lock().unwrap().turns[0].push_front(Turn::LoseReply);
-    log.0.lock().unwrap().turns[1].push_front(Turn::LoseReply);
+    log.0.lock().unwrap().behaviors[0].push_front(Behavior::LoseReply);
+    log.0.lock().unwrap().behaviors[1].push_front(Behavior::LoseReply);
     let error = client.call("c").await.unwrap_err();
     assert_eq!(error, SessionError::Unknown);
     assert_eq!(log.effects(), "a c");
 
-    log.0.lock().unwrap().turns = [VecDeque::new(), VecDeque::new()];
-    log.turns(1, [Turn::TooLarge]);
-    log.turns(2, [Turn::TooLarge]);
+    log.0.lock().unwrap().behaviors = [VecDeque::new(), VecDeque::new()];
+    log.behaviors(1, [Behavior::TooLarge]);
+    log.behaviors(2, [Behavior::TooLarge]);
     let error = client.call("d").await.unwrap_err();
     assert!(matches!(error, SessionError::NotExecuted(ProposeError::TooLarge { .. })));
 }
@@ -218,10 +218,10 @@ async fn an_abandoned_command_cannot_execute_after_the_next_reply() {
     let client =
         log.client_with(ClientOptions { deadline: Duration::from_millis(1), ..ClientOptions::default() });
     client.call("a").await.unwrap();
-    log.turns(1, [Turn::Delay]);
-    log.turns(2, [Turn::Delay]);
+    log.behaviors(1, [Behavior::Delay]);
+    log.behaviors(2, [Behavior::Delay]);
     assert_eq!(client.call("b").await.unwrap_err(), SessionError::Unknown);
-    log.0.lock().unwrap().turns = [VecDeque::new(), VecDeque::new()];
+    log.0.lock().unwrap().behaviors = [VecDeque::new(), VecDeque::new()];
     assert_eq!(client.call("c").await.unwrap(), "2", "the delayed copies of b arrive after c");
     assert_eq!(log.effects(), "a c");
 }
@@ -236,7 +236,7 @@ async fn a_new_session_retries_only_commands_that_definitely_did_not_execute() {
     assert_eq!(client.call("b").await.unwrap(), "2");
     assert_ne!(client.session(), before);
 
-    log.turns(1, [Turn::LoseReply]);
+    log.behaviors(1, [Behavior::LoseReply]);
     let closer = log.clone();
     let (called, ()) = tokio::join!(client.call("c"), async {
         tokio::task::yield_now().await;
@@ -250,11 +250,11 @@ async fn a_new_session_retries_only_commands_that_definitely_did_not_execute() {
 async fn the_client_stays_with_a_working_node_and_follows_leader_hints() {
     let log = Log::new(Limits::default());
     let client = log.client();
-    log.turns(1, [Turn::NotLeader(NodeId(2))]);
+    log.behaviors(1, [Behavior::NotLeader(NodeId(2))]);
     client.call("a").await.unwrap();
     client.call("b").await.unwrap();
     assert_eq!(log.asked(), [1, 2, 2, 2], "a redirect, the open, and two commands");
-    log.turns(2, [Turn::Overloaded]);
+    log.behaviors(2, [Behavior::Overloaded]);
     client.call("c").await.unwrap();
     assert_eq!(log.asked(), [2, 2], "overload does not cause a failover");
 }
@@ -264,7 +264,7 @@ async fn a_dropped_reply_and_a_service_without_sessions_have_their_own_errors() 
     let log = Log::new(Limits { max_session_reply_bytes: 0, ..Limits::default() });
     let client = log.client();
     client.call("a").await.unwrap();
-    log.turns(1, [Turn::LoseReply]);
+    log.behaviors(1, [Behavior::LoseReply]);
     assert_eq!(client.call("b").await, Err(SessionError::ReplyDropped));
     assert_eq!(log.effects(), "a b");
     client.close().await.unwrap();

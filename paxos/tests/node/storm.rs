@@ -43,7 +43,7 @@ async fn storm(seed: u64) -> u64 {
             3 => {
                 cluster.disks[&node].fail(Fault::Broken);
                 tokio::time::sleep(Duration::from_millis(random.below(700))).await;
-                cluster.disks[&node].mend();
+                cluster.disks[&node].clear_fault();
                 cluster.crash(node).await;
                 cluster.start_node(node).await;
             }

@@ -19,7 +19,7 @@ use std::{
 
 use paxos::{
     Identity, NodeId,
-    transport::{Double, Peer},
+    transport::{Duplicate, Peer},
 };
 use tokio::{sync::watch, time::Instant};
 use tracing::warn;
@@ -41,7 +41,7 @@ pub(super) struct Identities {
     pub(super) owns_address: AtomicBool,
     /// This process is itself a duplicate.
     pub(super) is_duplicate: AtomicBool,
-    doubles: Mutex<BTreeMap<NodeId, (Double, Instant)>>,
+    duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
     /// Signals that the callers of open connections must be verified again.
     reverifications: watch::Sender<()>,
 }
@@ -53,7 +53,7 @@ impl Identities {
             own_address: watch::Sender::new(None),
             owns_address: AtomicBool::new(false),
             is_duplicate: AtomicBool::new(false),
-            doubles: Mutex::default(),
+            duplicates: Mutex::default(),
             reverifications: watch::Sender::new(()),
         }
     }
@@ -83,18 +83,18 @@ impl Identities {
         self.reverifications.subscribe()
     }
 
-    pub(super) fn doubles(&self) -> Vec<Double> {
-        let mut doubles = locked(&self.doubles);
-        doubles.retain(|_, (_, seen)| {
+    pub(super) fn duplicates(&self) -> Vec<Duplicate> {
+        let mut duplicates = locked(&self.duplicates);
+        duplicates.retain(|_, (_, seen)| {
             seen.elapsed() < REPORT_DUPLICATE_FOR || self.is_duplicate.load(Ordering::Relaxed)
         });
-        doubles.values().map(|(double, _)| double.clone()).collect()
+        duplicates.values().map(|(duplicate, _)| duplicate.clone()).collect()
     }
 
     /// Records a duplicate, and logs it unless it was seen recently.
-    pub(super) fn note(&self, double: Double) {
-        let Double { node, original, copy, is_here, .. } = double.clone();
-        let before = locked(&self.doubles).insert(node, (double, Instant::now()));
+    pub(super) fn note(&self, duplicate: Duplicate) {
+        let Duplicate { node, original, copy, is_here, .. } = duplicate.clone();
+        let before = locked(&self.duplicates).insert(node, (duplicate, Instant::now()));
         if !is_here && before.is_none_or(|(_, seen)| seen.elapsed() >= REPORT_DUPLICATE_FOR) {
             warn!(%node, original, copy, "duplicate node: another process runs on a copy of its disk, and is refused");
         }

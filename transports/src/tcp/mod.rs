@@ -43,7 +43,7 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     NodeId,
-    transport::{Double, Inbox, Outgoing, Peer, SendError, Transport, TransportCounters, TransportError},
+    transport::{Duplicate, Inbox, Outgoing, Peer, SendError, Transport, TransportCounters, TransportError},
     wire,
 };
 
@@ -238,8 +238,8 @@ impl Transport for Tcp {
         self.connect();
     }
 
-    fn doubles(&self) -> Vec<Double> {
-        self.shared.identities.doubles()
+    fn doubles(&self) -> Vec<Duplicate> {
+        self.shared.identities.duplicates()
     }
 
     fn counters(&self, peer: Option<NodeId>) -> TransportCounters {

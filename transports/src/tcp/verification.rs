@@ -8,7 +8,7 @@ use std::{
 
 use paxos::{
     Identity, NodeId,
-    transport::{Double, Lane},
+    transport::{Duplicate, Lane},
 };
 use tokio::time::{sleep, timeout};
 
@@ -34,7 +34,7 @@ impl Shared {
         let node = caller.node;
         let copy = remote.ip().to_string();
         if node == own {
-            self.identities.note(Double::new(node, &self.config.listen, copy));
+            self.identities.note(Duplicate::new(node, &self.config.listen, copy));
             return Err(format!("the caller claims to be node {node}, which is this node"));
         }
         if self.identities.is_duplicate.load(Ordering::Relaxed) {
@@ -59,7 +59,7 @@ impl Shared {
                 Ok(())
             }
             Some(_) => {
-                self.identities.note(Double::new(node, &address, copy));
+                self.identities.note(Duplicate::new(node, &address, copy));
                 Err(format!(
                     "duplicate of node {node}: the members know the one at {address}; the caller runs on a copy of its \
                      disk, stop it"
@@ -111,7 +111,7 @@ impl Shared {
         members.insert(0, (own.node, address.to_owned()));
         self.identities.is_duplicate.store(true, Ordering::Relaxed);
         self.set_peers(&[]);
-        self.identities.note(Double::new(own.node, address, &self.config.listen).here());
+        self.identities.note(Duplicate::new(own.node, address, &self.config.listen).here());
         for (node, address) in members {
             let me = self.identities.me(own);
             let call = |mut stream: Stream| async move {

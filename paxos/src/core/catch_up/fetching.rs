@@ -86,7 +86,7 @@ impl Base {
             self.on_damaged_trimmed(from, snapshot);
             if is_ahead {
                 self.catch_up.missing.offers.insert(from, snapshot);
-                self.catch_up.missing.pass_over(from);
+                self.catch_up.missing.skip(from);
             }
         } else if is_ahead {
             if self.stranded().is_none() {
@@ -97,7 +97,7 @@ impl Base {
     }
 
     /// A peer has supplied missing entries.
-    pub(super) fn note_taught_by(&mut self, peer: NodeId) {
+    pub(super) fn note_learned_from(&mut self, peer: NodeId) {
         if self.catch_up.fetching.donor.is_some_and(|(donor, _)| donor == peer) {
             self.rely_on(peer);
         }
@@ -156,9 +156,9 @@ impl Base {
         {
             return;
         }
-        let teachers = self.teachers(None);
-        let later = teachers.iter().find(|peer| Some(**peer) > fetching.sought);
-        let Some(peer) = later.or(teachers.first()).copied() else {
+        let catch_up_sources = self.catch_up_sources(None);
+        let later = catch_up_sources.iter().find(|peer| Some(**peer) > fetching.sought);
+        let Some(peer) = later.or(catch_up_sources.first()).copied() else {
             return;
         };
         self.catch_up.fetching.sought = Some(peer);
@@ -214,7 +214,7 @@ impl Base {
             fetch.unanswered += 1;
             if fetch.unanswered > MAX_UNANSWERED {
                 fetching.open = None;
-                self.catch_up.missing.begin_anew();
+                self.catch_up.missing.reset();
             } else {
                 self.ask_for_chunk();
             }
@@ -290,7 +290,7 @@ impl Base {
         let fetching = &mut self.catch_up.fetching;
         if fetching.open.take_if(|fetch| (fetch.peer, fetch.upto) == (from, upto)).is_some() {
             fetching.not_before = self.now.plus(self.config.heartbeat_interval);
-            self.catch_up.missing.begin_anew();
+            self.catch_up.missing.reset();
             self.note_peer_behind(from, upto);
         }
     }
@@ -313,7 +313,7 @@ impl Base {
         let pause = self.config.election_timeout * (1 << fetching.failures.min(MAX_DOUBLINGS));
         fetching.not_before = self.now.plus(pause);
         fetching.failures += 1;
-        self.catch_up.missing.begin_anew();
+        self.catch_up.missing.reset();
     }
 
     pub(crate) fn on_chunk_stored(&mut self, upto: Slot, next_offset: u64) {
@@ -360,7 +360,7 @@ impl Base {
             fetching.partial = Partial::default();
             fetching.failed = None;
             fetching.failures = 0;
-            self.catch_up.missing.begin_anew();
+            self.catch_up.missing.reset();
             if self.snapshots.checkpoints.is_some() {
                 self.rely_on(fetch.peer);
             }

@@ -33,16 +33,16 @@ use alloc::{
 
 pub(super) use self::no_chunk::NoChunk;
 use self::{distrust::Distrust, fetching::Fetching};
-use super::{Base, log::NewlyChosen, message::Message, next::Next};
+use super::{Base, log::NewlyChosen, message::Message, transition::Transition};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
 /// Outstanding catch-up requests.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct CatchUp {
     /// The request for entries above the commit index.
-    missing: Inquiry,
+    missing: PeerRequest,
     /// The request for damaged entries at or below the commit index.
-    damaged: Inquiry,
+    damaged: PeerRequest,
     /// The last slot for which `Alarm::Undecidable` was raised.
     undecidable: Option<Slot>,
     fetching: Fetching,
@@ -51,7 +51,7 @@ pub(super) struct CatchUp {
 
 /// A request for entries that is sent to each peer in turn until one supplies them.
 #[derive(Clone, Debug, Default, Hash)]
-struct Inquiry {
+struct PeerRequest {
     /// The peer asked last, and the retry time.
     open: Option<(NodeId, Time)>,
     /// The peers asked since the last progress.
@@ -60,7 +60,7 @@ struct Inquiry {
     offers: BTreeMap<NodeId, Slot>,
 }
 
-impl Inquiry {
+impl PeerRequest {
     fn waits(&self, now: Time) -> bool {
         self.open.is_some_and(|(_, again_at)| now < again_at)
     }
@@ -71,12 +71,12 @@ impl Inquiry {
     }
 
     /// Skips a peer that cannot help, so that the next one is asked immediately.
-    fn pass_over(&mut self, peer: NodeId) {
+    fn skip(&mut self, peer: NodeId) {
         self.open.take_if(|(asked, _)| *asked == peer);
     }
 
     /// Makes every peer eligible to be asked again.
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         self.open = None;
         self.tried.clear();
     }
@@ -91,7 +91,7 @@ impl Inquiry {
 
 impl CatchUp {
     /// Records `slot` as undecidable. Returns false if it was already recorded.
-    pub(super) fn give_up_deciding(&mut self, slot: Slot) -> bool {
+    pub(super) fn mark_undecidable(&mut self, slot: Slot) -> bool {
         self.undecidable.replace(slot) != Some(slot)
     }
 }
@@ -99,7 +99,7 @@ impl CatchUp {
 /// Missing entries above the commit index.
 impl Base {
     /// Requests missing entries from peers or from storage.
-    pub(super) fn catch_up(&mut self) -> Next {
+    pub(super) fn catch_up(&mut self) -> Transition {
         self.log.evict(self.config.max_cache_bytes);
         self.ask_for_missing();
         self.seek_lost_snapshot();
@@ -133,7 +133,7 @@ impl Base {
             }
             newly.push(self.advance_chosen());
         }
-        self.log.note_watermark(from, chosen);
+        self.log.note_commit_index(from, chosen);
         self.note_informed(from, chosen);
         // The commit index must be in the same write as the entries. Otherwise, after a crash, a learned
         // entry would look like one that this acceptor voted for.
@@ -148,7 +148,7 @@ impl Base {
         if !newly.is_empty() {
             self.catch_up.missing.close();
             self.log.note_source(from);
-            self.note_taught_by(from);
+            self.note_learned_from(from);
             self.acknowledge();
         }
         (newly, is_other)
@@ -166,14 +166,14 @@ impl Base {
         }
         let mut peer = self.next_to_ask();
         if peer.is_none() {
-            self.catch_up.missing.begin_anew();
+            self.catch_up.missing.reset();
             if self.begin_fetch(BTreeMap::new()) {
                 return;
             }
             peer = self.next_to_ask();
         }
         if let Some(peer) = peer {
-            self.catch_up.missing.ask(peer, self.ask_again_at());
+            self.catch_up.missing.ask(peer, self.retry_at());
             let message = Message::Learn { from: self.log.chosen().next(), upto: self.log.known() };
             self.send(peer, message);
         }
@@ -182,7 +182,7 @@ impl Base {
     /// The next untried peer: the one that announced the entries, then the leader, then the other members.
     fn next_to_ask(&self) -> Option<NodeId> {
         let (source, missing) = (self.log.source(), &self.catch_up.missing);
-        let members = self.teachers(source);
+        let members = self.catch_up_sources(source);
         let leader = self.leader().map(|ballot| ballot.node);
         let first = [source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
@@ -197,17 +197,17 @@ impl Base {
     }
 
     pub(super) fn catch_up_deadline(&self) -> Option<Time> {
-        let inquiries = [&self.catch_up.missing, &self.catch_up.damaged].into_iter();
-        let asked = inquiries.filter_map(|inquiry| inquiry.open).map(|(_, again_at)| again_at).min();
+        let requests = [&self.catch_up.missing, &self.catch_up.damaged].into_iter();
+        let asked = requests.filter_map(|request| request.open).map(|(_, again_at)| again_at).min();
         asked.filter(|_| !self.is_busy()).or_else(|| self.fetch_deadline())
     }
 }
 
-/// Whether `held` is the chosen entry `taught`. For a membership the ballot also matters, because it records
+/// Whether `held` is the chosen entry `learned`. For a membership the ballot also matters, because it records
 /// the ballot at which the membership is known to be chosen.
-fn is_known(held: &Accepted, taught: &Accepted) -> bool {
-    let is_older = held.entry.kind == EntryKind::Membership && held.ballot < taught.ballot;
-    held.entry == taught.entry && !is_older
+fn is_known(held: &Accepted, learned: &Accepted) -> bool {
+    let is_older = held.entry.kind == EntryKind::Membership && held.ballot < learned.ballot;
+    held.entry == learned.entry && !is_older
 }
 
 /// Repair of damaged entries.
@@ -221,33 +221,33 @@ impl Base {
     }
 
     /// Asks each peer in turn for the first run of damaged chosen entries.
-    fn ask_for_repairs(&mut self) -> Next {
+    fn ask_for_repairs(&mut self) -> Transition {
         let Some((from, upto)) = self.log.damage.first_run(self.log.chosen()) else {
             self.catch_up.damaged.close();
-            return Next::Stay;
+            return Transition::Stay;
         };
         if self.catch_up.damaged.waits(self.now) || self.is_busy() {
-            return Next::Stay;
+            return Transition::Stay;
         }
-        let teachers = self.teachers(None);
-        let untried = teachers.iter().find(|peer| !self.catch_up.damaged.tried.contains(*peer));
-        let Some(peer) = untried.or(teachers.first()).copied() else {
+        let catch_up_sources = self.catch_up_sources(None);
+        let untried = catch_up_sources.iter().find(|peer| !self.catch_up.damaged.tried.contains(*peer));
+        let Some(peer) = untried.or(catch_up_sources.first()).copied() else {
             self.catch_up.damaged.open = None;
-            return Next::Stay;
+            return Transition::Stay;
         };
         if untried.is_none() {
-            let Inquiry { offers, .. } = core::mem::take(&mut self.catch_up.damaged);
+            let PeerRequest { offers, .. } = core::mem::take(&mut self.catch_up.damaged);
             if !offers.is_empty() && self.begin_fetch(offers) {
-                self.catch_up.damaged.open = Some((peer, self.ask_again_at()));
-                return Next::Stay;
+                self.catch_up.damaged.open = Some((peer, self.retry_at()));
+                return Transition::Stay;
             }
         }
-        self.catch_up.damaged.ask(peer, self.ask_again_at());
+        self.catch_up.damaged.ask(peer, self.retry_at());
         self.send(peer, Message::Learn { from, upto });
         // No peer could supply the entry. Peers may hold it as accepted, and a new leader's phase 1 would get
         // it chosen again, so step down.
         let must_yield = untried.is_none() && self.leads() && !self.is_about_to_cover(from);
-        if must_yield { Next::StepDown } else { Next::Stay }
+        if must_yield { Transition::StepDown } else { Transition::Stay }
     }
 
     /// Repairs a slot at or below the commit index with a peer's copy. Returns whether the slot needed it.
@@ -267,10 +267,10 @@ impl Base {
 
     /// Skips a peer that cannot repair the damage, so that the next one, if any, is asked immediately.
     fn ask_repairs_of_another_than(&mut self, peer: NodeId) {
-        let teachers = self.teachers(None);
-        let all_tried = teachers.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
+        let catch_up_sources = self.catch_up_sources(None);
+        let all_tried = catch_up_sources.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
         if !all_tried || !self.catch_up.damaged.offers.is_empty() {
-            self.catch_up.damaged.pass_over(peer);
+            self.catch_up.damaged.skip(peer);
         }
     }
 

@@ -6,15 +6,15 @@ use crate::core::{
     Base,
     alarm::Alarm,
     message::Message,
-    next::Next,
-    report::{Checkpoint, Pulse},
+    report::{HeartbeatState, LogHash},
+    transition::Transition,
 };
 use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Quarantine};
 
 impl Leader {
     /// The checkpoint to send in a heartbeat: the newest retained one that every live peer has reached.
-    pub(super) fn checkpoint_to_compare(&self, base: &Base) -> Checkpoint {
+    pub(super) fn hash_to_compare(&self, base: &Base) -> LogHash {
         let history = &base.applying.history;
         let peers = self.peers.iter().filter(|peer| peer.contact.is_alive(base));
         let reached = peers.filter_map(|peer| history.newest_upto(peer.known_chosen));
@@ -23,14 +23,14 @@ impl Leader {
     }
 
     /// Handles the checkpoint in a peer's heartbeat reply.
-    pub(super) fn compare_with_peer(&mut self, base: &mut Base, peer: NodeId, theirs: Checkpoint) -> Next {
+    pub(super) fn compare_with_peer(&mut self, base: &mut Base, peer: NodeId, theirs: LogHash) -> Transition {
         let own = base.applying.history.at(theirs.slot);
         let Some(progress) = self.peers.get_mut(peer) else {
-            return Next::Stay;
+            return Transition::Stay;
         };
         if !theirs.is_known() || theirs.slot < progress.compared.slot || planted::is("hash_mismatch_ignored")
         {
-            return Next::Stay;
+            return Transition::Stay;
         }
         progress.compared = theirs;
         if own.differs(theirs) && !progress.differs {
@@ -38,33 +38,33 @@ impl Leader {
             base.alarm(Alarm::HashesDiffer { slot: own.slot, peer });
         }
         if self.peers.iter().any(|peer| own.differs(peer.compared)) {
-            self.decide_who_is_right(base, own)
+            self.resolve_mismatch(base, own)
         } else {
-            Next::Stay
+            Transition::Stay
         }
     }
 
     /// Resolves a hash mismatch at the slot of `own`, if one of the hashes has a quorum.
-    fn decide_who_is_right(&self, base: &mut Base, own: Checkpoint) -> Next {
+    fn resolve_mismatch(&self, base: &mut Base, own: LogHash) -> Transition {
         let has_quorum = |hash: u64| {
-            let wanted = Checkpoint { hash, ..own };
+            let wanted = LogHash { hash, ..own };
             let agrees = |voter: &Member| {
                 self.voter_satisfies(base, voter, |peer| peer.compared == wanted, own == wanted)
             };
             base.log.members().is_quorum(agrees) != planted::is("majority_is_quarantined")
         };
-        let is_right = |compared: &Checkpoint| compared.slot == own.slot && has_quorum(compared.hash);
+        let is_right = |compared: &LogHash| compared.slot == own.slot && has_quorum(compared.hash);
         let compared = self.peers.iter().map(|peer| peer.compared);
         let Some(right) = core::iter::once(own).chain(compared).find(is_right) else {
-            return Next::Stay;
+            return Transition::Stay;
         };
         if right != own {
-            return Next::Quarantine(Quarantine::Diverged { slot: own.slot });
+            return Transition::Quarantine(Quarantine::Diverged { slot: own.slot });
         }
         let wrong =
             self.peers.iter().filter(|peer| peer.compared.differs(own)).map(|peer| peer.node).collect();
         base.send_all(wrong, Message::Diverged { ballot: self.ballot, right });
-        Next::Stay
+        Transition::Stay
     }
 }
 
@@ -75,7 +75,7 @@ impl Progress {
         &mut self,
         base: &mut Base,
         ballot: Ballot,
-        pulse: &Pulse,
+        pulse: &HeartbeatState,
         sent: u64,
     ) -> bool {
         if !self.may_vote(base.log.members()) {
@@ -88,7 +88,7 @@ impl Progress {
         if !was_known {
             base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
         }
-        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.life.incarnation, lost });
+        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.state.incarnation, lost });
         !planted::is("rolled_back_counts")
     }
 }

@@ -46,15 +46,15 @@ impl Leader {
         let (to, round) = self.begin_round(base, to);
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
         let lease = base.config.lease.map_or(Duration::ZERO, |lease| lease.duration);
-        let checkpoint = self.checkpoint_to_compare(base);
+        let checkpoint = self.hash_to_compare(base);
         base.send_all(to, Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint });
     }
 
     /// Sends a heartbeat that asks the peers to quiesce.
-    pub(super) fn ask_to_rest(&mut self, base: &mut Base) {
+    pub(super) fn send_quiesce(&mut self, base: &mut Base) {
         let (to, round) = self.begin_round(base, |_| true);
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
-        let checkpoint = self.checkpoint_to_compare(base);
+        let checkpoint = self.hash_to_compare(base);
         base.send_all(to, Message::Rest { ballot, start, chosen, round, checkpoint });
         self.beat_later(base);
     }
@@ -67,7 +67,7 @@ impl Leader {
 
     /// Sends the messages that must precede a heartbeat. Returns the heartbeat's receivers and round.
     fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
-        self.hurry_copies(base, |peer| to(peer.node));
+        self.flush_delayed_entries(base, |peer| to(peer.node));
         base.snapshots.trim_soon();
         let (now, chosen) = (base.now, base.log.chosen());
         let round = self.heartbeats.begin(now);
@@ -75,7 +75,7 @@ impl Leader {
         let mut silent = Receivers::default();
         for peer in self.peers.iter_mut().filter(|peer| to(peer.node)) {
             peer.probe(round, now);
-            peer.told = chosen;
+            peer.sent_commit_index = chosen;
             receivers.push(peer.node);
             let is_silent = peer.contact.is_overdue(base) && !planted::is("members_told_once");
             if !peer.contact.is_heard || is_silent {
@@ -83,7 +83,7 @@ impl Leader {
             }
         }
         if let Some(drain) = self.reconfiguration.drain() {
-            drain.tell(base, self.ballot, &receivers);
+            drain.send_to(base, self.ballot, &receivers);
         }
         // A silent peer may not know the membership or the current addresses, or may have lost them with its
         // disk. Send the membership before the heartbeat, because the peer may hold a different history of
@@ -115,7 +115,7 @@ impl Leader {
     pub(crate) fn lease(&self, base: &Base) -> Option<(Ballot, Time)> {
         let lease = base.config.lease?;
         // No lease during a membership change, because two quorums would have to grant it.
-        if self.handover.has_released_lease() || !self.is_established(base) {
+        if self.transfer.has_released_lease() || !self.is_established(base) {
             return None;
         }
         let granted = |voter: &Member| {

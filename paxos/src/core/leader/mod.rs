@@ -7,45 +7,45 @@
 //! | [`heartbeats`] | heartbeats, the quorum check and the lease |
 //! | [`reads`] | confirms leadership for linearizable reads |
 //! | [`reconfigure`], [`stage`], [`changes`] | membership changes |
-//! | [`handover`] | leadership transfer |
-//! | [`rest`] | quiesces an idle group |
+//! | [`transfer`] | leadership transfer |
+//! | [`quiescence`] | quiesces an idle group |
 //! | [`audit`], [`rollback`] | detects diverged peers and disk rollbacks |
 //! | [`progress`] | per-peer replication state |
 
 mod audit;
 mod changes;
-mod handover;
 mod heartbeats;
 mod progress;
 mod proposing;
+mod quiescence;
 mod reads;
 mod reconfigure;
 mod replication;
-mod rest;
 mod rollback;
 mod stage;
+mod transfer;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
 pub(super) use self::stage::ChangeRequest;
 use self::{
-    handover::Handover,
     heartbeats::Heartbeats,
     progress::{Progress, ProgressTable},
     proposing::Intake,
+    quiescence::Quiescence,
     reads::LeaderReads,
     replication::Delays,
-    rest::Rest,
     stage::Reconfiguration,
+    transfer::TransferState,
 };
 use super::{
     Base,
     log::NewlyChosen,
-    next::Next,
     promises::Promises,
-    report::{AcceptorId, Pulse},
+    report::{AcceptorId, HeartbeatState},
     snapshots::Laggard,
     status::PeerStatus,
+    transition::Transition,
 };
 use crate::planted;
 use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
@@ -72,8 +72,8 @@ pub(super) struct Leader {
     heartbeats: Heartbeats,
     reads: LeaderReads,
     reconfiguration: Reconfiguration,
-    handover: Handover,
-    rest: Rest,
+    transfer: TransferState,
+    quiescence: Quiescence,
 }
 
 /// Lifecycle and timers.
@@ -101,7 +101,7 @@ impl Leader {
         }
         base.log.begin_to_follow(ballot, start);
         base.set_leader(Some(ballot));
-        base.requests.reads.take_back();
+        base.requests.reads.requeue();
         leader.adopt(base);
         leader.heartbeat(base);
         leader
@@ -118,25 +118,25 @@ impl Leader {
         self.ballot
     }
 
-    pub(super) fn on_time(&mut self, base: &mut Base) -> Next {
-        if self.is_resting() || base.now < self.heartbeats.next_at {
-            return Next::Stay;
+    pub(super) fn on_time(&mut self, base: &mut Base) -> Transition {
+        if self.is_quiesced() || base.now < self.heartbeats.next_at {
+            return Transition::Stay;
         }
         if !self.was_followed(base) {
-            return Next::StepDown;
+            return Transition::StepDown;
         }
         if let Some(next) = self.own_change(base) {
             self.propose_membership(base, &next, None);
         }
-        self.heartbeat_or_rest(base);
+        self.heartbeat_or_quiesce(base);
         self.follow_preference(base);
-        Next::Stay
+        Transition::Stay
     }
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
-        let heartbeat_at = (!self.is_resting()).then_some(self.heartbeats.next_at);
+        let heartbeat_at = (!self.is_quiesced()).then_some(self.heartbeats.next_at);
         let times = [heartbeat_at, self.reconfiguration.deadline(), self.reads.deadline()];
-        let times = times.into_iter().chain(self.delays.deadlines()).chain([self.handover.deadline(base)]);
+        let times = times.into_iter().chain(self.delays.deadlines()).chain([self.transfer.deadline(base)]);
         times.flatten().min()
     }
 }
@@ -188,7 +188,7 @@ impl Leader {
             let heard_before = peer.contact.is_heard.then(|| now.since(peer.contact.at));
             // A quiesced group sends no heartbeats, so use the node-level failure detector.
             let alive = heard_before.is_some_and(|ago| {
-                if self.is_resting() {
+                if self.is_quiesced() {
                     base.nodes.is_alive(peer.node)
                 } else {
                     ago < base.config.election_timeout
@@ -219,25 +219,30 @@ impl Leader {
         let Some(peer) = self.peers.sender(sender).filter(|peer| peer.counts()) else { return };
         peer.acknowledged(upto, chosen, base.now);
         self.count_votes(base);
-        base.log.note_watermark(sender.0, chosen);
+        base.log.note_commit_index(sender.0, chosen);
     }
 
-    pub(super) fn on_heartbeat_reply(&mut self, base: &mut Base, sender: AcceptorId, pulse: Pulse) -> Next {
+    pub(super) fn on_heartbeat_reply(
+        &mut self,
+        base: &mut Base,
+        sender: AcceptorId,
+        pulse: HeartbeatState,
+    ) -> Transition {
         let (from, storage) = sender;
         let Some(peer) = self.peers.get_mut(from) else {
-            return Next::Stay;
+            return Transition::Stay;
         };
         // Only a reply to a newer heartbeat proves that the disk has changed. An older reply may be stale.
         if *peer.storage.get_or_insert(storage) != storage {
             if pulse.round <= peer.contact.answered {
-                return Next::Stay;
+                return Transition::Stay;
             }
             *peer = Progress { storage: Some(storage), ..Progress::new(from, self.start, 0, base.now) };
         }
         if peer.has_rolled_back(base, self.ballot, &pulse, self.heartbeats.round) {
             // Its promise may have been lost in the rollback.
             self.reconfiguration.promises.keep(|node| node != from);
-            return Next::Stay;
+            return Transition::Stay;
         }
         // A heartbeat whose send time is no longer retained is too old to extend the lease.
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
@@ -254,7 +259,7 @@ impl Leader {
             contact.is_ready = pulse.ready;
         }
         self.count_votes(base);
-        base.log.note_watermark(from, pulse.chosen);
+        base.log.note_commit_index(from, pulse.chosen);
         self.confirm_reads(base);
         self.compare_with_peer(base, from, pulse.checkpoint)
     }
@@ -306,15 +311,20 @@ impl Leader {
     }
 
     /// Handles entries that were learned from a peer instead of being chosen by this leader's own vote count.
-    pub(super) fn on_learned(&mut self, base: &mut Base, newly: &[NewlyChosen], is_other: bool) -> Next {
+    pub(super) fn on_learned(
+        &mut self,
+        base: &mut Base,
+        newly: &[NewlyChosen],
+        is_other: bool,
+    ) -> Transition {
         if is_other || newly.iter().any(|newly| newly.changes_members) {
             // A leader with a higher ballot exists and may be far ahead.
-            return Next::Follow(None);
+            return Transition::Follow(None);
         }
         for newly in newly {
             self.on_chosen(base, *newly);
         }
-        Next::Stay
+        Transition::Stay
     }
 
     /// Whether every entry that may have been chosen under an earlier leader has been re-proposed, and
@@ -331,7 +341,7 @@ impl Leader {
     /// Whether a membership change or leadership transfer is in progress, or the leader is waiting for more
     /// promises.
     const fn is_in_transition(&self) -> bool {
-        !self.reconfiguration.is_steady() || self.handover.is_open()
+        !self.reconfiguration.is_steady() || self.transfer.is_open()
     }
 
     /// Pauses replication to `peer` until it answers a later heartbeat.

@@ -6,7 +6,7 @@ use core::{slice, time::Duration};
 use super::rollback::ReportedState;
 use crate::core::{
     Base,
-    report::{AcceptorId, Checkpoint},
+    report::{AcceptorId, LogHash},
 };
 use crate::planted;
 use crate::types::{Member, Membership, NodeId, Slot, StorageId, Time};
@@ -23,13 +23,13 @@ struct Sent {
     at: Time,
 }
 
-/// The sort key by which a leader selects voters for a quorum, given a voter's latency (`takes`) and the
+/// The sort key by which a leader selects voters for a quorum, given a voter's latency (`latency`) and the
 /// lowest latency (`quickest`). Voters slower than 1.5 times the quickest come last. The others are in id
 /// order, starting after the leader and wrapping around. All groups led by one node thus select the same
 /// voters, which get large batches, and the load is spread evenly over the nodes.
-pub(super) fn quorum_order(takes: Duration, quickest: Duration, voter: NodeId, leader: NodeId) -> impl Ord {
-    let is_quick = takes <= quickest.saturating_add(quickest / 2);
-    let lateness = if is_quick { Duration::ZERO } else { takes };
+pub(super) fn quorum_order(latency: Duration, quickest: Duration, voter: NodeId, leader: NodeId) -> impl Ord {
+    let is_quick = latency <= quickest.saturating_add(quickest / 2);
+    let lateness = if is_quick { Duration::ZERO } else { latency };
     (lateness, voter < leader, voter)
 }
 
@@ -44,7 +44,7 @@ impl Latency {
 
     /// The greater of the average and the age of the oldest outstanding request. `Duration::MAX` without a
     /// sample.
-    fn takes(self, oldest_open: Option<Time>, now: Time) -> Duration {
+    fn latency(self, oldest_open: Option<Time>, now: Time) -> Duration {
         let open = oldest_open.map_or(Duration::ZERO, |at| now.since(at));
         self.0.unwrap_or(Duration::MAX).max(open)
     }
@@ -105,12 +105,12 @@ pub(super) struct Progress {
     pub(super) sending: Sending,
     pub(super) contact: Contact,
     /// The highest commit index sent to the peer.
-    pub(super) told: Slot,
+    pub(super) sent_commit_index: Slot,
     /// The peer's clients are waiting for the commit index, so it is sent without delay.
-    pub(super) is_told_now: bool,
+    pub(super) needs_commit_index: bool,
     /// The peer's most recently compared checkpoint. `differs` records whether one ever mismatched the
     /// leader's.
-    pub(super) compared: Checkpoint,
+    pub(super) compared: LogHash,
     pub(super) differs: bool,
     /// The durable state that the peer has reported, for rollback detection.
     pub(super) reported: ReportedState,
@@ -155,7 +155,7 @@ pub(super) struct Contact {
     /// Whether the peer last reported that it could lead.
     pub(super) is_ready: bool,
     /// The latest round in which the peer confirmed that it has quiesced.
-    pub(super) rests_in: u64,
+    pub(super) quiesced_in: u64,
 }
 
 impl Contact {
@@ -171,7 +171,7 @@ impl Contact {
 
     /// The estimated heartbeat round-trip time.
     pub(super) fn answers_after(&self, now: Time) -> Duration {
-        self.answering.takes(self.asked.map(|(_, at)| at), now)
+        self.answering.latency(self.asked.map(|(_, at)| at), now)
     }
 }
 
@@ -199,7 +199,7 @@ impl Sending {
 
     /// The estimated time for the peer to accept entries durably.
     pub(super) fn accepts_after(&self, now: Time) -> Duration {
-        self.accepting.takes(self.in_flight.front().map(|sent| sent.at), now)
+        self.accepting.latency(self.in_flight.front().map(|sent| sent.at), now)
     }
 }
 
@@ -361,11 +361,11 @@ mod tests {
     #[test]
     fn a_leader_selects_voters_in_id_order_after_itself_and_slow_ones_last() {
         let order = |leader: u64, millis: [u64; 4]| {
-            let takes = |voter: u64| Duration::from_millis(millis[voter as usize - 1]);
-            let quickest = (1..=4).filter(|voter| *voter != leader).map(takes).min();
+            let latency = |voter: u64| Duration::from_millis(millis[voter as usize - 1]);
+            let quickest = (1..=4).filter(|voter| *voter != leader).map(latency).min();
             let mut voters: Vec<u64> = (1..=4).filter(|voter| *voter != leader).collect();
             voters.sort_by_key(|voter| {
-                quorum_order(takes(*voter), quickest.expect("three voters"), NodeId(*voter), NodeId(leader))
+                quorum_order(latency(*voter), quickest.expect("three voters"), NodeId(*voter), NodeId(leader))
             });
             voters
         };

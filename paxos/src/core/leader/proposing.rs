@@ -34,7 +34,7 @@ impl Intake {
 impl Leader {
     /// Proposes queued commands until the window is full.
     pub(crate) fn propose_waiting(&mut self, base: &mut Base) {
-        if self.handover.commands_wait() || !self.has_adopted() {
+        if self.transfer.commands_wait() || !self.has_adopted() {
             return;
         }
         if self.intake.origins.is_none() {
@@ -64,14 +64,14 @@ impl Leader {
 
     /// Takes the commands for the next entry.
     fn next_batch(&mut self, base: &mut Base) -> Vec<Command> {
-        let (max_commands, mut room) = (base.config.max_batch_commands, base.config.max_batch_bytes);
+        let (max_commands, mut remaining) = (base.config.max_batch_commands, base.config.max_batch_bytes);
         let mut batch = Vec::new();
         let intake = &mut self.intake;
         intake.own_first = !intake.own_first;
         for own in [intake.own_first, !intake.own_first] {
             loop {
                 // The first command always fits.
-                let fits = |bytes| batch.is_empty() || (batch.len() < max_commands && bytes <= room);
+                let fits = |bytes| batch.is_empty() || (batch.len() < max_commands && bytes <= remaining);
                 let next = if own {
                     base.requests.proposals.next_to_propose(base.identity.node, base.incarnation, fits)
                 } else {
@@ -79,7 +79,7 @@ impl Leader {
                     next.inspect(|command| intake.forwarded_bytes -= command.payload.len())
                 };
                 let Some(command) = next else { break };
-                room = room.saturating_sub(command.payload.len());
+                remaining = remaining.saturating_sub(command.payload.len());
                 batch.push(command);
             }
         }

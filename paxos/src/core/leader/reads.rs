@@ -9,14 +9,14 @@ use super::{
     Leader,
     progress::{Progress, quorum_order},
 };
-use crate::core::{Base, requests::Asker};
+use crate::core::{Base, requests::Requester};
 use crate::planted;
 use crate::types::{NodeId, Slot, Time};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct LeaderReads {
     /// `ReadIndex` requests from peers. Local reads are queued in `requests`.
-    waiting: Vec<Asker>,
+    waiting: Vec<Requester>,
     round: Option<Round>,
 }
 
@@ -26,7 +26,7 @@ struct Round {
     /// A quorum must answer this heartbeat round or a later one.
     heartbeat: u64,
     index: Slot,
-    askers: Vec<Asker>,
+    requesters: Vec<Requester>,
     /// When to send the heartbeat to all peers, if it went only to a quorum.
     widen_at: Option<Time>,
 }
@@ -42,11 +42,11 @@ impl LeaderReads {
 }
 
 impl Leader {
-    pub(crate) fn on_read_index(&mut self, base: &mut Base, asker: Asker) {
+    pub(crate) fn on_read_index(&mut self, base: &mut Base, requester: Requester) {
         if self.reads.waiting.len() < base.config.max_pending_reads {
-            self.reads.waiting.push(asker);
+            self.reads.waiting.push(requester);
         } else {
-            base.answer_read(asker, None);
+            base.answer_read(requester, None);
         }
     }
 
@@ -64,12 +64,12 @@ impl Leader {
         if !is_known || (self.reads.waiting.is_empty() && !base.requests.reads.has_waiting()) {
             return;
         }
-        let mut askers = core::mem::take(&mut self.reads.waiting);
-        askers.extend(base.requests.reads.take_waiting().map(Asker::Own));
+        let mut requesters = core::mem::take(&mut self.reads.waiting);
+        requesters.extend(base.requests.reads.take_waiting().map(Requester::Own));
         let enough = self.quick_quorum(base);
         let widen_at = enough.as_ref().map(|_| base.now.plus(base.config.heartbeat_interval / 10));
         let heartbeat = self.heartbeats.round + 1;
-        self.reads.round = Some(Round { heartbeat, index, askers, widen_at });
+        self.reads.round = Some(Round { heartbeat, index, requesters, widen_at });
         self.heartbeat_to(base, |node| enough.as_ref().is_none_or(|voters| voters.contains(&node)));
         self.confirm_reads(base);
     }
@@ -109,11 +109,11 @@ impl Leader {
         else {
             return;
         };
-        for asker in round.askers {
-            if let Asker::Peer { node, .. } = asker {
-                self.tell_soon(node);
+        for requester in round.requesters {
+            if let Requester::Peer { node, .. } = requester {
+                self.notify_commit(node);
             }
-            base.answer_read(asker, Some(round.index));
+            base.answer_read(requester, Some(round.index));
         }
     }
 
@@ -121,8 +121,8 @@ impl Leader {
     /// leader.
     pub(super) fn give_up_reads(&mut self, base: &mut Base) {
         let LeaderReads { waiting, round } = core::mem::take(&mut self.reads);
-        for asker in round.map(|round| round.askers).into_iter().flatten().chain(waiting) {
-            base.answer_read(asker, None);
+        for requester in round.map(|round| round.requesters).into_iter().flatten().chain(waiting) {
+            base.answer_read(requester, None);
         }
     }
 }

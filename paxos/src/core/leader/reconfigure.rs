@@ -22,9 +22,9 @@ use crate::core::{
     alarm::Alarm,
     io::{Output, Token},
     message::Message,
-    next::Next,
     report::{AcceptorId, Reported},
-    requests::Asker,
+    requests::Requester,
+    transition::Transition,
 };
 use crate::planted;
 use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
@@ -32,12 +32,12 @@ use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
 /// Membership change requests: validation, draining and the reply.
 impl Leader {
     /// Validates and starts a requested change. Nodes that it removes are drained before it is proposed.
-    pub(crate) fn on_change(&mut self, base: &mut Base, asker: Asker, change: ChangeRequest) {
+    pub(crate) fn on_change(&mut self, base: &mut Base, requester: Requester, change: ChangeRequest) {
         let next = match self.check_change(base, &change) {
             Ok(next) => next,
-            Err(refusal) => return base.answer_change(asker, Err(refusal)),
+            Err(refusal) => return base.answer_change(requester, Err(refusal)),
         };
-        self.reconfiguration.asker = Some(asker);
+        self.reconfiguration.requester = Some(requester);
         let leaving = self.leaving(base, &next);
         if leaving.is_empty() {
             self.propose_membership(base, &next, None);
@@ -70,8 +70,8 @@ impl Leader {
     }
 
     fn answer_change(&mut self, base: &mut Base, result: Result<Membership, ChangeRejection>) {
-        if let Some(asker) = self.reconfiguration.asker.take() {
-            base.answer_change(asker, result);
+        if let Some(requester) = self.reconfiguration.requester.take() {
+            base.answer_change(requester, result);
         }
     }
 
@@ -81,19 +81,19 @@ impl Leader {
         match &self.reconfiguration.stage {
             Stage::Draining(..) => self.answer_change(base, Err(ChangeRejection::NoLeader)),
             Stage::Proposed(next, _) if next != base.log.members() => {
-                if let Some(Asker::Own(token)) = self.reconfiguration.asker.take() {
+                if let Some(Requester::Own(token)) = self.reconfiguration.requester.take() {
                     base.outputs.push_back(Output::Unknown { token });
                 }
                 // The proposed membership may never be chosen, so revert to the chosen addresses.
-                base.reach_members_as_told();
+                base.reset_peer_addresses();
             }
             _ => self.answer_change(base, Ok(base.log.members().clone())),
         }
     }
 
     /// Handles the cancellation of a local request. Returns whether it was the pending change.
-    pub(crate) fn forget_asker(&mut self, token: Token) -> bool {
-        self.reconfiguration.asker.take_if(|asker| *asker == Asker::Own(token)).is_some()
+    pub(crate) fn forget_requester(&mut self, token: Token) -> bool {
+        self.reconfiguration.requester.take_if(|requester| *requester == Requester::Own(token)).is_some()
     }
 }
 
@@ -103,9 +103,9 @@ impl Leader {
     /// undecided slot.
     pub(super) fn adopt(&mut self, base: &mut Base) {
         while self.reconfiguration.is_steady() && self.next <= self.inherited {
-            if !self.reconfiguration.promises.tell_of(self.next, base.log.members()) {
+            if !self.reconfiguration.promises.quorum_reported(self.next, base.log.members()) {
                 self.reconfiguration.stage = Stage::Undecided { since: base.now, ask_at: base.now };
-                base.unsettled = true;
+                base.needs_flush = true;
                 break;
             }
             let found = self.reconfiguration.promises.take_found(self.next);
@@ -113,20 +113,20 @@ impl Leader {
                 self.next = self.next.next();
                 continue;
             }
-            self.assign_in_turn(base, found.map_or(Entry::NOOP, |accepted| accepted.entry), None);
+            self.assign_next_slot(base, found.map_or(Entry::NOOP, |accepted| accepted.entry), None);
         }
         base.acknowledge();
     }
 
     /// Proposes a membership in the next slot.
     pub(super) fn propose_membership(&mut self, base: &mut Base, next: &Membership, drain: Option<Drain>) {
-        self.assign_in_turn(base, next.to_entry(), drain);
+        self.assign_next_slot(base, next.to_entry(), drain);
         base.acknowledge();
     }
 
     /// Assigns the next slot to `entry`, and blocks further proposals if it is a membership that takes
     /// effect.
-    fn assign_in_turn(&mut self, base: &mut Base, entry: Entry, drain: Option<Drain>) {
+    fn assign_next_slot(&mut self, base: &mut Base, entry: Entry, drain: Option<Drain>) {
         let membership = Membership::from_entry(&entry);
         self.assign(base, entry);
         let Some(next) = membership.filter(|next| base.log.takes_effect(next)) else {
@@ -181,35 +181,35 @@ impl Leader {
             // Shorten the leaderless period: the best successor takes over without waiting for the lease to
             // expire.
             if let Some(successor) = self.best_successor(base) {
-                self.tell_to_take_over(base, successor, false);
+                self.send_take_over(base, successor, false);
             }
             self.heartbeat(base);
         }
     }
 
     /// Advances to the next stage if the current one is complete.
-    pub(crate) fn tend_reconfiguration(&mut self, base: &mut Base) -> Next {
+    pub(crate) fn poll_reconfiguration(&mut self, base: &mut Base) -> Transition {
         let Reconfiguration { stage, promises, .. } = &self.reconfiguration;
         let (members, chosen) = (base.log.members(), base.log.chosen());
         let is_complete = match stage {
-            Stage::Steady | Stage::Proposed(..) => return Next::Stay,
+            Stage::Steady | Stage::Proposed(..) => return Transition::Stay,
             Stage::Draining(drain, _) => {
                 if drain.is_over(base) {
                     self.end_drain(base);
                 }
-                return Next::Stay;
+                return Transition::Stay;
             }
             Stage::Leaving { .. } => return self.leave_if_known(base),
             Stage::Chosen { .. } => promises.are_complete(members, chosen),
             // A late promise may carry a higher commit index and omit the entries below it. Those must be
             // learned first.
             Stage::Undecided { .. } => {
-                promises.are_complete(members, chosen) && promises.tell_of(self.next, members)
+                promises.are_complete(members, chosen) && promises.quorum_reported(self.next, members)
             }
         };
         if !is_complete {
             self.ask_voters(base);
-            return Next::Stay;
+            return Transition::Stay;
         }
         self.inherited = self.inherited.max(promises.last());
         let has_changed = matches!(stage, Stage::Chosen { .. });
@@ -220,7 +220,7 @@ impl Leader {
             self.confirm_reads(base);
         }
         self.adopt(base);
-        Next::Stay
+        Transition::Stay
     }
 
     fn ask_voters(&mut self, base: &mut Base) {
@@ -231,14 +231,14 @@ impl Leader {
         if base.now < *ask_at {
             return;
         }
-        *ask_at = base.ask_again_at();
+        *ask_at = base.retry_at();
         let mut asked = promises.missing(base.log.members(), base.log.chosen());
         if let Stage::Undecided { since, .. } = stage {
-            let patience = base.config.election_timeout * 4;
+            let timeout = base.config.election_timeout * 4;
             // While the log lags, the slot may still be learned from a peer.
-            let is_undecidable = asked.is_empty() && !base.log.lags() && base.now.since(*since) >= patience;
+            let is_undecidable = asked.is_empty() && !base.log.lags() && base.now.since(*since) >= timeout;
             asked.extend(promises.damaged_at(self.next).map(|voter| (voter, self.next)));
-            if is_undecidable && base.catch_up.give_up_deciding(self.next) {
+            if is_undecidable && base.catch_up.mark_undecidable(self.next) {
                 // Every voter has reported and the slot is still undecided, so an operator must be alerted.
                 base.alarm(Alarm::Undecidable { slot: self.next });
             }
@@ -270,7 +270,7 @@ impl Leader {
             let known = base.log.chosen();
             reported.entries.retain(|(slot, _)| *slot > known);
             self.reconfiguration.promises.take(from, chosen, known, reported);
-            base.log.note_watermark(from.0, chosen);
+            base.log.note_commit_index(from.0, chosen);
         }
     }
 }
@@ -287,14 +287,14 @@ impl Leader {
     }
 
     /// Steps down once a quorum of the new voters knows the membership that excludes this node.
-    fn leave_if_known(&mut self, base: &mut Base) -> Next {
+    fn leave_if_known(&mut self, base: &mut Base) -> Transition {
         let latest = base.log.membership();
         if !self.has_quorum(base, &latest.membership, |peer| peer.known_chosen >= latest.at) {
-            return Next::Stay;
+            return Transition::Stay;
         }
-        let told = Message::Chosen { ballot: self.ballot, start: self.start, chosen: base.log.chosen() };
-        base.send_all(base.other_members().collect(), told);
+        let message = Message::Chosen { ballot: self.ballot, start: self.start, chosen: base.log.chosen() };
+        base.send_all(base.other_members().collect(), message);
         self.answer_change(base, Ok(base.log.members().clone()));
-        Next::StepDown
+        Transition::StepDown
     }
 }

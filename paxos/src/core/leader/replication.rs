@@ -25,9 +25,9 @@ use crate::types::{Entry, NodeId, Time};
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Delays {
     /// When to send the commit index separately, unless another message carries it first.
-    tell_at: Option<Time>,
+    commit_index_at: Option<Time>,
     /// When to send the delayed entries to the peers that were left out.
-    copy_at: Option<Time>,
+    delayed_entries_at: Option<Time>,
     /// When to send the delayed entries early because nothing has been chosen.
     ask_all_at: Option<Time>,
     /// Bytes of entries proposed since peers were first left out.
@@ -36,16 +36,16 @@ pub(super) struct Delays {
 
 impl Delays {
     pub(super) const fn deadlines(&self) -> [Option<Time>; 3] {
-        [self.tell_at, self.copy_at, self.ask_all_at]
+        [self.commit_index_at, self.delayed_entries_at, self.ask_all_at]
     }
 
     pub(super) const fn are_over(&self) -> bool {
-        self.tell_at.is_none() && self.copy_at.is_none()
+        self.commit_index_at.is_none() && self.delayed_entries_at.is_none()
     }
 
     /// Updates the deadlines after an entry was chosen. `more` means that other entries are in flight.
     pub(super) fn on_chosen(&mut self, base: &Base, more: bool) {
-        self.tell_at.get_or_insert(base.now.plus(base.config.max_watermark_delay));
+        self.commit_index_at.get_or_insert(base.now.plus(base.config.max_watermark_delay));
         // The selected quorum is making progress, so restart its timer.
         if self.ask_all_at.is_some() {
             self.ask_all_at = more.then_some(base.now.plus(base.config.max_vote_delay));
@@ -54,13 +54,13 @@ impl Delays {
 
     /// Sends to all peers at the next pass, because the selected quorum cannot be completed.
     pub(super) fn ask_all_now(&mut self) {
-        self.ask_all_at = self.copy_at.map(|_| Time::default());
+        self.ask_all_at = self.delayed_entries_at.map(|_| Time::default());
     }
 
     /// Ends all delays, because every peer needs the chosen entry now.
     pub(super) fn end(&mut self, now: Time) {
-        self.copy_at = self.copy_at.map(|_| now);
-        self.tell_at = Some(now);
+        self.delayed_entries_at = self.delayed_entries_at.map(|_| now);
+        self.commit_index_at = Some(now);
     }
 }
 
@@ -97,13 +97,13 @@ impl Leader {
             });
             let best = others.min().map(|(_, node)| node);
             let Some(peer) = best.and_then(|node| self.peers.get_mut(node)) else {
-                return self.leave_out_nobody();
+                return self.include_all_peers();
             };
             peer.sending.left_out = false;
         }
     }
 
-    fn leave_out_nobody(&mut self) {
+    fn include_all_peers(&mut self) {
         for peer in self.peers.iter_mut() {
             peer.sending.left_out = false;
         }
@@ -137,21 +137,20 @@ impl Leader {
             |peer: &Progress| may_be_sent(peer) && end.since(peer.sending.next) >= max_copy_entries;
         let is_full = self.delays.copy_bytes > max_copy_bytes || self.peers.iter().any(is_far_behind);
         let is_over = |at: &mut Option<Time>| at.take_if(|at| *at <= now).is_some();
-        let delays_over = [&mut self.delays.copy_at, &mut self.delays.ask_all_at].map(is_over);
+        let delays_over = [&mut self.delays.delayed_entries_at, &mut self.delays.ask_all_at].map(is_over);
         let is_due = is_full || delays_over.contains(&true);
         // During a transition the voters are about to change, or a specific voter is needed.
-        let asks_everybody =
-            is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.is_in_transition();
-        let is_left_out = |peer: &Progress| peer.sending.left_out && !peer.sending.awaits && !asks_everybody;
+        let sends_to_all = is_due || copy_delay.is_zero() || vote_delay.is_zero() || self.is_in_transition();
+        let is_left_out = |peer: &Progress| peer.sending.left_out && !peer.sending.awaits && !sends_to_all;
         if self.peers.iter().all(|peer| peer.sending.next >= end || is_left_out(peer)) {
             return;
         }
         if is_due && chosen.next() == end {
             // No entry is in flight to carry the commit index to the peers that already have the entries.
-            self.delays.tell_at = self.delays.tell_at.map(|_| now);
+            self.delays.commit_index_at = self.delays.commit_index_at.map(|_| now);
         }
-        if asks_everybody {
-            self.leave_out_nobody();
+        if sends_to_all {
+            self.include_all_peers();
         } else {
             self.leave_out(base, max_copy_entries);
         }
@@ -171,7 +170,7 @@ impl Leader {
             for peer in self.peers.iter_mut() {
                 if peer.sending.next == first && is_ready(peer) {
                     peer.sending.sent(upto, bytes, now);
-                    peer.told = chosen;
+                    peer.sent_commit_index = chosen;
                     peer.sending.awaits &= peer.sending.next < end;
                     to.push(peer.node);
                 }
@@ -184,17 +183,17 @@ impl Leader {
             waits |= peer.sending.left_out;
         }
         if waits {
-            self.delays.copy_at.get_or_insert(now.plus(copy_delay));
+            self.delays.delayed_entries_at.get_or_insert(now.plus(copy_delay));
             if chosen.next() < end {
                 self.delays.ask_all_at.get_or_insert(now.plus(vote_delay));
             }
         } else {
-            self.delays = Delays { tell_at: self.delays.tell_at, ..Delays::default() };
+            self.delays = Delays { commit_index_at: self.delays.commit_index_at, ..Delays::default() };
         }
     }
 
     /// Sends delayed entries to the selected peers now, before they are told that those entries are chosen.
-    pub(super) fn hurry_copies(&mut self, base: &mut Base, to: impl Fn(&Progress) -> bool) {
+    pub(super) fn flush_delayed_entries(&mut self, base: &mut Base, to: impl Fn(&Progress) -> bool) {
         let chosen = base.log.chosen();
         let mut any = false;
         for peer in self.peers.iter_mut() {
@@ -208,49 +207,49 @@ impl Leader {
         }
     }
 
-    /// Sends the commit index to peers whose clients are waiting for it, and to all peers once `tell_at` has
+    /// Sends the commit index to peers whose clients are waiting for it, and to all peers once `commit_index_at` has
     /// passed.
-    pub(crate) fn tell_watermark(&mut self, base: &mut Base) {
+    pub(crate) fn send_commit_index(&mut self, base: &mut Base) {
         for node in base.applying.take_awaited() {
-            self.tell_soon(node);
+            self.notify_commit(node);
         }
-        if self.delays.tell_at.is_some() {
-            base.nodes.urgent().iter().for_each(|node| self.tell_soon(*node));
+        if self.delays.commit_index_at.is_some() {
+            base.nodes.urgent().iter().for_each(|node| self.notify_commit(*node));
         }
-        let users_wait = self.peers.iter().any(|peer| peer.is_told_now);
-        if !users_wait && self.delays.tell_at.is_none() {
+        let users_wait = self.peers.iter().any(|peer| peer.needs_commit_index);
+        if !users_wait && self.delays.commit_index_at.is_none() {
             return;
         }
-        self.hurry_copies(base, |peer| peer.is_told_now);
+        self.flush_delayed_entries(base, |peer| peer.needs_commit_index);
         let (now, chosen) = (base.now, base.log.chosen());
-        let has_news = self.delays.tell_at.is_some();
-        let due = self.delays.tell_at.is_some_and(|at| at <= now);
+        let has_new_commits = self.delays.commit_index_at.is_some();
+        let due = self.delays.commit_index_at.is_some_and(|at| at <= now);
         let mut to = Receivers::default();
-        let mut all_told = true;
+        let mut all_notified = true;
         for peer in self.peers.iter_mut() {
-            let is_told_now = mem::take(&mut peer.is_told_now) || due;
+            let needs_commit_index = mem::take(&mut peer.needs_commit_index) || due;
             // The delayed `Accept` will carry the commit index.
             let is_carried = peer.sending.left_out && peer.sending.next <= chosen;
-            if !has_news || peer.told >= chosen || is_carried {
+            if !has_new_commits || peer.sent_commit_index >= chosen || is_carried {
                 continue;
             }
-            if is_told_now {
-                peer.told = chosen;
+            if needs_commit_index {
+                peer.sent_commit_index = chosen;
                 to.push(peer.node);
             } else {
-                all_told = false;
+                all_notified = false;
             }
         }
-        if all_told {
-            self.delays.tell_at = None;
+        if all_notified {
+            self.delays.commit_index_at = None;
         }
         base.send_all(to, Message::Chosen { ballot: self.ballot, start: self.start, chosen });
     }
 
     /// Marks `peer` to be sent the commit index without delay.
-    pub(super) fn tell_soon(&mut self, peer: NodeId) {
+    pub(super) fn notify_commit(&mut self, peer: NodeId) {
         if let Some(peer) = self.peers.get_mut(peer) {
-            peer.is_told_now = true;
+            peer.needs_commit_index = true;
         }
     }
 }

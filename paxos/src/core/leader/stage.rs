@@ -24,7 +24,7 @@
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use crate::core::{Base, message::Message, promises::Promises, requests::Asker};
+use crate::core::{Base, message::Message, promises::Promises, requests::Requester};
 use crate::types::{Ballot, Change, Membership, NodeId, Time};
 
 #[derive(Clone, Debug, Hash)]
@@ -63,7 +63,7 @@ pub(super) struct Reconfiguration {
     /// The promises at this leader's ballot, including the entries not yet adopted.
     pub(super) promises: Promises,
     /// The requester of the pending change.
-    pub(super) asker: Option<Asker>,
+    pub(super) requester: Option<Requester>,
     /// The number of drains started by this leader.
     pub(super) drains: u64,
 }
@@ -110,7 +110,7 @@ pub(super) struct Drain {
     /// Identifies the drain within this leadership.
     number: u64,
     /// The peers being removed, and whether each has replied `Drained`.
-    told: BTreeMap<NodeId, bool>,
+    drained: BTreeMap<NodeId, bool>,
     give_up_at: Time,
 }
 
@@ -122,21 +122,21 @@ impl Drain {
             base.requests.drain_own(number);
         }
         let others = leaving.iter().filter(|node| **node != own);
-        let told = others.map(|node| (*node, false)).collect();
-        let drain = Self { number, told, give_up_at: base.now.plus(base.config.election_timeout) };
-        drain.tell(base, ballot, leaving);
+        let drained = others.map(|node| (*node, false)).collect();
+        let drain = Self { number, drained, give_up_at: base.now.plus(base.config.election_timeout) };
+        drain.send_to(base, ballot, leaving);
         drain
     }
 
     /// Sends `Drain` to the nodes in `among` that are being removed.
-    pub(super) fn tell(&self, base: &mut Base, ballot: Ballot, among: &[NodeId]) {
-        let to = among.iter().copied().filter(|node| self.told.contains_key(node)).collect();
+    pub(super) fn send_to(&self, base: &mut Base, ballot: Ballot, among: &[NodeId]) {
+        let to = among.iter().copied().filter(|node| self.drained.contains_key(node)).collect();
         base.send_all(to, Message::Drain { ballot, number: self.number });
     }
 
     pub(super) fn note_drained(&mut self, node: NodeId, number: u64) {
         if self.number == number
-            && let Some(is_drained) = self.told.get_mut(&node)
+            && let Some(is_drained) = self.drained.get_mut(&node)
         {
             *is_drained = true;
         }
@@ -145,7 +145,7 @@ impl Drain {
     /// Whether all nodes have drained or the drain has timed out.
     pub(super) fn is_over(&self, base: &Base) -> bool {
         let own_open = base.requests.is_draining() && base.requests.proposals.has_numbered();
-        let is_open = own_open || self.told.values().any(|is_drained| !is_drained);
+        let is_open = own_open || self.drained.values().any(|is_drained| !is_drained);
         !is_open || base.now >= self.give_up_at
     }
 }

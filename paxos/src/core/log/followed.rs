@@ -16,7 +16,7 @@ pub(crate) struct Followed {
     pub(crate) received: Slot,
     pub(crate) durable: Slot,
     /// `durable` has not been acknowledged to the leader yet.
-    pub(super) is_untold: bool,
+    pub(super) needs_ack: bool,
 }
 
 impl Log {
@@ -43,14 +43,14 @@ impl Log {
         self.followed.received = upto;
     }
 
-    /// Records that the entries accepted at `ballot` up to `upto` are durable. `is_told` means that they are
+    /// Records that the entries accepted at `ballot` up to `upto` are durable. `is_sent` means that they are
     /// already acknowledged. Returns whether `ballot` is the tracked leader.
-    pub(crate) fn accepted_durably(&mut self, ballot: Ballot, upto: Slot, is_told: bool) -> bool {
+    pub(crate) fn accepted_durably(&mut self, ballot: Ballot, upto: Slot, is_sent: bool) -> bool {
         let followed = &mut self.followed;
         let counts = followed.ballot == ballot;
         if counts {
             followed.durable = followed.durable.max(upto);
-            followed.is_untold |= !is_told;
+            followed.needs_ack |= !is_sent;
         }
         counts
     }
@@ -58,6 +58,6 @@ impl Log {
     /// Takes the pending acknowledgement, if any: the leader's ballot and the last durable slot.
     pub(crate) fn take_acknowledgement(&mut self) -> Option<(Ballot, Slot)> {
         let Followed { ballot, durable, .. } = self.followed;
-        mem::take(&mut self.followed.is_untold).then_some((ballot, durable))
+        mem::take(&mut self.followed.needs_ack).then_some((ballot, durable))
     }
 }

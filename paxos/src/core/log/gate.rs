@@ -7,13 +7,13 @@ use core::mem;
 use crate::core::{
     io::{Output, PersistId},
     message::Message,
-    report::Holding,
+    report::DurableState,
 };
 use crate::types::{Ballot, NodeId, Slot, WriteOp};
 
 /// An action deferred until a write is durable.
 #[derive(Clone, Debug, Hash)]
-pub(crate) enum After {
+pub(crate) enum Deferred {
     /// Send this message.
     Send(Box<(NodeId, Message)>),
     /// Acknowledge the slots up to `upto` at `ballot`, as defined by [`Message::Accepted`].
@@ -21,7 +21,7 @@ pub(crate) enum After {
         ballot: Ballot,
         upto: Slot,
         /// The driver has already taken the [message](crate::core::Replica::message_after).
-        is_told: bool,
+        is_sent: bool,
     },
     /// Count a candidate's promise to itself.
     OwnPromise { ballot: Ballot },
@@ -29,12 +29,12 @@ pub(crate) enum After {
     Quarantined,
 }
 
-impl After {
+impl Deferred {
     /// Merges `later` into `self` if one acknowledgement can cover both. Returns whether it did.
     fn takes_in(&mut self, later: &Self) -> bool {
         match (self, later) {
-            (Self::Accepted { ballot, upto, is_told }, Self::Accepted { ballot: other, upto: later, .. })
-                if ballot == other && (!*is_told || *later <= *upto) =>
+            (Self::Accepted { ballot, upto, is_sent }, Self::Accepted { ballot: other, upto: later, .. })
+                if ballot == other && (!*is_sent || *later <= *upto) =>
             {
                 *upto = (*upto).max(*later);
                 true
@@ -51,7 +51,7 @@ pub(super) struct PendingWrite {
     /// The bytes of its entries.
     bytes: usize,
     /// The highest slot and promised ballot in the write.
-    adds: Holding,
+    adds: DurableState,
 }
 
 /// Batches the operations of one cycle into one write, and defers the actions that depend on writes. Only the
@@ -69,8 +69,8 @@ pub(crate) struct Gate {
     /// The bytes of entries in `pending`.
     pub(super) pending_bytes: usize,
     /// The highest slot and promised ballot that this incarnation has made durable.
-    pub(super) holds: Holding,
-    pub(super) held: VecDeque<(PersistId, After)>,
+    pub(super) holds: DurableState,
+    pub(super) held: VecDeque<(PersistId, Deferred)>,
 }
 
 impl Gate {
@@ -81,7 +81,7 @@ impl Gate {
     /// Adds an operation to the current write and returns that write's id.
     pub(super) fn write(&mut self, op: WriteOp) -> PersistId {
         self.needed = self.building;
-        let (bytes, mut adds) = (op.entry_bytes(), Holding::default());
+        let (bytes, mut adds) = (op.entry_bytes(), DurableState::default());
         match &op {
             WriteOp::Accept { slot, .. } => adds.slot = *slot,
             WriteOp::HardState { state, .. } => adds.promised = state.promised,
@@ -106,7 +106,7 @@ impl Gate {
 
     /// Defers `what` until all non-lazy operations so far are durable. Returns it immediately if they already
     /// are.
-    pub(crate) fn after(&mut self, what: After) -> Option<After> {
+    pub(crate) fn after(&mut self, what: Deferred) -> Option<Deferred> {
         if self.needed <= self.durable {
             return Some(what);
         }
@@ -127,12 +127,12 @@ impl Gate {
         let first = self.held.partition_point(|(write, _)| *write < id);
         for at in first..self.held.len() {
             match self.held[at].1 {
-                After::Send(_) => {
-                    let (_, After::Send(message)) = self.held.remove(at)? else { return None };
+                Deferred::Send(_) => {
+                    let (_, Deferred::Send(message)) = self.held.remove(at)? else { return None };
                     return Some(*message);
                 }
-                After::Accepted { ballot, upto, ref mut is_told } if ballot.node != own && !*is_told => {
-                    *is_told = true;
+                Deferred::Accepted { ballot, upto, ref mut is_sent } if ballot.node != own && !*is_sent => {
+                    *is_sent = true;
                     return Some((ballot.node, Message::Accepted { ballot, upto, chosen }));
                 }
                 _ => {}
@@ -167,7 +167,7 @@ impl Gate {
     }
 
     /// Takes the next deferred action whose write is durable.
-    pub(crate) fn released(&mut self) -> Option<After> {
+    pub(crate) fn released(&mut self) -> Option<Deferred> {
         self.held.pop_front_if(|(id, _)| *id <= self.durable).map(|(_, what)| what)
     }
 }

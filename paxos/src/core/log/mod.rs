@@ -13,10 +13,10 @@ mod window;
 use core::time::Duration;
 
 use self::{damage::Damage, gate::Gate, memberships::Memberships, window::Window};
-pub(super) use self::{followed::Followed, gate::After};
+pub(super) use self::{followed::Followed, gate::Deferred};
 use super::{
     io::{PersistId, Start},
-    report::Holding,
+    report::DurableState,
 };
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
@@ -54,7 +54,7 @@ pub(super) struct Log {
     pub(super) gate: Gate,
     quarantine: Option<Quarantine>,
     /// What storage held when this incarnation started.
-    began: Holding,
+    began: DurableState,
 }
 
 /// An entry over which the commit index has just advanced.
@@ -172,12 +172,12 @@ impl Log {
         self.quarantine
     }
 
-    pub(super) const fn began(&self) -> Holding {
+    pub(super) const fn began(&self) -> DurableState {
         self.began
     }
 
     /// The highest slot and promised ballot that are durable.
-    pub(super) fn holds(&self) -> Holding {
+    pub(super) fn holds(&self) -> DurableState {
         self.began.join(self.gate.holds)
     }
 
@@ -188,7 +188,7 @@ impl Log {
 
     /// Whether the log permits quiescing: no entry is above the commit index, no write is pending, and no
     /// chosen entry is damaged.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.window.last() <= self.chosen
             && self.chosen_written == self.chosen
             && self.gate.is_idle()
@@ -232,7 +232,7 @@ impl Log {
             chosen_written: chosen,
             chosen_written_at: now,
             trimmed,
-            began: Holding { slot: last, promised: hard_state.promised },
+            began: DurableState { slot: last, promised: hard_state.promised },
             memberships,
             window,
             followed: Followed { start: Slot::MAX, received: chosen, durable: chosen, ..Followed::default() },
@@ -251,7 +251,7 @@ impl Log {
     }
 
     /// Records a peer's commit index.
-    pub(super) fn note_watermark(&mut self, from: NodeId, chosen: Slot) {
+    pub(super) fn note_commit_index(&mut self, from: NodeId, chosen: Slot) {
         if chosen > self.known.0 {
             self.known = (chosen, Some(from));
         }
@@ -330,10 +330,10 @@ impl Log {
     pub(super) fn begin_with(&mut self, chosen: ChosenMembership) -> bool {
         let ChosenMembership { at, ballot, .. } = chosen;
         let before = self.memberships.latest().at;
-        let is_news = at > before || (self.lacks_membership() && at == before);
+        let is_newer = at > before || (self.lacks_membership() && at == before);
         self.memberships.begin_with(chosen);
         self.note_ballot(ballot);
-        is_news
+        is_newer
     }
 
     /// Drops the memberships that no future snapshot needs, now that `slot` is applied.
@@ -361,9 +361,9 @@ impl Log {
             self.window.skip_to(upto);
         }
         self.know_chosen(upto);
-        let is_news = self.begin_with(membership);
+        let is_newer = self.begin_with(membership);
         self.begin_after(upto);
-        is_news
+        is_newer
     }
 
     /// Trims the log up to `upto`, which a snapshot replaces, with a synced write.
@@ -410,7 +410,7 @@ impl Log {
 
     /// Lazily writes the commit index at most once per `interval`, so that little has to be relearned after a
     /// restart. It joins the current write, or is written alone when the disk is idle.
-    pub(super) fn write_watermark(&mut self, now: Time, interval: Duration) {
+    pub(super) fn write_commit_index(&mut self, now: Time, interval: Duration) {
         let due = now.since(self.chosen_written_at) >= interval;
         if self.chosen > self.chosen_written && due && (!self.gate.ops.is_empty() || self.gate.is_idle()) {
             self.chosen_written_at = now;
@@ -426,7 +426,7 @@ impl Log {
 
     /// The first write with a deferred action that satisfies `waits`. If `is_urgent` or a repair is in
     /// progress, the first pending write instead.
-    pub(super) fn awaits(&self, is_urgent: bool, waits: impl Fn(&After) -> bool) -> Option<PersistId> {
+    pub(super) fn awaits(&self, is_urgent: bool, waits: impl Fn(&Deferred) -> bool) -> Option<PersistId> {
         if is_urgent || self.damage.is_being_repaired() {
             return self.gate.pending.front().map(|write| write.id);
         }
@@ -435,7 +435,7 @@ impl Log {
 
     /// Renumbers the writes so that the oldest one that is not durable has id 1.
     #[cfg(feature = "testing")]
-    pub(super) fn count_writes_anew(&mut self) {
+    pub(super) fn renumber_writes(&mut self) {
         let durable = self.gate.durable;
         let gate = &mut self.gate;
         let ids = [&mut gate.building, &mut gate.needed, &mut gate.durable].into_iter();

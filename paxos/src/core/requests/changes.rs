@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Asker, Requests};
+use super::{Requester, Requests};
 use crate::core::{
     Base,
     io::{Output, Token},
@@ -55,10 +55,14 @@ impl Base {
     }
 
     /// Delivers the result of a membership change to its requester.
-    pub(crate) fn answer_change(&mut self, asker: Asker, result: Result<Membership, ChangeRejection>) {
-        match asker {
-            Asker::Own(token) => self.outputs.push_back(Output::MembershipChanged { token, result }),
-            Asker::Peer { node, number } => {
+    pub(crate) fn answer_change(
+        &mut self,
+        requester: Requester,
+        result: Result<Membership, ChangeRejection>,
+    ) {
+        match requester {
+            Requester::Own(token) => self.outputs.push_back(Output::MembershipChanged { token, result }),
+            Requester::Peer { node, number } => {
                 self.send(node, Message::MembershipChanged { token: number, result });
             }
         }
@@ -67,7 +71,7 @@ impl Base {
 
 /// A node stops draining after more than this many heartbeats without a `Drain`. One would be too few,
 /// because messages can be lost or reordered.
-const MAX_UNTOLD_HEARTBEATS: u32 = 3;
+const MAX_HEARTBEATS_WITHOUT_DRAIN: u32 = 3;
 
 /// A drain requested by the current leader. Cleared when the leader changes.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -75,7 +79,7 @@ pub(super) struct Draining {
     /// The leader's sequence number for the drain.
     number: u64,
     /// The number of heartbeats received since the last `Drain`.
-    untold_heartbeats: u32,
+    heartbeats_without_drain: u32,
     is_answer_due: bool,
 }
 
@@ -87,7 +91,7 @@ impl Requests {
 
     /// Starts draining on a leader that is about to remove itself.
     pub(crate) fn drain_own(&mut self, number: u64) {
-        self.draining = Some(Draining { number, untold_heartbeats: 0, is_answer_due: false });
+        self.draining = Some(Draining { number, heartbeats_without_drain: 0, is_answer_due: false });
     }
 
     pub(crate) fn stop_draining(&mut self) {
@@ -96,8 +100,8 @@ impl Requests {
 
     pub(crate) fn heartbeat_came(&mut self) {
         if let Some(draining) = &mut self.draining {
-            draining.untold_heartbeats += 1;
-            if draining.untold_heartbeats > MAX_UNTOLD_HEARTBEATS {
+            draining.heartbeats_without_drain += 1;
+            if draining.heartbeats_without_drain > MAX_HEARTBEATS_WITHOUT_DRAIN {
                 self.draining = None;
             }
         }
@@ -109,18 +113,18 @@ impl Base {
     pub(crate) fn on_drain(&mut self, ballot: Ballot, number: u64) {
         let is_old = |known: Draining| known.number > number;
         if self.leader() == Some(ballot) && !self.requests.draining.is_some_and(is_old) {
-            let told = Draining { number, untold_heartbeats: 0, is_answer_due: true };
-            self.requests.draining = Some(told);
+            let draining = Draining { number, heartbeats_without_drain: 0, is_answer_due: true };
+            self.requests.draining = Some(draining);
         }
     }
 
     /// Replies `Drained` once no command is pending.
     pub(crate) fn answer_drain(&mut self) {
-        if let Some(told @ Draining { number, is_answer_due: true, .. }) = self.requests.draining
+        if let Some(draining @ Draining { number, is_answer_due: true, .. }) = self.requests.draining
             && self.requests.proposals.count() == 0
             && let Some(ballot) = self.leader()
         {
-            self.requests.draining = Some(Draining { is_answer_due: false, ..told });
+            self.requests.draining = Some(Draining { is_answer_due: false, ..draining });
             self.send(ballot.node, Message::Drained { ballot, number });
         }
     }

@@ -17,7 +17,7 @@ use crate::types::{Ballot, Incarnation, NodeId};
 
 /// The requester of an operation on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     /// A client of the leader's own node.
     Own(Token),
     /// A client of another node, with that node's request id.
@@ -59,7 +59,7 @@ impl Base {
     /// Resends or completes pending requests after the leader has changed or become unknown.
     pub(super) fn redirect_requests(&mut self) {
         self.requests.stop_draining();
-        self.requests.proposals.forward_anew();
+        self.requests.proposals.restart_forwarding();
         self.requests.reads.ask_again(self.now);
         if let Some(leader) = self.leader() {
             self.give_up_changes(leader);

@@ -139,7 +139,7 @@ impl Proposals {
     }
 
     /// Restarts forwarding from the oldest pending command, for a new leader.
-    pub(super) fn forward_anew(&mut self) {
+    pub(super) fn restart_forwarding(&mut self) {
         self.rewind_forwards(self.first);
     }
 
@@ -258,7 +258,7 @@ impl Base {
         let Some(ballot) = self.leader_elsewhere().filter(|_| self.requests.proposals.count() > 0) else {
             return;
         };
-        let again_at = self.ask_again_at();
+        let again_at = self.retry_at();
         let max_message_bytes = self.config.max_message_bytes;
         let proposals = &mut self.requests.proposals;
         if proposals.forward_next > proposals.forward_acked && self.now >= proposals.forward_again_at {
@@ -280,10 +280,10 @@ impl Base {
     }
 
     pub(crate) fn on_forwarded(&mut self, ballot: Ballot, incarnation: Incarnation, expected: u64) {
-        let is_meant = incarnation == self.incarnation && self.leader() == Some(ballot);
-        let again_at = self.ask_again_at();
+        let is_addressee = incarnation == self.incarnation && self.leader() == Some(ballot);
+        let again_at = self.retry_at();
         let proposals = &mut self.requests.proposals;
-        if is_meant && expected > proposals.forward_acked {
+        if is_addressee && expected > proposals.forward_acked {
             proposals.forwarded_upto(expected);
             proposals.forward_again_at = again_at;
         }

@@ -7,7 +7,7 @@ use alloc::{
 };
 use core::mem;
 
-use super::Asker;
+use super::Requester;
 use crate::core::{
     Base,
     io::{Output, Token},
@@ -17,7 +17,7 @@ use crate::core::{
 use crate::types::{Incarnation, Slot, Time};
 
 /// Maximum number of outstanding `ReadIndex` requests. Further reads wait and share the next one.
-const MAX_OPEN_QUESTIONS: usize = 8;
+const MAX_READ_INDEX_REQUESTS: usize = 8;
 
 /// Pending reads.
 #[derive(Clone, Debug, Default, Hash)]
@@ -25,15 +25,15 @@ pub(crate) struct Reads {
     open: BTreeSet<Token>,
     /// Reads that are not yet part of a `ReadIndex` request or a heartbeat round.
     waiting: Vec<Token>,
-    questions: VecDeque<Question>,
+    index_requests: VecDeque<ReadIndexRequest>,
     /// The last request id. It starts above the ids of earlier incarnations, so that replies to those are
     /// ignored.
-    last_question: u64,
+    last_request_id: u64,
 }
 
 /// A `ReadIndex` request to a remote leader.
 #[derive(Clone, Debug, Hash)]
-struct Question {
+struct ReadIndexRequest {
     number: u64,
     reads: Vec<Token>,
     ask_at: Time,
@@ -41,27 +41,27 @@ struct Question {
 
 impl Reads {
     pub(super) fn new(incarnation: Incarnation) -> Self {
-        Self { last_question: incarnation.0 << 20, ..Self::default() }
+        Self { last_request_id: incarnation.0 << 20, ..Self::default() }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.questions.is_empty()
+        self.open.is_empty() && self.index_requests.is_empty()
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty() || !self.questions.is_empty()
+        !self.waiting.is_empty() || !self.index_requests.is_empty()
     }
 
     /// Schedules all outstanding requests to be resent to a new leader.
     pub(super) fn ask_again(&mut self, now: Time) {
-        for question in &mut self.questions {
-            question.ask_at = now;
+        for request in &mut self.index_requests {
+            request.ask_at = now;
         }
     }
 
     /// Requeues the reads of outstanding requests, because this node is now the leader.
-    pub(crate) fn take_back(&mut self) {
-        let asked = self.questions.drain(..).flat_map(|question| question.reads);
+    pub(crate) fn requeue(&mut self) {
+        let asked = self.index_requests.drain(..).flat_map(|request| request.reads);
         self.waiting.extend(asked);
     }
 
@@ -99,14 +99,14 @@ impl Base {
 
     /// Delivers a read index to its requester. `None` means that this node cannot confirm the read, which
     /// must be retried.
-    pub(crate) fn answer_read(&mut self, asker: Asker, slot: Option<Slot>) {
+    pub(crate) fn answer_read(&mut self, requester: Requester, slot: Option<Slot>) {
         let reads = &mut self.requests.reads;
-        match (asker, slot) {
-            (Asker::Peer { node, number: token }, _) => {
+        match (requester, slot) {
+            (Requester::Peer { node, number: token }, _) => {
                 self.send(node, Message::ReadIndexReply { token, slot });
             }
-            (Asker::Own(token), None) => reads.waiting.extend(reads.open.get(&token)),
-            (Asker::Own(token), Some(slot)) => {
+            (Requester::Own(token), None) => reads.waiting.extend(reads.open.get(&token)),
+            (Requester::Own(token), Some(slot)) => {
                 if reads.open.remove(&token) {
                     self.outputs.push_back(Output::ReadReady { token, slot, lease: None });
                 }
@@ -119,37 +119,41 @@ impl Base {
         let Some(leader) = self.leader_elsewhere().filter(|_| self.requests.reads.has_waiting()) else {
             return;
         };
-        let (now, again_at) = (self.now, self.ask_again_at());
-        let Reads { waiting, questions, last_question, .. } = &mut self.requests.reads;
-        if !waiting.is_empty() && questions.len() < MAX_OPEN_QUESTIONS {
-            *last_question += 1;
-            questions.push_back(Question { number: *last_question, reads: mem::take(waiting), ask_at: now });
+        let (now, again_at) = (self.now, self.retry_at());
+        let Reads { waiting, index_requests, last_request_id, .. } = &mut self.requests.reads;
+        if !waiting.is_empty() && index_requests.len() < MAX_READ_INDEX_REQUESTS {
+            *last_request_id += 1;
+            index_requests.push_back(ReadIndexRequest {
+                number: *last_request_id,
+                reads: mem::take(waiting),
+                ask_at: now,
+            });
         }
-        for question in questions.iter_mut().filter(|question| question.ask_at <= now) {
-            question.ask_at = again_at;
-            let message = Message::ReadIndex { token: question.number };
+        for request in index_requests.iter_mut().filter(|request| request.ask_at <= now) {
+            request.ask_at = again_at;
+            let message = Message::ReadIndex { token: request.number };
             self.outputs.push_back(Output::Send { to: leader.node.into(), message });
         }
     }
 
     /// Handles a `ReadIndexReply`. If `slot` is `None`, the request is retried after a heartbeat interval.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
-        let questions = &mut self.requests.reads.questions;
-        let Some(at) = questions.iter().position(|question| question.number == number) else {
+        let index_requests = &mut self.requests.reads.index_requests;
+        let Some(at) = index_requests.iter().position(|request| request.number == number) else {
             return;
         };
         if slot.is_none() {
-            questions[at].ask_at = self.now.plus(self.config.heartbeat_interval);
-        } else if let Some(question) = questions.remove(at) {
-            for token in question.reads {
-                self.answer_read(Asker::Own(token), slot);
+            index_requests[at].ask_at = self.now.plus(self.config.heartbeat_interval);
+        } else if let Some(request) = index_requests.remove(at) {
+            for token in request.reads {
+                self.answer_read(Requester::Own(token), slot);
             }
         }
     }
 
-    pub(crate) fn questions_deadline(&self) -> Option<Time> {
+    pub(crate) fn read_index_deadline(&self) -> Option<Time> {
         self.leader_elsewhere()?;
-        self.requests.reads.questions.iter().map(|question| question.ask_at).min()
+        self.requests.reads.index_requests.iter().map(|request| request.ask_at).min()
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct TransferRequest {
     of: Ballot,
     /// The retry time, if `to` is already the leader. No leader change will confirm such a request, so it
     /// needs a reply.
-    ask_again_at: Option<Time>,
+    retry_at: Option<Time>,
     give_up_at: Time,
 }
 
@@ -42,20 +42,20 @@ impl Base {
 
     /// Whether another request may be queued. If not, rejects it with `TooMany`.
     pub(crate) fn can_await_transfer(&mut self, token: Token) -> bool {
-        let has_room = self.requests.transfers.len() < MAX_OPEN;
-        if !has_room {
+        let has_capacity = self.requests.transfers.len() < MAX_OPEN;
+        if !has_capacity {
             self.end_transfer(token, Err(TransferRejection::TooMany));
         }
-        has_room
+        has_capacity
     }
 
     /// Queues a request that completes when `to` becomes leader.
     pub(crate) fn await_transfer(&mut self, token: Token, to: NodeId) {
         let of = self.leader().unwrap_or_default();
-        let ask_again_at = (to == of.node).then_some(self.ask_again_at());
+        let retry_at = (to == of.node).then_some(self.retry_at());
         // Wait longer than the leader, which gives up one election timeout after it receives the request.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
-        self.requests.transfers.push(TransferRequest { token, to, of, ask_again_at, give_up_at });
+        self.requests.transfers.push(TransferRequest { token, to, of, retry_at, give_up_at });
     }
 
     pub(crate) fn end_transfer(&mut self, token: Token, result: Result<NodeId, TransferRejection>) {
@@ -84,9 +84,9 @@ impl Base {
 
     /// Handles the leader's confirmation that it will remain leader.
     pub(crate) fn on_leads_on(&mut self, from: NodeId, request: u64) {
-        let is_meant =
+        let is_addressee =
             |open: &TransferRequest| open.token.0 == request && open.of.node == from && open.to == from;
-        self.end_transfers(is_meant, Ok(from));
+        self.end_transfers(is_addressee, Ok(from));
     }
 
     pub(crate) fn on_transfer_refused(&mut self, from: NodeId, request: u64, reason: TransferRejection) {
@@ -99,14 +99,14 @@ impl Base {
     }
 
     /// Retransmits unconfirmed requests and fails those that have timed out.
-    pub(crate) fn tend_transfers(&mut self) {
+    pub(crate) fn poll_transfers(&mut self) {
         if self.requests.transfers.is_empty() {
             return;
         }
-        let (now, again_at) = (self.now, self.ask_again_at());
+        let (now, again_at) = (self.now, self.retry_at());
         for open in &mut self.requests.transfers {
-            if open.ask_again_at.is_some_and(|at| at <= now) {
-                open.ask_again_at = Some(again_at);
+            if open.retry_at.is_some_and(|at| at <= now) {
+                open.retry_at = Some(again_at);
                 let message = Message::TransferLeadership { request: open.token.0, to: open.to };
                 self.outputs.push_back(Output::Send { to: open.to.into(), message });
             }
@@ -116,6 +116,6 @@ impl Base {
 
     pub(crate) fn transfers_deadline(&self) -> Option<Time> {
         let open = self.requests.transfers.iter();
-        open.map(|open| open.ask_again_at.unwrap_or(open.give_up_at).min(open.give_up_at)).min()
+        open.map(|open| open.retry_at.unwrap_or(open.give_up_at).min(open.give_up_at)).min()
     }
 }

@@ -4,7 +4,7 @@ use std::{boxed::Box, string::ToString, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{APPLIES_PER_TURN, Driver, End, Turn};
+use super::{Driver, End, Iteration, MAX_APPLY_TIME};
 use crate::{
     core::Input,
     node::{
@@ -18,21 +18,23 @@ use crate::{
 
 impl Driver {
     /// Goes on with the machine for a while. What is left is done in the next turns, unless it is too much to be kept.
-    pub(super) fn work(&mut self, turn: &mut Turn) -> Result<(), End> {
+    pub(super) fn work(&mut self, iteration: &mut Iteration) -> Result<(), End> {
         let max_unapplied_bytes = self.environment.config.max_unapplied_bytes;
         while self.machine.has_step() {
-            let since = *turn.applying_since.get_or_insert(turn.looked);
-            if turn.looked - since > APPLIES_PER_TURN && self.machine.waiting_bytes() <= max_unapplied_bytes {
+            let since = *iteration.applying_since.get_or_insert(iteration.clock_read_at);
+            if iteration.clock_read_at - since > MAX_APPLY_TIME
+                && self.machine.waiting_bytes() <= max_unapplied_bytes
+            {
                 self.is_busy = true;
                 break;
             }
             self.reads.yields_to_apply = false;
             match self.machine.next_step() {
-                Some(Step::Apply(run)) => self.apply(turn, run)?,
+                Some(Step::Apply(run)) => self.apply(iteration, run)?,
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
                 Some(Step::Digest(round)) => self.take_digest(round),
                 Some(Step::Restore(upto)) => {
-                    self.audit.reverify(turn.now);
+                    self.audit.reverify(iteration.now);
                     self.requeue_reads();
                     self.install_snapshot(upto);
                     // The restore is skipped if the machine is already past `upto`.
@@ -46,15 +48,16 @@ impl Driver {
 
     /// The machine is away until the run is applied. If it may block, that happens on another thread: the group votes, and
     /// answers heartbeats, all the while.
-    fn apply(&mut self, turn: &mut Turn, run: Run) -> Result<(), End> {
-        let Some(machine) = self.machine.send_away() else { return Ok(()) };
+    fn apply(&mut self, iteration: &mut Iteration, run: Run) -> Result<(), End> {
+        let Some(machine) = self.machine.lend() else { return Ok(()) };
         let span = trace::apply(self.shared.id, self.shared.node, &run, |token| self.waiting.trace(token));
         if self.machine.may_block {
             self.spawn_blocking(move || {
                 Event::Applied(Box::new(span.in_scope(|| run.apply(machine, Instant::now()))))
             });
         } else {
-            turn.looked = self.applied(span.in_scope(|| run.apply(machine, turn.looked)))?;
+            iteration.clock_read_at =
+                self.applied(span.in_scope(|| run.apply(machine, iteration.clock_read_at)))?;
         }
         Ok(())
     }
@@ -73,14 +76,14 @@ impl Driver {
     /// Takes the machine back from a run, and gives the proposers their replies. Returns when that began.
     pub(super) fn applied(&mut self, Applied { machine, mut run, began }: Applied) -> Result<Instant, End> {
         // Those whose commands are in the run hear "unknown" when the group ends: they were chosen.
-        self.machine.come_back(machine.map_err(|error| End::Halted(error.to_string()))?, run.upto);
+        self.machine.reclaim(machine.map_err(|error| End::Halted(error.to_string()))?, run.upto);
         let metrics = &self.shared.metrics;
         let now = Instant::now();
         let took = now - began;
         let commands = run.commands.len();
         metrics.apply_duration.record(took);
-        if let Some(unsaid) = self.slow.applies.note(took, now) {
-            log!(warn, self, commands, millis = took.as_millis() as u64, unsaid, "slow apply");
+        if let Some(suppressed) = self.slow.applies.note(took, now) {
+            log!(warn, self, commands, millis = took.as_millis() as u64, suppressed, "slow apply");
         }
         metrics.proposals_applied.add(commands as u64);
         let mut fastest = Duration::MAX;
@@ -91,8 +94,8 @@ impl Driver {
                 let took = now.saturating_duration_since(since);
                 metrics.commit_duration.record(took);
                 fastest = fastest.min(took);
-                if let Some(unsaid) = self.slow.proposals.note(took, now) {
-                    log!(warn, self, proposal = ?command.id, millis = took.as_millis() as u64, unsaid, "slow proposal");
+                if let Some(suppressed) = self.slow.proposals.note(took, now) {
+                    log!(warn, self, proposal = ?command.id, millis = took.as_millis() as u64, suppressed, "slow proposal");
                 }
                 committed += 1;
                 reply.send(Ok(answer));

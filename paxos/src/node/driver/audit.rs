@@ -56,7 +56,7 @@ fn compute(frozen: Result<Option<Frozen>, String>, wanted: &Weak<()>) -> Result<
 impl Driver {
     /// Requests or starts a round if one is due. Called before the replica is polled, so a `Start` leaves ahead
     /// of every message about a later slot.
-    pub(super) fn tend_audit(&mut self, now: Time) {
+    pub(super) fn poll_audit(&mut self, now: Time) {
         if let Some(computation) = &mut self.digest_computation
             && self.machine.is_restore_next()
         {
@@ -134,7 +134,7 @@ impl Driver {
         if !self.machine.is_at(round.slot) || self.digest_computation.is_some() {
             return;
         }
-        let Some(machine) = self.machine.send_away() else { return };
+        let Some(machine) = self.machine.lend() else { return };
         let guard = Arc::new(());
         let wanted = Arc::downgrade(&guard);
         self.digest_computation = Some(Computation { wanted: Some(guard) });
@@ -143,12 +143,12 @@ impl Driver {
             let shared = self.shared.clone();
             self.spawn_blocking(move || {
                 let frozen = freeze(&*machine);
-                shared.tell(Event::MachineReturned(machine));
+                shared.notify(Event::MachineReturned(machine));
                 Event::Digested { round, report: compute(frozen, &wanted) }
             });
         } else {
             let frozen = freeze(&*machine);
-            self.machine.come_back(machine, round.slot);
+            self.machine.reclaim(machine, round.slot);
             self.spawn_blocking(move || Event::Digested { round, report: compute(frozen, &wanted) });
         }
     }
@@ -181,7 +181,7 @@ impl Driver {
             log!(error, self, slot = %round.slot, %peer, "alarm: this replica's state digest differs from a peer's");
         }
         self.shared.metrics.digest_mismatches.set(self.audit.differing_peers() as u64);
-        let Some(verdict) = self.audit.judge(now, round, &members) else { return };
+        let Some(verdict) = self.audit.evaluate(now, round, &members) else { return };
         if verdict.is_outvoted {
             self.replica.quarantine_diverged(round.slot);
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Driver, End, Turn};
+use super::{Driver, End, Iteration};
 use crate::{
     core::{Input, Token},
     error::ReadError,
@@ -15,15 +15,15 @@ use crate::{
 };
 
 impl Driver {
-    pub(in crate::node) fn take_event(&mut self, turn: &Turn, event: Event) -> Result<(), End> {
-        let now = turn.now;
+    pub(in crate::node) fn take_event(&mut self, iteration: &Iteration, event: Event) -> Result<(), End> {
+        let now = iteration.now;
         match event {
-            Event::Message { from, storage, message, room } => {
-                self.shared.inbox.give_back(room as usize);
+            Event::Message { from, storage, message, reserved } => {
+                self.shared.inbox.release(reserved as usize);
                 self.step(now, Input::Message { from, storage, message });
             }
-            Event::Audit { from, storage, message, room } => {
-                self.shared.inbox.give_back(room as usize);
+            Event::Audit { from, storage, message, reserved } => {
+                self.shared.inbox.release(reserved as usize);
                 self.on_audit_message(now, from, storage, message);
             }
             Event::Digested { round, report } => self.digested(now, round, report),
@@ -37,7 +37,7 @@ impl Driver {
             }
             Event::Wake => self.note_durable(now),
             Event::Applied(applied) => _ = self.applied(*applied)?,
-            Event::MachineReturned(machine) => self.machine.come_back(machine, self.machine.applied()),
+            Event::MachineReturned(machine) => self.machine.reclaim(machine, self.machine.applied()),
             Event::Queried { executed, postponed } => self.queried(now, executed, &postponed),
             Event::ViewClosed(executed) => self.view_closed(now, executed),
             Event::Loaded { from, loaded } => {
@@ -67,19 +67,19 @@ impl Driver {
         Ok(())
     }
 
-    pub(in crate::node) fn take_request(&mut self, turn: &Turn, request: UserRequest) {
-        let now = turn.now;
+    pub(in crate::node) fn take_request(&mut self, iteration: &Iteration, request: UserRequest) {
+        let now = iteration.now;
         let since = request.since();
-        self.shared.metrics.queue_delay.record(turn.looked.saturating_duration_since(since));
+        self.shared.metrics.queue_delay.record(iteration.clock_read_at.saturating_duration_since(since));
         let mut propose = |command: Bytes, reply, deadline| {
             let token = self.waiting.add(Waiter::Proposal { reply, since, bytes: command.len() }, deadline);
             self.step(now, Input::Propose { token, command });
         };
         match request {
             UserRequest::Propose { command, reply, deadline, .. } => propose(command, reply, deadline),
-            UserRequest::ProposeAll { commands, burst, deadline, .. } => {
+            UserRequest::ProposeAll { commands, batch, deadline, .. } => {
                 for (position, command) in commands.into_iter().enumerate() {
-                    propose(command, Reply::Burst { burst: burst.clone(), position }, deadline);
+                    propose(command, Reply::Batch { batch: batch.clone(), position }, deadline);
                 }
             }
             UserRequest::Read(request) => self.take_read(now, request),

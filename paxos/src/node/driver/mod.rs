@@ -42,11 +42,11 @@ use crate::{
 };
 
 /// For how long a turn answers reads, of all its groups, before it looks at everything else again.
-const READS_PER_TURN: Duration = Duration::from_millis(5);
+const MAX_READ_TIME: Duration = Duration::from_millis(5);
 
 /// For how long a turn applies what is chosen, before it looks at everything else again: heartbeats must not be late
 /// because much was chosen at once.
-const APPLIES_PER_TURN: Duration = Duration::from_millis(5);
+const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 
 /// How often gauges and the last known status follow the replica at the most, if nobody asks for them.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -62,11 +62,11 @@ pub(super) enum End {
 }
 
 /// A turn is one round of work of the groups that share a worker. This is what they have in common during it.
-pub(super) struct Turn {
+pub(super) struct Iteration {
     /// When it began: after everything that it takes in had arrived.
     pub(super) now: Time,
     /// The last look at the clock.
-    pub(super) looked: Instant,
+    pub(super) clock_read_at: Instant,
     /// Since when chosen commands are applied in this turn, or reads answered.
     pub(super) applying_since: Option<Instant>,
     pub(super) answering_since: Option<Instant>,
@@ -75,11 +75,11 @@ pub(super) struct Turn {
     pub(super) writes: Vec<storage::Write>,
 }
 
-impl Turn {
+impl Iteration {
     pub(super) fn new(now: Time) -> Self {
         Self {
             now,
-            looked: Instant::now(),
+            clock_read_at: Instant::now(),
             applying_since: None,
             answering_since: None,
             outbox: Outbox::default(),
@@ -167,19 +167,19 @@ impl Driver {
     }
 
     /// Carries out what follows from everything that was taken in.
-    pub(super) fn act(&mut self, turn: &mut Turn) -> Result<(), End> {
-        let now = turn.now;
+    pub(super) fn act(&mut self, iteration: &mut Iteration) -> Result<(), End> {
+        let now = iteration.now;
         while let Some(peer) = self.refused.pop_first() {
             self.step(now, Input::SendRefused(peer));
         }
         while let Some(token) = self.waiting.pop_expired(now) {
             self.expire(now, token);
         }
-        self.tend_audit(now);
+        self.poll_audit(now);
         loop {
             while let Some(output) = self.replica.poll() {
                 self.check_history(&output)?;
-                self.carry_out(turn, output)?;
+                self.execute(iteration, output)?;
             }
             if self.replica.is_state_foreign() {
                 return Err(self.reject_state());
@@ -197,9 +197,9 @@ impl Driver {
     fn spawn_blocking(&mut self, job: impl FnOnce() -> Event + Send + 'static) {
         let (shared, jobs) = (self.shared.clone(), self.snapshots.jobs());
         if self.environment.config.storage_thread {
-            jobs.spawn_blocking(move || shared.tell(job()));
+            jobs.spawn_blocking(move || shared.notify(job()));
         } else {
-            jobs.spawn(async move { shared.tell(job()) });
+            jobs.spawn(async move { shared.notify(job()) });
         }
     }
 
@@ -218,16 +218,16 @@ impl Driver {
     }
 
     /// Does what others wait for less urgently than peers for messages.
-    pub(super) fn end_turn(&mut self, turn: &mut Turn) -> Result<(), End> {
+    pub(super) fn end_iteration(&mut self, iteration: &mut Iteration) -> Result<(), End> {
         self.is_busy = false;
         // The machine may be away for a while then.
-        self.answer_reads(turn);
-        self.work(turn)?;
-        self.answer_reads(turn);
-        self.hold_apply(turn.now);
+        self.answer_reads(iteration);
+        self.work(iteration)?;
+        self.answer_reads(iteration);
+        self.hold_apply(iteration.now);
         // Others may have to be asked in place of a peer that cannot be reached.
         self.is_busy |= !self.refused.is_empty();
-        self.refresh(turn.now);
+        self.refresh(iteration.now);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{boxed::Box, format, string::ToString};
 
-use super::{Driver, End, Turn};
+use super::{Driver, End, Iteration};
 use crate::{
     core::{Alarm, Message, Output},
     error::{ChangeError, TransferError},
@@ -20,11 +20,11 @@ use crate::{
 };
 
 impl Driver {
-    pub(super) fn carry_out(&mut self, turn: &mut Turn, output: Output) -> Result<(), End> {
+    pub(super) fn execute(&mut self, iteration: &mut Iteration, output: Output) -> Result<(), End> {
         match output {
             Output::Send { to, message } => {
                 if let Some(frame) = self.encode(message) {
-                    turn.outbox.frames.extend(to.iter().map(|peer| (*peer, frame.clone())));
+                    iteration.outbox.frames.extend(to.iter().map(|peer| (*peer, frame.clone())));
                 }
             }
             Output::Persist { id, ops, sync } => {
@@ -38,7 +38,7 @@ impl Driver {
                         write.messages.push((to, frame));
                     }
                 }
-                turn.writes.push(write);
+                iteration.writes.push(write);
             }
             Output::Apply(entry) => {
                 if !entry.commands.is_empty() {
@@ -53,7 +53,7 @@ impl Driver {
             Output::Load { from, upto, max_bytes } => {
                 let group = self.shared.clone();
                 let range = Range { group: group.id, first: from, last: upto, max_bytes };
-                let done = Box::new(move |loaded| group.tell(Event::Loaded { from, loaded }));
+                let done = Box::new(move |loaded| group.notify(Event::Loaded { from, loaded }));
                 self.environment.storage.send(Job::Load(Load { range, done }));
             }
             Output::TakeSnapshot(header) => self.machine.push_step(Step::Freeze(header)),
@@ -73,7 +73,7 @@ impl Driver {
                     reply.answer(result.map_err(TransferError::Rejected));
                 }
             }
-            Output::Membership { membership, .. } => self.note_membership(turn.now, membership),
+            Output::Membership { membership, .. } => self.note_membership(iteration.now, membership),
             Output::Departed { node, address } => {
                 self.environment.update_peers(|book| book.note_departed(node, address));
             }

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, iter, mem, time::Duration, vec, vec::Vec};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Driver, READS_PER_TURN, Turn};
+use super::{Driver, Iteration, MAX_READ_TIME};
 use crate::{
     core::{Rejection, Token},
     error::ReadError,
@@ -52,27 +52,28 @@ impl Completed {
 }
 
 impl Driver {
-    pub(super) fn answer_reads(&mut self, turn: &mut Turn) {
+    pub(super) fn answer_reads(&mut self, iteration: &mut Iteration) {
         if self.snapshots.restoring.is_some() {
             return;
         }
         let mut completed = Completed::NONE;
         while let Some((token, request)) = self.waiting.next_read(self.machine.applied()) {
             // Reads may cost anything: an iteration must not take so long that heartbeats are late.
-            let since = *turn.answering_since.get_or_insert(turn.looked);
-            if turn.looked - since > READS_PER_TURN {
+            let since = *iteration.answering_since.get_or_insert(iteration.clock_read_at);
+            if iteration.clock_read_at - since > MAX_READ_TIME {
                 self.is_busy = true;
                 break;
             }
             let queries = &request.queries;
             let mut answers = mem::take(&mut self.reads.spare_answers);
             if matches!(queries, Queries::Barrier(_)) || queries.is_abandoned() {
-                turn.looked = self.complete_read(token, Ok(&mut answers), &mut completed);
+                iteration.clock_read_at = self.complete_read(token, Ok(&mut answers), &mut completed);
             } else if queries.inspection().is_none() && self.machine.reader_accepts(queries.all()) {
                 self.waiting.dequeue_read(token);
                 self.reads.parallel.insert(token);
             } else if let Some(result) = self.machine.query_inline(queries, &mut answers) {
-                turn.looked = self.complete_read(token, result.map(|()| &mut answers), &mut completed);
+                iteration.clock_read_at =
+                    self.complete_read(token, result.map(|()| &mut answers), &mut completed);
             } else {
                 self.waiting.dequeue_read(token);
                 self.reads.serial.insert(token);
@@ -80,7 +81,7 @@ impl Driver {
             answers.clear();
             self.reads.spare_answers = answers;
         }
-        self.note_completed(&completed, turn.looked);
+        self.note_completed(&completed, iteration.clock_read_at);
         self.start_parallel_reads();
         self.start_serial_reads();
     }
@@ -102,7 +103,7 @@ impl Driver {
         if self.reads.serial.is_empty() || (self.reads.yields_to_apply && self.machine.has_step()) {
             return;
         }
-        let Some(machine) = self.machine.send_away() else { return };
+        let Some(machine) = self.machine.lend() else { return };
         self.reads.yields_to_apply = true;
         let tokens: Vec<_> = iter::from_fn(|| self.reads.serial.pop_first()).take(MAX_BATCH_READS).collect();
         let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.start_read(token)).collect();
@@ -111,13 +112,13 @@ impl Driver {
             let began = Instant::now();
             let (mut executed, mut postponed) = (vec![], vec![]);
             for job in jobs {
-                if executed.is_empty() || began.elapsed() <= READS_PER_TURN {
+                if executed.is_empty() || began.elapsed() <= MAX_READ_TIME {
                     executed.push(job.on_machine(&*machine));
                 } else {
                     postponed.push(job.token);
                 }
             }
-            shared.tell(Event::MachineReturned(machine));
+            shared.notify(Event::MachineReturned(machine));
             Event::Queried { executed, postponed }
         });
     }
@@ -219,8 +220,8 @@ impl Driver {
             Read::Lease => metrics.lease_fallbacks.increment(),
             Read::Linearizable => {
                 metrics.read_index_duration.record(took);
-                if let Some(unsaid) = self.slow.reads.note(took, now) {
-                    log!(warn, self, millis = took.as_millis() as u64, unsaid, "slow read");
+                if let Some(suppressed) = self.slow.reads.note(took, now) {
+                    log!(warn, self, millis = took.as_millis() as u64, suppressed, "slow read");
                 }
             }
             Read::Stale { .. } => {}

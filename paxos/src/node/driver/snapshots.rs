@@ -82,7 +82,7 @@ impl SnapshotWork {
     }
 
     /// Why there is no snapshot behind which the log could be trimmed.
-    pub(super) fn hindrance(&self) -> Option<String> {
+    pub(super) fn blocker(&self) -> Option<String> {
         self.off.clone().or_else(|| self.unreadable.clone())
     }
 
@@ -110,7 +110,7 @@ impl Driver {
             return reply.answer(Err(SnapshotError::Off(why)));
         }
         let upto = self.machine.applied();
-        if !self.machine.is_away() && self.replica.status(now).applied < upto {
+        if !self.machine.is_lent() && self.replica.status(now).applied < upto {
             // It keeps its state itself, and the log is still being read up to there.
             return reply.answer(Err(SnapshotError::Unready { upto }));
         }
@@ -280,7 +280,7 @@ impl Driver {
         let (shared, cancel) = (self.shared.clone(), self.snapshots.cancel.clone());
         self.snapshots.jobs().spawn(async move {
             if let Some(chunk) = snapshots.read_chunk(shared.clock, shared.id, request, cancel).await {
-                shared.tell(Event::ChunkLoaded { request, chunk });
+                shared.notify(Event::ChunkLoaded { request, chunk });
             }
         });
     }
@@ -352,7 +352,7 @@ impl Driver {
             return;
         }
         let Some(snapshots) = &self.environment.snapshots else { return };
-        let Some(machine) = self.machine.send_away() else { return };
+        let Some(machine) = self.machine.lend() else { return };
         let machine = self.unconfirmed.distrusted.take().unwrap_or(machine);
         log!(info, self, %upto, "restoring the state machine from a snapshot");
         self.snapshots.restoring = Some((upto, Instant::now()));
@@ -375,7 +375,7 @@ impl Driver {
                 "the state machine could not be restored from the snapshot as of slot {upto}: {why}"
             ))
         })?;
-        self.machine.come_back(machine, upto);
+        self.machine.reclaim(machine, upto);
         if let Some((_, began)) = self.snapshots.restoring.take() {
             let took = began.elapsed();
             self.shared.metrics.snapshot_install_duration.record(took);

@@ -46,7 +46,7 @@ impl Driver {
             applied: self.machine.applied(),
             digest: None,
             restoring: self.snapshots.restoring.map(|(upto, _)| upto),
-            snapshots_off: self.snapshots.hindrance(),
+            snapshots_off: self.snapshots.blocker(),
             halted: self.shared.stopped.get().cloned(),
         }
     }
@@ -58,11 +58,14 @@ impl Driver {
 
     pub(super) fn refresh(&mut self, now: Time) {
         // A replica that falls asleep may have no turn for hours.
-        let rests = self.replica.is_resting();
-        if self.refreshed.is_some_and(|(at, rested)| now.since(at) < REFRESH && rested == rests) {
+        let is_quiesced = self.replica.is_quiesced();
+        if self
+            .refreshed
+            .is_some_and(|(at, was_quiesced)| now.since(at) < REFRESH && was_quiesced == is_quiesced)
+        {
             return;
         }
-        self.refreshed = Some((now, rests));
+        self.refreshed = Some((now, is_quiesced));
         // A digest may be costly: it is for those who ask for the status.
         let status = self.status_without_digest(now);
         set_gauges(&self.shared, &status);

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use super::{FileSnapshots, Shelf, failed, names::Kind};
+use super::{FileSnapshots, GroupFiles, failed, names::Kind};
 use crate::{
     snapshot::{CheckpointStore, SnapshotError, SnapshotHeader, format},
     state_machine::SnapshotSource,
@@ -21,15 +21,15 @@ impl FileSnapshots {
     /// The new checkpoint is read back before it replaces the only other one.
     fn replace_checkpoint(
         &self,
-        shelf: &Shelf,
+        files: &GroupFiles,
         path: &Path,
         header: &SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
-        self.write_file(shelf, path, header, source)?;
-        shelf.verify(path, header.upto)?;
-        self.disk.rename(path, &shelf.directory.join(CHECKPOINT)).map_err(failed("renaming", path))?;
-        self.sync_or_poison(&shelf.directory)
+        self.write_file(files, path, header, source)?;
+        files.verify(path, header.upto)?;
+        self.disk.rename(path, &files.directory.join(CHECKPOINT)).map_err(failed("renaming", path))?;
+        self.sync_or_poison(&files.directory)
     }
 }
 
@@ -39,37 +39,37 @@ impl CheckpointStore for FileSnapshots {
         header: &SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
-        self.save_by(header, |shelf, path| self.replace_checkpoint(shelf, path, header, source))
+        self.save_by(header, |files, path| self.replace_checkpoint(files, path, header, source))
     }
 
     fn open_checkpoint(
         &self,
         group: GroupId,
     ) -> Result<Option<(SnapshotHeader, Box<dyn Read + Send>)>, SnapshotError> {
-        let shelf = self.shelf(group);
-        let path = shelf.directory.join(CHECKPOINT);
+        let files = self.files(group);
+        let path = files.directory.join(CHECKPOINT);
         let mut file = match File::open(&path) {
             Ok(file) => BufReader::new(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("opening", &path)(error)),
         };
-        let upto = format::slot_of(&mut file).map_err(|error| shelf.unreadable(&path, Slot::ZERO, error))?;
+        let upto = format::slot_of(&mut file).map_err(|error| files.unreadable(&path, Slot::ZERO, error))?;
         let open = || {
             file.rewind()?;
             format::verify(&mut file, group, upto)?;
             file.rewind()?;
             format::Decoder::open(file, group, upto)
         };
-        let (state, header) = open().map_err(|error| shelf.unreadable(&path, upto, error))?;
+        let (state, header) = open().map_err(|error| files.unreadable(&path, upto, error))?;
         Ok(Some((header, Box::new(state))))
     }
 
     fn remove_snapshots(&self, group: GroupId, upto: Slot) -> Result<(), SnapshotError> {
         self.check_poison()?;
-        let shelf = self.shelf(group);
-        for name in shelf.names()? {
+        let files = self.files(group);
+        for name in files.names()? {
             if matches!(name.kind, Kind::Whole | Kind::Damaged) && name.upto <= upto {
-                let path = shelf.path(name);
+                let path = files.path(name);
                 match self.disk.remove(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         return Err(failed("removing", &path)(error));

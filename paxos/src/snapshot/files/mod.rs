@@ -3,7 +3,7 @@
 mod checkpoint;
 mod disk;
 mod names;
-mod room;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -64,13 +64,13 @@ pub struct FileSnapshots {
     keep: usize,
     disk: Disk,
     _lock: crate::directory::Lock,
-    shelves: Mutex<BTreeMap<GroupId, Arc<Shelf>>>,
+    groups: Mutex<BTreeMap<GroupId, Arc<GroupFiles>>>,
     poisoned: OnceLock<String>,
 }
 
 /// What one group has.
 #[derive(Debug)]
-struct Shelf {
+struct GroupFiles {
     group: GroupId,
     directory: PathBuf,
     /// Whether the directory is there, durably.
@@ -116,10 +116,10 @@ impl FileSnapshots {
             keep: KEEP,
             disk,
             _lock: lock,
-            shelves: Mutex::default(),
+            groups: Mutex::default(),
             poisoned: OnceLock::new(),
         };
-        store.tidy_up()?;
+        store.clean_up()?;
         Ok(store)
     }
 
@@ -134,7 +134,7 @@ impl FileSnapshots {
 
     /// Removes snapshots that were being written, and pieces that are of no use any more. A rename that an earlier life
     /// did not live to sync is made durable before anybody believes the name.
-    fn tidy_up(&self) -> Result<(), SnapshotError> {
+    fn clean_up(&self) -> Result<(), SnapshotError> {
         self.disk.sync_directory(&self.directory).map_err(failed("syncing", &self.directory))?;
         let entries = fs::read_dir(&self.directory).map_err(failed("listing", &self.directory))?;
         for entry in entries {
@@ -142,13 +142,13 @@ impl FileSnapshots {
             let Some(group) = names::group_of(&entry.file_name().to_string_lossy()) else {
                 continue;
             };
-            let shelf = self.shelf(group);
+            let files = self.files(group);
             // An earlier version left it to the umask who may read them.
-            crate::directory::make_existing_private(&shelf.directory)
-                .map_err(failed("closing to other users", &shelf.directory))?;
-            self.disk.sync_directory(&shelf.directory).map_err(failed("syncing", &shelf.directory))?;
-            *lock(&shelf.made) = true;
-            let names = shelf.names()?;
+            crate::directory::make_existing_private(&files.directory)
+                .map_err(failed("closing to other users", &files.directory))?;
+            self.disk.sync_directory(&files.directory).map_err(failed("syncing", &files.directory))?;
+            *lock(&files.made) = true;
+            let names = files.names()?;
             let newest = names.iter().filter(|name| name.kind == Kind::Whole).map(|name| name.upto).max();
             for name in names {
                 let useless = match name.kind {
@@ -157,7 +157,7 @@ impl FileSnapshots {
                     Kind::Whole | Kind::Damaged => false,
                 };
                 if useless {
-                    let path = shelf.path(name);
+                    let path = files.path(name);
                     self.disk.remove(&path).map_err(failed("removing", &path))?;
                 }
             }
@@ -165,10 +165,10 @@ impl FileSnapshots {
         Ok(())
     }
 
-    fn shelf(&self, group: GroupId) -> Arc<Shelf> {
-        let mut shelves = lock(&self.shelves);
-        let shelf = shelves.entry(group).or_insert_with(|| {
-            Arc::new(Shelf {
+    fn files(&self, group: GroupId) -> Arc<GroupFiles> {
+        let mut groups = lock(&self.groups);
+        let files = groups.entry(group).or_insert_with(|| {
+            Arc::new(GroupFiles {
                 group,
                 directory: self.directory.join(names::directory_of(group)),
                 made: Mutex::default(),
@@ -176,7 +176,7 @@ impl FileSnapshots {
                 partial: Mutex::default(),
             })
         });
-        shelf.clone()
+        files.clone()
     }
 
     fn check_poison(&self) -> Result<(), SnapshotError> {
@@ -187,11 +187,11 @@ impl FileSnapshots {
     }
 
     /// Gives a file that is synced its own name, durably, and drops old ones.
-    fn publish(&self, shelf: &Shelf, from: &Path, upto: Slot) -> Result<(), SnapshotError> {
-        let path = shelf.path(Name::whole(upto));
+    fn publish(&self, files: &GroupFiles, from: &Path, upto: Slot) -> Result<(), SnapshotError> {
+        let path = files.path(Name::whole(upto));
         self.disk.rename(from, &path).map_err(failed("renaming", from))?;
-        self.sync_or_poison(&shelf.directory)?;
-        self.drop_old(shelf);
+        self.sync_or_poison(&files.directory)?;
+        self.drop_old(files);
         Ok(())
     }
 
@@ -205,10 +205,10 @@ impl FileSnapshots {
     }
 
     /// Makes the group's directory, once.
-    fn make(&self, shelf: &Shelf) -> Result<(), SnapshotError> {
-        let mut made = lock(&shelf.made);
+    fn make(&self, files: &GroupFiles) -> Result<(), SnapshotError> {
+        let mut made = lock(&files.made);
         if !*made {
-            self.disk.make_directory(&shelf.directory).map_err(failed("creating", &shelf.directory))?;
+            self.disk.make_directory(&files.directory).map_err(failed("creating", &files.directory))?;
             self.sync_or_poison(&self.directory)?;
             *made = true;
         }
@@ -219,15 +219,15 @@ impl FileSnapshots {
     fn save_by(
         &self,
         header: &SnapshotHeader,
-        save: impl FnOnce(&Shelf, &Path) -> Result<(), SnapshotError>,
+        save: impl FnOnce(&GroupFiles, &Path) -> Result<(), SnapshotError>,
     ) -> Result<(), SnapshotError> {
         self.check_poison()?;
-        let shelf = self.shelf(header.group);
-        self.make(&shelf)?;
-        let path = shelf.path(Name::saving(header.upto));
-        let saved = save(&shelf, &path);
+        let files = self.files(header.group);
+        self.make(&files)?;
+        let path = files.path(Name::saving(header.upto));
+        let saved = save(&files, &path);
         match &saved {
-            Ok(()) => self.drop_overtaken(&shelf, header.upto),
+            Ok(()) => self.drop_overtaken(&files, header.upto),
             // What is left is removed when the store is opened.
             Err(_) => {
                 let _ = self.disk.remove(&path);
@@ -238,41 +238,41 @@ impl FileSnapshots {
 
     fn write_file(
         &self,
-        shelf: &Shelf,
+        files: &GroupFiles,
         path: &Path,
         header: &SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
         let mut file = self.disk.create(path).map_err(failed("creating", path))?;
-        let mut writer = Writer { store: self, shelf, file: &mut file };
+        let mut writer = Writer { store: self, files, file: &mut file };
         encoding::encode(header, source, &mut writer)
             .map_err(|error| error.when(|| format!("writing {}", path.display())))?;
         self.disk.sync(&file).map_err(failed("syncing", path))
     }
 
     /// All pieces are there.
-    fn complete(&self, shelf: &Shelf, partial: &Partial) -> Result<SnapshotHeader, SnapshotError> {
-        let (path, upto) = (shelf.path(partial.name()), partial.progress.upto);
+    fn complete(&self, files: &GroupFiles, partial: &Partial) -> Result<SnapshotHeader, SnapshotError> {
+        let (path, upto) = (files.path(partial.name()), partial.progress.upto);
         self.disk.sync(&partial.file).map_err(failed("syncing", &path))?;
-        let header = shelf.verify(&path, upto)?;
-        self.publish(shelf, &path, upto)?;
+        let header = files.verify(&path, upto)?;
+        self.publish(files, &path, upto)?;
         Ok(header)
     }
 
-    fn begin_partial(&self, shelf: &Shelf, upto: Slot, total: u64) -> Result<Partial, SnapshotError> {
-        self.make(shelf)?;
-        self.drop_partials(shelf)?;
-        let path = shelf.path(Name::partial(upto, total));
-        self.make_room(shelf, total).map_err(failed("looking for room for", &path))?;
+    fn begin_partial(&self, files: &GroupFiles, upto: Slot, total: u64) -> Result<Partial, SnapshotError> {
+        self.make(files)?;
+        self.drop_partials(files)?;
+        let path = files.path(Name::partial(upto, total));
+        self.ensure_space(files, total).map_err(failed("looking for room for", &path))?;
         let file = self.disk.create(&path).map_err(failed("creating", &path))?;
         let bytes = 0;
         Ok(Partial { progress: Progress { upto, total, bytes }, file })
     }
 
-    fn drop_partials(&self, shelf: &Shelf) -> Result<(), SnapshotError> {
-        for name in shelf.names()? {
+    fn drop_partials(&self, files: &GroupFiles) -> Result<(), SnapshotError> {
+        for name in files.names()? {
             if matches!(name.kind, Kind::Partial { .. }) {
-                let path = shelf.path(name);
+                let path = files.path(name);
                 self.disk.remove(&path).map_err(failed("removing", &path))?;
             }
         }
@@ -281,7 +281,7 @@ impl FileSnapshots {
 
     fn store(
         &self,
-        shelf: &Shelf,
+        files: &GroupFiles,
         stored: &mut Option<Partial>,
         upto: Slot,
         offset: u64,
@@ -289,27 +289,27 @@ impl FileSnapshots {
     ) -> Result<Received, SnapshotError> {
         let is_of = |partial: &Partial| partial.progress.is_of(upto, chunk);
         if !stored.as_ref().is_some_and(is_of) {
-            match shelf.find_partial(upto, chunk.total)? {
+            match files.find_partial(upto, chunk.total)? {
                 Some(partial) => *stored = Some(partial),
-                None if offset == 0 => *stored = Some(self.begin_partial(shelf, upto, chunk.total)?),
+                None if offset == 0 => *stored = Some(self.begin_partial(files, upto, chunk.total)?),
                 None => return Ok(Received::UpTo(0)),
             }
         }
         let Some(partial) = stored.as_mut() else {
             return Ok(Received::UpTo(0));
         };
-        if partial.progress.continues(shelf.group, offset, chunk)? {
-            let path = || shelf.path(partial.name());
-            self.make_room(shelf, chunk.data.len() as u64)
+        if partial.progress.continues(files.group, offset, chunk)? {
+            let path = || files.path(partial.name());
+            self.ensure_space(files, chunk.data.len() as u64)
                 .map_err(|error| failed("writing", &path())(error))?;
             let written = self.disk.write(&mut partial.file, &chunk.data);
-            written.map_err(failed("writing", &shelf.path(partial.name())))?;
+            written.map_err(failed("writing", &files.path(partial.name())))?;
             partial.progress.bytes += chunk.data.len() as u64;
         }
         if let Some(unfinished) = partial.progress.unfinished() {
             return Ok(unfinished);
         }
-        let header = self.complete(shelf, partial)?;
+        let header = self.complete(files, partial)?;
         *stored = None;
         Ok(Received::Whole(Box::new(header)))
     }
@@ -317,21 +317,21 @@ impl FileSnapshots {
 
 impl SnapshotStore for FileSnapshots {
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
-        let shelf = self.shelf(group);
-        let mut whole = shelf.names()?;
+        let files = self.files(group);
+        let mut whole = files.names()?;
         whole.retain(|name| name.kind == Kind::Whole);
         whole.sort_unstable_by_key(|name| name.upto);
         let mut found = Found::default();
         for name in whole.into_iter().rev() {
-            match shelf.verify(&shelf.path(name), name.upto) {
+            match files.verify(&files.path(name), name.upto) {
                 Ok(header) => {
                     found.newest = Some(header);
                     break;
                 }
                 Err(SnapshotError::Damaged { upto, detail, .. }) => {
                     // If it cannot be set aside it is found again: no harm.
-                    let aside = shelf.path(Name::damaged(upto));
-                    let _ = self.disk.rename(&shelf.path(name), &aside);
+                    let aside = files.path(Name::damaged(upto));
+                    let _ = self.disk.rename(&files.path(name), &aside);
                     found.damaged.push((upto, detail));
                 }
                 Err(error) => return Err(error),
@@ -341,18 +341,18 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn save(&self, header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<(), SnapshotError> {
-        self.save_by(header, |shelf, path| {
-            self.write_file(shelf, path, header, source)?;
-            self.publish(shelf, path, header.upto)
+        self.save_by(header, |files, path| {
+            self.write_file(files, path, header, source)?;
+            self.publish(files, path, header.upto)
         })
     }
 
     fn open(&self, group: GroupId, upto: Slot) -> Result<Box<dyn Read + Send>, SnapshotError> {
-        let shelf = self.shelf(group);
-        let path = shelf.path(Name::whole(upto));
-        let file = shelf.open_whole(upto)?;
+        let files = self.files(group);
+        let path = files.path(Name::whole(upto));
+        let file = files.open_whole(upto)?;
         let (decoder, _) = Decoder::open(BufReader::new(file), group, upto)
-            .map_err(|error| shelf.unreadable(&path, upto, error))?;
+            .map_err(|error| files.unreadable(&path, upto, error))?;
         Ok(Box::new(decoder))
     }
 
@@ -363,15 +363,15 @@ impl SnapshotStore for FileSnapshots {
         offset: u64,
         max_bytes: usize,
     ) -> Result<Chunk, SnapshotError> {
-        let shelf = self.shelf(group);
-        let mut file = shelf.open_whole(upto)?;
-        lock(&shelf.read).insert(upto);
+        let files = self.files(group);
+        let mut file = files.open_whole(upto)?;
+        lock(&files.read).insert(upto);
         let mut read = || {
             let total = file.metadata()?.len();
             file.seek(SeekFrom::Start(offset.min(total)))?;
             encoding::read_piece(&file, total, offset, max_bytes)
         };
-        read().map_err(failed("reading", &shelf.path(Name::whole(upto))))
+        read().map_err(failed("reading", &files.path(Name::whole(upto))))
     }
 
     fn store_chunk(
@@ -382,24 +382,24 @@ impl SnapshotStore for FileSnapshots {
         chunk: Chunk,
     ) -> Result<Received, SnapshotError> {
         self.check_poison()?;
-        let shelf = self.shelf(group);
-        let mut partial = lock(&shelf.partial);
-        let stored = self.store(&shelf, &mut partial, upto, offset, &chunk);
+        let files = self.files(group);
+        let mut partial = lock(&files.partial);
+        let stored = self.store(&files, &mut partial, upto, offset, &chunk);
         if stored.is_err() {
             *partial = None;
             // A full disk gets its space back; what cannot be removed is replaced by the next one.
-            let _ = self.drop_partials(&shelf);
+            let _ = self.drop_partials(&files);
         }
         stored
     }
 
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
         self.check_poison()?;
-        let shelf = self.shelf(group);
-        let mut partial = lock(&shelf.partial);
+        let files = self.files(group);
+        let mut partial = lock(&files.partial);
         *partial = None;
-        lock(&self.shelves).remove(&group);
-        self.disk.remove_directory(&shelf.directory).map_err(failed("removing", &shelf.directory))?;
+        lock(&self.groups).remove(&group);
+        self.disk.remove_directory(&files.directory).map_err(failed("removing", &files.directory))?;
         self.sync_or_poison(&self.directory)
     }
 
@@ -408,7 +408,7 @@ impl SnapshotStore for FileSnapshots {
     }
 }
 
-impl Shelf {
+impl GroupFiles {
     fn path(&self, name: Name) -> PathBuf {
         self.directory.join(name.to_string())
     }
@@ -476,13 +476,13 @@ impl Partial {
 
 struct Writer<'a> {
     store: &'a FileSnapshots,
-    shelf: &'a Shelf,
+    files: &'a GroupFiles,
     file: &'a mut File,
 }
 
 impl Write for Writer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.store.make_room(self.shelf, bytes.len() as u64)?;
+        self.store.ensure_space(self.files, bytes.len() as u64)?;
         self.store.disk.write(self.file, bytes)?;
         Ok(bytes.len())
     }

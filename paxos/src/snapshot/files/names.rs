@@ -91,7 +91,7 @@ mod tests {
         ] {
             assert_eq!(Name::parse(&format!("{name}")), Some(name));
         }
-        for stranger in [
+        for foreign in [
             "",
             "lock",
             "7.snapshot",
@@ -101,7 +101,7 @@ mod tests {
             "00000000000000000007.partial",
             "../00000000000000000007.snapshot",
         ] {
-            assert_eq!(Name::parse(stranger), None, "{stranger}");
+            assert_eq!(Name::parse(foreign), None, "{foreign}");
         }
         assert_eq!(group_of("group-12"), Some(GroupId(12)));
         assert_eq!((group_of("group-012"), group_of("group--1"), group_of("groups")), (None, None, None));

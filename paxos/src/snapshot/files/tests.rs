@@ -193,10 +193,10 @@ fn a_full_disk_at_any_step_costs_that_snapshot_only() {
         if let Ok(store) = FileSnapshots::open_on(disk, directory.path().into()) {
             let (acknowledged, errors) = history(&store, &transferred);
             for error in &errors {
-                let said = format!("{error}");
+                let message = format!("{error}");
                 assert!(
-                    said.contains("disk full while") || said.contains("earlier failure"),
-                    "step {at}: {said}"
+                    message.contains("disk full while") || message.contains("earlier failure"),
+                    "step {at}: {message}"
                 );
             }
             assert!(read_newest(&store).unwrap_or_default() >= acknowledged, "step {at}");
@@ -435,7 +435,7 @@ fn a_transfer_that_a_saved_snapshot_has_overtaken_is_removed() {
     save(&store, 5).unwrap();
     let left = names(directory.path());
     assert_eq!(left.len(), 1, "{left:?}");
-    let held = store.shelf(GROUP).partial.lock().unwrap().is_some();
+    let held = store.files(GROUP).partial.lock().unwrap().is_some();
     assert!(!held, "its space is not free before it is closed");
 }
 

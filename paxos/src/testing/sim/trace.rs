@@ -120,7 +120,7 @@ pub fn message(message: &Message) -> String {
 pub fn input(input: &Input) -> String {
     match input {
         Input::Tick => String::from("tick"),
-        Input::Message { from, message: said, .. } => format!("<- n{from} {}", message(said)),
+        Input::Message { from, message: sent, .. } => format!("<- n{from} {}", message(sent)),
         Input::Persisted(id) => format!("persisted #{}", id.0),
         Input::Propose { token, command } => format!("propose t{} ({} bytes)", token.0, command.len()),
         Input::Read { token } => format!("read t{}", token.0),
@@ -175,9 +175,9 @@ fn op(op: &WriteOp) -> String {
 /// Describes an output in one line.
 pub fn output(output: &Output) -> String {
     match output {
-        Output::Send { to, message: said } => {
+        Output::Send { to, message: sent } => {
             let to: Vec<String> = to.iter().map(|NodeId(node)| format!("n{node}")).collect();
-            format!("-> {} {}", to.join(","), message(said))
+            format!("-> {} {}", to.join(","), message(sent))
         }
         Output::Persist { id, ops, sync } => {
             let ops: Vec<String> = ops.iter().map(op).collect();

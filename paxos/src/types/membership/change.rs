@@ -7,7 +7,7 @@ use alloc::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_MEMBERS, Member, Membership, Role, place};
+use super::{MAX_MEMBERS, Member, Membership, Role, address};
 use crate::planted;
 use crate::types::NodeId;
 
@@ -178,7 +178,7 @@ impl Membership {
         if next.voters().next().is_none() {
             return Err(ChangeRejection::LastVoter);
         }
-        next.check_places(self)?;
+        next.check_addresses(self)?;
         if next.members.len() > MAX_MEMBERS {
             return Err(ChangeRejection::TooManyMembers { max: MAX_MEMBERS });
         }
@@ -227,10 +227,10 @@ impl Membership {
     }
 
     /// Rejects a new or changed address that another member has. Existing duplicates are allowed to remain.
-    fn check_places(&self, before: &Self) -> Result<(), ChangeRejection> {
+    fn check_addresses(&self, before: &Self) -> Result<(), ChangeRejection> {
         for member in self.members.iter().filter(|member| self.has_moved(member.node, before)) {
             let is_there = |other: &&Member| {
-                other.node != member.node && place::is_same(&other.address, &member.address)
+                other.node != member.node && address::is_same(&other.address, &member.address)
             };
             if let Some(other) = self.members.iter().find(is_there) {
                 return Err(ChangeRejection::AddressTaken { node: member.node, by: other.node });

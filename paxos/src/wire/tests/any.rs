@@ -8,7 +8,7 @@ use proptest::{collection::vec as many, prelude::*};
 
 use super::super::INLINE_BYTES;
 use crate::{
-    core::{Checkpoint, Holding, Life, Message, Pulse, Reported, TransferRejection},
+    core::{DurableState, HeartbeatState, IncarnationState, LogHash, Message, Reported, TransferRejection},
     types::{
         Accepted, Ballot, Change, ChangeRejection, Entry, EntryKind, Incarnation, Member, Membership, NodeId,
         Role, Slot, StorageId,
@@ -87,7 +87,7 @@ fn message_of_elections() -> impl Strategy<Value = Message> {
                 Message::Promise { ballot, chosen, reported }
             }),
         (any_ballot(), any_ballot()).prop_map(|(ballot, promised)| Message::Refuse { ballot, promised }),
-        (any_ballot(), any_slot(), any_slot(), any::<u64>(), any::<u64>(), any_checkpoint()).prop_map(
+        (any_ballot(), any_slot(), any_slot(), any::<u64>(), any::<u64>(), any_log_hash()).prop_map(
             |(ballot, start, chosen, round, lease, checkpoint)| Message::Heartbeat {
                 ballot,
                 start,
@@ -104,20 +104,21 @@ fn message_of_elections() -> impl Strategy<Value = Message> {
             any_slot(),
             any_slot(),
             any::<(bool, bool)>(),
-            (any_checkpoint(), any_life())
+            (any_log_hash(), any_incarnation_state())
         )
             .prop_map(
                 |(ballot, round, received, accepted, chosen, (ready, leased), (checkpoint, life))| {
-                    let pulse = Pulse { round, received, accepted, chosen, ready, leased, checkpoint, life };
+                    let pulse =
+                        HeartbeatState { round, received, accepted, chosen, ready, leased, checkpoint, life };
                     Message::HeartbeatReply { ballot, pulse }
                 }
             ),
-        (any_ballot(), any_life()).prop_map(|(ballot, life)| Message::RolledBack {
+        (any_ballot(), any_incarnation_state()).prop_map(|(ballot, life)| Message::RolledBack {
             ballot,
             incarnation: life.incarnation,
             lost: life.holds,
         }),
-        (any_ballot(), any_slot(), any_slot(), any::<u64>(), any_checkpoint()).prop_map(
+        (any_ballot(), any_slot(), any_slot(), any::<u64>(), any_log_hash()).prop_map(
             |(ballot, start, chosen, round, checkpoint)| Message::Rest {
                 ballot,
                 start,
@@ -127,7 +128,7 @@ fn message_of_elections() -> impl Strategy<Value = Message> {
             }
         ),
         (any_ballot(), any::<u64>()).prop_map(|(ballot, round)| Message::Rests { ballot, round }),
-        (any_ballot(), any_checkpoint()).prop_map(|(ballot, right)| Message::Diverged { ballot, right }),
+        (any_ballot(), any_log_hash()).prop_map(|(ballot, right)| Message::Diverged { ballot, right }),
         (any_ballot(), any_slot(), any_slot(), any::<bool>()).prop_map(|(ballot, start, chosen, by_hand)| {
             Message::TakeOver { ballot, start, chosen, by_hand }
         }),
@@ -141,20 +142,18 @@ fn message_of_elections() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn any_holding() -> impl Strategy<Value = Holding> {
-    (any_slot(), any_ballot()).prop_map(|(slot, promised)| Holding { slot, promised })
+fn any_durable_state() -> impl Strategy<Value = DurableState> {
+    (any_slot(), any_ballot()).prop_map(|(slot, promised)| DurableState { slot, promised })
 }
 
-fn any_life() -> impl Strategy<Value = Life> {
-    (any::<u64>(), any_holding(), any_holding()).prop_map(|(incarnation, began, holds)| Life {
-        incarnation: Incarnation(incarnation),
-        began,
-        holds,
+fn any_incarnation_state() -> impl Strategy<Value = IncarnationState> {
+    (any::<u64>(), any_durable_state(), any_durable_state()).prop_map(|(incarnation, began, holds)| {
+        IncarnationState { incarnation: Incarnation(incarnation), began, holds }
     })
 }
 
-fn any_checkpoint() -> impl Strategy<Value = Checkpoint> {
-    (any_slot(), any::<u64>()).prop_map(|(slot, hash)| Checkpoint { slot, hash })
+fn any_log_hash() -> impl Strategy<Value = LogHash> {
+    (any_slot(), any::<u64>()).prop_map(|(slot, hash)| LogHash { slot, hash })
 }
 
 fn any_transfer_rejection() -> impl Strategy<Value = TransferRejection> {

@@ -16,7 +16,7 @@ fn recorded() -> impl Iterator<Item = (Bytes, &'static str)> {
     RELEASED
         .lines()
         .map(|line| line.split_once(' ').expect("each line is a frame, a space and its decoded form"))
-        .map(|(hex, says)| (frame(hex), says))
+        .map(|(hex, description)| (frame(hex), description))
 }
 
 /// Decodes a frame, and returns its debug form and its current encoding.
@@ -25,9 +25,9 @@ fn read(bytes: Bytes) -> (String, Bytes) {
     let frame = frames.iter().next().expect("verified bytes hold at least one frame");
     let Prefix { cluster, from, storage, group } = frame.prefix();
     let sender = Identity { cluster, node: from, storage };
-    let (says, again) = if frame.is_letter() {
-        let letter = frame.letter().unwrap();
-        (format!("{letter:?}"), Outgoing::encode_letter(sender, letter))
+    let (description, again) = if frame.is_peer_message() {
+        let payload = frame.peer_message().unwrap();
+        (format!("{payload:?}"), Outgoing::encode_peer_message(sender, payload))
     } else if frame.is_beat() {
         let beat = frame.beat().unwrap();
         match frame.announcement().unwrap() {
@@ -39,16 +39,16 @@ fn read(bytes: Bytes) -> (String, Bytes) {
         }
     } else {
         let message = frame.message().unwrap();
-        let says = format!("{message:?}");
-        (says, Outgoing::encode(&Envelope { cluster, from, storage, group, message }))
+        let description = format!("{message:?}");
+        (description, Outgoing::encode(&Envelope { cluster, from, storage, group, message }))
     };
-    (says, again.unwrap().to_bytes())
+    (description, again.unwrap().to_bytes())
 }
 
 #[test]
 fn frames_from_releases_round_trip_byte_for_byte() {
-    for (bytes, says) in recorded() {
-        assert_eq!(read(bytes.clone()), (says.to_string(), bytes));
+    for (bytes, description) in recorded() {
+        assert_eq!(read(bytes.clone()), (description.to_string(), bytes));
     }
 }
 
@@ -60,7 +60,7 @@ fn frames_of_every_kind_are_recorded() {
         frame.push(*kind);
         let frames = Frames::verify(sealed(frame)).unwrap();
         let frame = frames.iter().next().expect("verified bytes hold at least one frame");
-        !frame.is_beat() && !frame.is_letter() && frame.message() == Err(WireError::UnknownKind(*kind))
+        !frame.is_beat() && !frame.is_peer_message() && frame.message() == Err(WireError::UnknownKind(*kind))
     };
     let known: BTreeSet<u8> = (0..=u8::MAX).filter(|kind| !unknown(kind)).collect();
     assert_eq!(recorded, known);

@@ -80,7 +80,7 @@ impl Disk {
     }
 
     /// Clears the fault and keeps the contents.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_fault(&self) {
         lock(&self.0).fault = None;
     }
 
@@ -249,7 +249,7 @@ impl Gate {
         self.1.notify_all();
     }
 
-    pub(crate) async fn somebody_waits(&self) {
+    pub(crate) async fn until_blocked(&self) {
         while self.0.lock().unwrap().1 == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -304,7 +304,7 @@ impl Snapshots {
                 Err(SnapshotError::io("writing a snapshot", full))
             }
             Some(Breakage::Poisoned) => Err(SnapshotError::Poisoned("a failed sync".into())),
-            Some(Breakage::Panics) => panic!("told to panic"),
+            Some(Breakage::Panics) => panic!("asked to panic"),
         }
     }
 }

@@ -34,8 +34,8 @@ struct NetworkState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acknowledgements {
     pub(crate) alone: u64,
-    pub(crate) in_bursts: u64,
-    pub(crate) bursts: u64,
+    pub(crate) in_batches: u64,
+    pub(crate) batches: u64,
 }
 
 impl Network {
@@ -149,8 +149,8 @@ impl Transport for Port {
         let acknowledgements = frames.iter().filter(|(_, frame)| is_acknowledgement(frame)).count();
         {
             let counted = &mut lock(&self.network.0).acknowledgements;
-            counted.in_bursts += acknowledgements as u64;
-            counted.bursts += u64::from(acknowledgements > 0);
+            counted.in_batches += acknowledgements as u64;
+            counted.batches += u64::from(acknowledgements > 0);
         }
         let refused =
             |(at, (to, frame)): (usize, &(NodeId, Outgoing))| Some((at, self.send_one(*to, frame).err()?));

@@ -85,7 +85,7 @@ async fn a_pending_snapshot_request_fails_when_the_store_is_poisoned() {
     let gate = store.hold_saves();
     write(&group, 200..201).await;
     let asks = async {
-        gate.somebody_waits().await;
+        gate.until_blocked().await;
         write(&group, 201..202).await;
         let breaks = async {
             // The node notices the fault only when it reads a chunk for the follower, which has no other peer
@@ -128,7 +128,7 @@ async fn a_panic_in_the_snapshot_store_is_reported() {
     cluster.snapshots[&1].break_down(Breakage::Panics);
     let failed = cluster.group(1).save_snapshot().await;
     assert!(
-        matches!(&failed, Err(SnapshotError::Panicked(why)) if why.contains("told to panic")),
+        matches!(&failed, Err(SnapshotError::Panicked(why)) if why.contains("asked to panic")),
         "{failed:?}"
     );
 }

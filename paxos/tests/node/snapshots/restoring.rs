@@ -45,7 +45,7 @@ async fn restoring(cluster: &Cluster, follower: u64) -> (Node, Group, Arc<Gate>)
     let gate = Arc::new(Gate::default());
     let node = cluster.spawn_node(follower).await.unwrap();
     let group = node.add_group(GROUP, members(1..=3), Slow(List::default(), gate.clone())).await.unwrap();
-    gate.somebody_waits().await;
+    gate.until_blocked().await;
     (node, group, gate)
 }
 

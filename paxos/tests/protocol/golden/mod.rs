@@ -12,7 +12,7 @@ use std::{fs, path::Path, time::Duration};
 use paxos::{
     Change, NodeId, Slot,
     core::{Config, Input, Lease, Message, Phase, Standing},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 fn compare(name: &str, transcript: &str) {
@@ -63,8 +63,8 @@ impl Scene {
     }
 }
 
-fn is_accept(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Accept { .. })
+fn is_accept(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Accept { .. })
 }
 
 /// Snapshots only on request, with no log tail retained.
@@ -110,7 +110,7 @@ fn a_leader_crashes_and_its_successor_adopts_its_entry() {
     let rig = &mut scene.rig;
     rig.elect(1);
     rig.propose(1, b"left behind");
-    rig.settle_where(|letter| letter.to == 2);
+    rig.settle_where(|packet| packet.to == 2);
     rig.crash(1);
     rig.take(|_| true);
     rig.elect(3);
@@ -164,7 +164,7 @@ mod writing {
     fn a_lost_entry_is_retransmitted() {
         let mut scene = Scene::new(Config::default());
         scene.rig.propose(1, b"a");
-        scene.rig.take(|letter| letter.to == 3 && is_accept(letter));
+        scene.rig.take(|packet| packet.to == 3 && is_accept(packet));
         scene.rig.settle();
         scene.rig.pass(50);
         assert_eq!(scene.rig.applied(3), ["a"]);
@@ -222,8 +222,8 @@ mod electing {
         scene.rig.propose(1, b"lost");
         scene.rig.take(is_accept);
         scene.rig.propose(3, b"kept");
-        let is_forward = |letter: &Letter| matches!(letter.message, Message::Forward { .. });
-        scene.rig.settle_where(|letter| is_forward(letter) || (letter.to == 2 && is_accept(letter)));
+        let is_forward = |packet: &Packet| matches!(packet.message, Message::Forward { .. });
+        scene.rig.settle_where(|packet| is_forward(packet) || (packet.to == 2 && is_accept(packet)));
         scene.rig.crash(1);
         scene.rig.take(|_| true);
         scene.begin();
@@ -259,7 +259,7 @@ mod reading {
     fn a_follower_reads_what_the_leader_has_chosen() {
         let mut scene = Scene::new(Config::default());
         scene.rig.propose(1, b"a");
-        scene.rig.settle_where(|letter| letter.to != 3);
+        scene.rig.settle_where(|packet| packet.to != 3);
         let read = scene.rig.read(3);
         scene.rig.settle();
         assert_eq!(scene.rig.ending(read), Some(Ending::Read(Slot(1))));

@@ -18,7 +18,7 @@ pub(crate) struct Bounds {
     /// Whether a message may be delivered more than once.
     pub(crate) repeats: bool,
     /// Whether standalone commit index messages are delivered.
-    pub(crate) watermarks: bool,
+    pub(crate) commit_index_messages: bool,
     /// Whether refusals are delivered. If not, a leader learns of a higher ballot only from that ballot's
     /// owner.
     pub(crate) refusals: bool,
@@ -37,7 +37,7 @@ impl Bounds {
             | Message::Promise { .. }
             | Message::Accept { .. }
             | Message::Accepted { .. } => true,
-            Message::Chosen { .. } => self.watermarks,
+            Message::Chosen { .. } => self.commit_index_messages,
             Message::Refuse { .. } => self.refusals,
             Message::Learn { .. } | Message::Learned { .. } => self.learning,
             Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => self.heartbeats.is_some(),
@@ -55,7 +55,7 @@ pub(crate) const BASE: Bounds = Bounds {
     restarts: 0,
     heartbeats: None,
     repeats: false,
-    watermarks: true,
+    commit_index_messages: true,
     refusals: false,
     learning: false,
     disks_lag: [false; 3],

@@ -20,8 +20,8 @@
 //! ```
 
 mod bounds;
+mod node;
 mod properties;
-mod seat;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -36,8 +36,8 @@ use paxos::{
 use stateright::{Checker, Model, Property};
 
 use bounds::{BASE, Bounds, Size, size, small_or_large};
+use node::{Effects, Event, ModelNode, Packet, Vote, fingerprint};
 use properties::membership_in;
-use seat::{Effects, Event, Letter, Seat, Vote, fingerprint};
 
 /// The ballot of a message, if it has one.
 fn ballot(message: &Message) -> Option<Ballot> {
@@ -56,9 +56,9 @@ fn ballot(message: &Message) -> Option<Ballot> {
 /// A global state. Nodes, messages and votes are stored as fingerprints, which [`Tables`] resolves.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Cluster {
-    seats: [u64; 3],
+    model_nodes: [u64; 3],
     /// The messages in flight, sorted.
-    letters: Vec<u64>,
+    packets: Vec<u64>,
     /// Every accept that was ever durable, sorted.
     votes: Vec<u64>,
     restarts: usize,
@@ -75,8 +75,8 @@ struct Action {
 /// The result of one event at one node.
 #[derive(Debug)]
 struct Transition {
-    seat: u64,
-    letters: Vec<u64>,
+    model_node: u64,
+    packets: Vec<u64>,
     votes: Vec<u64>,
     fault: Option<String>,
 }
@@ -85,25 +85,25 @@ struct Transition {
 /// is memoized.
 #[derive(Debug, Default)]
 struct Tables {
-    seats: HashMap<u64, Arc<Seat>>,
-    letters: HashMap<u64, Arc<Letter>>,
+    model_nodes: HashMap<u64, Arc<ModelNode>>,
+    packets: HashMap<u64, Arc<Packet>>,
     votes: HashMap<u64, Vote>,
     transitions: HashMap<(u64, u64), Arc<Transition>>,
 }
 
 impl Tables {
-    fn add_seat(&mut self, seat: Seat) -> u64 {
-        let name = fingerprint(&seat);
-        self.seats.entry(name).or_insert_with(|| Arc::new(seat));
+    fn add_node(&mut self, model_node: ModelNode) -> u64 {
+        let name = fingerprint(&model_node);
+        self.model_nodes.entry(name).or_insert_with(|| Arc::new(model_node));
         name
     }
 
-    fn add_effects(&mut self, seat: Seat, effects: Effects) -> Transition {
-        let mut letters = Vec::new();
-        for letter in effects.sent {
-            let name = fingerprint(&letter);
-            self.letters.entry(name).or_insert_with(|| Arc::new(letter));
-            letters.push(name);
+    fn add_effects(&mut self, model_node: ModelNode, effects: Effects) -> Transition {
+        let mut packets = Vec::new();
+        for packet in effects.sent {
+            let name = fingerprint(&packet);
+            self.packets.entry(name).or_insert_with(|| Arc::new(packet));
+            packets.push(name);
         }
         let mut votes = Vec::new();
         for vote in effects.votes {
@@ -111,7 +111,7 @@ impl Tables {
             self.votes.insert(name, vote);
             votes.push(name);
         }
-        Transition { seat: self.add_seat(seat), letters, votes, fault: effects.fault }
+        Transition { model_node: self.add_node(model_node), packets, votes, fault: effects.fault }
     }
 }
 
@@ -133,21 +133,21 @@ impl Exploration {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn seats(&self, cluster: &Cluster) -> [Arc<Seat>; 3] {
+    fn model_nodes(&self, cluster: &Cluster) -> [Arc<ModelNode>; 3] {
         let tables = self.tables();
-        cluster.seats.map(|seat| Arc::clone(&tables.seats[&seat]))
+        cluster.model_nodes.map(|model_node| Arc::clone(&tables.model_nodes[&model_node]))
     }
 
-    fn transition(&self, seat_name: u64, event: &Event) -> Arc<Transition> {
-        let key = (seat_name, event.name());
-        let seat = {
+    fn transition(&self, node_name: u64, event: &Event) -> Arc<Transition> {
+        let key = (node_name, event.name());
+        let model_node = {
             let tables = self.tables();
             if let Some(known) = tables.transitions.get(&key) {
                 return Arc::clone(known);
             }
-            Arc::clone(&tables.seats[&seat_name])
+            Arc::clone(&tables.model_nodes[&node_name])
         };
-        let (after, effects) = seat.after(event, &self.bounds);
+        let (after, effects) = model_node.after(event, &self.bounds);
         let mut tables = self.tables();
         let transition = Arc::new(tables.add_effects(after, effects));
         tables.transitions.insert(key, Arc::clone(&transition));
@@ -157,20 +157,22 @@ impl Exploration {
     /// Drops messages that can no longer have an effect: their ballot is below the receiver's durable
     /// promise, and the receiver ignores them. This merges states that differ only in such messages.
     fn drop_stale(&self, cluster: &mut Cluster) {
-        let seats = self.seats(cluster);
-        let named: Vec<Arc<Letter>> = {
+        let model_nodes = self.model_nodes(cluster);
+        let named: Vec<Arc<Packet>> = {
             let tables = self.tables();
-            cluster.letters.iter().map(|name| Arc::clone(&tables.letters[name])).collect()
+            cluster.packets.iter().map(|name| Arc::clone(&tables.packets[name])).collect()
         };
-        let mut letters = named.into_iter();
-        cluster.letters.retain(|_| {
-            letters.next().is_none_or(|letter| {
-                let at = letter.to as usize - 1;
+        let mut packets = named.into_iter();
+        cluster.packets.retain(|_| {
+            packets.next().is_none_or(|packet| {
+                let at = packet.to as usize - 1;
                 let is_old =
-                    ballot(&letter.message).is_some_and(|ballot| ballot < seats[at].durable.promised);
+                    ballot(&packet.message).is_some_and(|ballot| ballot < model_nodes[at].durable.promised);
                 !is_old || {
-                    let after = self.transition(cluster.seats[at], &Event::Deliver(letter));
-                    after.seat != cluster.seats[at] || !after.letters.is_empty() || after.fault.is_some()
+                    let after = self.transition(cluster.model_nodes[at], &Event::Deliver(packet));
+                    after.model_node != cluster.model_nodes[at]
+                        || !after.packets.is_empty()
+                        || after.fault.is_some()
                 }
             })
         });
@@ -190,7 +192,7 @@ impl Exploration {
             let at = accepted.entry(slot).or_default();
             at.entry((ballot, value)).or_default().insert(voter);
         }
-        let mut membership = seat::founders();
+        let mut membership = node::initial_members();
         let mut chosen: BTreeMap<Slot, BTreeSet<Bytes>> = BTreeMap::new();
         for (slot, accepted) in accepted {
             let by_quorum = accepted.into_iter().filter(|(_, voters)| {
@@ -215,8 +217,8 @@ impl Event {
     /// A key that distinguishes the events at one node.
     fn name(&self) -> u64 {
         match self {
-            Self::Deliver(letter) => fingerprint(letter),
-            Self::Stand => 1,
+            Self::Deliver(packet) => fingerprint(packet),
+            Self::Campaign => 1,
             Self::Heartbeat => 2,
             Self::Sync => 3,
             Self::Restart => 4,
@@ -232,9 +234,9 @@ impl Model for Exploration {
     fn init_states(&self) -> Vec<Cluster> {
         let mut tables = self.tables();
         vec![Cluster {
-            seats: [1, 2, 3]
-                .map(|node| tables.add_seat(Seat::new(node, self.bounds.proposals[node as usize - 1]))),
-            letters: Vec::new(),
+            model_nodes: [1, 2, 3]
+                .map(|node| tables.add_node(ModelNode::new(node, self.bounds.proposals[node as usize - 1]))),
+            packets: Vec::new(),
             votes: Vec::new(),
             restarts: 0,
             fault: None,
@@ -247,21 +249,21 @@ impl Model for Exploration {
         }
         {
             let tables = self.tables();
-            actions.extend(cluster.letters.iter().map(|name| {
-                let letter = Arc::clone(&tables.letters[name]);
-                Action { node: letter.to as usize - 1, event: Event::Deliver(letter) }
+            actions.extend(cluster.packets.iter().map(|name| {
+                let packet = Arc::clone(&tables.packets[name]);
+                Action { node: packet.to as usize - 1, event: Event::Deliver(packet) }
             }));
         }
         let bounds = &self.bounds;
-        for (node, seat) in self.seats(cluster).into_iter().enumerate() {
-            let leads = seat.phase() == Phase::Leader;
+        for (node, model_node) in self.model_nodes(cluster).into_iter().enumerate() {
+            let leads = model_node.phase() == Phase::Leader;
             let restarts = bounds.disks_lag[node] || !bounds.disks_lag.contains(&true);
-            let more_heartbeats = bounds.heartbeats.is_some_and(|most| seat.heartbeats < most);
+            let more_heartbeats = bounds.heartbeats.is_some_and(|most| model_node.heartbeats < most);
             let possible = [
-                (!leads && seat.candidacies < bounds.candidacies[node], Event::Stand),
+                (!leads && model_node.candidacies < bounds.candidacies[node], Event::Campaign),
                 (leads && more_heartbeats, Event::Heartbeat),
-                (seat.is_writing(), Event::Sync),
-                (leads && node == 0 && bounds.last_voter.is_some() && !seat.has_changed, Event::Change),
+                (model_node.is_writing(), Event::Sync),
+                (leads && node == 0 && bounds.last_voter.is_some() && !model_node.has_changed, Event::Change),
                 (restarts && cluster.restarts < bounds.restarts, Event::Restart),
             ];
             let possible = possible.into_iter().filter(|(is_possible, _)| *is_possible);
@@ -271,17 +273,17 @@ impl Model for Exploration {
 
     fn next_state(&self, cluster: &Cluster, action: Action) -> Option<Cluster> {
         let Action { node, event } = action;
-        let before = cluster.seats[node];
+        let before = cluster.model_nodes[node];
         let transition = self.transition(before, &event);
         let mut next = cluster.clone();
-        if let Event::Deliver(letter) = &event
+        if let Event::Deliver(packet) = &event
             && !self.bounds.repeats
         {
-            let name = fingerprint(letter);
-            next.letters.retain(|other| *other != name);
+            let name = fingerprint(packet);
+            next.packets.retain(|other| *other != name);
         }
-        next.seats[node] = transition.seat;
-        add(&mut next.letters, &transition.letters);
+        next.model_nodes[node] = transition.model_node;
+        add(&mut next.packets, &transition.packets);
         add(&mut next.votes, &transition.votes);
         next.restarts += usize::from(matches!(event, Event::Restart));
         next.fault.clone_from(&transition.fault);
@@ -317,7 +319,7 @@ fn explore(bounds: Bounds) {
         checker.unique_state_count(),
         checker.state_count(),
         checker.max_depth(),
-        checker.model().tables().seats.len(),
+        checker.model().tables().model_nodes.len(),
         began.elapsed().as_secs_f64(),
     );
     checker.assert_properties();
@@ -373,11 +375,11 @@ fn the_voters_change_to_a_node_outside_the_old_quorum() {
         proposals: [0, 1, 0],
         last_voter: Some(3),
         restarts: 1,
-        watermarks: false,
+        commit_index_messages: false,
         disks_lag: [true, false, false],
         ..BASE
     };
-    let large = Bounds { watermarks: true, ..small };
+    let large = Bounds { commit_index_messages: true, ..small };
     explore(small_or_large(small, large));
 }
 
@@ -387,7 +389,7 @@ fn the_last_voter_leads() {
         candidacies: [1, 0, 1],
         proposals: [0, 0, 1],
         last_voter: Some(3),
-        watermarks: false,
+        commit_index_messages: false,
         ..BASE
     };
     let large = Bounds { candidacies: [1, 1, 1], ..small };

@@ -14,7 +14,7 @@ use stateright::Property;
 
 use super::{
     Cluster, Exploration,
-    seat::{Seat, Vote, command},
+    node::{ModelNode, Vote, command},
 };
 
 impl Exploration {
@@ -54,18 +54,18 @@ impl Exploration {
                     let mut chosen = values.filter_map(commands);
                     chosen.any(|chosen| applied.iter().all(|command| chosen.contains(command)))
                 };
-                model.seats(cluster).iter().all(|seat| {
-                    let mut applied = (1..).zip(&seat.applied);
+                model.model_nodes(cluster).iter().all(|model_node| {
+                    let mut applied = (1..).zip(&model_node.applied);
                     applied.all(|(slot, (_, commands))| is_chosen(slot, commands))
                 })
             }),
             Property::always(
                 "all nodes apply the same values in the same order",
                 |model: &Self, cluster: &Cluster| {
-                    let seats = model.seats(cluster);
-                    let longest = seats.iter().max_by_key(|seat| seat.applied.len());
-                    let longest = longest.map(|seat| seat.applied.as_slice()).unwrap_or_default();
-                    seats.iter().all(|seat| longest.starts_with(&seat.applied))
+                    let model_nodes = model.model_nodes(cluster);
+                    let longest = model_nodes.iter().max_by_key(|model_node| model_node.applied.len());
+                    let longest = longest.map(|model_node| model_node.applied.as_slice()).unwrap_or_default();
+                    model_nodes.iter().all(|model_node| longest.starts_with(&model_node.applied))
                 },
             ),
         ]
@@ -95,8 +95,8 @@ impl Exploration {
                 },
             ),
             Property::sometimes("two nodes lead at once", |model: &Self, cluster: &Cluster| {
-                let seats = model.seats(cluster);
-                seats.iter().filter(|seat| seat.phase() == Phase::Leader).count() == 2
+                let model_nodes = model.model_nodes(cluster);
+                model_nodes.iter().filter(|model_node| model_node.phase() == Phase::Leader).count() == 2
             }),
         ];
         if self.bounds.last_voter.is_some() {
@@ -122,7 +122,7 @@ impl Exploration {
             properties.push(Property::sometimes(
                 "all nodes have applied two slots",
                 |model: &Self, cluster: &Cluster| {
-                    model.seats(cluster).iter().all(|seat| seat.applied.len() >= 2)
+                    model.model_nodes(cluster).iter().all(|model_node| model_node.applied.len() >= 2)
                 },
             ));
         }
@@ -130,9 +130,10 @@ impl Exploration {
             properties.push(Property::sometimes(
                 "a command is applied by all after a restart",
                 |model: &Self, cluster: &Cluster| {
-                    let applied =
-                        |seat: &Arc<Seat>| seat.applied.iter().any(|(_, commands)| !commands.is_empty());
-                    cluster.restarts > 0 && model.seats(cluster).iter().all(applied)
+                    let applied = |model_node: &Arc<ModelNode>| {
+                        model_node.applied.iter().any(|(_, commands)| !commands.is_empty())
+                    };
+                    cluster.restarts > 0 && model.model_nodes(cluster).iter().all(applied)
                 },
             ));
         }

@@ -23,7 +23,7 @@ fn late_acks_of_an_old_ballot_are_ignored() {
     rig.isolate(3);
     rig.propose(1, b"old 1");
     rig.propose(1, b"old 2");
-    rig.settle_where(|letter| !is_accepted(letter));
+    rig.settle_where(|packet| !is_accepted(packet));
     let late = rig.take(is_accepted);
     assert!(!late.is_empty());
     rig.crash(1);
@@ -42,8 +42,8 @@ fn late_acks_of_an_old_ballot_are_ignored() {
     rig.heal();
     let token = rig.propose(1, b"new 2");
     rig.take(is_accept);
-    for letter in late {
-        rig.deliver(letter);
+    for packet in late {
+        rig.deliver(packet);
     }
     assert_eq!(rig.ending(token), None, "only n1 has accepted it");
     rig.pass(3_000);
@@ -87,10 +87,10 @@ fn a_promise_in_several_chunks_loses_no_entry() {
         rig.isolate(1);
         let mut chunks = 0;
         while rig.status(3).phase != Phase::Leader {
-            rig.pass_for_where(&[3], 1, |letter| !is_promise(letter));
-            for letter in rig.take(is_promise) {
+            rig.pass_for_where(&[3], 1, |packet| !is_promise(packet));
+            for packet in rig.take(is_promise) {
                 if lost_chunk != Some(chunks) {
-                    rig.deliver(letter);
+                    rig.deliver(packet);
                 }
                 chunks += 1;
             }
@@ -106,8 +106,8 @@ fn an_accept_for_an_already_chosen_slot_is_acknowledged() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"a");
     let accepts = rig.take(is_accept);
-    for letter in &accepts {
-        rig.deliver(letter.clone());
+    for packet in &accepts {
+        rig.deliver(packet.clone());
     }
     rig.pass(500);
     assert_eq!(rig.status(2).chosen, Slot(1));
@@ -124,7 +124,7 @@ fn an_accept_for_an_already_chosen_slot_is_acknowledged() {
 fn pipelined_slots_lost_out_of_order_are_retransmitted() {
     let mut rig = led_by(1, 3);
     let tokens = [b"a", b"b", b"c", b"d", b"e"].map(|command| rig.propose(1, command));
-    let lost = |letter: &Letter| matches!(letter.message, Message::Accept { first: Slot(2 | 4), .. });
+    let lost = |packet: &Packet| matches!(packet.message, Message::Accept { first: Slot(2 | 4), .. });
     assert_eq!(rig.take(lost).len(), 4);
     rig.pass(1_000);
     assert!(tokens.into_iter().all(|token| happened(&rig, token)));
@@ -139,7 +139,7 @@ fn a_hole_is_filled_and_later_entries_are_kept() {
     rig.propose(1, b"lost");
     rig.take(is_accept);
     let kept = rig.propose(2, b"kept");
-    rig.settle_where(|letter| !is_accept(letter) || letter.to == 3);
+    rig.settle_where(|packet| !is_accept(packet) || packet.to == 3);
     rig.crash(1);
     rig.take(|_| true);
     assert_eq!(rig.disk(3).entries.keys().copied().collect::<Vec<_>>(), [Slot(2)]);
@@ -157,20 +157,20 @@ fn duplicated_and_very_late_messages_have_no_effect() {
         rig.propose(1, command);
     }
     let mut old = rig.take(|_| true);
-    for letter in old.clone() {
-        rig.deliver(letter);
+    for packet in old.clone() {
+        rig.deliver(packet);
     }
     old.extend(rig.take(|_| true));
-    for letter in old.clone() {
-        rig.deliver(letter);
+    for packet in old.clone() {
+        rig.deliver(packet);
     }
     rig.settle();
     rig.crash(1);
     rig.elect(2);
     rig.restart(1);
     rig.propose(2, b"d");
-    for letter in old {
-        rig.deliver(letter);
+    for packet in old {
+        rig.deliver(packet);
     }
     rig.pass(3_000);
     for node in 1..=3 {

@@ -47,7 +47,7 @@ fn forwarded_proposals_keep_their_order_across_a_change_of_leader() {
     let first = rig.propose(3, b"a");
     rig.settle();
     let rest = [b"b", b"c", b"d"].map(|command| rig.propose(3, command));
-    rig.settle_where(|letter| matches!(&letter.message, Message::Forward { first: 3, .. }));
+    rig.settle_where(|packet| matches!(&packet.message, Message::Forward { first: 3, .. }));
     rig.crash(1);
     rig.take(|_| true);
     rig.elect(2);

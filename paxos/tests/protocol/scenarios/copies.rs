@@ -6,7 +6,7 @@ use std::time::Duration;
 use paxos::{
     Change, NodeId,
     core::{Config, Message},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 use crate::scenarios::happened;
@@ -35,8 +35,8 @@ fn led_by_with(leader: u64, nodes: u64, change: impl FnOnce(&mut Config)) -> Rig
     rig
 }
 
-fn entries_for(node: u64) -> impl Fn(&Letter) -> bool {
-    move |letter| letter.to == node && matches!(letter.message, Message::Accept { .. })
+fn entries_for(node: u64) -> impl Fn(&Packet) -> bool {
+    move |packet| packet.to == node && matches!(packet.message, Message::Accept { .. })
 }
 
 /// Which of nodes 2 and 3 gets entries immediately, and which gets delayed copies.
@@ -46,8 +46,8 @@ fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
     let to_3 = rig.take(entries_for(3));
     assert_eq!(to_2.len() + to_3.len(), 1, "{}", rig.transcript());
     let found = if to_2.is_empty() { (3, 2) } else { (2, 3) };
-    for letter in to_2.into_iter().chain(to_3) {
-        rig.deliver(letter);
+    for packet in to_2.into_iter().chain(to_3) {
+        rig.deliver(packet);
     }
     rig.settle();
     assert!(happened(rig, token), "a quorum has accepted it");
@@ -195,12 +195,12 @@ fn the_next_nodes_after_the_leader_are_asked_first() {
     {
         let mut rig = led_by(leader, nodes);
         let token = rig.propose(leader, b"first");
-        let letters = rig.take(|letter| matches!(letter.message, Message::Accept { .. }));
-        let mut asked: Vec<u64> = letters.iter().map(|letter| letter.to).collect();
+        let packets = rig.take(|packet| matches!(packet.message, Message::Accept { .. }));
+        let mut asked: Vec<u64> = packets.iter().map(|packet| packet.to).collect();
         asked.sort_unstable();
         assert_eq!(asked, next, "{leader} of {nodes} leads");
-        for letter in letters {
-            rig.deliver(letter);
+        for packet in packets {
+            rig.deliver(packet);
         }
         rig.settle();
         assert!(happened(&rig, token));

@@ -6,21 +6,21 @@ use std::cell::Cell;
 use paxos::{
     ChangeRejection, NodeId,
     core::{Message, Rejection, Standing, Token},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 use crate::scenarios::{changed, happened, is_drain, is_take_over, led_by, remove};
 
-fn sent_away(rig: &Rig, token: Token) -> bool {
+fn rejected_as_leaving(rig: &Rig, token: Token) -> bool {
     rig.ending(token) == Some(Ending::Rejected(Rejection::Leaving))
 }
 
-fn is_drained(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Drained { .. })
+fn is_drained(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Drained { .. })
 }
 
-fn is_forward(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Forward { .. })
+fn is_forward(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Forward { .. })
 }
 
 fn is_membership(rig: &Rig, version: u64) -> bool {
@@ -35,9 +35,9 @@ mod answering {
         let mut rig = led_by(1, 3);
         let on_its_way = rig.propose(3, b"on its way");
         let removed = rig.change(1, &[remove(3)], false);
-        rig.settle_where(|letter| is_drain(letter) || is_drained(letter));
+        rig.settle_where(|packet| is_drain(packet) || is_drained(packet));
         let late = rig.propose(3, b"late");
-        assert!(sent_away(&rig, late));
+        assert!(rejected_as_leaving(&rig, late));
         assert_eq!(rig.ending(on_its_way), None);
         assert!(is_membership(&rig, 1), "the change waits");
         rig.pass(100);
@@ -45,7 +45,7 @@ mod answering {
         assert!(changed(&rig, removed));
         assert_eq!(rig.status(3).standing, Standing::Removed);
         let too_late = rig.propose(3, b"too late");
-        assert!(sent_away(&rig, too_late));
+        assert!(rejected_as_leaving(&rig, too_late));
     }
 
     #[test]
@@ -53,23 +53,23 @@ mod answering {
         let mut rig = led_by(1, 3);
         let under_way = rig.propose(1, b"under way");
         rig.change(2, &[remove(1)], false);
-        rig.settle_where(|letter| matches!(letter.message, Message::ChangeMembership { .. }));
+        rig.settle_where(|packet| matches!(packet.message, Message::ChangeMembership { .. }));
         let late = rig.propose(1, b"late");
         let elsewhere = rig.propose(2, b"elsewhere");
-        assert!(sent_away(&rig, late));
+        assert!(rejected_as_leaving(&rig, late));
         rig.pass(1_000);
         assert!(is_membership(&rig, 2));
         assert!(happened(&rig, under_way) && happened(&rig, elsewhere));
         let too_late = rig.propose(1, b"too late");
-        assert!(sent_away(&rig, too_late));
+        assert!(rejected_as_leaving(&rig, too_late));
     }
 
     #[test]
     fn a_node_that_learns_late_of_its_removal_accepts_no_commands_meanwhile() {
         let mut rig = led_by(1, 3);
         let removed = rig.change(1, &[remove(3)], false);
-        rig.settle_where(|letter| !matches!(letter.message, Message::NotAdmitted { .. }));
-        rig.take(|letter| matches!(letter.message, Message::NotAdmitted { .. }));
+        rig.settle_where(|packet| !matches!(packet.message, Message::NotAdmitted { .. }));
+        rig.take(|packet| matches!(packet.message, Message::NotAdmitted { .. }));
         assert!(changed(&rig, removed));
         let mut tokens = Vec::new();
         for _ in 0..100 {
@@ -78,7 +78,7 @@ mod answering {
         }
         assert_eq!(rig.status(3).standing, Standing::Removed);
         for token in tokens {
-            assert!(sent_away(&rig, token), "{}", rig.transcript());
+            assert!(rejected_as_leaving(&rig, token), "{}", rig.transcript());
         }
     }
 
@@ -106,8 +106,8 @@ mod answering {
         let read = rig.read(3);
         rig.settle();
         assert!(matches!(rig.ending(read), Some(Ending::Read(_))));
-        for letter in forwarded {
-            rig.deliver(letter);
+        for packet in forwarded {
+            rig.deliver(packet);
         }
         rig.pass(1_000);
         assert!(is_membership(&rig, 2));
@@ -145,7 +145,7 @@ mod waiting {
             let mut rig = led_by(1, 3);
             let under_way = rig.propose(3, b"under way");
             let removed = rig.change(1, &[remove(3)], false);
-            rig.settle_where(|letter| !lost(letter));
+            rig.settle_where(|packet| !lost(packet));
             assert_eq!(rig.take(lost).len(), 1);
             rig.pass(250);
             assert!(changed(&rig, removed), "{}", rig.transcript());
@@ -158,7 +158,7 @@ mod waiting {
         let mut rig = led_by(1, 3);
         let removed = rig.change(1, &[remove(3)], false);
         let other = rig.change(2, &[remove(2)], false);
-        rig.settle_where(|letter| matches!(letter.message, Message::ChangeMembership { .. }));
+        rig.settle_where(|packet| matches!(packet.message, Message::ChangeMembership { .. }));
         rig.pass(100);
         assert!(changed(&rig, removed));
         assert_eq!(rig.ending(other), Some(Ending::Refused(ChangeRejection::UnderWay)));
@@ -172,16 +172,16 @@ mod waiting {
         let late = rig.take(is_drained);
         // A failed leadership transfer also aborts the change.
         rig.transfer(1, Some(2));
-        rig.pass_for_where(&[1], 600, |letter| !is_take_over(letter));
+        rig.pass_for_where(&[1], 600, |packet| !is_take_over(packet));
         rig.take(is_take_over);
         assert_eq!(rig.ending(first), Some(Ending::Refused(ChangeRejection::UnderWay)));
         rig.pass(1_000);
         let held_up = rig.propose(3, b"held up");
         let second = rig.change(1, &[remove(3)], false);
-        for letter in late {
-            rig.deliver(letter);
+        for packet in late {
+            rig.deliver(packet);
         }
-        rig.pass_for_where(&[1], 100, |letter| !is_forward(letter));
+        rig.pass_for_where(&[1], 100, |packet| !is_forward(packet));
         assert!(rig.status(3).draining && is_membership(&rig, 1), "{}", rig.transcript());
         rig.pass(100);
         assert!(happened(&rig, held_up) && changed(&rig, second));
@@ -199,7 +199,7 @@ mod ending {
         let removed = rig.change(1, &[remove(3), remove(2)], false);
         // Node 4, whose vote is needed, is unreachable when the drain times out.
         rig.isolate(4);
-        rig.pass_for_where(&[1, 2, 3], 600, |letter| !is_forward(letter));
+        rig.pass_for_where(&[1, 2, 3], 600, |packet| !is_forward(packet));
         let refused = Ending::Refused(ChangeRejection::Unreachable { nodes: vec![NodeId(4)] });
         assert_eq!(rig.ending(removed), Some(refused), "{}", rig.transcript());
         rig.pass(1_000);
@@ -213,7 +213,7 @@ mod ending {
     fn nodes_accept_commands_again_when_the_leader_crashes() {
         let mut rig = led_by(1, 3);
         let removed = rig.change(2, &[remove(3)], false);
-        rig.settle_where(|letter| is_drain(letter) || letter.to == 1 && !is_drained(letter));
+        rig.settle_where(|packet| is_drain(packet) || packet.to == 1 && !is_drained(packet));
         assert!(rig.status(3).draining);
         rig.crash(1);
         rig.take(|_| true);
@@ -259,9 +259,9 @@ mod ending {
         let ballot = rig.status(1).leader.expect("node 1 leads");
         let message = Message::Drain { ballot, number: 1 };
         let (from, to) = (1, 3);
-        rig.deliver(Letter { from, to, message });
+        rig.deliver(Packet { from, to, message });
         let refused = rig.propose(3, b"refused");
-        assert!(sent_away(&rig, refused));
+        assert!(rejected_as_leaving(&rig, refused));
         rig.pass(500);
         let token = rig.propose(3, b"again");
         rig.pass(100);
@@ -284,9 +284,9 @@ impl Random {
 /// Delivers one of the six oldest messages in flight, chosen at random.
 fn deliver_any(rig: &mut Rig, random: &mut Random) {
     let place = Cell::new(random.below(6));
-    let is_there = |_: &Letter| place.replace(place.get().wrapping_sub(1)) == 0;
-    for letter in rig.take(is_there) {
-        rig.deliver(letter);
+    let is_there = |_: &Packet| place.replace(place.get().wrapping_sub(1)) == 0;
+    for packet in rig.take(is_there) {
+        rig.deliver(packet);
     }
 }
 
@@ -312,7 +312,7 @@ fn every_outcome_is_definite_under_any_message_reordering() {
         rig.pass(3_000);
         assert_eq!(rig.status(leaves).standing, Standing::Removed, "seed {seed}");
         for token in tokens {
-            let is_definite = happened(&rig, token) || sent_away(&rig, token);
+            let is_definite = happened(&rig, token) || rejected_as_leaving(&rig, token);
             assert!(is_definite, "seed {seed}: {:?}\n{}", rig.ending(token), rig.transcript());
         }
     }

@@ -5,10 +5,10 @@ fn an_accept_is_acknowledged_only_after_the_sync() {
     let mut rig = led_by(1, 3);
     rig.hold_disk(2);
     rig.propose(1, b"a");
-    rig.settle_where(|letter| !is_accepted(letter));
-    assert!(rig.take(|letter| letter.from == 2 && is_accepted(letter)).is_empty());
+    rig.settle_where(|packet| !is_accepted(packet));
+    assert!(rig.take(|packet| packet.from == 2 && is_accepted(packet)).is_empty());
     rig.release_disk(2);
-    assert_eq!(rig.take(|letter| letter.from == 2 && is_accepted(letter)).len(), 1);
+    assert_eq!(rig.take(|packet| packet.from == 2 && is_accepted(packet)).len(), 1);
 }
 
 #[test]
@@ -26,11 +26,11 @@ fn a_promise_is_sent_only_after_the_sync() {
 #[test]
 fn a_candidate_prepares_only_after_its_own_promise_is_durable() {
     let mut rig = rig(3);
-    let of_its_canvass = |letter: &Letter| {
-        letter.from == 1 && !is_prepare(letter) || matches!(letter.message, Message::CanvassReply { .. })
+    let of_its_pre_vote = |packet: &Packet| {
+        packet.from == 1 && !is_prepare(packet) || matches!(packet.message, Message::CanvassReply { .. })
     };
     rig.hold_disk(1);
-    rig.pass_for_where(&[1], 1_200, of_its_canvass);
+    rig.pass_for_where(&[1], 1_200, of_its_pre_vote);
     assert_eq!(rig.status(1).phase, Phase::Candidate);
     assert!(rig.take(is_prepare).is_empty());
     rig.release_disk(1);
@@ -86,7 +86,7 @@ fn entries_recovered_from_disk_are_acknowledged() {
     let mut rig = led_by(1, 3);
     rig.crash(3);
     let token = rig.propose(1, b"a");
-    rig.settle_where(|letter| !is_accepted(letter));
+    rig.settle_where(|packet| !is_accepted(packet));
     rig.take(is_accepted);
     rig.crash(2);
     rig.restart(2);
@@ -103,7 +103,7 @@ fn learning_never_lowers_a_promise() {
     rig.heal();
     let ballot = Ballot { round: 77, node: NodeId(2) };
     let message = Message::Prepare { ballot, from: Slot(1), released: None };
-    rig.deliver(Letter { from: 2, to: 3, message });
+    rig.deliver(Packet { from: 2, to: 3, message });
     rig.take(|_| true);
     rig.pass(3_000);
     assert_eq!(rig.applied(3), ["a"]);

@@ -11,7 +11,7 @@
 //! | [`copies`] | which peers get an entry immediately, and which later |
 //! | [`leadership`] | transfers, leases and leader preference |
 //! | [`membership`], [`drain`] | nodes that join, leave, move or lose their disks |
-//! | [`rest`] | quiescence of idle groups |
+//! | [`quiescence`] | quiescence of idle groups |
 //! | [`snapshots`] | taking snapshots, trimming the log, and catching up |
 //! | [`damage`] | unreadable records and snapshots |
 //! | [`divergence`] | disks that were altered or rolled back |
@@ -31,15 +31,15 @@ mod leadership;
 mod liveness;
 mod membership;
 mod quick_reads;
+mod quiescence;
 mod reads;
 mod regressions;
-mod rest;
 mod snapshots;
 
 use paxos::{
     Ballot, Change, NodeId, Slot,
     core::{Config, Input, Message, Phase, Rejection, Token},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 fn rig(nodes: u64) -> Rig {
@@ -64,26 +64,26 @@ fn remove(node: u64) -> Change {
     Change::Remove { node: NodeId(node) }
 }
 
-fn is_prepare(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Prepare { .. })
+fn is_prepare(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Prepare { .. })
 }
 
-fn is_promise(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Promise { .. })
+fn is_promise(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Promise { .. })
 }
 
-fn is_accept(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Accept { .. })
+fn is_accept(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Accept { .. })
 }
 
-fn is_accepted(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Accepted { .. })
+fn is_accepted(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Accepted { .. })
 }
 
-fn is_drain(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Drain { .. })
+fn is_drain(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Drain { .. })
 }
 
-fn is_take_over(letter: &Letter) -> bool {
-    matches!(letter.message, Message::TakeOver { .. })
+fn is_take_over(packet: &Packet) -> bool {
+    matches!(packet.message, Message::TakeOver { .. })
 }

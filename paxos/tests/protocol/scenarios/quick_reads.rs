@@ -6,7 +6,10 @@ use std::time::Duration;
 use paxos::{
     Ballot, ChosenMembership, ClusterId, GroupId, HardState, Identity, Incarnation, Member, Membership,
     NodeId, Slot, StorageId, Time,
-    core::{Checkpoint, Config, Input, Life, Message, Output, Pulse, Replica, Reported, Start, Token},
+    core::{
+        Config, HeartbeatState, IncarnationState, Input, LogHash, Message, Output, Replica, Reported, Start,
+        Token,
+    },
 };
 
 const BALLOT: Ballot = Ballot { round: 1, node: NodeId(1) };
@@ -65,15 +68,15 @@ fn asked(outputs: &[Output]) -> Option<(u64, Vec<NodeId>)> {
 
 /// Delivers `node`'s reply to the heartbeat `round`. The node has every entry.
 fn answer(replica: &mut Replica, millis: u64, node: u64, round: u64) -> Vec<Output> {
-    let pulse = Pulse {
+    let pulse = HeartbeatState {
         round,
         received: Slot(1),
         accepted: Slot(1),
         chosen: Slot(1),
         ready: true,
         leased: false,
-        checkpoint: Checkpoint::default(),
-        life: Life::default(),
+        checkpoint: LogHash::default(),
+        life: IncarnationState::default(),
     };
     hear(replica, millis, node, Message::HeartbeatReply { ballot: BALLOT, pulse })
 }

@@ -30,10 +30,10 @@ fn a_leader_that_is_unaware_of_being_deposed_serves_no_read() {
 
 #[test]
 fn a_read_index_reply_to_an_earlier_incarnation_is_ignored() {
-    let is_reply = |letter: &Letter| matches!(letter.message, Message::ReadIndexReply { .. });
+    let is_reply = |packet: &Packet| matches!(packet.message, Message::ReadIndexReply { .. });
     let mut rig = led_by(1, 3);
     rig.read(3);
-    rig.settle_where(|letter| !is_reply(letter));
+    rig.settle_where(|packet| !is_reply(packet));
     let late = rig.take(is_reply);
     assert_eq!(late.len(), 1);
     rig.crash(3);
@@ -43,8 +43,8 @@ fn a_read_index_reply_to_an_earlier_incarnation_is_ignored() {
     rig.pass_for(&[1], 200);
     let read = rig.read(3);
     rig.take(|_| true);
-    for letter in late {
-        rig.deliver(letter);
+    for packet in late {
+        rig.deliver(packet);
     }
     assert_eq!(rig.ending(read), None);
     rig.pass(1_000);

@@ -39,7 +39,7 @@
 use paxos::{
     Slot,
     core::Message,
-    testing::sim::{Ending, Letter},
+    testing::sim::{Ending, Packet},
 };
 
 use crate::scenarios::{is_accept, is_accepted, led_by};
@@ -50,11 +50,11 @@ fn votes_of_non_members_are_ignored() {
     let mut rig = led_by(1, 3);
     rig.isolate(3);
     let token = rig.propose(1, b"a");
-    rig.settle_where(|letter| !is_accepted(letter));
+    rig.settle_where(|packet| !is_accepted(packet));
     let answers = rig.take(is_accepted);
     assert!(!answers.is_empty());
     for answer in &answers {
-        rig.deliver(Letter { from: 9, ..answer.clone() });
+        rig.deliver(Packet { from: 9, ..answer.clone() });
     }
     assert_eq!(rig.ending(token), None, "one of three is not a quorum");
     assert_eq!(rig.chosen(), Slot(1), "n2 has accepted it, so it is chosen");
@@ -68,13 +68,13 @@ fn votes_of_non_members_are_ignored() {
 fn a_commit_index_does_not_commit_missing_entries() {
     let mut rig = led_by(1, 3);
     rig.propose(1, b"a");
-    rig.settle_where(|letter| letter.to != 3);
+    rig.settle_where(|packet| packet.to != 3);
     let lost = rig.take(is_accept);
     assert_eq!(lost.len(), 1);
     let of_learning =
-        |letter: &Letter| matches!(letter.message, Message::Learn { .. } | Message::Learned { .. });
-    rig.settle_where(|letter| !of_learning(letter));
-    rig.pass_for_where(&[1], 150, |letter| !of_learning(letter) && !is_accept(letter));
+        |packet: &Packet| matches!(packet.message, Message::Learn { .. } | Message::Learned { .. });
+    rig.settle_where(|packet| !of_learning(packet));
+    rig.pass_for_where(&[1], 150, |packet| !of_learning(packet) && !is_accept(packet));
     assert_eq!(rig.status(3).chosen, Slot::ZERO, "{}", rig.transcript());
     rig.pass(1_000);
     assert_eq!(rig.applied(3), ["a"]);

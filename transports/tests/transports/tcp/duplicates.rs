@@ -11,7 +11,7 @@ impl Node {
 
     /// The nodes that it reports as duplicated.
     fn doubles(&self) -> Vec<u64> {
-        self.tcp.doubles().iter().map(|double| double.node.0).collect()
+        self.tcp.doubles().iter().map(|duplicate| duplicate.node.0).collect()
     }
 
     async fn reports_a_duplicate_of(&self, node: u64) {
@@ -50,8 +50,8 @@ async fn a_copy_that_does_not_know_its_own_address_is_refused_by_the_members() {
     let copy = start(2, "127.0.0.1:0").await;
     copy.knows(1, one.address());
     one.reports_a_duplicate_of(2).await;
-    let double = &one.tcp.doubles()[0];
-    assert_eq!(double.original, two.address());
+    let duplicate = &one.tcp.doubles()[0];
+    assert_eq!(duplicate.original, two.address());
     assert!(copy.events.is_empty());
     undisturbed(&mut one, &mut two).await;
 }

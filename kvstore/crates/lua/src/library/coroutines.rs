@@ -16,7 +16,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("running", running),
     ("status", status),
     ("wrap", wrap),
-    ("yield", hand_over),
+    ("yield", yield_values),
 ];
 
 /// The bytes charged for creating a coroutine.
@@ -79,7 +79,7 @@ fn resume_wrapped(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
     }
 }
 
-fn hand_over(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
+fn yield_values(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if m.can_yield() {
         return Err(Fault::Yield(arguments.count));
     }

@@ -367,10 +367,10 @@ impl<'a, W: Workload> Cluster<'a, W> {
             if let Some(durable) = instance.durable.take() {
                 instance.replica.step(now, Input::Persisted(durable));
             }
-            let waker = instance.replica.is_resting().then(|| waker(&input)).flatten();
+            let waker = instance.replica.is_quiesced().then(|| waker(&input)).flatten();
             instance.replica.step(now, input);
             if let Some(waker) = waker
-                && !instance.replica.is_resting()
+                && !instance.replica.is_quiesced()
             {
                 self.coverage.record(waker);
             }
@@ -385,7 +385,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             for output in outputs {
                 self.execute(node, group, output)?;
             }
-            self.tend_snapshots(node, group)?;
+            self.poll_snapshots(node, group)?;
             self.end_round(node, group, now, ticked)?;
         }
         self.sync(node);

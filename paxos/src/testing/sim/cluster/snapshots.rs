@@ -270,7 +270,7 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     /// Makes the calls that the driver of an on-disk machine makes after polling.
-    pub(super) fn tend_snapshots(&mut self, node: usize, group: usize) -> Check {
+    pub(super) fn poll_snapshots(&mut self, node: usize, group: usize) -> Check {
         let id = self.nodes[node].id;
         let Some(instance) = self.nodes[node].instance_mut(group) else {
             return Ok(());

@@ -4,7 +4,7 @@ use std::format;
 
 use super::{super::disk::DiskState, Acceptor, Check, Oracle, Violation, ensure};
 use crate::{
-    core::{Alarm, Checkpoint, Config, Phase, Status},
+    core::{Alarm, Config, LogHash, Phase, Status},
     types::{NodeId, Slot},
 };
 
@@ -51,8 +51,8 @@ impl Oracle {
     }
 
     /// I14: every replica knows its log hash, and hashes at equal slots are equal.
-    pub(in super::super) fn hashed(&mut self, node: NodeId, checkpoint: Checkpoint) -> Check {
-        let Checkpoint { slot, hash } = checkpoint;
+    pub(in super::super) fn hashed(&mut self, node: NodeId, checkpoint: LogHash) -> Check {
+        let LogHash { slot, hash } = checkpoint;
         ensure!(hash != 0, "I14", "{node} does not know its hash at slot {slot}");
         let known = *self.hashes.entry(slot).or_insert(hash);
         ensure!(

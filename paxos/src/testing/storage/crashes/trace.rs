@@ -304,7 +304,7 @@ fn unescape(text: &[u8]) -> (Vec<u8>, usize) {
             continue;
         }
         let escaped = text.get(at).copied().unwrap_or(b'\\');
-        let digits = text.iter().skip(at).take(3).take_while(|digit| (b'0'..=b'7').contains(digit)).count();
+        let digits = text.iter().skip(at).take(3).take_while(|digit| (b'0'..=b'7').contains(*digit)).count();
         if digits > 0 {
             let octal = text.iter().skip(at).take(digits);
             bytes.push(octal.fold(0_u8, |value, digit| value.wrapping_mul(8).wrapping_add(digit - b'0')));

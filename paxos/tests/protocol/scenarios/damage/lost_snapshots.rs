@@ -90,9 +90,9 @@ fn entries_lost_with_the_snapshots_are_not_treated_as_never_accepted() {
     let mut rig = after_commands(2, with_snapshots());
     rig.isolate(2);
     rig.propose(1, b"known to n1 and n3");
-    rig.pass_for_where(&[1, 3], 300, |letter| letter.to != 2);
+    rig.pass_for_where(&[1, 3], 300, |packet| packet.to != 2);
     rig.step(3, Input::TakeSnapshot);
-    rig.settle_where(|letter| letter.to != 2);
+    rig.settle_where(|packet| packet.to != 2);
     assert_eq!(rig.status(3).trimmed, Slot(3));
     rig.crash(1);
     restart_without_snapshots(&mut rig, 3);
@@ -132,9 +132,9 @@ fn a_value_known_chosen_only_by_a_node_that_lost_its_snapshots_is_recovered_from
     rig.propose(1, b"known to n1 only");
     rig.settle();
     let slot = rig.chosen();
-    rig.pass_for_where(&[1], 150, |letter| letter.from != 1);
+    rig.pass_for_where(&[1], 150, |packet| packet.from != 1);
     rig.step(1, Input::TakeSnapshot);
-    rig.pass_for_where(&[1], 50, |letter| letter.from != 1);
+    rig.pass_for_where(&[1], 50, |packet| packet.from != 1);
     assert_eq!(rig.status(1).trimmed, slot);
     rig.take(|_| true);
     restart_without_snapshots(&mut rig, 1);

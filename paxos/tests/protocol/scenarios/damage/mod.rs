@@ -93,13 +93,13 @@ fn a_damaged_node_serves_entries_up_to_the_damage_and_leaves_the_rest_to_other_p
         let message = Message::Learn { from, upto };
         Input::Message { from: NodeId(3), storage: StorageId(3), message }
     };
-    for (from, taught) in [(1, 2), (3, 0), (4, 2)] {
+    for (from, supplied) in [(1, 2), (3, 0), (4, 2)] {
         rig.step(2, learn(from));
-        let answers = rig.take(|letter| letter.to == 3 && matches!(letter.message, Message::Learned { .. }));
+        let answers = rig.take(|packet| packet.to == 3 && matches!(packet.message, Message::Learned { .. }));
         let Message::Learned { entries, .. } = &answers[0].message else {
             unreachable!("only Learned messages were taken");
         };
-        assert_eq!(entries.len(), taught, "from slot {from}");
+        assert_eq!(entries.len(), supplied, "from slot {from}");
     }
 }
 
@@ -140,7 +140,7 @@ fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_s
     rig.settle();
     let slot = rig.chosen();
     // n1 knows that the slot is chosen but tells no peer. n2 has accepted it and loses the record.
-    rig.pass_for_where(&[1], 150, |letter| letter.from != 1);
+    rig.pass_for_where(&[1], 150, |packet| packet.from != 1);
     rig.flush(1);
     rig.take(|_| true);
     restart_damaged(&mut rig, 2, &[slot.0]);
@@ -154,8 +154,8 @@ fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_s
     assert_eq!(leader.and_then(|leader| rig.status(leader).undecided), Some(slot));
     rig.heal();
     // Deliver n1's promise before any of its chosen entries.
-    let teaches = |message: &Message| matches!(message, Message::Learned { .. });
-    rig.pass_for_where(&[2, 3], 450, |letter| !teaches(&letter.message));
+    let carries_entries = |message: &Message| matches!(message, Message::Learned { .. });
+    rig.pass_for_where(&[2, 3], 450, |packet| !carries_entries(&packet.message));
     assert_eq!(rig.status(3).chosen, slot.previous());
     rig.pass(5_000);
     for node in 1..=3 {
@@ -270,14 +270,14 @@ fn damage_found_by_a_read_is_repaired_without_halting() {
 fn a_damaged_entry_that_is_still_in_memory_is_rewritten_from_there() {
     let mut rig = after_commands(2, Config::default());
     rig.propose(1, b"on its way");
-    rig.settle_where(|letter| letter.to == 2);
+    rig.settle_where(|packet| packet.to == 2);
     let slot = rig.status(2).last;
     assert!(slot > rig.status(2).chosen);
     rig.take(|_| true);
     rig.damage(2, slot.0);
     rig.step(2, Input::Damaged { slots: vec![slot] });
     assert!(is_whole(&mut rig, 2));
-    assert!(rig.take(|letter| letter.from == 2).is_empty(), "no peer was asked");
+    assert!(rig.take(|packet| packet.from == 2).is_empty(), "no peer was asked");
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn a_value_known_chosen_only_by_a_damaged_node_is_recovered_from_the_others() {
     rig.settle();
     let slot = rig.chosen();
     // n1 persists its commit index, but no peer learns it.
-    rig.pass_for_where(&[1], 150, |letter| letter.from != 1);
+    rig.pass_for_where(&[1], 150, |packet| packet.from != 1);
     rig.flush(1);
     rig.take(|_| true);
     restart_damaged(&mut rig, 1, &[slot.0]);

@@ -3,12 +3,12 @@
 //!
 //! The [`Rig`] checks the safety invariants on every write and message of all other nodes.
 
-mod a_disk_that_was_set_back;
+mod rolled_back_disk;
 
 use paxos::{
     Ballot, Change, EntryKind, NodeId, Quarantine, Slot,
-    core::{Alarm, Checkpoint, Config, Message, Phase},
-    testing::sim::{Ending, Letter, Rig},
+    core::{Alarm, Config, LogHash, Message, Phase},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 fn led_by_1(nodes: u64) -> Rig {
@@ -44,7 +44,7 @@ fn quarantined(rig: &Rig, nodes: u64) -> Vec<u64> {
 }
 
 /// The nodes that raised a `HashesDiffer` alarm.
-fn complain(rig: &Rig) -> Vec<u64> {
+fn alarmed(rig: &Rig) -> Vec<u64> {
     let complaints = rig.alarms().iter();
     let complaints = complaints.filter(|(_, alarm)| matches!(alarm, Alarm::HashesDiffer { .. }));
     let mut nodes: Vec<u64> = complaints.map(|(node, _)| *node).collect();
@@ -53,7 +53,7 @@ fn complain(rig: &Rig) -> Vec<u64> {
 }
 
 /// Proposes a fourth command on node `at`, and checks that `nodes` apply it.
-fn goes_on(rig: &mut Rig, at: u64, nodes: &[u64]) {
+fn makes_progress(rig: &mut Rig, at: u64, nodes: &[u64]) {
     rig.propose(at, b"d");
     rig.pass(300);
     for node in nodes {
@@ -68,11 +68,11 @@ fn an_altered_follower_quarantines_itself_and_the_group_continues() {
     altered_in(&mut rig, 3, slot);
     rig.pass(500);
     assert_eq!(quarantined(&rig, 3), [3]);
-    assert_eq!(complain(&rig), [1, 3]);
+    assert_eq!(alarmed(&rig), [1, 3]);
     let why = rig.status(3).quarantine.expect("it is quarantined");
     assert!(matches!(why, Quarantine::Diverged { slot: found } if found >= slot));
     assert!(rig.alarms().contains(&(3, Alarm::Quarantined(why))), "{:?}", rig.alarms());
-    goes_on(&mut rig, 2, &[1, 2]);
+    makes_progress(&mut rig, 2, &[1, 2]);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn an_altered_leader_quarantines_itself_and_another_one_is_elected() {
     assert_eq!(quarantined(&rig, 3), [1]);
     let leader = rig.leader().expect("the other nodes elect a leader");
     assert_ne!(leader, 1);
-    goes_on(&mut rig, leader, &[2, 3]);
+    makes_progress(&mut rig, leader, &[2, 3]);
 }
 
 #[test]
@@ -95,12 +95,12 @@ fn without_a_majority_there_is_an_alarm_but_no_quarantine() {
     altered_in(&mut rig, 2, slot);
     rig.pass(500);
     assert_eq!(quarantined(&rig, 2), Vec::<u64>::new());
-    assert_eq!(complain(&rig), [1, 2]);
+    assert_eq!(alarmed(&rig), [1, 2]);
     rig.propose(2, b"d");
     rig.pass(3_000);
     assert_eq!(rig.applied(1), ["a", "b", "c", "d"]);
     assert!(!rig.status(1).resting, "a diverged group stays active, so that operators notice");
-    assert_eq!(complain(&rig), [1, 2], "the alarm is raised only once");
+    assert_eq!(alarmed(&rig), [1, 2], "the alarm is raised only once");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn quarantine_waits_for_a_majority() {
     let slot = last(&mut rig);
     altered_in(&mut rig, 2, slot);
     rig.pass(500);
-    assert_eq!(complain(&rig), [1, 2]);
+    assert_eq!(alarmed(&rig), [1, 2]);
     assert!(!is_quarantined(&rig, 1) && !is_quarantined(&rig, 2));
     rig.restart(3);
     rig.pass(500);
@@ -143,8 +143,8 @@ fn a_quarantine_survives_a_restart() {
     rig.crash(2);
     rig.pass(5_000);
     assert_eq!(rig.leader(), None, "a quarantined node neither votes nor leads");
-    let said = rig.take(|letter| letter.from == 3);
-    assert_eq!(said, []);
+    let sent = rig.take(|packet| packet.from == 3);
+    assert_eq!(sent, []);
     assert_eq!(rig.status(3).phase, Phase::Follower);
 }
 
@@ -161,7 +161,7 @@ fn a_quarantined_node_is_readmitted_with_an_empty_disk() {
     assert_eq!(rig.applied(3), rig.applied(1));
     rig.crash(2);
     // n3 votes again.
-    goes_on(&mut rig, 1, &[1, 3]);
+    makes_progress(&mut rig, 1, &[1, 3]);
 }
 
 #[test]
@@ -169,13 +169,13 @@ fn a_stale_or_non_leader_divergence_notice_is_ignored() {
     let mut rig = led_by_1(3);
     let ballot = rig.status(1).leader.expect("n1 leads");
     let own = rig.status(3).checkpoint;
-    let wrong = Checkpoint { hash: own.hash ^ 1, ..own };
+    let wrong = LogHash { hash: own.hash ^ 1, ..own };
     let earlier = Ballot { round: ballot.round - 1, ..ballot };
     let stranger = Ballot { node: NodeId(2), ..ballot };
     let words = [(1, ballot, own), (1, earlier, wrong), (2, ballot, wrong), (2, stranger, wrong)];
     for (from, ballot, right) in words {
         let message = Message::Diverged { ballot, right };
-        rig.deliver(Letter { from, to: 3, message });
+        rig.deliver(Packet { from, to: 3, message });
         assert!(!is_quarantined(&rig, 3));
     }
 }

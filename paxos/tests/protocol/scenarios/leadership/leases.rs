@@ -13,12 +13,12 @@ fn leased(nodes: u64) -> Rig {
     rig
 }
 
-fn is_heartbeat(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Heartbeat { .. })
+fn is_heartbeat(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Heartbeat { .. })
 }
 
-fn is_heartbeat_reply(letter: &Letter) -> bool {
-    matches!(letter.message, Message::HeartbeatReply { .. })
+fn is_heartbeat_reply(packet: &Packet) -> bool {
+    matches!(packet.message, Message::HeartbeatReply { .. })
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn an_unrenewed_lease_expires_before_its_grants_do() {
 #[test]
 fn a_lease_starts_when_the_heartbeat_is_sent() {
     let mut rig = leased(3);
-    rig.pass_for_where(&[1], 100, |letter| !is_heartbeat_reply(letter));
+    rig.pass_for_where(&[1], 100, |packet| !is_heartbeat_reply(packet));
     let replies = rig.take(is_heartbeat_reply);
     rig.isolate(1);
     rig.pass_for(&[], 370);
@@ -76,7 +76,7 @@ fn a_lease_starts_when_the_heartbeat_is_sent() {
 #[test]
 fn a_duplicated_old_reply_does_not_renew_a_lease() {
     let mut rig = leased(3);
-    rig.pass_for_where(&[1], 100, |letter| !is_heartbeat_reply(letter));
+    rig.pass_for_where(&[1], 100, |packet| !is_heartbeat_reply(packet));
     let replies = rig.take(is_heartbeat_reply);
     for reply in &replies {
         rig.deliver(reply.clone());
@@ -91,7 +91,7 @@ fn a_duplicated_old_reply_does_not_renew_a_lease() {
 }
 
 /// Like `leased`, with the group quiesced.
-fn resting() -> Rig {
+fn quiesced() -> Rig {
     let mut rig = leased(3);
     for (node, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         rig.step(node, Input::PeerAlive(NodeId(peer)));
@@ -103,7 +103,7 @@ fn resting() -> Rig {
 
 #[test]
 fn a_lease_expires_while_the_group_is_quiesced_and_the_first_read_renews_it() {
-    let mut rig = resting();
+    let mut rig = quiesced();
     rig.pass(400);
     assert!(!rig.holds_lease(1));
     let first = rig.read_by_lease(1);
@@ -119,7 +119,7 @@ fn a_lease_expires_while_the_group_is_quiesced_and_the_first_read_renews_it() {
 
 #[test]
 fn a_quiesced_leader_that_was_replaced_serves_no_read() {
-    let mut rig = resting();
+    let mut rig = quiesced();
     rig.isolate(1);
     for node in [2, 3] {
         rig.step(node, Input::PeerSilent(NodeId(1)));
@@ -183,7 +183,7 @@ fn a_restarted_grantor_honors_its_grant() {
         rig.step(node, Input::Disconnected(NodeId(1)));
     }
     let ballot = paxos::Ballot { round: 77, node: NodeId(2) };
-    rig.deliver(Letter {
+    rig.deliver(Packet {
         from: 2,
         to: 3,
         message: Message::Prepare { ballot, from: paxos::Slot(1), released: None },
@@ -198,7 +198,7 @@ fn a_leader_gives_up_its_lease_when_it_starts_a_transfer() {
     rig.transfer(1, Some(2));
     assert!(!rig.take(is_take_over).is_empty());
     assert!(!rig.holds_lease(1));
-    rig.pass_for_where(&[1, 2, 3], 300, |letter| !is_take_over(letter));
+    rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_take_over(packet));
     assert!(!rig.holds_lease(1), "heartbeat replies do not renew the lease");
 }
 
@@ -216,13 +216,13 @@ fn a_leader_regains_its_lease_after_a_failed_transfer() {
     let mut rig = leased(3);
     let before = rig.status(1).leader;
     rig.transfer(1, Some(2));
-    rig.pass_for_where(&[1, 2, 3], 700, |letter| !is_take_over(letter));
+    rig.pass_for_where(&[1, 2, 3], 700, |packet| !is_take_over(packet));
     assert!(rig.leader() == Some(1) && rig.holds_lease(1));
     assert!(rig.status(1).leader > before, "it leads at a new ballot that it has not released");
     let late = rig.take(is_take_over);
     assert!(!late.is_empty());
-    for letter in late {
-        rig.deliver(letter);
+    for packet in late {
+        rig.deliver(packet);
     }
     rig.settle();
     assert_eq!(rig.leader(), Some(1), "takeover messages at the old ballot are ignored");
@@ -242,17 +242,17 @@ fn no_lease_is_held_during_a_membership_change() {
 fn a_new_leader_serves_no_read_until_its_adopted_entries_are_chosen() {
     let mut rig = leased(3);
     rig.propose(1, b"a");
-    rig.settle_where(|letter| letter.to != 1);
+    rig.settle_where(|packet| packet.to != 1);
     rig.take(|_| true);
     rig.isolate(1);
     rig.crash(1);
     for _ in 0..3_000 {
-        rig.pass_for_where(&[2, 3], 1, |letter| !is_accept(letter));
+        rig.pass_for_where(&[2, 3], 1, |packet| !is_accept(packet));
         if rig.leader().is_some_and(|leader| leader != 1) {
             break;
         }
     }
-    rig.pass_for_where(&[2, 3], 200, |letter| !is_accept(letter));
+    rig.pass_for_where(&[2, 3], 200, |packet| !is_accept(packet));
     let leader = rig.leader().expect("there is a leader");
     assert!(!rig.holds_lease(leader));
     rig.pass_for(&[2, 3], 500);
@@ -265,7 +265,7 @@ fn heartbeats_request_no_lease_when_leases_are_off() {
     rig.pass_for_where(&[1], 100, |_| false);
     let asked = rig.take(is_heartbeat);
     assert!(!asked.is_empty());
-    for letter in asked {
-        assert!(matches!(letter.message, Message::Heartbeat { lease: Duration::ZERO, .. }));
+    for packet in asked {
+        assert!(matches!(packet.message, Message::Heartbeat { lease: Duration::ZERO, .. }));
     }
 }

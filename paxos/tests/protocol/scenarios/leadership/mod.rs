@@ -13,7 +13,7 @@ use core::time::Duration;
 use paxos::{
     NodeId,
     core::{Config, Input, Lease, Message, Phase, Token, TransferRejection},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 use crate::scenarios::{happened, is_accept, is_take_over};

@@ -32,8 +32,8 @@ fn failed_automatic_transfers_back_off() {
     let config = Config { pin_storages: false, lease: Some(lease), ..Config::default() };
     let mut rig = Rig::of(paxos::Membership::new(members), config);
     rig.elect(1);
-    let is_take_over = |letter: &Letter| matches!(letter.message, Message::TakeOver { .. });
-    rig.pass_for_where(&[1, 2, 3], 60_000, |letter| !is_take_over(letter));
+    let is_take_over = |packet: &Packet| matches!(packet.message, Message::TakeOver { .. });
+    rig.pass_for_where(&[1, 2, 3], 60_000, |packet| !is_take_over(packet));
     let ballot = rig.status(1).leader.expect("n1 leads");
     assert_eq!(ballot.node, NodeId(1));
     assert!((2..10).contains(&ballot.round), "{ballot}");
@@ -96,12 +96,12 @@ fn an_explicit_transfer_to_the_current_leader_pins_it() {
 
 #[test]
 fn an_explicit_transfer_to_the_current_leader_is_retransmitted() {
-    let is_told = |letter: &Letter| matches!(letter.message, Message::TransferLeadership { .. });
+    let is_told = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
     let mut rig = with_priorities(&[0, 1, 1]);
     rig.elect(1);
     rig.pass(200);
     let token = rig.transfer(2, Some(1));
-    rig.pass_for_where(&[1, 2, 3], 100, |letter| !is_told(letter));
+    rig.pass_for_where(&[1, 2, 3], 100, |packet| !is_told(packet));
     assert_eq!(rig.take(is_told).len(), 1);
     assert_eq!(rig.ending(token), None, "the leader has not confirmed the request");
     rig.pass(60_000);
@@ -111,10 +111,10 @@ fn an_explicit_transfer_to_the_current_leader_is_retransmitted() {
 
 #[test]
 fn a_transfer_request_that_never_reaches_the_leader_times_out() {
-    let is_told = |letter: &Letter| matches!(letter.message, Message::TransferLeadership { .. });
+    let is_told = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
     let mut rig = led_by_1(3);
     let token = rig.transfer(2, Some(1));
-    rig.pass_for_where(&[1, 2, 3], 5_000, |letter| !is_told(letter));
+    rig.pass_for_where(&[1, 2, 3], 5_000, |packet| !is_told(packet));
     assert_eq!(rig.ending(token), Some(Ending::Transferred(Err(TransferRejection::TimedOut))));
 }
 
@@ -151,7 +151,7 @@ fn transfers_to_a_preferred_node_that_cannot_take_over_back_off() {
     rig.elect(1);
     let mut tries = Vec::new();
     for second in 0..60 {
-        rig.pass_for_where(&[1, 2, 3], 1_000, |letter| !is_take_over(letter));
+        rig.pass_for_where(&[1, 2, 3], 1_000, |packet| !is_take_over(packet));
         if !rig.take(is_take_over).is_empty() {
             tries.push(second);
         }

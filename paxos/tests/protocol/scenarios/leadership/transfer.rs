@@ -79,7 +79,7 @@ fn a_successor_takes_over_only_when_it_has_the_whole_log() {
     rig.hold_disk(2);
     rig.propose(1, b"a");
     rig.transfer(1, Some(2));
-    rig.settle_where(|letter| !is_take_over(letter));
+    rig.settle_where(|packet| !is_take_over(packet));
     assert!(rig.take(is_take_over).is_empty());
     rig.release_disk(2);
     rig.settle();
@@ -145,7 +145,7 @@ fn a_failed_transfer_times_out_and_the_leader_continues() {
     let mut rig = led_by_1(3);
     let token = rig.transfer(1, Some(2));
     let command = rig.propose(1, b"a");
-    rig.pass_for_where(&[1, 2, 3], 600, |letter| !is_take_over(letter));
+    rig.pass_for_where(&[1, 2, 3], 600, |packet| !is_take_over(packet));
     assert_eq!(transferred(&rig, token), Some(Err(TransferRejection::TimedOut)));
     assert!(happened(&rig, command));
     assert_eq!(rig.leader(), Some(1));
@@ -155,12 +155,12 @@ fn a_failed_transfer_times_out_and_the_leader_continues() {
 fn a_duplicated_takeover_starts_only_one_election() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
-    let told = rig.take(is_take_over);
-    rig.deliver(told[0].clone());
+    let take_overs = rig.take(is_take_over);
+    rig.deliver(take_overs[0].clone());
     rig.settle();
     let ballot = rig.status(2).leader;
     assert_eq!(rig.leader(), Some(2));
-    rig.deliver(told[0].clone());
+    rig.deliver(take_overs[0].clone());
     rig.settle();
     assert_eq!(rig.status(2).leader, ballot);
 }
@@ -169,12 +169,12 @@ fn a_duplicated_takeover_starts_only_one_election() {
 fn a_takeover_from_a_deposed_leader_is_ignored() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
-    let told = rig.take(is_take_over);
+    let take_overs = rig.take(is_take_over);
     rig.isolate(1);
     rig.elect(3);
     rig.heal();
     rig.pass(500);
-    rig.deliver(told[0].clone());
+    rig.deliver(take_overs[0].clone());
     rig.settle();
     assert_eq!(rig.leader(), Some(3));
 }
@@ -184,6 +184,6 @@ fn reads_continue_during_a_transfer() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
     let (own, others) = (rig.read(1), rig.read(3));
-    rig.settle_where(|letter| !is_take_over(letter));
+    rig.settle_where(|packet| !is_take_over(packet));
     assert!(rig.ending(own).is_some() && rig.ending(others).is_some());
 }

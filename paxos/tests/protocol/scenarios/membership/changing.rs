@@ -53,7 +53,7 @@ fn a_pending_read_completes_when_the_leader_becomes_the_only_voter() {
     let removed = rig.change(1, &[remove(2)], false);
     rig.settle_where(is_drain);
     let read = rig.read(1);
-    rig.settle_where(|letter| is_accept(letter) || is_accepted(letter));
+    rig.settle_where(|packet| is_accept(packet) || is_accepted(packet));
     rig.pass(100);
     assert!(changed(&rig, removed));
     assert!(matches!(rig.ending(read), Some(Ending::Read(_))), "{}", rig.transcript());
@@ -120,7 +120,7 @@ fn commands_on_a_removed_node_complete() {
     assert!(changed(&rig, removed));
     let waiting = rig.propose(3, b"waiting");
     rig.heal();
-    rig.take(|letter| matches!(letter.message, Message::Forward { .. }));
+    rig.take(|packet| matches!(packet.message, Message::Forward { .. }));
     rig.pass(3_000);
     assert_eq!(rig.status(3).standing, Standing::Removed);
     assert_eq!(rig.ending(forwarded), Some(Ending::Unknown));
@@ -177,13 +177,13 @@ fn nothing_is_proposed_after_a_membership_entry_until_it_is_chosen() {
     rig.change(1, &[add(4)], true);
     let token = rig.propose(1, b"a");
     let proposed = rig.take(is_accept);
-    let entries = proposed.iter().map(|letter| match &letter.message {
+    let entries = proposed.iter().map(|packet| match &packet.message {
         Message::Accept { entries, .. } => entries.len(),
         _ => 0,
     });
     assert_eq!(entries.max(), Some(1), "only the membership entry is sent");
-    for letter in proposed {
-        rig.deliver(letter);
+    for packet in proposed {
+        rig.deliver(packet);
     }
     rig.settle();
     rig.pass(100);
@@ -200,9 +200,9 @@ fn a_forced_change_to_empty_nodes_succeeds() {
     let all = [add(4), promote(4), add(5), promote(5), add(6), promote(6)];
     let none = [remove(1), remove(2), remove(3)];
     rig.change(1, &[&all[..], &none[..]].concat(), true);
-    rig.settle_where(|letter| letter.to <= 3 && letter.from <= 3);
+    rig.settle_where(|packet| packet.to <= 3 && packet.from <= 3);
     rig.take(|_| true);
-    rig.pass_for_where(&[1], 150, |letter| letter.to <= 3 && letter.from <= 3);
+    rig.pass_for_where(&[1], 150, |packet| packet.to <= 3 && packet.from <= 3);
     rig.take(|_| true);
     assert_eq!(voters(&rig), [4, 5, 6]);
     rig.crash(1);
@@ -227,21 +227,21 @@ fn a_leader_sends_nothing_after_a_membership_entry_that_it_adopts() {
     rig.elect(2);
     rig.join(4);
     rig.change(2, &[add(4)], false);
-    rig.settle_where(|letter| letter.to == 3 && is_accept(letter));
+    rig.settle_where(|packet| packet.to == 3 && is_accept(packet));
     rig.take(|_| true);
     rig.crash(2);
     rig.pass_for(&[1], 1_000);
     rig.heal();
-    let rival = |letter: &Letter| letter.from == 3 && matches!(letter.message, Message::Canvass { .. });
+    let rival = |packet: &Packet| packet.from == 3 && matches!(packet.message, Message::Canvass { .. });
     while rig.leader() != Some(1) {
-        rig.pass_for_where(&[1], 1, |letter| !is_accept(letter) && !rival(letter));
+        rig.pass_for_where(&[1], 1, |packet| !is_accept(packet) && !rival(packet));
     }
-    for letter in rig.take(is_accept) {
-        let Message::Accept { first, entries, .. } = &letter.message else {
+    for packet in rig.take(is_accept) {
+        let Message::Accept { first, entries, .. } = &packet.message else {
             unreachable!("only Accept messages were taken");
         };
         assert_eq!((first.0, entries.len()), (1, 1), "only the membership entry is sent");
-        rig.deliver(letter);
+        rig.deliver(packet);
     }
     rig.pass(1_000);
     assert_eq!(rig.applied(3), ["a", "b", "c"]);

@@ -1,8 +1,8 @@
 use super::*;
 
 /// Whether the message carries entries to `node`.
-fn teaches(letter: &Letter, node: u64) -> bool {
-    letter.to == node && matches!(letter.message, Message::Learned { .. } | Message::Accept { .. })
+fn carries_entries(packet: &Packet, node: u64) -> bool {
+    packet.to == node && matches!(packet.message, Message::Learned { .. } | Message::Accept { .. })
 }
 
 #[test]
@@ -11,10 +11,10 @@ fn a_joining_node_that_lost_the_membership_receives_it_again() {
     rig.propose(1, b"a");
     rig.join(4);
     let added = rig.change(1, &[add(4)], false);
-    rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| !teaches(letter, 4));
+    rig.pass_for_where(&[1, 2, 3, 4], 300, |packet| !carries_entries(packet, 4));
     assert!(changed(&rig, added));
     assert!(rig.status(1).peers[&NodeId(4)].alive, "the node knows the members and replies");
-    rig.take(|letter| letter.to == 4);
+    rig.take(|packet| packet.to == 4);
     rig.crash(4);
     rig.restart(4);
     rig.pass(3_000);
@@ -31,16 +31,16 @@ fn a_joining_node_learns_that_a_member_has_moved() {
     rig.elect(1);
     rig.join(2);
     rig.change(1, &[add(2)], false);
-    rig.pass_for_where(&[1, 2], 300, |letter| !teaches(letter, 2));
+    rig.pass_for_where(&[1, 2], 300, |packet| !carries_entries(packet, 2));
     assert_eq!(rig.status(2).standing, Standing::Joining);
     let address = String::from("elsewhere");
     let moved = Change::SetAddress { node: NodeId(1), address };
     let moved = rig.change(1, &[moved], false);
     rig.relocate(1, "elsewhere");
-    rig.pass_for_where(&[1, 2], 3_000, |letter| !teaches(letter, 2));
+    rig.pass_for_where(&[1, 2], 3_000, |packet| !carries_entries(packet, 2));
     assert!(changed(&rig, moved));
     assert_eq!(rig.status(2).standing, Standing::Joining);
-    rig.take(|letter| teaches(letter, 2));
+    rig.take(|packet| carries_entries(packet, 2));
     rig.pass(1_000);
     assert_eq!(rig.status(2).standing, Standing::Learner);
 }

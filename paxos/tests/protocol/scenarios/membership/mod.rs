@@ -14,13 +14,13 @@ use std::time::Duration;
 use paxos::{
     Ballot, Change, ChangeRejection, NodeId,
     core::{Config, Lease, Message, Phase, Standing, Token},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 use crate::scenarios::{changed, happened, is_accept, is_accepted, led_by, remove};
 
 /// A group whose leader records storage IDs and readmits new disks.
-fn tended(leader: u64, nodes: u64) -> Rig {
+fn with_pinning(leader: u64, nodes: u64) -> Rig {
     let mut rig = Rig::with_storage_pinning(nodes, Config::default());
     rig.elect(leader);
     rig.pass(1_000);
@@ -50,6 +50,6 @@ fn voters(rig: &Rig) -> Vec<u64> {
     rig.membership().voters().map(|node| node.0).collect()
 }
 
-fn is_drain(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Drain { .. } | Message::Drained { .. })
+fn is_drain(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Drain { .. } | Message::Drained { .. })
 }

@@ -34,7 +34,7 @@ fn a_promise_made_at_the_old_address_does_not_count_for_the_new_one() {
     // Node 1 leads with promises from 1 and 2. Nothing responds at node 2's new address yet.
     rig.relocate(2, "");
     let change = rig.change(1, &[moved(2, "elsewhere")], true);
-    rig.settle_where(|letter| !is_prepare(letter));
+    rig.settle_where(|packet| !is_prepare(packet));
     assert_eq!(rig.membership().version, 2);
     assert!(!changed(&rig, change), "only one promise counts, because node 2 may now be a different process");
     rig.relocate(2, "elsewhere");

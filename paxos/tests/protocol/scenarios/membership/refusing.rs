@@ -48,8 +48,8 @@ fn a_lagging_learner_is_not_promoted() {
     }
     rig.join(4);
     rig.change(1, &[add(4)], false);
-    let teaches = |letter: &Letter| matches!(letter.message, Message::Learned { .. });
-    rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| letter.to != 4 || !teaches(letter));
+    let carries_entries = |packet: &Packet| matches!(packet.message, Message::Learned { .. });
+    rig.pass_for_where(&[1, 2, 3, 4], 300, |packet| packet.to != 4 || !carries_entries(packet));
     let token = rig.change(1, &[promote(4)], false);
     let nodes = vec![NodeId(4)];
     assert_eq!(refusal(&rig, token), Some(ChangeRejection::Behind { nodes }));

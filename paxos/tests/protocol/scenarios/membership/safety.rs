@@ -5,9 +5,9 @@ fn no_takeover_is_sent_while_a_membership_change_is_undecided() {
     let mut rig = led_by(1, 5);
     rig.change(1, &[Change::Demote { node: NodeId(2) }], true);
     rig.transfer(1, Some(2));
-    rig.settle_where(|letter| letter.to == 2 || letter.from == 2);
-    let told = rig.take(|letter| matches!(letter.message, Message::TakeOver { .. }));
-    assert_eq!(told, [], "{}", rig.transcript());
+    rig.settle_where(|packet| packet.to == 2 || packet.from == 2);
+    let take_overs = rig.take(|packet| matches!(packet.message, Message::TakeOver { .. }));
+    assert_eq!(take_overs, [], "{}", rig.transcript());
 }
 
 #[test]
@@ -19,13 +19,13 @@ fn new_voters_promises_are_collected_after_a_change() {
     }
     let high = Ballot { round: 8, node: NodeId(1) };
     let message = Message::Refuse { ballot: Ballot::ZERO, promised: high };
-    rig.deliver(Letter { from: 1, to: 3, message });
+    rig.deliver(Packet { from: 1, to: 3, message });
     rig.isolate(3);
     let changes = [add(4), promote(4), add(5), promote(5), remove(1), remove(2)];
     rig.change(1, &changes, true);
     rig.settle_where(is_drain);
-    rig.settle_where(|letter| {
-        (letter.to == 2 && is_accept(letter)) || (letter.from == 2 && is_accepted(letter))
+    rig.settle_where(|packet| {
+        (packet.to == 2 && is_accept(packet)) || (packet.from == 2 && is_accepted(packet))
     });
     rig.isolate(2);
     rig.pass_for(&[1], 300);
@@ -33,7 +33,7 @@ fn new_voters_promises_are_collected_after_a_change() {
     rig.crash(1);
     rig.elect(4);
     let chosen = rig.propose(4, b"chosen");
-    rig.settle_where(|letter| letter.to != 5 || is_accept(letter));
+    rig.settle_where(|packet| packet.to != 5 || is_accept(packet));
     assert!(happened(&rig, chosen));
     rig.crash(4);
     rig.take(|_| true);
@@ -60,14 +60,14 @@ fn an_old_leaders_later_slots_never_override_the_new_members() {
     let old = [remove(1), remove(2), remove(3), remove(4), remove(5)];
     rig.change(1, &[&new[..], &old[..]].concat(), true);
     rig.settle_where(is_drain);
-    rig.settle_where(|letter| letter.to == 2 && is_accept(letter));
+    rig.settle_where(|packet| packet.to == 2 && is_accept(packet));
     rig.take(|_| true);
     rig.isolate(1);
     rig.isolate(2);
     rig.elect(3);
     rig.propose(3, b"lost");
     rig.propose(3, b"lost too");
-    rig.settle_where(|letter| letter.to == 6 && is_accept(letter));
+    rig.settle_where(|packet| packet.to == 6 && is_accept(packet));
     rig.take(|_| true);
     rig.crash(3);
     rig.heal();
@@ -89,7 +89,7 @@ fn an_old_leaders_later_slots_never_override_the_new_members() {
 #[test]
 fn a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted() {
     // Regression W8.
-    let mut rig = tended(1, 3);
+    let mut rig = with_pinning(1, 3);
     rig.lose_disk(3);
     rig.crash(2);
     rig.restart(3);
@@ -106,7 +106,7 @@ fn a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted() {
 
 #[test]
 fn a_node_with_a_new_disk_reuses_no_ballot_of_the_old_one() {
-    let mut rig = tended(1, 3);
+    let mut rig = with_pinning(1, 3);
     rig.lose_disk(3);
     rig.restart(3);
     rig.pass(3_000);
@@ -118,7 +118,7 @@ fn a_node_with_a_new_disk_reuses_no_ballot_of_the_old_one() {
 
 #[test]
 fn a_node_with_an_empty_disk_cannot_win_under_the_initial_membership() {
-    let mut rig = tended(1, 3);
+    let mut rig = with_pinning(1, 3);
     rig.propose(1, b"a");
     rig.pass(200);
     rig.lose_disk(3);
@@ -135,7 +135,7 @@ fn a_node_with_an_empty_disk_cannot_win_under_the_initial_membership() {
 
 #[test]
 fn a_removed_id_can_rejoin_with_an_empty_disk() {
-    let mut rig = tended(1, 3);
+    let mut rig = with_pinning(1, 3);
     rig.propose(1, b"a");
     let removed = rig.change(1, &[remove(3)], false);
     rig.pass(500);
@@ -166,9 +166,9 @@ fn a_candidate_that_learns_a_new_membership_starts_a_new_ballot() {
     while rig.status(3).phase != Phase::Candidate {
         let informs =
             |message: &Message| matches!(message, Message::Promise { .. } | Message::Learned { .. });
-        rig.pass_for_where(&[3], 1, |letter| !informs(&letter.message));
+        rig.pass_for_where(&[3], 1, |packet| !informs(&packet.message));
     }
-    let stood_with = rig.status(3).promised;
+    let campaigned_with = rig.status(3).promised;
     rig.elect(3);
-    assert!(rig.status(3).leader > Some(stood_with), "{}", rig.transcript());
+    assert!(rig.status(3).leader > Some(campaigned_with), "{}", rig.transcript());
 }

@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn a_node_behind_the_trim_point_gets_a_snapshot_and_votes_again() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     rig.pass(2_000);
     assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
     assert_eq!((rig.status(3).snapshot, rig.status(3).trimmed), (Slot(12), Slot(12)));
@@ -14,7 +14,7 @@ fn a_node_behind_the_trim_point_gets_a_snapshot_and_votes_again() {
 
 #[test]
 fn entries_are_preferred_to_a_snapshot() {
-    let mut rig = led_by(1, 3, by_hand());
+    let mut rig = led_by(1, 3, on_request());
     rig.isolate(3);
     write(&mut rig, 1, 10);
     rig.pass(200);
@@ -28,14 +28,14 @@ fn entries_are_preferred_to_a_snapshot() {
 #[test]
 fn chunks_may_be_lost_and_duplicated() {
     for lost in 0..4 {
-        let mut rig = behind_the_trim_point(by_hand());
+        let mut rig = behind_the_trim_point(on_request());
         let mut chunks = 0;
         for _ in 0..8_000 {
-            rig.pass_for_where(&[1, 2, 3], 1, |letter| !is_chunk(letter));
-            for letter in rig.take(is_chunk) {
+            rig.pass_for_where(&[1, 2, 3], 1, |packet| !is_chunk(packet));
+            for packet in rig.take(is_chunk) {
                 if chunks % 4 != lost {
-                    rig.deliver(letter.clone());
-                    rig.deliver(letter);
+                    rig.deliver(packet.clone());
+                    rig.deliver(packet);
                 }
                 chunks += 1;
             }
@@ -47,7 +47,7 @@ fn chunks_may_be_lost_and_duplicated() {
 
 #[test]
 fn a_peer_with_an_unreadable_snapshot_does_not_block_the_transfer() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     rig.make_snapshots_unreadable(2);
     rig.pass(5_000);
     assert!(in_step(&rig, 3, 1), "n1 has a snapshot too");
@@ -55,17 +55,17 @@ fn a_peer_with_an_unreadable_snapshot_does_not_block_the_transfer() {
 
 #[test]
 fn fetches_from_peers_with_unreadable_snapshots_back_off() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     rig.make_snapshots_unreadable(1);
     rig.make_snapshots_unreadable(2);
     let mut fetches = [0, 0];
     for count in &mut fetches {
         for _ in 0..10_000 {
-            let asks = |letter: &Letter| matches!(letter.message, Message::FetchSnapshot { .. });
-            rig.pass_for_where(&[1, 2, 3], 1, |letter| !asks(letter));
-            for letter in rig.take(asks) {
+            let asks = |packet: &Packet| matches!(packet.message, Message::FetchSnapshot { .. });
+            rig.pass_for_where(&[1, 2, 3], 1, |packet| !asks(packet));
+            for packet in rig.take(asks) {
                 *count += 1;
-                rig.deliver(letter);
+                rig.deliver(packet);
             }
         }
     }
@@ -77,17 +77,17 @@ fn fetches_from_peers_with_unreadable_snapshots_back_off() {
 fn fetch_chunks(rig: &mut Rig, count: usize) -> u64 {
     let mut sender = None;
     for _ in 0..count {
-        let mut letters = Vec::new();
+        let mut packets = Vec::new();
         for _ in 0..5_000 {
-            rig.pass_for_where(&[1, 2, 3], 1, |letter| !is_chunk(letter));
-            letters = rig.take(is_chunk);
-            if !letters.is_empty() {
+            rig.pass_for_where(&[1, 2, 3], 1, |packet| !is_chunk(packet));
+            packets = rig.take(is_chunk);
+            if !packets.is_empty() {
                 break;
             }
         }
-        for letter in letters {
-            sender = Some(letter.from);
-            rig.deliver(letter);
+        for packet in packets {
+            sender = Some(packet.from);
+            rig.deliver(packet);
         }
     }
     sender.expect("n3 fetches")
@@ -95,34 +95,34 @@ fn fetch_chunks(rig: &mut Rig, count: usize) -> u64 {
 
 #[test]
 fn a_transfer_resumes_after_the_sender_restarts() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
     rig.take(|_| true);
     rig.restart(sender);
-    let mut begun_anew = 0;
+    let mut restarted = 0;
     for _ in 0..5_000 {
-        rig.pass_for_where(&[1, 2, 3], 1, |letter| !is_fetch_from_the_start(letter));
-        let letters = rig.take(is_fetch_from_the_start);
-        begun_anew += letters.len();
-        for letter in letters {
-            rig.deliver(letter);
+        rig.pass_for_where(&[1, 2, 3], 1, |packet| !is_fetch_from_the_start(packet));
+        let packets = rig.take(is_fetch_from_the_start);
+        restarted += packets.len();
+        for packet in packets {
+            rig.deliver(packet);
         }
     }
     assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
-    assert_eq!(begun_anew, 0);
+    assert_eq!(restarted, 0);
 }
 
 #[test]
 fn chunks_that_arrive_after_the_timeout_are_still_accepted() {
     // This happens when many transfers share the sender's rate limit.
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     fetch_chunks(&mut rig, 2);
     for _ in 0..20 {
-        rig.pass_for_where(&[1, 2, 3], 4_000, |letter| !is_chunk(letter));
+        rig.pass_for_where(&[1, 2, 3], 4_000, |packet| !is_chunk(packet));
         let oldest = rig.take(is_chunk).into_iter().next();
-        if let Some(letter) = oldest {
-            rig.deliver(letter);
+        if let Some(packet) = oldest {
+            rig.deliver(packet);
         }
     }
     assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
@@ -130,13 +130,13 @@ fn chunks_that_arrive_after_the_timeout_are_still_accepted() {
 
 #[test]
 fn a_fetch_restarts_when_it_switches_to_a_peer_with_a_shorter_snapshot() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
     let mut chunk = None;
     while chunk.is_none() {
-        rig.pass_for_where(&[1, 2, 3], 100, |letter| !is_chunk(letter));
-        chunk = rig.take(|letter| is_chunk(letter) && letter.from != sender).pop();
+        rig.pass_for_where(&[1, 2, 3], 100, |packet| !is_chunk(packet));
+        chunk = rig.take(|packet| is_chunk(packet) && packet.from != sender).pop();
     }
     let mut chunk = chunk.expect("the other peer sends");
     if let Message::SnapshotChunk { data, total, offset, .. } = &mut chunk.message {
@@ -151,7 +151,7 @@ fn a_fetch_restarts_when_it_switches_to_a_peer_with_a_shorter_snapshot() {
 
 #[test]
 fn a_sender_that_stays_down_is_replaced() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
     rig.pass(8_000);
@@ -160,7 +160,7 @@ fn a_sender_that_stays_down_is_replaced() {
 
 #[test]
 fn a_receiver_that_crashes_restarts_the_fetch() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     fetch_chunks(&mut rig, 2);
     rig.crash(3);
     rig.take(|_| true);
@@ -171,18 +171,18 @@ fn a_receiver_that_crashes_restarts_the_fetch() {
 
 #[test]
 fn a_damaged_snapshot_is_never_installed() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     let mut damaged = 0;
     for _ in 0..5_000 {
-        rig.pass_for_where(&[1, 2, 3], 1, |letter| !is_chunk(letter));
-        for mut letter in rig.take(is_chunk) {
-            if let Message::SnapshotChunk { data, offset: 64, .. } = &mut letter.message
+        rig.pass_for_where(&[1, 2, 3], 1, |packet| !is_chunk(packet));
+        for mut packet in rig.take(is_chunk) {
+            if let Message::SnapshotChunk { data, offset: 64, .. } = &mut packet.message
                 && damaged < 2
             {
                 damaged += 1;
                 *data = data.iter().map(|byte| byte ^ 1).collect::<Bytes>();
             }
-            rig.deliver(letter);
+            rig.deliver(packet);
         }
     }
     assert_eq!(damaged, 2);
@@ -191,7 +191,7 @@ fn a_damaged_snapshot_is_never_installed() {
 
 #[test]
 fn a_crash_between_receiving_and_installing_restarts_from_the_snapshot() {
-    let mut rig = behind_the_trim_point(by_hand());
+    let mut rig = behind_the_trim_point(on_request());
     rig.hold_disk(3);
     rig.pass(2_000);
     assert_eq!(rig.snapshot(3), Slot(12), "the snapshot is complete");
@@ -211,7 +211,7 @@ fn a_crash_between_receiving_and_installing_restarts_from_the_snapshot() {
 fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
     // n1 offers a snapshot while n2 is unreachable. Then n2's entries arrive while n3 is still verifying the
     // snapshot.
-    let mut rig = led_by(1, 3, by_hand());
+    let mut rig = led_by(1, 3, on_request());
     rig.isolate(3);
     write(&mut rig, 1, 10);
     rig.pass(200);
@@ -225,7 +225,7 @@ fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
     rig.heal();
     write(&mut rig, 1, 2);
     let message = Message::Learn { from: Slot(1), upto: Slot(12) };
-    rig.deliver(Letter { from: 3, to: 2, message });
+    rig.deliver(Packet { from: 3, to: 2, message });
     rig.pass(500);
     assert_eq!(rig.status(3).chosen, Slot(12));
     rig.release_snapshots(3);
@@ -242,7 +242,7 @@ fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
         keep_bytes: 1 << 20,
         max_laggard_entries: 5_000,
         max_window_entries: 64,
-        ..by_hand()
+        ..on_request()
     };
     let mut rig = led_by(1, 3, config);
     rig.isolate(3);
@@ -253,15 +253,15 @@ fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
     rig.pass_for(&[1, 2, 3], 600);
     rig.heal();
     // Delay each snapshot message long enough for several more snapshots to be taken.
-    let of_snapshots = |letter: &Letter| {
-        is_chunk(letter) || matches!(letter.message, Message::FetchSnapshot { .. } | Message::Trimmed { .. })
+    let of_snapshots = |packet: &Packet| {
+        is_chunk(packet) || matches!(packet.message, Message::FetchSnapshot { .. } | Message::Trimmed { .. })
     };
     for round in 0..2_000 {
         rig.propose(1, b"x");
-        rig.pass_for_where(&[1, 2, 3], 1, |letter| !of_snapshots(letter));
+        rig.pass_for_where(&[1, 2, 3], 1, |packet| !of_snapshots(packet));
         if round % 25 == 0 {
-            for letter in rig.take(of_snapshots) {
-                rig.deliver(letter);
+            for packet in rig.take(of_snapshots) {
+                rig.deliver(packet);
             }
         }
     }
@@ -271,9 +271,9 @@ fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
 
 #[test]
 fn local_proposals_covered_by_a_snapshot_are_unknown_and_applied_once() {
-    let mut rig = led_by(1, 3, by_hand());
+    let mut rig = led_by(1, 3, on_request());
     let token = rig.propose(3, b"from n3");
-    rig.settle_where(|letter| matches!(letter.message, Message::Forward { .. }));
+    rig.settle_where(|packet| matches!(packet.message, Message::Forward { .. }));
     rig.isolate(3);
     rig.settle();
     rig.pass(200);

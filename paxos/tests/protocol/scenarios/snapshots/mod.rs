@@ -12,11 +12,11 @@ use bytes::Bytes;
 use paxos::{
     Slot,
     core::{Config, Input, Message, Phase, Token},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 /// Snapshots only on request and in small chunks, with no log tail retained on disk or in memory.
-fn by_hand() -> Config {
+fn on_request() -> Config {
     Config {
         snapshots: true,
         snapshot_entries: 0,
@@ -72,10 +72,10 @@ fn in_step(rig: &Rig, node: u64, other: u64) -> bool {
     rig.applied(node) == rig.applied(other)
 }
 
-fn is_chunk(letter: &Letter) -> bool {
-    matches!(letter.message, Message::SnapshotChunk { .. })
+fn is_chunk(packet: &Packet) -> bool {
+    matches!(packet.message, Message::SnapshotChunk { .. })
 }
 
-fn is_fetch_from_the_start(letter: &Letter) -> bool {
-    matches!(letter.message, Message::FetchSnapshot { offset: 0, .. })
+fn is_fetch_from_the_start(packet: &Packet) -> bool {
+    matches!(packet.message, Message::FetchSnapshot { offset: 0, .. })
 }

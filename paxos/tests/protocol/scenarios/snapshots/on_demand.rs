@@ -38,7 +38,7 @@ fn replica(node: usize, upto: Slot) -> Replica {
         damaged: Vec::new(),
         snapshot: (upto > Slot::ZERO).then_some(header),
     };
-    let mut replica = Replica::new(super::by_hand(), start, Time::default());
+    let mut replica = Replica::new(super::on_request(), start, Time::default());
     replica.use_checkpoints(true);
     replica
 }

@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn a_log_is_trimmed_only_up_to_a_durable_snapshot() {
-    let mut rig = led_by(1, 3, by_hand());
+    let mut rig = led_by(1, 3, on_request());
     write(&mut rig, 1, 10);
     rig.hold_snapshots(1);
     take_snapshot(&mut rig, 1);
@@ -17,8 +17,8 @@ fn a_log_is_trimmed_only_up_to_a_durable_snapshot() {
 
 #[test]
 fn snapshots_are_taken_by_count_and_by_bytes() {
-    let by_count = Config { snapshot_entries: 5, ..by_hand() };
-    let by_bytes = Config { snapshot_bytes: 900, ..by_hand() };
+    let by_count = Config { snapshot_entries: 5, ..on_request() };
+    let by_bytes = Config { snapshot_bytes: 900, ..on_request() };
     for (config, expected) in [(by_count, 10), (by_bytes, 8)] {
         let mut rig = led_by(1, 1, config);
         write(&mut rig, 1, 11);
@@ -28,7 +28,7 @@ fn snapshots_are_taken_by_count_and_by_bytes() {
 
 #[test]
 fn the_next_snapshot_waits_for_the_minimum_gap_unless_it_is_requested() {
-    let mut rig = led_by(1, 1, Config { snapshot_entries: 5, ..by_hand() });
+    let mut rig = led_by(1, 1, Config { snapshot_entries: 5, ..on_request() });
     rig.step(1, Input::SnapshotGap(900));
     write(&mut rig, 1, 7);
     assert_eq!(rig.snapshot(1), Slot::ZERO);
@@ -40,7 +40,7 @@ fn the_next_snapshot_waits_for_the_minimum_gap_unless_it_is_requested() {
 
 #[test]
 fn a_failed_snapshot_is_retried_later() {
-    let config = Config { snapshot_entries: 5, ..by_hand() };
+    let config = Config { snapshot_entries: 5, ..on_request() };
     let mut rig = led_by(1, 1, config);
     rig.hold_snapshots(1);
     write(&mut rig, 1, 6);
@@ -54,7 +54,7 @@ fn a_failed_snapshot_is_retried_later() {
 #[test]
 fn a_tail_of_entries_or_of_bytes_is_kept() {
     for (keep_entries, keep_bytes, kept) in [(4, 1 << 20, 4), (1_000, 500, 4)] {
-        let config = Config { keep_entries, keep_bytes, ..by_hand() };
+        let config = Config { keep_entries, keep_bytes, ..on_request() };
         let mut rig = led_by(1, 1, config);
         write(&mut rig, 1, 20);
         take_snapshot(&mut rig, 1);
@@ -65,12 +65,12 @@ fn a_tail_of_entries_or_of_bytes_is_kept() {
 
 #[test]
 fn trimming_waits_for_a_lagging_peer_unless_it_is_far_behind_or_down() {
-    let from_log = |letter: &Letter| {
-        let log = matches!(letter.message, Message::Accept { .. } | Message::Learned { .. });
-        !log || letter.to != 3
+    let from_log = |packet: &Packet| {
+        let log = matches!(packet.message, Message::Accept { .. } | Message::Learned { .. });
+        !log || packet.to != 3
     };
     for (max_laggard_entries, alive, trimmed) in [(100, true, 2), (5, true, 12), (100, false, 12)] {
-        let config = Config { max_laggard_entries, ..by_hand() };
+        let config = Config { max_laggard_entries, ..on_request() };
         let mut rig = led_by(1, 3, config);
         write(&mut rig, 1, 2);
         rig.pass(200);
@@ -91,7 +91,7 @@ fn trimming_waits_for_a_lagging_peer_unless_it_is_far_behind_or_down() {
 
 #[test]
 fn trimming_can_be_paused_and_resumed() {
-    let mut rig = led_by(1, 1, by_hand());
+    let mut rig = led_by(1, 1, on_request());
     rig.step(1, Input::PauseTrimming(true));
     write(&mut rig, 1, 5);
     assert_eq!(take_snapshot(&mut rig, 1), Slot(5));
@@ -103,11 +103,11 @@ fn trimming_can_be_paused_and_resumed() {
 
 #[test]
 fn a_restart_from_snapshot_and_tail_restores_the_same_state() {
-    let mut rig = led_by(1, 3, by_hand());
+    let mut rig = led_by(1, 3, on_request());
     rig.propose(2, b"forwarded");
-    let forwards = rig.take(|letter| matches!(letter.message, Message::Forward { .. }));
-    for letter in &forwards {
-        rig.deliver(letter.clone());
+    let forwards = rig.take(|packet| matches!(packet.message, Message::Forward { .. }));
+    for packet in &forwards {
+        rig.deliver(packet.clone());
     }
     write(&mut rig, 1, 5);
     take_snapshot(&mut rig, 1);
@@ -122,8 +122,8 @@ fn a_restart_from_snapshot_and_tail_restores_the_same_state() {
     }
     rig.elect(1);
     // The duplicate filter was restored from the snapshot.
-    for letter in forwards {
-        rig.deliver(letter);
+    for packet in forwards {
+        rig.deliver(packet);
     }
     rig.pass(2_000);
     assert_eq!(rig.applied(1), before);
@@ -132,7 +132,7 @@ fn a_restart_from_snapshot_and_tail_restores_the_same_state() {
 
 #[test]
 fn without_a_snapshot_store_nothing_is_snapshotted_or_trimmed() {
-    let config = Config { snapshots: false, snapshot_entries: 1, ..by_hand() };
+    let config = Config { snapshots: false, snapshot_entries: 1, ..on_request() };
     let mut rig = led_by(1, 1, config);
     write(&mut rig, 1, 5);
     assert_eq!((take_snapshot(&mut rig, 1), rig.status(1).trimmed), (Slot::ZERO, Slot::ZERO));

@@ -2,11 +2,11 @@
 
 use crate::types::{Ballot, Quarantine};
 
-/// The role transition that an event causes. Handlers only return it; [`Replica::turn`](super::Replica)
+/// The role transition that an event causes. Handlers only return it; [`Replica::transition`](super::Replica)
 /// performs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub(super) enum Next {
+pub(super) enum Transition {
     /// Keep the current role.
     Stay,
     /// Become a follower of this leader, or with no known leader.
@@ -17,7 +17,7 @@ pub(super) enum Next {
     PreVote,
     /// Become a candidate. `released` is the leader that is transferring leadership, and `by_hand` means that
     /// a client named this node.
-    Stand { released: Option<Ballot>, by_hand: bool },
+    Campaign { released: Option<Ballot>, by_hand: bool },
     /// Become leader: phase 1 is complete.
     Lead,
     /// Stop participating permanently.

@@ -13,33 +13,33 @@ use super::{
 use crate::types::{GroupId, Identity};
 
 /// The frame kind of a peer message.
-const LETTER: u8 = 66;
+const PEER_MESSAGE: u8 = 66;
 
 pub(super) const NO_GROUP: GroupId = GroupId(u32::MAX);
 
 /// The payload of a peer message.
-pub(super) struct Letter(pub(super) Bytes);
+pub(super) struct PeerMessage(pub(super) Bytes);
 
-pub(super) const fn is_letter(kind: u8) -> bool {
-    kind == LETTER
+pub(super) const fn is_peer_message(kind: u8) -> bool {
+    kind == PEER_MESSAGE
 }
 
-impl Field for Letter {
-    fn room(&self) -> usize {
-        1 + self.0.room()
+impl Field for PeerMessage {
+    fn size_hint(&self) -> usize {
+        1 + self.0.size_hint()
     }
 
     fn put(&self, to: &mut FrameWriter) {
-        LETTER.put(to);
+        PEER_MESSAGE.put(to);
         self.0.put(to);
     }
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let kind = u8::take(from)?;
-        if !is_letter(kind) {
+        if !is_peer_message(kind) {
             return from.fail(WireError::UnknownKind(kind));
         }
-        from.message = "Letter";
+        from.message = "PeerMessage";
         Field::take(from).map(Self)
     }
 }
@@ -51,10 +51,16 @@ impl Outgoing {
     /// # Errors
     ///
     /// Returns [`WireError::TooLarge`] if the frame would exceed the size limit.
-    pub fn encode_letter(sender: Identity, letter: Bytes) -> Result<Self, WireError> {
+    pub fn encode_peer_message(sender: Identity, payload: Bytes) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: NO_GROUP };
-        Self::of(&(prefix, Letter(letter)), Lane::Bulk)
+        Self::of(&(prefix, PeerMessage(payload)), Lane::Bulk)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `encode_peer_message`")]
+    pub fn encode_letter(sender: Identity, payload: Bytes) -> Result<Self, WireError> {
+        Self::encode_peer_message(sender, payload)
     }
 }
 
@@ -68,14 +74,14 @@ mod tests {
     #[test]
     fn a_peer_message_round_trips_and_is_not_a_protocol_message() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
-        for letter in [Bytes::new(), Bytes::from_static(b"hello"), Bytes::from(vec![7; 100_000])] {
-            let outgoing = Outgoing::encode_letter(sender, letter.clone()).unwrap();
+        for payload in [Bytes::new(), Bytes::from_static(b"hello"), Bytes::from(vec![7; 100_000])] {
+            let outgoing = Outgoing::encode_peer_message(sender, payload.clone()).unwrap();
             assert_eq!(outgoing.lane(), Lane::Bulk);
             let frames = outgoing.to_frames();
             let frame = frames.iter().next().unwrap();
-            assert!(frame.is_letter() && !frame.is_beat());
-            assert_eq!((frame.prefix().from, frame.letter()), (NodeId(2), Ok(letter)));
-            assert_eq!(frame.message(), Err(WireError::UnknownKind(LETTER)));
+            assert!(frame.is_peer_message() && !frame.is_beat());
+            assert_eq!((frame.prefix().from, frame.peer_message()), (NodeId(2), Ok(payload)));
+            assert_eq!(frame.message(), Err(WireError::UnknownKind(PEER_MESSAGE)));
         }
     }
 }

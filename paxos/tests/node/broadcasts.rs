@@ -16,19 +16,19 @@ async fn broadcasts_reach_every_peer_once_and_in_order() {
     let taken: Vec<_> = (1..=3).map(|_| Arc::new(Mutex::new(Vec::new()))).collect();
     for (node, taken) in cluster.nodes.values().zip(&taken) {
         let (taken, come) = (Arc::clone(taken), Arc::clone(&come));
-        node.take_letters(move |from, letter| {
-            taken.lock().unwrap().push((from, letter));
+        node.on_broadcast(move |from, message| {
+            taken.lock().unwrap().push((from, message));
             come.notify_one();
         });
     }
-    for letter in 0..10 {
+    for message in 0..10 {
         // Peers that are not connected yet miss the broadcast.
-        while cluster.nodes[&1].send_letter(vec![letter]) > 0 {
+        while cluster.nodes[&1].broadcast(vec![message]) > 0 {
             tokio::task::yield_now().await;
             taken.iter().for_each(|taken| taken.lock().unwrap().clear());
         }
     }
-    let expected: Vec<_> = (0..10).map(|letter| (NodeId(1), vec![letter].into())).collect();
+    let expected: Vec<_> = (0..10).map(|message| (NodeId(1), vec![message].into())).collect();
     for taken in &taken[1..] {
         while taken.lock().unwrap().len() < expected.len() {
             come.notified().await;
@@ -55,7 +55,7 @@ async fn hurried_peers_learn_of_commits_immediately() {
         began.elapsed()
     };
     let usual = learned().await;
-    cluster.group(leader).hurry_to(others.iter().copied().map(NodeId).collect());
-    let hurried = learned().await;
-    assert!(hurried < usual / 10, "{hurried:?}, compared with {usual:?} without hurrying");
+    cluster.group(leader).notify_promptly(others.iter().copied().map(NodeId).collect());
+    let prompt = learned().await;
+    assert!(prompt < usual / 10, "{prompt:?}, compared with {usual:?} without hurrying");
 }

@@ -20,21 +20,21 @@ use crate::types::NodeId;
 
 /// A leader's progress towards quiescence.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(super) struct Rest {
+pub(super) struct Quiescence {
     /// The number of consecutive idle heartbeats.
     heartbeats: u32,
     /// The first round of the current unbroken sequence of `Rest` messages.
     asked_in: Option<u64>,
-    is_resting: bool,
+    is_quiesced: bool,
 }
 
 impl Leader {
-    pub(crate) const fn is_resting(&self) -> bool {
-        self.rest.is_resting
+    pub(crate) const fn is_quiesced(&self) -> bool {
+        self.quiescence.is_quiesced
     }
 
     pub(crate) fn wake(&mut self, base: &Base) {
-        if core::mem::take(&mut self.rest).is_resting {
+        if core::mem::take(&mut self.quiescence).is_quiesced {
             self.heartbeats.next_at = base.now;
             for peer in self.peers.iter_mut().filter(|peer| base.nodes.is_alive(peer.node)) {
                 peer.contact.at = base.now;
@@ -56,38 +56,38 @@ impl Leader {
     }
 
     /// Sends the periodic heartbeat, or asks the peers to quiesce if the group has been idle for long enough.
-    pub(super) fn heartbeat_or_rest(&mut self, base: &mut Base) {
+    pub(super) fn heartbeat_or_quiesce(&mut self, base: &mut Base) {
         let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
             && self.preferred_leader(base).is_none_or(|node| node == base.identity.node)
             && self.all_in_step(base);
         let enough = base.config.rest_after_heartbeats;
         if !is_idle || enough == 0 {
-            self.rest = Rest::default();
-        } else if self.rest.heartbeats < enough {
-            self.rest.heartbeats += 1;
+            self.quiescence = Quiescence::default();
+        } else if self.quiescence.heartbeats < enough {
+            self.quiescence.heartbeats += 1;
         } else {
-            self.rest.asked_in.get_or_insert(self.heartbeats.round + 1);
-            self.ask_to_rest(base);
-            return self.rest_if_all_do(base);
+            self.quiescence.asked_in.get_or_insert(self.heartbeats.round + 1);
+            self.send_quiesce(base);
+            return self.quiesce_if_confirmed(base);
         }
         self.heartbeat(base);
     }
 
     /// Quiesces if every peer, except excused silent ones, has confirmed that it has quiesced.
-    fn rest_if_all_do(&mut self, base: &Base) {
-        let Some(asked_in) = self.rest.asked_in else { return };
-        let mut awake = self.peers.iter().filter(|peer| peer.contact.rests_in < asked_in);
-        let all_rest = awake.all(|peer| base.nodes.is_down(peer.node));
-        if self.is_idle(base) && (all_rest || planted::is("rests_before_its_peers_know")) {
-            self.rest.is_resting = true;
+    fn quiesce_if_confirmed(&mut self, base: &Base) {
+        let Some(asked_in) = self.quiescence.asked_in else { return };
+        let mut awake = self.peers.iter().filter(|peer| peer.contact.quiesced_in < asked_in);
+        let all_quiesced = awake.all(|peer| base.nodes.is_down(peer.node));
+        if self.is_idle(base) && (all_quiesced || planted::is("rests_before_its_peers_know")) {
+            self.quiescence.is_quiesced = true;
         }
     }
 
-    pub(crate) fn on_rests(&mut self, base: &Base, from: NodeId, round: u64) {
+    pub(crate) fn on_quiesced(&mut self, base: &Base, from: NodeId, round: u64) {
         if let Some(peer) = self.peers.get_mut(from) {
-            peer.contact.rests_in = peer.contact.rests_in.max(round);
-            self.rest_if_all_do(base);
+            peer.contact.quiesced_in = peer.contact.quiesced_in.max(round);
+            self.quiesce_if_confirmed(base);
         }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn fingerprint(what: &impl Hash) -> u64 {
 
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub(crate) struct Letter {
+pub(crate) struct Packet {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) message: Message,
@@ -41,9 +41,9 @@ pub(crate) struct Letter {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
     /// A message arrives.
-    Deliver(Arc<Letter>),
+    Deliver(Arc<Packet>),
     /// The election timer fires and the pre-vote succeeds.
-    Stand,
+    Campaign,
     /// A leader's next heartbeat is due.
     Heartbeat,
     /// The oldest pending write becomes durable.
@@ -67,7 +67,7 @@ pub(crate) struct Vote {
 /// The effects of an event.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
-    pub(crate) sent: Vec<Letter>,
+    pub(crate) sent: Vec<Packet>,
     pub(crate) votes: Vec<Vote>,
     /// An invariant violation that the node detected locally.
     pub(crate) fault: Option<String>,
@@ -81,10 +81,10 @@ struct Change {
 }
 
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Seat {
+pub(crate) struct ModelNode {
     node: u64,
     replica: Replica,
-    lives: u64,
+    incarnations: u64,
     pub(crate) durable: HardState,
     entries: BTreeMap<Slot, Accepted>,
     /// Pending writes, oldest first.
@@ -102,7 +102,7 @@ pub(crate) fn command(node: u64, count: u64) -> Bytes {
 }
 
 /// The initial membership.
-pub(crate) fn founders() -> Membership {
+pub(crate) fn initial_members() -> Membership {
     Membership::new((1..=3).map(|id| Member::voter(NodeId(id), "")))
 }
 
@@ -112,10 +112,15 @@ fn in_force(hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> Chosen
     let stored = entries.get(&at).and_then(|Accepted { ballot, entry }| {
         Some(ChosenMembership { at, ballot: *ballot, membership: Membership::from_entry(entry)? })
     });
-    stored.unwrap_or_else(|| ChosenMembership::first(founders()))
+    stored.unwrap_or_else(|| ChosenMembership::first(initial_members()))
 }
 
-fn replica(node: u64, lives: u64, hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> Replica {
+fn replica(
+    node: u64,
+    incarnations: u64,
+    hard_state: HardState,
+    entries: &BTreeMap<Slot, Accepted>,
+) -> Replica {
     let config = Config {
         // Send the commit index as soon as it advances, without a timer.
         max_watermark_delay: Duration::ZERO,
@@ -126,7 +131,7 @@ fn replica(node: u64, lives: u64, hard_state: HardState, entries: &BTreeMap<Slot
     let start = Start {
         group: GroupId(1),
         identity: Identity { cluster: ClusterId(1), node: NodeId(node), storage: StorageId(node) },
-        incarnation: Incarnation(lives),
+        incarnation: Incarnation(incarnations),
         seed: 0,
         membership: in_force(hard_state, entries),
         hard_state,
@@ -138,13 +143,13 @@ fn replica(node: u64, lives: u64, hard_state: HardState, entries: &BTreeMap<Slot
     Replica::new(config, start, NOW)
 }
 
-impl Seat {
+impl ModelNode {
     /// A fresh node on which `proposals` commands have been proposed.
     pub(crate) fn new(node: u64, proposals: usize) -> Self {
-        let mut seat = Self {
+        let mut model_node = Self {
             node,
             replica: replica(node, 1, HardState::default(), &BTreeMap::new()),
-            lives: 1,
+            incarnations: 1,
             durable: HardState::default(),
             entries: BTreeMap::new(),
             writing: VecDeque::new(),
@@ -155,10 +160,10 @@ impl Seat {
         };
         for count in 1..=proposals as u64 {
             let input = Input::Propose { token: Token(count), command: command(node, count) };
-            seat.step(input, &mut Effects::default());
+            model_node.step(input, &mut Effects::default());
         }
-        seat.replica.normalize();
-        seat
+        model_node.replica.normalize();
+        model_node
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -177,21 +182,21 @@ impl Seat {
         if attempt.is_err() {
             effects.fault = Some(format!("n{} panics", self.node));
         }
-        effects.sent.retain(|letter| bounds.carries(&letter.message));
+        effects.sent.retain(|packet| bounds.carries(&packet.message));
         (next, effects)
     }
 
     fn happen(&mut self, event: &Event, bounds: &Bounds, effects: &mut Effects) {
         match event {
-            Event::Deliver(letter) => {
-                let message = letter.message.clone();
-                self.receive(letter.from, message, effects);
+            Event::Deliver(packet) => {
+                let message = packet.message.clone();
+                self.receive(packet.from, message, effects);
             }
-            Event::Stand => {
+            Event::Campaign => {
                 self.candidacies += 1;
                 self.replica.expire(Timer::Election);
                 self.step(Input::Tick, effects);
-                self.grant_canvass(effects);
+                self.grant_pre_vote(effects);
             }
             Event::Heartbeat => {
                 self.heartbeats += 1;
@@ -203,8 +208,8 @@ impl Seat {
             Event::Restart => {
                 self.writing.clear();
                 self.applied.clear();
-                self.lives += 1;
-                self.replica = replica(self.node, self.lives, self.durable, &self.entries);
+                self.incarnations += 1;
+                self.replica = replica(self.node, self.incarnations, self.durable, &self.entries);
                 self.step(Input::Tick, effects);
             }
         }
@@ -224,7 +229,7 @@ impl Seat {
         });
         let change = Input::ChangeMembership {
             token: Token(100),
-            expected: founders().version,
+            expected: initial_members().version,
             changes: changes.collect(),
             force: true,
         };
@@ -241,12 +246,12 @@ impl Seat {
 
     /// A pre-vote promises nothing, so a candidacy must be safe whatever the peers reply. Here they always
     /// agree, and never reveal the ballots that they have seen.
-    fn grant_canvass(&mut self, effects: &mut Effects) {
-        let canvass = effects.sent.iter().find_map(|letter| match letter.message {
-            Message::Canvass { ballot, .. } => Some((letter.to, ballot)),
+    fn grant_pre_vote(&mut self, effects: &mut Effects) {
+        let pre_vote = effects.sent.iter().find_map(|packet| match packet.message {
+            Message::Canvass { ballot, .. } => Some((packet.to, ballot)),
             _ => None,
         });
-        let Some((peer, ballot)) = canvass else { return };
+        let Some((peer, ballot)) = pre_vote else { return };
         let message =
             Message::CanvassReply { ballot, granted: true, highest: Ballot::ZERO, chosen: Slot::ZERO };
         self.receive(peer, message, effects);
@@ -256,22 +261,22 @@ impl Seat {
         let learned = matches!(&input, Input::Message { message: Message::Learned { .. }, .. });
         self.replica.step(NOW, input);
         while let Some(output) = self.replica.poll() {
-            self.carry_out(output, learned, effects);
+            self.execute(output, learned, effects);
         }
     }
 
-    fn carry_out(&mut self, output: Output, learned: bool, effects: &mut Effects) {
+    fn execute(&mut self, output: Output, learned: bool, effects: &mut Effects) {
         match output {
             Output::Send { to, message } => {
-                let said = match message {
+                let promised = match message {
                     Message::Prepare { ballot, .. } | Message::Promise { ballot, .. } => ballot,
                     _ => Ballot::ZERO,
                 };
-                if said > self.durable.promised {
+                if promised > self.durable.promised {
                     effects.fault =
                         Some(format!("n{} sends {message:?} without a durable promise", self.node));
                 }
-                effects.sent.extend(to.iter().map(|to| Letter {
+                effects.sent.extend(to.iter().map(|to| Packet {
                     from: self.node,
                     to: to.0,
                     message: message.clone(),

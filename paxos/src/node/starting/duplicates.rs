@@ -3,14 +3,19 @@
 use std::{format, sync::Arc, vec::Vec};
 
 use super::super::{Environment, Node};
-use crate::transport::Double;
+use crate::transport::Duplicate;
 
 impl Node {
     /// Processes that run on copies of the nodes' disks, and call this node or are found by it: a restored backup, as a rule,
     /// that was started beside the original. They are refused, and do no harm; those that have not been seen for a minute are
     /// left out. A node that is such a copy itself halts.
-    pub fn doubles(&self) -> Vec<Double> {
+    pub fn duplicates(&self) -> Vec<Duplicate> {
         self.environment.transport.doubles()
+    }
+
+    #[doc(hidden)] // renamed to `duplicates`
+    pub fn doubles(&self) -> Vec<Duplicate> {
+        self.duplicates()
     }
 }
 
@@ -19,13 +24,13 @@ pub(super) async fn watch(environment: Arc<Environment>) {
     let own = environment.identity.node;
     loop {
         tokio::time::sleep(environment.config.replica.election_timeout).await;
-        let doubles = environment.transport.doubles();
-        if let Some(double) = doubles.iter().find(|double| double.is_here) {
+        let duplicates = environment.transport.doubles();
+        if let Some(duplicate) = duplicates.iter().find(|duplicate| duplicate.is_here) {
             return environment.halt.halt(&format!(
                 "this process runs on a copy of the disk of node {own}, which runs at {original}, where the members look for \
                  it. If that one is to go, stop it first. To try the copy, start it where it cannot reach that cluster; to \
                  make another cluster of it beside that one is not possible yet",
-                original = double.original
+                original = duplicate.original
             ));
         }
     }

@@ -15,24 +15,24 @@
 use alloc::vec::Vec;
 
 use super::{Leader, progress::Progress};
-use crate::core::{Base, io::Token, message::Message, next::Next, rejection::TransferRejection};
+use crate::core::{Base, io::Token, message::Message, rejection::TransferRejection, transition::Transition};
 use crate::planted;
 use crate::types::{Member, Membership, NodeId, Role, Slot, Time};
 
 /// How many election timeouts another node must remain preferred before leadership is transferred to it.
-const PATIENCE: u32 = 4;
-/// `PATIENCE` doubles after each failed transfer to a node, at most this many times.
+const PREFERENCE_TIMEOUTS: u32 = 4;
+/// `PREFERENCE_TIMEOUTS` doubles after each failed transfer to a node, at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// The state of leadership transfer and leader preference.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Handover {
+pub(super) struct TransferState {
     open: Option<Transfer>,
     /// `TakeOver` has been sent, so this ballot can never hold a lease again.
     is_released: bool,
     /// Set when a client has explicitly asked for this node to lead: the voters and their priorities at that
     /// time.
-    kept_among: Option<Vec<(NodeId, u8)>>,
+    pinned_among: Option<Vec<(NodeId, u8)>>,
     /// The other node that is preferred as leader, if any.
     preferred: Option<NodeId>,
     preferred_since: Time,
@@ -44,14 +44,14 @@ struct Transfer {
     /// A client explicitly named the successor.
     by_hand: bool,
     /// The last slot when the transfer began. Proposals pause once the successor holds it.
-    goal: Slot,
+    target_slot: Slot,
     commands_wait: bool,
     /// When `TakeOver` was last sent. After the first one, the successor may take over at any time.
-    told_at: Option<Time>,
+    take_over_sent_at: Option<Time>,
     give_up_at: Time,
 }
 
-impl Handover {
+impl TransferState {
     pub(super) const fn is_open(&self) -> bool {
         self.open.is_some()
     }
@@ -66,7 +66,7 @@ impl Handover {
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let transfer = self.open?;
-        let again_at = transfer.told_at.map(|told| told.plus(base.config.heartbeat_interval));
+        let again_at = transfer.take_over_sent_at.map(|sent_at| sent_at.plus(base.config.heartbeat_interval));
         Some(again_at.map_or(transfer.give_up_at, |again_at| again_at.min(transfer.give_up_at)))
     }
 }
@@ -110,7 +110,7 @@ impl Leader {
         to: Option<NodeId>,
         by_hand: bool,
     ) -> Result<NodeId, TransferRejection> {
-        if let Some(open) = &mut self.handover.open {
+        if let Some(open) = &mut self.transfer.open {
             if to.is_some_and(|to| to != open.to) {
                 return Err(TransferRejection::UnderWay { to: open.to });
             }
@@ -125,12 +125,12 @@ impl Leader {
             Some(node) => self.may_succeed(base, node).map(|_| node)?,
             None => self.best_successor(base).ok_or(TransferRejection::NobodyElse)?,
         };
-        self.handover.open = Some(Transfer {
+        self.transfer.open = Some(Transfer {
             to,
             by_hand,
-            goal: self.next.previous(),
+            target_slot: self.next.previous(),
             commands_wait: false,
-            told_at: None,
+            take_over_sent_at: None,
             give_up_at: base.now.plus(base.config.election_timeout),
         });
         Ok(to)
@@ -157,54 +157,60 @@ impl Leader {
         fit.max().map(|(.., node)| node)
     }
 
-    pub(super) fn tell_to_take_over(&mut self, base: &mut Base, to: NodeId, by_hand: bool) {
-        self.handover.is_released = true;
+    pub(super) fn send_take_over(&mut self, base: &mut Base, to: NodeId, by_hand: bool) {
+        self.transfer.is_released = true;
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
         base.send(to, Message::TakeOver { ballot, start, chosen, by_hand });
     }
 
     /// Advances the transfer in progress. Called after all inputs of a cycle have been processed.
-    pub(crate) fn hand_over(&mut self, base: &mut Base) -> Next {
-        let Some(transfer) = &mut self.handover.open else {
-            return Next::Stay;
+    pub(crate) fn poll_transfer(&mut self, base: &mut Base) -> Transition {
+        let Some(transfer) = &mut self.transfer.open else {
+            return Transition::Stay;
         };
         if base.now >= transfer.give_up_at {
             return self.give_up_transfer(base);
         }
         let holds = self.peers.get(transfer.to).map_or(Slot::ZERO, Progress::holds);
-        transfer.commands_wait |= holds >= transfer.goal;
+        transfer.commands_wait |= holds >= transfer.target_slot;
         let has_all = holds >= self.next.previous();
         // While a membership is pending, it is not known which nodes may lead.
         if !transfer.commands_wait || !has_all || self.reconfiguration.bars_proposals() {
             // The successor may have lost its disk since `TakeOver` was sent.
-            transfer.told_at = None;
-            return Next::Stay;
+            transfer.take_over_sent_at = None;
+            return Transition::Stay;
         }
-        if transfer.told_at.is_none_or(|told| base.now >= told.plus(base.config.heartbeat_interval)) {
-            transfer.told_at = Some(base.now);
+        if transfer
+            .take_over_sent_at
+            .is_none_or(|sent_at| base.now >= sent_at.plus(base.config.heartbeat_interval))
+        {
+            transfer.take_over_sent_at = Some(base.now);
             let Transfer { to, by_hand, .. } = *transfer;
-            self.tell_to_take_over(base, to, by_hand);
+            self.send_take_over(base, to, by_hand);
         }
-        Next::Stay
+        Transition::Stay
     }
 
     /// Abandons a transfer that has timed out.
-    fn give_up_transfer(&mut self, base: &mut Base) -> Next {
+    fn give_up_transfer(&mut self, base: &mut Base) -> Transition {
         // Paused proposals can resume.
-        base.unsettled = true;
-        if let Some(transfer) = self.handover.open.take() {
+        base.needs_flush = true;
+        if let Some(transfer) = self.transfer.open.take() {
             base.nodes.on_transfer_failed(transfer.to, base.log.members());
         }
         base.transfer_failed(self.ballot);
-        if !self.handover.is_released || base.config.lease.is_none() {
-            return Next::Stay;
+        if !self.transfer.is_released || base.config.lease.is_none() {
+            return Transition::Stay;
         }
         // The successor may still take over, so this ballot can never hold a lease again. Move to a new
         // ballot.
         if base.could_lead() {
-            Next::Stand { released: Some(self.ballot), by_hand: self.handover.kept_among.is_some() }
+            Transition::Campaign {
+                released: Some(self.ballot),
+                by_hand: self.transfer.pinned_among.is_some(),
+            }
         } else {
-            Next::StepDown
+            Transition::StepDown
         }
     }
 
@@ -215,17 +221,17 @@ impl Leader {
             return;
         }
         let preferred = self.preferred_leader(base).filter(|node| *node != base.identity.node);
-        if self.handover.preferred != preferred {
-            self.handover.preferred = preferred;
-            self.handover.preferred_since = base.now;
+        if self.transfer.preferred != preferred {
+            self.transfer.preferred = preferred;
+            self.transfer.preferred_since = base.now;
         }
         let Some(node) = preferred else {
             return;
         };
         let doublings = base.nodes.failed_transfers(node).min(MAX_DOUBLINGS);
-        let patience = base.config.election_timeout * (PATIENCE << doublings);
-        if base.now.since(self.handover.preferred_since) >= patience {
-            self.handover.preferred_since = base.now;
+        let timeout = base.config.election_timeout * (PREFERENCE_TIMEOUTS << doublings);
+        if base.now.since(self.transfer.preferred_since) >= timeout {
+            self.transfer.preferred_since = base.now;
             // An error means that the node is no longer eligible or that a transfer is already in progress.
             let _ = self.begin_transfer(base, preferred, false);
         }
@@ -233,7 +239,7 @@ impl Leader {
 
     /// Records a client's request for this node to remain leader.
     pub(super) fn keep_leading(&mut self, base: &Base) {
-        self.handover.kept_among = Some(priorities(base.log.members()));
+        self.transfer.pinned_among = Some(priorities(base.log.members()));
     }
 
     /// The voter that should lead. This is the local node if a client asked for it and the voters have not
@@ -242,7 +248,7 @@ impl Leader {
     /// selection and are then skipped, so that one voter's outage does not move the other voters' groups.
     pub(super) fn preferred_leader(&self, base: &Base) -> Option<NodeId> {
         let (own, members) = (base.identity.node, base.log.members());
-        if self.handover.kept_among.as_ref().is_some_and(|voters| *voters == priorities(members)) {
+        if self.transfer.pinned_among.as_ref().is_some_and(|voters| *voters == priorities(members)) {
             return Some(own);
         }
         let max_lag = base.config.max_window_entries as u64;

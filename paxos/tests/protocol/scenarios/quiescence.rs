@@ -3,7 +3,7 @@
 use paxos::{
     Change, NodeId,
     core::{Config, Input, Message, Phase, Standing},
-    testing::sim::{Ending, Letter, Rig},
+    testing::sim::{Ending, Packet, Rig},
 };
 
 /// A group of `nodes` nodes, led by node 1, that all know each other to be alive.
@@ -16,10 +16,10 @@ fn watched(nodes: u64) -> Rig {
     rig
 }
 
-fn resting(nodes: u64) -> Rig {
+fn quiesced(nodes: u64) -> Rig {
     let mut rig = watched(nodes);
     rig.pass(1_500);
-    assert!(all_rest(&rig, nodes), "{}", rig.transcript());
+    assert!(all_quiesced(&rig, nodes), "{}", rig.transcript());
     rig
 }
 
@@ -28,7 +28,7 @@ fn pairs(nodes: u64) -> impl Iterator<Item = (u64, u64)> {
     (1..=nodes).flat_map(all).filter(|(node, peer)| node != peer)
 }
 
-fn all_rest(rig: &Rig, nodes: u64) -> bool {
+fn all_quiesced(rig: &Rig, nodes: u64) -> bool {
     (1..=nodes).all(|node| rig.status(node).resting)
 }
 
@@ -39,16 +39,16 @@ fn fall_silent(rig: &mut Rig, silent: u64, by: &[u64]) {
     }
 }
 
-fn is_rest(letter: &Letter) -> bool {
-    matches!(letter.message, Message::Rest { .. })
+fn is_quiesce(packet: &Packet) -> bool {
+    matches!(packet.message, Message::Rest { .. })
 }
 
 #[test]
 fn an_idle_group_quiesces() {
-    let mut rig = resting(3);
-    let said = rig.transcript().len();
+    let mut rig = quiesced(3);
+    let length = rig.transcript().len();
     rig.pass(60_000);
-    assert_eq!(rig.transcript().len(), said, "nothing happened for a minute");
+    assert_eq!(rig.transcript().len(), length, "nothing happened for a minute");
     assert_eq!(rig.leader(), Some(1));
 }
 
@@ -74,7 +74,7 @@ fn quiescence_can_be_disabled() {
 
 #[test]
 fn a_single_node_quiesces_too() {
-    let mut rig = resting(1);
+    let mut rig = quiesced(1);
     let write = rig.propose(1, b"a");
     assert!(matches!(rig.ending(write), Some(Ending::Applied(_))));
 }
@@ -82,18 +82,18 @@ fn a_single_node_quiesces_too() {
 #[test]
 fn a_command_or_read_on_any_node_wakes_the_group_and_it_quiesces_again() {
     for node in 1..=3 {
-        let mut rig = resting(3);
+        let mut rig = quiesced(3);
         let write = rig.propose(node, b"a");
         rig.settle();
         assert!(matches!(rig.ending(write), Some(Ending::Applied(_))), "the write needs no timer");
         rig.pass(1_500);
         assert!((1..=3).all(|node| rig.applied(node) == ["a"]));
-        assert!(all_rest(&rig, 3), "{}", rig.transcript());
+        assert!(all_quiesced(&rig, 3), "{}", rig.transcript());
         let read = rig.read(node);
         rig.settle();
         assert!(matches!(rig.ending(read), Some(Ending::Read(_))), "the read needs no timer");
         rig.pass(1_500);
-        assert!(all_rest(&rig, 3), "{}", rig.transcript());
+        assert!(all_quiesced(&rig, 3), "{}", rig.transcript());
     }
 }
 
@@ -113,11 +113,11 @@ fn a_group_does_not_quiesce_while_a_live_peer_lags() {
 #[test]
 fn the_leader_quiesces_only_after_every_peer_has() {
     let mut rig = watched(3);
-    rig.pass_for_where(&[1], 5_000, |letter| !(is_rest(letter) && letter.to == 3));
+    rig.pass_for_where(&[1], 5_000, |packet| !(is_quiesce(packet) && packet.to == 3));
     assert!(!rig.status(1).resting, "node 3 would miss the heartbeats and start an election");
-    rig.take(|letter| is_rest(letter) && letter.to == 3);
+    rig.take(|packet| is_quiesce(packet) && packet.to == 3);
     rig.pass_for(&[1], 200);
-    assert!(all_rest(&rig, 3));
+    assert!(all_quiesced(&rig, 3));
 }
 
 #[test]
@@ -150,14 +150,14 @@ fn a_member_that_first_starts_while_the_group_is_quiesced_receives_the_membershi
     rig.pass(500);
     fall_silent(&mut rig, 4, &[1, 2, 3]);
     rig.pass(1_500);
-    assert!(all_rest(&rig, 3), "{}", rig.transcript());
+    assert!(all_quiesced(&rig, 3), "{}", rig.transcript());
     rig.restart(4);
     for peer in 1..=3 {
         rig.step(peer, Input::Connected(node));
     }
-    rig.pass_for_where(&[1, 2, 3], 2_000, |letter| letter.to != 4);
+    rig.pass_for_where(&[1, 2, 3], 2_000, |packet| packet.to != 4);
     assert!(!rig.status(1).resting, "node 4 may not know the members, and so be unable to reply");
-    rig.take(|letter| letter.to == 4);
+    rig.take(|packet| packet.to == 4);
     rig.pass(1_000);
     assert_eq!(rig.status(4).standing, Standing::Learner);
 }
@@ -173,7 +173,7 @@ fn a_connected_member_that_cannot_reply_keeps_the_group_active() {
     rig.isolate(4);
     rig.step(1, Input::Connected(NodeId(4)));
     fall_silent(&mut rig, 4, &[1, 2, 3]);
-    rig.pass_for_where(&[1, 2, 3], 3_000, |letter| letter.to != 4);
+    rig.pass_for_where(&[1, 2, 3], 3_000, |packet| packet.to != 4);
     assert!(!rig.status(1).resting, "node 4 may not know the members");
     rig.step(1, Input::Disconnected(NodeId(4)));
     rig.pass_for(&[1, 2, 3], 3_000);
@@ -182,7 +182,7 @@ fn a_connected_member_that_cannot_reply_keeps_the_group_active() {
 
 #[test]
 fn a_connected_member_that_falls_silent_wakes_a_quiesced_group() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.isolate(3);
     rig.step(1, Input::Connected(NodeId(3)));
     assert!(rig.status(1).resting, "node 3 is still alive");
@@ -192,7 +192,7 @@ fn a_connected_member_that_falls_silent_wakes_a_quiesced_group() {
 
 #[test]
 fn a_quiesced_leader_without_a_live_quorum_steps_down() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.isolate(1);
     fall_silent(&mut rig, 2, &[1]);
     assert!(rig.status(1).resting, "it still has a quorum with node 3");
@@ -203,7 +203,7 @@ fn a_quiesced_leader_without_a_live_quorum_steps_down() {
 
 #[test]
 fn a_quiesced_group_elects_a_new_leader_as_fast_as_an_active_one() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.crash(1);
     rig.pass_for(&[2, 3], 500);
     fall_silent(&mut rig, 1, &[2, 3]);
@@ -217,7 +217,7 @@ fn a_quiesced_group_elects_a_new_leader_as_fast_as_an_active_one() {
 
 #[test]
 fn an_unnoticed_restart_of_the_leader_causes_an_election() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.crash(1);
     rig.restart(1);
     rig.pass(2_000);
@@ -229,7 +229,7 @@ fn an_unnoticed_restart_of_the_leader_causes_an_election() {
 
 #[test]
 fn a_leader_that_is_gone_from_a_live_node_is_replaced_on_demand() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.crash(1);
     rig.pass_for(&[2, 3], 60_000);
     assert!(rig.status(2).resting, "nothing needs a leader yet");
@@ -240,7 +240,7 @@ fn a_leader_that_is_gone_from_a_live_node_is_replaced_on_demand() {
 
 #[test]
 fn a_restarted_replica_wakes_the_group_and_learns_who_leads() {
-    let mut rig = resting(3);
+    let mut rig = quiesced(3);
     rig.crash(3);
     rig.restart(3);
     for peer in [1, 2] {
@@ -249,5 +249,5 @@ fn a_restarted_replica_wakes_the_group_and_learns_who_leads() {
     rig.pass(3_000);
     assert_eq!(rig.leader(), Some(1), "the leader is not deposed");
     assert_eq!(rig.status(3).leader.map(|ballot| ballot.node), Some(NodeId(1)));
-    assert!(all_rest(&rig, 3));
+    assert!(all_quiesced(&rig, 3));
 }

@@ -33,14 +33,14 @@ fn is_detected_and_its_node_quarantines_itself() {
 #[test]
 fn has_no_vote_even_if_its_node_is_not_notified() {
     let mut rig = forgets_a_command();
-    let told = |letter: &Letter| matches!(letter.message, Message::RolledBack { .. });
+    let is_rolled_back = |packet: &Packet| matches!(packet.message, Message::RolledBack { .. });
     rig.restart(3);
-    rig.pass_for_where(&[1, 2, 3], 300, |letter| !told(letter));
+    rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_rolled_back(packet));
     assert!(blamed(&rig) && quarantined(&rig, 3).is_empty());
     let before = rig.chosen();
     rig.crash(2);
     rig.propose(1, b"e");
-    rig.pass_for_where(&[1, 3], 200, |letter| !told(letter));
+    rig.pass_for_where(&[1, 3], 200, |packet| !is_rolled_back(packet));
     assert_eq!(rig.status(1).chosen, before);
 }
 
@@ -61,15 +61,15 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     rig.crash(3);
     rig.roll_back_disk(3, &copy);
     rig.restart(3);
-    let withheld = |letter: &Letter| match letter.message {
+    let withheld = |packet: &Packet| match packet.message {
         Message::RolledBack { .. } => true,
-        Message::Promise { .. } => letter.from == 4,
+        Message::Promise { .. } => packet.from == 4,
         _ => false,
     };
-    rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| !withheld(letter));
+    rig.pass_for_where(&[1, 2, 3, 4], 300, |packet| !withheld(packet));
     assert!(blamed(&rig));
     let promoted = rig.change(1, &[Change::Promote { node }], true);
-    rig.pass_for_where(&[1, 2, 3, 4], 300, |letter| !withheld(letter));
+    rig.pass_for_where(&[1, 2, 3, 4], 300, |packet| !withheld(packet));
     assert_eq!(rig.membership().quorum(), 3);
     assert_eq!(rig.ending(promoted), None, "n1 and n2 are not a quorum of four");
     rig.pass(500);
@@ -123,21 +123,21 @@ fn is_detected_although_the_memory_was_rolled_back_too() {
 #[test]
 fn is_not_inferred_from_reordered_heartbeats() {
     let mut rig = led_by_1(3);
-    let is_beat = |letter: &Letter| letter.to == 3 && matches!(letter.message, Message::Heartbeat { .. });
-    rig.pass_for_where(&[1], 250, |letter| !is_beat(letter));
+    let is_beat = |packet: &Packet| packet.to == 3 && matches!(packet.message, Message::Heartbeat { .. });
+    rig.pass_for_where(&[1], 250, |packet| !is_beat(packet));
     let mut beats = rig.take(is_beat);
     assert!(beats.len() > 1);
     // The reply to the last heartbeat is sent first and arrives last.
     rig.deliver(beats.pop().expect("there is a heartbeat"));
-    let answer = rig.take(|letter| letter.from == 3);
+    let answer = rig.take(|packet| packet.from == 3);
     rig.propose(1, b"d");
-    rig.settle_where(|letter| !is_beat(letter));
+    rig.settle_where(|packet| !is_beat(packet));
     for beat in beats {
         rig.deliver(beat);
     }
-    rig.settle_where(|letter| !is_beat(letter));
-    for letter in answer {
-        rig.deliver(letter);
+    rig.settle_where(|packet| !is_beat(packet));
+    for packet in answer {
+        rig.deliver(packet);
     }
     rig.pass(500);
     assert_eq!(rig.alarms(), []);
@@ -149,8 +149,8 @@ fn is_not_inferred_for_a_learner_that_discards_its_data() {
     let mut rig = led_by_1(3);
     let node = NodeId(3);
     let is_answer =
-        |letter: &Letter| letter.from == 3 && matches!(letter.message, Message::HeartbeatReply { .. });
-    rig.pass_for_where(&[1, 2, 3], 150, |letter| !is_answer(letter));
+        |packet: &Packet| packet.from == 3 && matches!(packet.message, Message::HeartbeatReply { .. });
+    rig.pass_for_where(&[1, 2, 3], 150, |packet| !is_answer(packet));
     let late = rig.take(is_answer);
     rig.change(1, &[Change::Demote { node }], false);
     rig.pass(500);
@@ -162,13 +162,13 @@ fn is_not_inferred_for_a_learner_that_discards_its_data() {
     assert_eq!(quarantined(&rig, 3), Vec::<u64>::new());
     rig.change(1, &[Change::Promote { node }], false);
     rig.pass(500);
-    for letter in late {
-        rig.deliver(letter);
+    for packet in late {
+        rig.deliver(packet);
     }
     assert_eq!(rig.alarms(), [], "its late replies as a voter raise no alarm");
     rig.crash(2);
     // n3 votes again.
-    goes_on(&mut rig, 1, &[1, 3]);
+    makes_progress(&mut rig, 1, &[1, 3]);
 }
 
 #[test]
