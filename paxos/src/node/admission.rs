@@ -1,13 +1,13 @@
-//! Overload protection: which requests of users are let in.
+//! Admission control: decides which user requests a group accepts.
 //!
-//! Everything that is let in and has not ended is *open*. What is open is bounded in number and bytes, which bounds
-//! memory; and while the group is slower than its users want it to be, by a limit that follows its pace, which bounds the
-//! wait. Whoever is refused hears so at once, with a time after which another try makes sense.
+//! A request is *open* from its admission until it completes. Fixed limits on the count and size of open
+//! requests bound memory. Under overload, an adaptive limit that follows the group's throughput also bounds
+//! latency. A rejected request fails immediately, with a suggested retry delay.
 //!
-//! The limit needs no rate set by hand. As in `CoDel` (Nichols and Jacobson, RFC 8289) the signal is the *least* delay
-//! over an interval: many requests at once, or one slow write of the disk, leave some of them fast; a standing queue
-//! leaves none. How many may be open then follows from Little's law: as many as are completed, at the best recent pace,
-//! in the time that a request may take.
+//! The adaptive limit needs no configured rate. As in `CoDel` (Nichols and Jacobson, RFC 8289), the signal is
+//! the *minimum* latency over an interval: after a burst or one slow disk write some requests are still fast,
+//! but with a standing queue none is. The limit then follows from Little's law: the best recent throughput
+//! times the acceptable latency.
 
 use std::{
     sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::types::{Time, nanos};
 
-/// Requests and their bytes, packed so that one atomic operation counts both.
+/// A request count and a byte count, packed so that one atomic operation updates both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Weight {
     pub(super) count: usize,
@@ -27,10 +27,11 @@ pub(super) struct Weight {
 
 impl Weight {
     const BYTES_BITS: u32 = 40;
-    /// How many of those bits a `usize` has room for.
+    /// How many of those bits fit in a `usize`.
     const HELD_BITS: u32 = if usize::BITS < Self::BYTES_BITS { usize::BITS } else { Self::BYTES_BITS };
 
-    /// The most that may ever be open: half of what can be counted, for what is about to be refused is counted first.
+    /// The highest configurable limit. It is half the counters' range, because a request is counted before it
+    /// is rejected.
     pub(super) const MAX: Self =
         Self { count: 1 << (63 - Self::BYTES_BITS), bytes: 1 << (Self::HELD_BITS - 1) };
 
@@ -50,22 +51,22 @@ impl Weight {
     }
 }
 
-/// Why a request is not let in.
+/// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// As many requests are open as ever may be.
+    /// The configured maximum number of requests is open.
     Full,
-    /// As many bytes are open as ever may be.
+    /// The configured maximum number of bytes is open.
     Bytes,
-    /// As many requests are open as can be completed in good time.
+    /// The adaptive limit is reached.
     Delay,
-    /// It could not be completed before its deadline.
+    /// The request could not complete before its deadline.
     Deadline,
     /// The group has stopped.
     Stopped,
 }
 
-/// The open requests of one kind, of one group. Requests are let in by any thread, and end in the group's turns.
+/// Counts a group's open commands or reads. Any thread can admit requests; the group's worker completes them.
 #[derive(Debug)]
 pub(super) struct Admission {
     open: AtomicU64,
@@ -90,12 +91,12 @@ impl Admission {
         Weight::unpacked(self.open.load(Relaxed))
     }
 
-    /// Lets in the first so many of `requests`, as there is room for, and says why not the others. When nothing is open
-    /// the first is let in whatever it weighs.
+    /// Admits the longest prefix of `requests` that fits. Returns its length, and why the rest was rejected.
+    /// If nothing is open, the first request is admitted regardless of its size.
     pub(super) fn admit(&self, requests: &[Bytes], timeout: Option<Duration>) -> (usize, Option<Refusal>) {
         let wanted = Weight::of(requests);
         let before = Weight::unpacked(self.open.fetch_add(wanted.packed(), Relaxed));
-        // The least that it will take: what the present pace says, but no longer than the fastest recent request took.
+        // A lower bound on the latency: the estimate from the throughput, capped at the best recent latency.
         let wait = || self.time_for(before.count).min(Duration::from_nanos(self.fastest_nanos.load(Relaxed)));
         if timeout.is_some_and(|timeout| wait() > timeout) {
             self.ended(wanted);
@@ -110,7 +111,7 @@ impl Admission {
         (admitted, refusal)
     }
 
-    /// How many of the requests fit beside those that are open, and why the next one does not.
+    /// Returns how many of `requests` fit in addition to `open`, and why the next one does not.
     fn first_that_fit(&self, requests: &[Bytes], mut open: Weight, limit: usize) -> (usize, Option<Refusal>) {
         for (index, request) in requests.iter().enumerate() {
             open.bytes += request.len();
@@ -125,7 +126,7 @@ impl Admission {
         (requests.len(), None)
     }
 
-    /// As [`admit`](Self::admit), all of them or none. When nothing is open all are let in.
+    /// Like [`admit`](Self::admit), but admits all requests or none. If nothing is open, all are admitted.
     pub(super) fn admit_all(&self, requests: &[Bytes], timeout: Option<Duration>) -> Result<(), Refusal> {
         let was_empty = self.open().count == 0;
         let (admitted, Some(refusal)) = self.admit(requests, timeout) else { return Ok(()) };
@@ -138,30 +139,31 @@ impl Admission {
         Err(refusal)
     }
 
-    /// Requests of this weight, which had ended, are open again: they were admitted once.
+    /// Counts previously admitted requests as open again, without checking the limits.
     pub(super) fn resumed(&self, weight: Weight) {
         self.open.fetch_add(weight.packed(), Relaxed);
     }
 
-    /// Requests of this weight are open no longer. To be called before their users hear so, who may come again at once.
+    /// Releases completed requests. Call this before replying, since a caller may send its next request
+    /// immediately.
     pub(super) fn ended(&self, weight: Weight) {
         self.open.fetch_sub(weight.packed(), Relaxed);
     }
 
-    /// From now on `limit` requests may be open. One is completed every `each`; the fastest recent one took `fastest`.
+    /// Sets the adaptive limit, the time between completions (`each`) and the best recent latency.
     fn follow(&self, limit: usize, each: Duration, fastest: Duration) {
         self.limit.store(limit, Relaxed);
         self.each_nanos.store(nanos(each), Relaxed);
         self.fastest_nanos.store(nanos(fastest), Relaxed);
     }
 
-    /// How long this many requests take at the recent pace.
+    /// How long this many requests take at the recent throughput.
     fn time_for(&self, requests: usize) -> Duration {
         let each = self.each_nanos.load(Relaxed);
         Duration::from_nanos(each.saturating_mul(requests as u64))
     }
 
-    /// When another try makes sense: when about half of what is open now will have ended.
+    /// The suggested retry delay: the time until about half of the open requests have completed.
     pub(super) fn retry_after(&self) -> Duration {
         if self.each_nanos.load(Relaxed) == 0 {
             return UNKNOWN_PACE;
@@ -177,16 +179,16 @@ pub(super) struct Admissions {
     pub(super) reads: Admission,
 }
 
-/// When to try again if no request has been completed yet.
+/// The retry delay until the throughput has been measured.
 const UNKNOWN_PACE: Duration = Duration::from_millis(100);
-/// The shortest interval over which delays are looked at.
+/// The shortest measurement interval.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// This many requests are let in whatever the pace: they are needed to notice that it has changed.
+/// The floor of the adaptive limit. Some requests must get through to detect a change in throughput.
 const MIN_LIMIT: usize = 64;
-/// How long the least delay ever seen counts as what a request takes without a queue.
+/// How long a minimum latency remains valid as the baseline.
 const BASELINE_LASTS: Duration = Duration::from_secs(30);
 
-/// Finds out how many requests may be open, from when they end.
+/// Derives the adaptive limit from request completions.
 #[derive(Debug)]
 pub(super) struct Limiter {
     target: Duration,
@@ -195,20 +197,21 @@ pub(super) struct Limiter {
     began: Time,
     completed: usize,
     fastest: Duration,
-    /// When it will be known what came of the last change.
+    /// When the effect of the last change to `limit` becomes measurable.
     settled_at: Time,
-    /// Even the fastest of the interval before took too long: the pace since then is all that the group can do.
+    /// Even the fastest request of the previous interval was too slow, so the throughput since then is the
+    /// group's capacity.
     was_slow: bool,
     /// The best recent rate, in completions per second.
     pace: f64,
     baseline: Baseline,
 }
 
-/// What a request takes without a queue: the least delay of the last half to one minute.
+/// The latency without queueing: the minimum over the last 30 to 60 seconds.
 #[derive(Debug)]
 struct Baseline {
     least: Duration,
-    /// Since `began`: takes over when `least` is too old.
+    /// The minimum since `began`. It replaces `least` when that expires.
     next: Duration,
     began: Time,
 }
@@ -224,7 +227,7 @@ impl Baseline {
 }
 
 impl Limiter {
-    /// Aims at delays of `target`; never lets in more than `max`.
+    /// Aims for a latency of `target`. The limit never exceeds `max`.
     pub(super) fn new(target: Duration, max: usize, now: Time) -> Self {
         Self {
             target,
@@ -240,8 +243,8 @@ impl Limiter {
         }
     }
 
-    /// `count` requests were completed, the fastest of them in `took`. At the end of an interval `of` is told the new pace,
-    /// and its limit is returned.
+    /// Records `count` completions, the fastest of which had latency `took`. At the end of an interval,
+    /// updates `of` and returns the new limit.
     pub(super) fn completed(
         &mut self,
         of: &Admission,
@@ -266,7 +269,7 @@ impl Limiter {
     }
 
     fn adjust(&mut self, now: Time, fastest: Duration, open: usize) {
-        // Under overload there is no telling a slower network from a queue.
+        // Keep the baseline under overload, when a slower network cannot be distinguished from a queue.
         self.baseline.note(now, fastest, self.limit == self.max);
         let acceptable = self.target.max(self.baseline.least.saturating_mul(2));
         let is_slow = fastest > acceptable && open >= MIN_LIMIT;

@@ -6,8 +6,8 @@
 //! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and quarantines itself
 //!    if a quorum of voters agrees on another digest and all of them, and it, declare their digests stable.
 //!
-//! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is never
-//! held against it. Any message may be lost: a replica requests rounds until one has verified it.
+//! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
+//! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

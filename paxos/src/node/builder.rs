@@ -1,11 +1,11 @@
-//! Puts a node together.
+//! The builder for [`Node`].
 
 use std::{fmt, sync::Arc};
 
 use super::{Config, Discovery, Node, NodeError};
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
-/// A node that is being put together; made by [`Node::builder`], ends in [`spawn`](Self::spawn).
+/// Configures a node. Create it with [`Node::builder`] and start the node with [`spawn`](Self::spawn).
 #[must_use = "a builder does nothing before `spawn`"]
 pub struct NodeBuilder<S, T> {
     pub(super) storage: S,
@@ -16,25 +16,31 @@ pub struct NodeBuilder<S, T> {
 }
 
 impl<S: Storage, T: Transport> NodeBuilder<S, T> {
-    /// How the node runs; without this, [`Config::default`].
+    /// Sets the configuration. The default is [`Config::default`].
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Where the groups' snapshots are kept. They are taken as [`Config::replica`](Config::replica) says
-    /// ([`snapshot_entries`](crate::core::Config::snapshot_entries) and what follows it), the log is trimmed behind them,
-    /// and whoever lacks what is trimmed is sent one. Without a store none are taken, and the log keeps everything.
+    /// Sets the snapshot store for all groups.
+    ///
+    /// Snapshots are taken as configured in [`Config::replica`](Config::replica); see
+    /// [`snapshot_entries`](crate::core::Config::snapshot_entries) and the fields after it. The log is
+    /// trimmed behind them, and a peer that needs trimmed entries is sent a snapshot. Without a store, no
+    /// snapshots are taken and the log grows without bound.
     pub fn snapshots(mut self, store: impl SnapshotStore) -> Self {
         self.snapshots = Some(Arc::new(store));
         self
     }
 
-    /// How to find nodes while this one can talk to no living peer: all of them may have moved while it was down. Asked
-    /// when there is none at one of the looks, which are two election timeouts apart, and then ever less often, at least
-    /// every 30 seconds or two election timeouts. What it answers tells the transport where to try, in turn with the
-    /// addresses in the memberships; as soon as somebody is there, it holds for the nodes that were found by it, until
-    /// their memberships give other addresses. It makes nobody a member: who votes is in the log.
+    /// Sets how to find peers when none is reachable, for example because all of them changed address while
+    /// this node was down.
+    ///
+    /// The node checks for a reachable peer every two election timeouts. While there is none, it calls
+    /// `discovery` with exponential backoff, capped at 30 seconds or two election timeouts, whichever is
+    /// longer. The transport alternates between the discovered addresses and those in the memberships. A
+    /// discovered address at which a peer responds stays in use until a membership gives that peer a
+    /// different one. Discovery never adds members: only the log defines the membership.
     ///
     /// ```
     /// # use paxos::{Node, NodeId, transport::Peer};
@@ -47,11 +53,13 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
         self
     }
 
-    /// Opens the store, starts the transport and waits for groups to be added. Must be called inside a tokio runtime.
+    /// Opens the store and starts the transport. The node has no groups until they are added. Must be called
+    /// inside a tokio runtime.
     ///
     /// # Errors
     ///
-    /// Nothing runs then, and nothing has changed but the store's incarnation.
+    /// Fails if the configuration is invalid or the store or transport cannot be started. Nothing is left
+    /// running, and only the store's incarnation may have changed.
     pub async fn spawn(self) -> Result<Node, NodeError> {
         Node::start(self).await
     }

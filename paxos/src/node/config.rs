@@ -1,68 +1,72 @@
-//! How a node runs.
+//! Node configuration.
 
 use std::{format, string::String, time::Duration};
 
 use super::admission::Weight;
 use crate::core;
 
-/// How a node runs. Every bound is per group unless it says otherwise.
+/// The configuration of a node. Limits apply per group unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Bounds and times of every replica.
+    /// The limits and timeouts of every replica.
     pub replica: core::Config,
-    /// How many bytes of queries of this node's users may be waiting for their answers. Commands are bounded by
+    /// The maximum total size of this node's unanswered queries. Their number is limited by
+    /// [`max_pending_reads`](core::Config::max_pending_reads). Commands are limited by
     /// [`max_pending_commands`](core::Config::max_pending_commands) and
-    /// [`max_pending_bytes`](core::Config::max_pending_bytes), reads also by
-    /// [`max_pending_reads`](core::Config::max_pending_reads).
+    /// [`max_pending_bytes`](core::Config::max_pending_bytes).
     pub max_pending_read_bytes: usize,
-    /// How long commands and reads may take under overload. While even the fastest take longer, and longer than twice
-    /// what the fastest took before the overload, no more are let in than of late were completed in this time; the others
-    /// are refused at once. [`Duration::MAX`] turns that off.
+    /// The target latency of commands and reads under overload.
+    ///
+    /// A group is overloaded while even its fastest requests exceed both this target and twice the unloaded
+    /// latency. It then admits only as many requests as it recently completed within that time, and rejects
+    /// the rest immediately. [`Duration::MAX`] disables this limit.
     pub target_delay: Duration,
-    /// How many bytes of peers' messages may wait for the group's next turn.
+    /// The maximum total size of peer messages that wait for the group to process them.
     pub max_inbox_bytes: usize,
-    /// How long a transport is kept waiting for a group whose inbox is full, before the group's messages are dropped
-    /// until it has caught up.
+    /// How long a full inbox may block the transport. After that, the group's messages are dropped until it
+    /// catches up.
     pub max_inbox_wait: Duration,
-    /// How many commands and reads are taken in before they are acted on, over all groups that have their turns together.
-    /// The last burst is taken in whole.
+    /// How many commands and reads one event-loop iteration takes, across all groups that share a worker. The
+    /// last batch is never split, so it may exceed the limit.
     pub max_turn_inputs: usize,
-    /// How many bytes of chosen commands, about 100 for each and what they carry, may wait for a state machine that is
-    /// slower than the log. While there are more, a turn does nothing but apply, and heartbeats may be
-    /// late; 0: it always applies everything at once.
+    /// How many bytes of chosen commands may wait for a slow state machine. A command counts as its payload
+    /// plus about 100 bytes. Above the limit the event loop only applies commands, which may delay
+    /// heartbeats. With 0, commands are always applied immediately.
     pub max_unapplied_bytes: usize,
-    /// How many bytes of entries one merged write of the store may hold, over all groups (a single larger write goes
-    /// alone).
+    /// The maximum size of the entries in one merged storage write, across all groups. A single larger write
+    /// is not split.
     pub max_write_bytes: usize,
-    /// A read whose query has not started within this time ends [`Expired`](crate::ReadError::Expired).
+    /// A read fails with [`Expired`](crate::ReadError::Expired) if its query has not started within this
+    /// time.
     pub read_timeout: Duration,
-    /// How long a node that is shut down tries to hand the groups that it leads to other nodes; zero: it does not try. A
-    /// hand-over costs the group a pause of about two message rounds and three disk writes, its lack an election
-    /// timeout.
+    /// How long a graceful shutdown tries to transfer leadership to other nodes. Zero disables the transfer.
+    /// A transfer pauses the group for about two round trips and three disk writes; without one, the pause is
+    /// an election timeout.
     pub max_hand_over: Duration,
-    /// The outcome of a membership change that is not complete within this time is unknown.
+    /// A membership change that takes longer is reported as having an unknown outcome.
     pub change_timeout: Duration,
-    /// A write of the store that takes longer is logged.
+    /// A storage write that takes longer is logged.
     pub slow_sync: Duration,
-    /// A proposal whose reply takes longer is logged with its id; at most one a second for each group.
+    /// A proposal that takes longer is logged with its id, at most once per second per group.
     pub slow_proposal: Duration,
-    /// A run of the state machine's `apply` that takes longer is logged; at most one a second for each group.
+    /// A call to the state machine's `apply` that takes longer is logged, at most once per second per group.
     pub slow_apply: Duration,
-    /// A linearizable read that takes longer is logged; at most one a second for each group.
+    /// A linearizable read that takes longer is logged, at most once per second per group.
     pub slow_read: Duration,
-    /// Whether the store has a thread of its own (the default). Without one it runs as a task of the node's runtime, and
-    /// each of its calls that blocks stops everything else there: for stores in memory, and for tests whose clock is
-    /// paused. The same goes for work on snapshots, which otherwise is done on the runtime's threads for blocking calls.
+    /// Whether the store runs on a dedicated thread, and snapshot work on the runtime's blocking threads (the
+    /// default). If `false`, both run as tasks of the node's runtime, which each blocking call then stalls.
+    /// That suits in-memory stores and tests with a paused clock.
     pub storage_thread: bool,
-    /// How many bytes of snapshots the node sends to its peers in a second, over all groups and peers; 0 for no bound.
+    /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited.
     pub max_snapshot_bytes_per_second: u64,
-    /// How fast the node reads its logs in the background, in bytes of entries a second over all groups, in search of
-    /// damaged records, which the peers then repair; 0: not at all. It reads what the store reads: a record that the
-    /// system's cache still holds is found sound whatever the disk has become.
+    /// The rate of the background scrub, in bytes of entries across all groups. 0 disables it.
+    ///
+    /// The scrub reads the logs to find damaged records, which are then repaired from peers. It reads through
+    /// the store, so it misses disk damage to a record that is still in the page cache.
     pub scrub_bytes_per_second: u64,
-    /// How often all logs are read so. If one round takes longer, the next one begins at its end.
+    /// How often the scrub reads all logs. If a pass takes longer, the next one starts when it ends.
     pub scrub_interval: Duration,
-    /// Seeds the randomness of all replicas (election timeouts); `None` draws a seed.
+    /// The seed for all replicas' randomized election timeouts. `None` picks a random seed.
     pub seed: Option<u64>,
 }
 
@@ -94,7 +98,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// What is wrong with this configuration, and what to write instead.
+    /// Validates the configuration. The error names the invalid setting and how to fix it.
     pub(super) fn check(&self) -> Result<(), String> {
         self.replica.check().map_err(|error| format!("replica.{error}"))?;
         let counts = [

@@ -1,11 +1,11 @@
-//! When the groups of a worker want a turn whatever arrives.
+//! The timer queue of a worker's groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{GroupId, Time};
 
-/// At most one deadline for each group. One that has moved on since it was set costs its group a look when it passes, not
-/// an operation here with every message.
+/// Holds at most one deadline per group. Deadlines only move earlier: a postponed one costs a spurious wakeup
+/// instead of an update for every message.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     in_order: BTreeSet<(Time, GroupId)>,
@@ -17,7 +17,7 @@ impl Deadlines {
         self.in_order.first().map(|(due, _)| *due)
     }
 
-    /// The group wants a turn then, at the latest.
+    /// Sets the group's deadline to `due`, unless it already has an earlier one.
     pub(super) fn bring_forward(&mut self, group: GroupId, due: Time) {
         let before = self.of_groups.get(&group).copied();
         if before.is_none_or(|before| due < before) {
@@ -33,7 +33,7 @@ impl Deadlines {
         }
     }
 
-    /// A group whose deadline has passed, each once.
+    /// Removes and returns a group whose deadline has passed.
     pub(super) fn pop(&mut self, now: Time) -> Option<GroupId> {
         let (_, group) = self.in_order.first().copied().filter(|(due, _)| *due <= now)?;
         self.remove(group);

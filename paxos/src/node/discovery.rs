@@ -1,4 +1,4 @@
-//! Looks for peers while this node can talk to none that lives: all of them may have moved while it was away.
+//! Searches for peers while none is reachable. All of them may have changed address while this node was down.
 
 use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
 
@@ -8,19 +8,22 @@ use tokio::task::JoinSet;
 use super::{Environment, lock};
 use crate::{transport::Peer, types::NodeId};
 
-/// How long one search may take.
+/// The timeout of one search.
 const SEARCH_WITHIN: Duration = Duration::from_secs(10);
 /// The longest pause between two searches.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
-/// So many of the peers found are tried.
+/// How many discovered peers are tried.
 const MAX_HINTS: usize = 64;
 
-/// Finds nodes for a node that can talk to nobody; see [`NodeBuilder::discovery`](super::NodeBuilder::discovery). Any
-/// `async` closure without arguments that returns the peers is one.
+/// Finds peers for a node that cannot reach any; see
+/// [`NodeBuilder::discovery`](super::NodeBuilder::discovery). Implemented for every `async` closure that
+/// takes no arguments and returns the peers.
 #[async_trait]
 pub trait Discovery: Send + Sync + 'static {
-    /// Who may be where, as far as can be found out now. Called by one task at a time; given up after ten seconds. Of the
-    /// answer 64 peers count; a panic is logged, and counts as none.
+    /// Returns possible peers and their current addresses; only the first 64 are used.
+    ///
+    /// Calls never overlap, and are cancelled after ten seconds. A panic is logged and treated as an empty
+    /// result.
     async fn discover(&self) -> Vec<Peer>;
 }
 
@@ -35,8 +38,8 @@ where
     }
 }
 
-/// Looks every two election timeouts whether somebody is there; searches if nobody is, and ever less often while that is
-/// in vain. Runs until it is aborted.
+/// Checks every two election timeouts for a reachable peer, and searches with exponential backoff while there
+/// is none. Runs until aborted.
 pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Discovery>) {
     let node = environment.identity.node;
     let first = environment.config.replica.election_timeout * 2;
@@ -53,16 +56,16 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
         let hints = found.into_iter().map(|peer| (peer.node, peer.address)).collect();
         environment.update_peers(|book| book.set_hints(hints));
         tokio::time::sleep(pause).await;
-        // Where nobody was found, what the memberships say is tried again.
+        // Peers that did not respond fall back to their membership addresses.
         let found = environment.liveness.reachable();
         environment.update_peers(|book| book.keep_hints(|node| found.contains(&node)));
         pause = (pause * 2).min(MAX_PAUSE.max(first));
     }
 }
 
-/// One search. It has a task of its own, so that a panic does not end the searching for good.
+/// Runs one search in its own task, so that a panic does not prevent later searches.
 async fn discover(discovery: Arc<dyn Discovery>, node: NodeId) -> Vec<Peer> {
-    // Ends with this future.
+    // Dropping the set aborts the task.
     let mut search = JoinSet::new();
     search.spawn(async move { discovery.discover().await });
     match tokio::time::timeout(SEARCH_WITHIN, search.join_next()).await {

@@ -1,14 +1,14 @@
-//! How far the store has come with a group's writes.
+//! Tracks which of a group's writes are durable.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use crate::core::PersistId;
 
-/// Nothing is waited for.
+/// No write is awaited.
 const NOTHING: u64 = u64::MAX;
 
-/// What the store's thread tells a group: up to which write all are durable. The group looks whenever it has something to
-/// do, and is woken only for a write that it waits for.
+/// The last durable write, published by the storage thread. The group checks it whenever it runs, and is
+/// woken only for a write that it awaits.
 #[derive(Debug)]
 pub(super) struct Durable {
     upto: AtomicU64,
@@ -20,20 +20,21 @@ impl Durable {
         Self { upto: AtomicU64::new(0), awaited: AtomicU64::new(NOTHING) }
     }
 
-    /// The last write that is durable, and with it all before.
+    /// The last durable write. All earlier writes are durable too.
     pub(super) fn upto(&self) -> PersistId {
         PersistId(self.upto.load(SeqCst))
     }
 
-    /// This write and all before it are durable. True if the group must be woken.
+    /// Marks all writes up to `upto` as durable. Returns whether the group must be woken.
     pub(super) fn advance(&self, upto: PersistId) -> bool {
         self.upto.store(upto.0, SeqCst);
         let awaited = self.awaited.load(SeqCst);
-        // If the group awaits something else by now, it has seen `upto` after that.
+        // If the exchange fails, the group has called `wake_for` again and has seen the new `upto`.
         awaited <= upto.0 && self.awaited.compare_exchange(awaited, NOTHING, SeqCst, SeqCst).is_ok()
     }
 
-    /// Has the group woken for this write, or for none. True if that one is durable already: nobody wakes the group then.
+    /// Sets the write to wake the group for. Returns `true` if it is already durable, in which case the group
+    /// must not wait for a wakeup.
     pub(super) fn wake_for(&self, write: Option<PersistId>) -> bool {
         let awaited = write.map_or(NOTHING, |write| write.0);
         self.awaited.store(awaited, SeqCst);

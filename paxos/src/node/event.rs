@@ -1,4 +1,4 @@
-//! What reaches a group beside its users' commands and reads.
+//! A group's inputs other than commands and reads.
 
 use std::{boxed::Box, string::String, vec::Vec};
 
@@ -26,7 +26,7 @@ pub(super) enum Event {
         from: NodeId,
         storage: StorageId,
         message: Message,
-        /// How many bytes of the group's inbox it takes.
+        /// The bytes reserved for it in the group's inbox.
         reserved: u32,
     },
     /// A peer's message about state digests; `reserved` as for `Message`.
@@ -47,13 +47,13 @@ pub(super) enum Event {
     Connected(NodeId),
     /// The last connection to this peer broke.
     Disconnected(NodeId),
-    /// What the node has found out about a peer.
+    /// A peer's liveness changed.
     Peer(Change),
-    /// The transport refused a message to this peer that had waited for the store.
+    /// The transport refused a message to this peer.
     Refused(NodeId),
-    /// A write that the group waits for is durable, or the node halts.
+    /// An awaited write is durable, or the node has halted.
     Wake,
-    /// The state machine is back from a run of commands.
+    /// The state machine has applied a run of commands.
     Applied(Box<Applied>),
     /// The state machine is back, unchanged, from a thread that only read it.
     MachineReturned(Box<dyn AnyMachine>),
@@ -64,7 +64,7 @@ pub(super) enum Event {
     },
     /// A parallel read has ended.
     ViewClosed(Executed),
-    /// The entries that the replica has asked for, from this slot on.
+    /// The entries that the replica requested, starting at `from`.
     Loaded {
         from: Slot,
         loaded: Loaded,
@@ -72,17 +72,17 @@ pub(super) enum Event {
     /// The scrub has found damage in the log.
     Damaged(Loaded),
     Status(Responder<GroupStatus>),
-    /// A user asks for another leader; `None` for any.
+    /// A user requests a leadership transfer. `None` means to any voter.
     Transfer {
         to: Option<NodeId>,
         reply: Responder<Result<NodeId, TransferError>>,
     },
     SaveSnapshot(Responder<Result<Slot, SnapshotError>>),
-    /// A user asks for the log to be trimmed no more, or again.
+    /// A user pauses or resumes log trimming.
     PauseTrimming(bool),
-    /// Users on these nodes wait for whatever is chosen.
+    /// The nodes to notify as soon as an entry is chosen.
     HurryTo(Vec<NodeId>),
-    /// A user asks for another membership, and waits until this time.
+    /// A user requests a membership change.
     ChangeMembership {
         expected: u64,
         changes: Vec<types::Change>,
@@ -90,33 +90,33 @@ pub(super) enum Event {
         reply: Responder<Result<Membership, ChangeError>>,
         deadline: Time,
     },
-    /// A snapshot of the group is durable, with so many bytes, or not.
+    /// The result of saving a snapshot: its size in bytes.
     SnapshotSaved {
         upto: Slot,
         began: Instant,
         result: Result<u64, SnapshotError>,
     },
-    /// A checkpoint of the group is durable, with so many bytes, or not.
+    /// The result of saving a checkpoint: its size in bytes.
     CheckpointSaved {
         upto: Slot,
         began: Instant,
         result: Result<u64, SnapshotError>,
     },
-    /// A piece of a snapshot for a peer.
+    /// A snapshot chunk was read for a peer.
     ChunkLoaded {
         request: ChunkRequest,
         chunk: Result<Chunk, SnapshotError>,
     },
-    /// What became of a peer's piece.
+    /// The result of storing a chunk from a peer.
     ChunkStored {
         upto: Slot,
         stored: Result<Received, SnapshotError>,
     },
-    /// The machine is back from being restored, or why not.
+    /// The result of restoring the state machine.
     Restored {
         upto: Slot,
         machine: Result<Box<dyn AnyMachine>, String>,
     },
-    /// The group is to end, for this reason.
+    /// Stops the group, with this reason.
     Stop(&'static str),
 }

@@ -1,4 +1,4 @@
-//! The handle of a group: what users of a replicated service call.
+//! The group handle: the API for commands, reads and administration.
 
 use std::{boxed::Box, fmt, slice, string::String, sync::Arc, time::Duration, vec, vec::Vec};
 
@@ -25,12 +25,12 @@ use crate::{
     types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot, Time},
 };
 
-/// The pause before [`Group::promote`] asks the leader again.
+/// The pause between the retries of [`Group::promote`].
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A handle to one group of a node. Cloned freely; used from any task or thread.
+/// A handle to one group on a node. It is cheap to clone and can be used from any task or thread.
 ///
-/// Every call after the group or its node has stopped is answered with the reason.
+/// After the group or its node has stopped, requests fail with the reason.
 #[derive(Clone)]
 pub struct Group(pub(super) Arc<Shared>);
 
@@ -47,9 +47,9 @@ impl Group {
 
     /// Replicates a command and returns the state machine's reply.
     ///
-    /// The command takes its place in the order at the *call*, not at the first poll: what one node proposes to one
-    /// group is applied in the order of the calls. Dropping the future does not take the command back. Without a leader
-    /// it waits; see [`propose_within`](Self::propose_within).
+    /// The command is submitted by the *call*, not by the first poll. Commands that one node proposes to one
+    /// group are applied in call order. Dropping the future does not cancel the command. While there is no
+    /// leader the command waits; use [`propose_within`](Self::propose_within) to set a timeout.
     pub fn propose(
         &self,
         command: Bytes,
@@ -57,8 +57,9 @@ impl Group {
         self.propose_one(command, None)
     }
 
-    /// As [`propose`](Self::propose), for at most `timeout`: then it ends [`Expired`](ProposeError::Expired) (it did
-    /// not happen) or [`Unknown`](ProposeError::Unknown).
+    /// Like [`propose`](Self::propose), with a timeout. When it elapses, the result is
+    /// [`Expired`](ProposeError::Expired) if the command was definitely not executed, and otherwise
+    /// [`Unknown`](ProposeError::Unknown).
     pub fn propose_within(
         &self,
         command: Bytes,
@@ -74,7 +75,7 @@ impl Group {
     ) -> impl Future<Output = Outcome> + Send + use<> {
         let (reply, outcome) = oneshot::channel();
         self.push_proposal(command, timeout, |trace| Reply::One(reply, trace));
-        // Without an outcome the group went away with its runtime.
+        // The channel closes without an outcome if the group's runtime was dropped.
         async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }
     }
 
@@ -93,8 +94,8 @@ impl Group {
         timeout.map(|timeout| self.0.clock.time_of(since).plus(timeout))
     }
 
-    /// As [`propose`](Self::propose), with a callback that is called exactly once, as a rule in the group's turn: it
-    /// must not block.
+    /// Like [`propose`](Self::propose), but passes the result to a callback. `done` is called exactly once,
+    /// usually from the group's event loop, so it must not block.
     pub fn propose_with(
         &self,
         command: Bytes,
@@ -104,16 +105,18 @@ impl Group {
         self.push_proposal(command, timeout, |trace| Reply::Callback(Callback::new(done), trace));
     }
 
-    /// Proposes a burst of commands, in order, at the cost of little more than one; `timeout` counts for all of them.
-    /// Each has its own outcome; the outcomes come in the order of the commands, when all are there. An overloaded group
-    /// refuses the end of the burst, never something in front of a command that it takes.
+    /// Proposes a batch of commands in order, for little more than the cost of one. `timeout` covers the
+    /// whole batch.
+    ///
+    /// Returns one result per command, in the same order, once all have completed. An overloaded group
+    /// rejects a suffix of the batch: it never admits a command after rejecting an earlier one.
     pub fn propose_all(
         &self,
         commands: Vec<Bytes>,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Vec<Result<Bytes, ProposeError>>> + Send + use<> {
         let asked = match <[Bytes; 1]>::try_from(commands) {
-            // Most bursts have one command: a client that waits for each reply.
+            // Most batches hold one command, from a client that does not pipeline.
             Ok([command]) => Ok(self.propose_one(command, timeout)),
             Err(commands) => Err(self.propose_batch(commands, timeout)),
         };
@@ -146,8 +149,8 @@ impl Group {
         async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }
     }
 
-    /// Answers a read from the state machine of this node. Ends [`Expired`](ReadError::Expired) if the query
-    /// has not started within [`Config::read_timeout`](super::Config::read_timeout).
+    /// Runs a query on this node's state machine. Fails with [`Expired`](ReadError::Expired) if the query has
+    /// not started within [`Config::read_timeout`](super::Config::read_timeout).
     pub fn query(
         &self,
         read: Read,
@@ -157,10 +160,11 @@ impl Group {
         self.ask(read, Queries::One(query, reply), answer)
     }
 
-    /// Answers a burst of reads, all from the same state, at the cost of little more than one.
+    /// Runs a batch of queries against the same state, for little more than the cost of one.
     ///
-    /// Answers are made until they have `max_answer_bytes` together or more; the first one is always made. Queries behind
-    /// that come back unanswered, to be asked again: a burst has one answer more in memory than it may, whatever is asked.
+    /// Queries run in order until their answers total at least `max_answer_bytes`; the first always runs. The
+    /// rest are returned unanswered, for the caller to resubmit. Memory use therefore exceeds the limit by at
+    /// most one answer.
     pub fn query_all(
         &self,
         read: Read,
@@ -187,12 +191,13 @@ impl Group {
     /// Runs a closure on this node's state machine and returns its result: a read that needs no encoding.
     ///
     /// `M` is the exact type that the group was started with, including wrappers such as
-    /// [`Sessions`](crate::sessions::Sessions). With [`Read::Linearizable`] the closure sees every write that was
-    /// acknowledged before the call. With [`Read::Stale`] it sees the local state and needs no quorum.
-    /// [`Read::Lease`] is treated as linearizable, because the closure cannot be retried if the lease expires.
+    /// [`Sessions`](crate::sessions::Sessions). With [`Read::Linearizable`] the closure sees every write that
+    /// was acknowledged before the call. With [`Read::Stale`] it sees the local state and needs no quorum.
+    /// [`Read::Lease`] is treated as linearizable, because the closure cannot be retried if the lease
+    /// expires.
     ///
-    /// The closure runs at most once, between two calls of [`apply`](StateMachine::apply), and delays the next
-    /// one. Like a query, it must not block unless the machine [may block](StateMachine::may_block).
+    /// The closure runs at most once, between two calls of [`apply`](StateMachine::apply), and delays the
+    /// next one. Like a query, it must not block unless the machine [may block](StateMachine::may_block).
     ///
     /// ```
     /// # use paxos::{Group, Read, ReadError, StateMachine, sessions::Sessions};
@@ -204,8 +209,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// As for [`query`](Self::query). [`Failed`](ReadError::Failed) if the machine is not an `M` or the closure
-    /// panics.
+    /// As for [`query`](Self::query). [`Failed`](ReadError::Failed) if the machine is not an `M` or the
+    /// closure panics.
     pub fn inspect<M, T, F>(
         &self,
         read: Read,
@@ -245,18 +250,20 @@ impl Group {
         }
     }
 
-    /// Makes this voter the group's leader; any node may be asked. Returns who leads, within two election timeouts.
+    /// Transfers leadership to the voter `to`. Can be called on any node. Returns the new leader within two
+    /// election timeouts.
     ///
-    /// The leader waits until `to` holds the whole log durably, and tells it to stand at once. Commands go on until
-    /// that is nearly so and wait for the rest: nothing is lost, repeated or reordered, and writes pause for about two
-    /// message rounds and three disk writes. If `to` does not take over within an election timeout, the leader goes on.
+    /// The leader waits until `to` has the whole log on disk, then asks it to start an election immediately.
+    /// Commands continue until `to` has nearly caught up, and then wait; none is lost, duplicated or
+    /// reordered. Writes pause for about two round trips and three disk writes. If `to` does not take over
+    /// within an election timeout, the old leader resumes.
     ///
-    /// From then on `to` leads, whatever the priorities and the balance say, until it is gone or hands over, or the voters
-    /// or their priorities change.
+    /// The transfer overrides priorities and leader balancing until `to` fails or transfers leadership
+    /// itself, or the voters or their priorities change.
     ///
     /// # Errors
     ///
-    /// [`Rejected`](TransferError::Rejected) says why `to` does not lead.
+    /// [`Rejected`](TransferError::Rejected) gives the reason why `to` did not become the leader.
     pub fn transfer_leadership(
         &self,
         to: NodeId,
@@ -264,13 +271,13 @@ impl Group {
         self.transfer(Some(to))
     }
 
-    /// If this node leads the group, hands leadership to the voter that is best fit for it: alive, and with most of the
-    /// log. Costs what [`transfer_leadership`](Self::transfer_leadership) costs. Returns who leads, at once if that is
-    /// another node already.
+    /// If this node is the leader, transfers leadership to the live voter with the most complete log, at the
+    /// same cost as [`transfer_leadership`](Self::transfer_leadership). Returns the new leader, immediately
+    /// if another node already leads.
     ///
     /// # Errors
     ///
-    /// [`Rejected`](TransferError::Rejected) says why this node still leads, or that no leader is known.
+    /// [`Rejected`](TransferError::Rejected) if this node remains the leader or no leader is known.
     pub fn retire(&self) -> impl Future<Output = Result<NodeId, TransferError>> + Send + use<> {
         self.transfer(None)
     }
@@ -287,8 +294,8 @@ impl Group {
         }
     }
 
-    /// Asks something of the group itself, unless too many do: then it says when to try again. If no answer comes the
-    /// group has stopped.
+    /// Sends the group an administrative request, or returns a retry delay if too many are pending. The
+    /// channel closes without an answer if the group has stopped.
     fn ask_group<T>(
         &self,
         event: impl FnOnce(Responder<T>) -> Event,
@@ -299,25 +306,27 @@ impl Group {
         Ok(answer)
     }
 
-    /// Changes who belongs to the group: all of `changes`, in order, or nothing. Any member may be asked.
+    /// Changes the membership, applying `changes` in order and atomically. Can be called on any member.
     ///
-    /// `expected_version` is the version of the membership that the caller has looked at: the change is refused if there
-    /// is another one by now, so that two operators never undo each other's work, and a retry never changes anything
-    /// twice. Without `force` a change is refused after which the group could choose nothing at once: add a node as
-    /// learner, wait until it has caught up, then promote it. `force` makes it all the same; never an invalid one.
+    /// The change is refused unless the current membership has `expected_version`. Concurrent operators
+    /// therefore cannot overwrite each other's changes, and retries are idempotent. Without `force`, a change
+    /// that would leave the group without a working quorum is refused: add a node as a learner, wait until it
+    /// has caught up, then promote it. `force` skips that check, but never allows an invalid change.
     ///
-    /// A node that is taken out takes no more commands from when the leader has checked the change: it answers
-    /// [`Leaving`](ProposeError::Leaving), which is definite, and clients should go to another node. The change is made
-    /// when all that it had taken has ended, or after [`Config::election_timeout`](crate::core::Config) if that
-    /// takes longer, so that nobody hears [`Unknown`](ProposeError::Unknown) because of it as long as the node is
-    /// there. Nodes that the leader does not hear are taken out at once.
+    /// A node that is being removed is drained first. Once the leader has validated the change, the node
+    /// rejects new commands with [`Leaving`](ProposeError::Leaving), a definite error after which clients
+    /// should use another node. The change is made when the node's pending commands have completed, or at the
+    /// latest after [`Config::election_timeout`](crate::core::Config). This spares its clients
+    /// [`Unknown`](ProposeError::Unknown) outcomes. Nodes that the leader cannot reach are removed
+    /// immediately.
     ///
-    /// Returns the new membership once it is in force. Ends [`Unknown`](ChangeError::Unknown) after
-    /// [`Config::change_timeout`](super::Config::change_timeout).
+    /// Returns the new membership once it is in effect.
     ///
     /// # Errors
     ///
-    /// [`ChangeError::Refused`] says why nothing was changed, and what to do.
+    /// [`ChangeError::Refused`] explains why nothing was changed and what to do.
+    /// [`Unknown`](ChangeError::Unknown) is returned after
+    /// [`Config::change_timeout`](super::Config::change_timeout).
     pub fn change_membership(
         &self,
         expected_version: u64,
@@ -335,13 +344,14 @@ impl Group {
         }
     }
 
-    /// Who belongs to the group, as far as this node has learned; changes only when it changes. Version 0 is that of a
-    /// node that joins and has learned nothing yet.
+    /// Watches the membership as this node knows it. Receivers are notified only of changes. The version is 0
+    /// on a joining node that has not learned the membership yet.
     pub fn membership(&self) -> watch::Receiver<Membership> {
         self.0.membership.subscribe()
     }
 
-    /// What the group is now. Always answers: with the last known state if the group is overloaded or has stopped.
+    /// Returns the group's current status, or the last known status if the group is overloaded or has
+    /// stopped.
     pub async fn status(&self) -> GroupStatus {
         match self.ask_group(Event::Status) {
             Ok(status) => status.await.unwrap_or_else(|_| self.0.last_status()),
@@ -349,15 +359,17 @@ impl Group {
         }
     }
 
-    /// Saves a snapshot of what is applied on this node now, or later, and returns as of which slot it is; at once if the
-    /// newest one is as new as that. Snapshots are taken automatically too: see
-    /// [`snapshot_entries`](crate::core::Config::snapshot_entries). Takes as long as writing one takes.
-    /// For a [`Persistent`](crate::Persistent) machine it saves a checkpoint, which holds no copy of the database.
+    /// Saves a snapshot that includes everything applied on this node so far, and returns its slot once it is
+    /// written. Returns immediately if the newest snapshot already qualifies. Snapshots are also taken
+    /// automatically; see [`snapshot_entries`](crate::core::Config::snapshot_entries).
+    ///
+    /// For a [`Persistent`](crate::Persistent) machine this saves a checkpoint, which holds no copy of the
+    /// database.
     ///
     /// # Errors
     ///
-    /// Says why there is none now. After [`Unready`](SnapshotError::Unready) and
-    /// [`Overloaded`](SnapshotError::Overloaded) another try makes sense.
+    /// [`Unready`](SnapshotError::Unready) and [`Overloaded`](SnapshotError::Overloaded) are transient and
+    /// worth retrying. Other errors say why the snapshot could not be saved.
     pub async fn save_snapshot(&self) -> Result<Slot, SnapshotError> {
         match self.ask_group(Event::SaveSnapshot) {
             Ok(saved) => saved.await.unwrap_or_else(|_| Err(SnapshotError::Stopped(self.0.stop_reason()))),
@@ -365,14 +377,15 @@ impl Group {
         }
     }
 
-    /// Stops dropping old entries of the log on this node (true), say while it is being copied, or goes on with it
-    /// (false). Counts until the node stops.
+    /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
+    /// does not survive a restart.
     pub fn pause_trimming(&self, paused: bool) {
         self.0.notify(Event::PauseTrimming(paused));
     }
 
-    /// Has these nodes learn of each command as soon as it is chosen, while this node leads: because somebody there waits for
-    /// what others write. The rest may learn of it with the next heartbeat, which costs the cluster less. Each call names all.
+    /// Sets the nodes that this node, while it leads, notifies as soon as a command is chosen. Use it for
+    /// nodes whose clients wait for other clients' writes. The remaining nodes may find out only with the
+    /// next heartbeat, which is cheaper. Each call replaces the whole set.
     pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
         self.0.notify(Event::HurryTo(nodes));
     }
@@ -382,13 +395,13 @@ impl Group {
         self.notify_promptly(nodes);
     }
 
-    /// Whether this node is in step with the group now: see [`GroupStatus::in_sync`].
+    /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`].
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
         self.status().await.in_sync(max_lag_slots)
     }
 
-    /// The leader's ballot as this node knows it; changes only when it changes. `ballot.node` leads, and the ballot is
-    /// the fencing token of its leadership.
+    /// Watches the leader's ballot as this node knows it. Receivers are notified only of changes.
+    /// `ballot.node` is the leader, and the ballot serves as a fencing token.
     pub fn leader(&self) -> watch::Receiver<Option<Ballot>> {
         self.0.leader.subscribe()
     }
@@ -403,8 +416,8 @@ impl Group {
         self.0.stopped.get().cloned()
     }
 
-    /// Waits until [`halted`](Self::halted) has a reason, and returns it: the state machine failed, the replica
-    /// was quarantined, the node halted or was shut down, or the group was removed.
+    /// Waits until [`halted`](Self::halted) has a reason, and returns it: the state machine failed, the
+    /// replica was quarantined, the node halted or was shut down, or the group was removed.
     pub fn wait_halted(&self) -> impl Future<Output = String> + Send + use<> {
         let shared = self.0.clone();
         async move {
@@ -430,18 +443,18 @@ impl Group {
         self.0.notify(Event::CompareDigests);
     }
 
-    /// What the group has counted on this node.
+    /// The group's metrics on this node.
     pub fn metrics(&self) -> &Arc<GroupMetrics> {
         &self.0.metrics
     }
 
-    /// Lets a learner vote as soon as it has caught up; any member may be asked. A node that votes already is left as it
-    /// is. Returns the membership in which it votes.
+    /// Promotes a learner to voter as soon as it has caught up, and returns the resulting membership. Can be
+    /// called on any member. Does nothing if `node` is already a voter.
     ///
     /// # Errors
     ///
-    /// What was in the way after `timeout`: [`Behind`](ChangeRejection::Behind), as a rule. At once, if waiting cannot
-    /// help.
+    /// Transient errors, usually [`Behind`](ChangeRejection::Behind), are retried until `timeout`, and the
+    /// last one is returned. Other errors are returned immediately.
     pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<Membership, ChangeError> {
         let deadline = self.0.clock.after(timeout);
         loop {
@@ -456,7 +469,7 @@ impl Group {
                         Err(_) => return Err(ChangeError::Unknown),
                     }
                 }
-                // This node may not have heard of it yet.
+                // This node may not have learned of the new member yet.
                 None => ChangeError::Refused(ChangeRejection::NoSuchMember { node }),
             };
             if !is_transient(&error) || Instant::now() + PAUSE >= deadline {
@@ -467,7 +480,7 @@ impl Group {
     }
 }
 
-/// Whether the same change may succeed in a moment.
+/// Whether retrying the same change may succeed.
 const fn is_transient(error: &ChangeError) -> bool {
     match error {
         ChangeError::Unknown | ChangeError::Overloaded { .. } => true,

@@ -1,4 +1,4 @@
-//! The room for peers' messages to a group.
+//! Flow control for a group's incoming peer messages.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -10,15 +10,16 @@ use tokio::{sync::Semaphore, time::timeout};
 /// Why a message is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dropped {
-    /// The group does not keep up; the protocol will send again.
+    /// The group is not keeping up. The protocol retransmits.
     Busy,
     Ended,
 }
 
-/// The room for peers' messages to one group that it has not taken in yet, in bytes.
+/// Limits the bytes of peer messages that a group has not processed yet.
 ///
-/// A transport waits for a busy group, so that the remote feels it, but only for a moment: the connection is shared
-/// with other groups, and a group that is stuck must not stop those. While a group is stuck its messages are dropped.
+/// The transport waits for a busy group, which applies backpressure to the sender. It waits only briefly,
+/// because other groups share the connection. After that the group counts as stuck, and its messages are
+/// dropped.
 pub(super) struct InboxCapacity {
     free_bytes: Semaphore,
     max_bytes: u32,
@@ -37,15 +38,15 @@ impl InboxCapacity {
         }
     }
 
-    /// Takes room for a message that came in a frame of this many bytes; returns how much, to be
-    /// [given back](Self::release) when the group takes the message in. `None` if there is none now.
+    /// Reserves capacity for a frame. Returns the amount to [release](Self::release) when the group takes the
+    /// message, or `None` if the inbox is full.
     pub(super) fn take_now(&self, frame_bytes: usize) -> Option<u32> {
         let reserved = self.needed(frame_bytes);
         self.free_bytes.try_acquire_many(reserved).ok()?.forget();
         Some(reserved)
     }
 
-    /// As [`take_now`](Self::take_now), when there is room.
+    /// Like [`take_now`](Self::take_now), but waits up to `max_wait` for capacity.
     pub(super) async fn take(&self, frame_bytes: usize) -> Result<u32, Dropped> {
         if let Some(reserved) = self.take_now(frame_bytes) {
             return Ok(reserved);
@@ -65,18 +66,18 @@ impl InboxCapacity {
         Ok(reserved)
     }
 
-    /// A frame larger than the whole room waits until all of it is free.
+    /// A frame larger than the capacity needs an empty inbox.
     fn needed(&self, frame_bytes: usize) -> u32 {
         u32::try_from(frame_bytes).unwrap_or(u32::MAX).min(self.max_bytes)
     }
 
-    /// The group has taken in messages of this many bytes.
+    /// Releases the capacity of messages that the group has taken.
     pub(super) fn release(&self, bytes: usize) {
         self.free_bytes.add_permits(bytes);
         self.stuck.store(false, Relaxed);
     }
 
-    /// The group has ended: nobody waits any longer.
+    /// Fails all waiters because the group has ended.
     pub(super) fn close(&self) {
         self.free_bytes.close();
     }

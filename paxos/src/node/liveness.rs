@@ -1,4 +1,4 @@
-//! Watches the peers' nodes for all groups at once, and tells the groups and whoever else wants to know.
+//! Monitors peer liveness once for all groups, and reports changes to the groups and to subscribers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,61 +27,63 @@ use crate::{
     wire::{Frame, Outgoing, WireError},
 };
 
-/// How many events a slow listener may be behind before it misses some.
+/// How far a subscriber may lag before it misses events.
 const MAX_WAITING_EVENTS: usize = 256;
 
-/// What happened to the link with a peer; see [`Node::peer_events`](super::Node::peer_events).
+/// A change in a peer's connection or liveness; see [`Node::peer_events`](super::Node::peer_events).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerEvent {
     /// The transport can send to the peer.
     Connected(NodeId),
-    /// The transport cannot send to the peer any more.
+    /// The transport can no longer send to the peer.
     Disconnected(NodeId),
-    /// The peer's node is heard.
+    /// Heartbeats from the peer are arriving.
     Alive(NodeId),
-    /// The peer's node has not been heard for an election timeout, or was started anew: then `Alive` follows.
+    /// The peer has been silent for an election timeout, or has restarted. After a restart, `Alive` follows.
     Silent(NodeId),
 }
 
-/// What a node knows of a peer.
+/// A node's view of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerHealth {
-    /// The peer.
+    /// The peer's id.
     pub node: NodeId,
-    /// Where it can be reached.
+    /// The peer's address.
     pub address: String,
-    /// Whether the transport has said that it can send to it. The peer may reach this node although this one cannot
-    /// reach it, and the other way round.
+    /// Whether the transport can send to the peer. Connectivity may be asymmetric, so this says nothing about
+    /// the other direction.
     pub connected: bool,
-    /// Whether it is heard: `None` until there was time to.
+    /// Whether the peer's heartbeats are arriving. `None` while it is too early to know.
     pub alive: Option<bool>,
-    /// The life of the peer that was heard last.
+    /// The incarnation in the peer's latest heartbeat.
     pub incarnation: Option<Incarnation>,
-    /// How long ago it was last heard.
+    /// The time since the peer's latest heartbeat arrived.
     pub heard_before: Option<Duration>,
-    /// How long a small message and its answer take, without the time that the peer waited in between; smoothed.
+    /// The smoothed round-trip time of a small message, excluding the time that the peer waited before
+    /// replying.
     pub round_trip: Option<Duration>,
-    /// What the peer says of itself: what [`Node::announce`](super::Node::announce) was last given there. `None` unless the
-    /// peer is heard, and has said something in its present life; nodes of releases before this one never do.
+    /// The metadata that the peer last passed to [`Node::announce`](super::Node::announce). `None` unless the
+    /// peer is alive and has sent an announcement in its current incarnation. Older releases send none.
     pub announced: Option<Bytes>,
-    /// What the peer's wall clock shows now, since 1970, as far as this node can tell; `None` as for
-    /// [`announced`](Self::announced).
+    /// An estimate of the peer's current wall clock, as the time since the Unix epoch. `None` in the same
+    /// cases as [`announced`](Self::announced).
     pub wall_clock: Option<Duration>,
-    /// Bounds on the peer's wall clock now. Delayed heartbeats skew [`wall_clock`](Self::wall_clock) but only widen these,
-    /// so use them wherever safety depends on time. `None` until a round trip has completed.
+    /// Bounds on the peer's wall clock now. Delayed heartbeats skew [`wall_clock`](Self::wall_clock) but only
+    /// widen these, so use them wherever safety depends on time. `None` until a round trip has completed.
     pub wall_clock_bounds: Option<RangeInclusive<Duration>>,
 }
 
 pub(super) struct Liveness {
     clock: Clock,
     routes: Arc<Routes>,
-    /// Groups are told of a change, or of a connection, while this is locked, so that each hears all in their order.
+    /// Held while notifying groups of liveness and connection changes, so that every group sees them in
+    /// order.
     peers: Mutex<Peers>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
-    /// What the service on this node says of itself with every beat.
+    /// The service's metadata, sent with every beat.
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
 }
@@ -105,7 +107,7 @@ impl Liveness {
         *lock(&self.addresses) = addresses;
     }
 
-    /// A beat came in.
+    /// Handles an incoming beat.
     pub(super) fn heard(&self, frame: Frame<'_>) -> Result<(), WireError> {
         let (from, beat, announcement) = (frame.prefix().from, frame.beat()?, frame.announcement()?);
         let (mut peers, now) = (lock(&self.peers), self.clock.now());
@@ -132,7 +134,7 @@ impl Liveness {
         let _ = self.events.send(PeerEvent::Disconnected(peer));
     }
 
-    /// Makes a new group known to the transport, and tells it what the others have been told so far.
+    /// Adds a new group to the routes, and sends it the current connection and liveness state.
     pub(super) fn introduce(&self, group: &Arc<Shared>) {
         let peers = lock(&self.peers);
         self.routes.add(group.clone());
@@ -148,7 +150,7 @@ impl Liveness {
         for change in changes {
             tracing::debug!(?change, "peer");
             self.routes.notify_all(|| Event::Peer(change));
-            // Nobody listens: fine.
+            // It is fine to have no subscribers.
             let _ = self.events.send(match change {
                 Change::Alive(peer) => PeerEvent::Alive(peer),
                 Change::Silent(peer) => PeerEvent::Silent(peer),
@@ -160,15 +162,15 @@ impl Liveness {
         lock(&self.addresses).keys().copied().collect()
     }
 
-    /// The peers that are heard, and that the transport can send to.
+    /// The peers that are both alive and connected.
     pub(super) fn reachable(&self) -> BTreeSet<NodeId> {
         let reachable = self.health().into_iter().filter(|peer| peer.connected && peer.alive == Some(true));
         reachable.map(|peer| peer.node).collect()
     }
 
-    /// What this node says of itself now.
+    /// This node's current wall clock and metadata.
     fn announcement(&self) -> Announcement {
-        // A clock before 1970 is wrong, whatever it shows.
+        // A clock before 1970 is wrong anyway, so report zero.
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock_millis = clock.as_millis().try_into().unwrap_or(u64::MAX);
         Announcement { clock_millis, facts: lock(&self.metadata).clone() }
@@ -202,7 +204,7 @@ impl Liveness {
     }
 }
 
-/// Sends this node's beats and notices who falls silent, until it is aborted.
+/// Sends this node's beats and detects silent peers. Runs until aborted.
 pub(super) async fn keep_watch(environment: Arc<Environment>) {
     let liveness = &environment.liveness;
     let mut tick = interval(environment.config.replica.heartbeat_interval);
@@ -215,7 +217,8 @@ pub(super) async fn keep_watch(environment: Arc<Environment>) {
             liveness.notify(changes);
             beats.into_iter().map(|(peer, beat)| (peer, beat, peers.takes_announcements(peer))).collect()
         };
-        // The clock is read after the beats are dated: who hears them knows how long they have been on their way at the most.
+        // Read the wall clock after timestamping the beats, so that receivers can bound the age of the
+        // reading.
         let announcement = liveness.announcement();
         for (peer, beat, takes_announcements) in beats {
             let frame = if takes_announcements {
@@ -224,7 +227,7 @@ pub(super) async fn keep_watch(environment: Arc<Environment>) {
                 Outgoing::encode_beat(environment.identity, &beat)
             };
             if let Ok(frame) = frame {
-                // A peer that cannot be reached hears nothing, and will say so.
+                // An unreachable peer misses the beat and notices the silence itself.
                 let _ = environment.transport.send(peer, &frame);
             }
         }

@@ -4,14 +4,14 @@ use std::{boxed::Box, string::String, vec::Vec};
 
 use crate::types::{Accepted, GroupId, Slot};
 
-/// What a read has found.
+/// The result of a log read.
 #[derive(Default)]
 pub(super) struct Loaded {
     /// The entries, up to the first damaged slot.
     pub(super) entries: Vec<(Slot, Accepted)>,
-    /// The run of damaged slots behind them.
+    /// The consecutive damaged slots after `entries`.
     pub(super) damaged: Vec<Slot>,
-    /// What the store said of it.
+    /// The store's description of the damage.
     pub(super) why: String,
 }
 
@@ -22,7 +22,7 @@ impl Loaded {
     }
 }
 
-/// What to read: at least the first entry of these slots, further ones within the bytes.
+/// The slots to read. The first entry is always returned, and further ones up to `max_bytes`.
 #[derive(Clone, Copy)]
 pub(super) struct Range {
     pub(super) group: GroupId,
@@ -31,7 +31,7 @@ pub(super) struct Range {
     pub(super) max_bytes: usize,
 }
 
-/// A read, answered by a call; not at all if the store has failed.
+/// A log read. `done` receives the result, and is never called if the store has failed.
 pub(super) struct Load {
     pub(super) range: Range,
     pub(super) done: Box<dyn FnOnce(Loaded) + Send>,

@@ -1,5 +1,5 @@
-//! A group's state machine, and what is to be done with it, in order: it is handed chosen entries in runs, frozen for
-//! snapshots, and restored from them. Whoever works with it holds it to its contract.
+//! A group's state machine and its ordered queue of work: applying runs of chosen entries, taking snapshots
+//! and restoring them. Violations of the state machine contract are detected here.
 
 use std::{any::Any, boxed::Box, collections::VecDeque, format, mem, string::String, sync::Arc, vec::Vec};
 
@@ -21,8 +21,8 @@ use crate::{
     wire::audit::Round,
 };
 
-/// So many commands make a run; the last entry is taken in whole. What has to be applied may be much more, and other work
-/// is looked after between two runs.
+/// The number of commands at which a run is full. Entries are never split. A large backlog becomes several
+/// runs, so that other work can happen between them.
 const RUN_COMMANDS: usize = 256;
 
 /// A state machine whose concrete type can be recovered, for [`Group::inspect`](super::Group::inspect).
@@ -31,19 +31,19 @@ pub(super) trait AnyMachine: StateMachine + Any {}
 impl<M: StateMachine> AnyMachine for M {}
 
 pub(super) struct Machine {
-    /// `None` while it is away: being restored, applying a run or answering queries; and for good after an error.
+    /// `None` while the machine is lent out for a restore, a run or queries, and permanently after an error.
     inner: Option<Box<dyn AnyMachine>>,
     applied: Slot,
     /// The slot of the last entry that was pushed.
     last_pushed: Slot,
-    /// Whether its runs are applied on a thread of their own.
+    /// Whether runs are applied on a blocking thread.
     pub(super) may_block: bool,
     reader: Reader,
     /// Jobs that read the state on other threads without having the machine. A restore waits for them.
     state_users: usize,
-    /// What is to be done, oldest first.
+    /// Pending steps, oldest first.
     steps: VecDeque<Step>,
-    /// How many bytes the commands of the waiting runs take.
+    /// The size of the commands in pending runs.
     waiting_bytes: usize,
     /// An empty run, kept for its allocations.
     spare: Run,
@@ -60,18 +60,18 @@ enum Reader {
     },
 }
 
-/// Something that is done with the machine when all before it is done.
+/// A unit of work for the machine. Steps run in order.
 pub(super) enum Step {
     Apply(Run),
-    /// The state is saved as a snapshot with this header.
+    /// Saves the state as a snapshot with this header.
     Freeze(SnapshotHeader),
-    /// The state is replaced by the snapshot as of this slot.
+    /// Replaces the state with the snapshot at this slot.
     Restore(Slot),
-    /// The state's digest is computed for this comparison.
+    /// Computes the state's digest for this comparison.
     Digest(Round),
 }
 
-/// What a command that waits takes beside its payload.
+/// The memory overhead of a pending command, excluding its payload.
 const COMMAND_BYTES: usize = size_of::<ApplyCommand>() + size_of::<Option<Token>>();
 
 /// Chosen entries that are applied together.
@@ -80,14 +80,14 @@ pub(super) struct Run {
     /// After the run the machine has applied all slots up to this one.
     pub(super) upto: Slot,
     pub(super) commands: Vec<ApplyCommand>,
-    /// Whose proposals they are.
+    /// For each command, its proposal's token if it was proposed on this node.
     pub(super) tokens: Vec<Option<Token>>,
     /// One for each command, once it is applied.
     pub(super) replies: Vec<Bytes>,
     bytes: usize,
 }
 
-/// A run that was applied, and the machine, which comes back with it unless it has failed.
+/// An applied run and the returned machine, or the machine's error.
 pub(super) struct Applied {
     pub(super) machine: Result<Box<dyn AnyMachine>, MachineError>,
     pub(super) run: Run,
@@ -95,7 +95,7 @@ pub(super) struct Applied {
 }
 
 impl Run {
-    /// Applies it. A machine that fails is dropped: nothing must be asked of it any more.
+    /// Applies the run. A machine that fails is dropped, because it must not be called again.
     pub(super) fn apply(mut self, mut machine: Box<dyn AnyMachine>, began: Instant) -> Applied {
         let machine = match self.apply_checked(&mut *machine) {
             Ok(()) => Ok(machine),
@@ -153,13 +153,13 @@ impl Machine {
         self.last_pushed.max(self.applied)
     }
 
-    /// Whether the whole machine is at this slot: it is not away, and no part of it is ahead of the log.
+    /// Whether the whole machine is at `slot`: it is not lent out, and no part of it is ahead of the log.
     pub(super) fn is_at(&self, slot: Slot) -> bool {
         let inner = self.inner.as_ref();
         self.applied == slot && inner.is_some_and(|machine| machine.reaches() == slot)
     }
 
-    /// Adds a chosen entry to what is to be applied, unless the machine already holds its effects.
+    /// Queues a chosen entry, unless the machine has already applied it.
     pub(super) fn push(&mut self, entry: ChosenEntry) {
         if entry.slot <= self.applied {
             return;
@@ -186,7 +186,7 @@ impl Machine {
         self.steps.push_back(Step::Apply(run));
     }
 
-    /// Adds a step, to be done once all that was pushed is applied and its proposers are answered.
+    /// Queues a step to run after all earlier entries have been applied and answered.
     pub(super) fn push_step(&mut self, step: Step) {
         self.steps.push_back(step);
     }
@@ -222,19 +222,19 @@ impl Machine {
         self.inner.is_none()
     }
 
-    /// Gives the machine away; what is pushed meanwhile waits.
+    /// Lends the machine out. Steps wait until it is reclaimed.
     pub(super) fn lend(&mut self) -> Option<Box<dyn AnyMachine>> {
         self.inner.take()
     }
 
-    /// Takes the machine back, at the slot where it is now.
+    /// Takes the machine back, now at slot `applied`.
     pub(super) fn reclaim(&mut self, machine: Box<dyn AnyMachine>, applied: Slot) {
         self.applied = applied;
         self.inner = Some(machine);
         self.open_reader();
     }
 
-    /// Asks the machine for its reader, if that is due and the machine is here.
+    /// Asks the machine for its reader, unless that is already known or the machine is lent out.
     pub(super) fn open_reader(&mut self) {
         let (Reader::Unknown, Some(machine)) = (&self.reader, &self.inner) else { return };
         let open = || match machine.reader() {
@@ -272,7 +272,7 @@ impl Machine {
         self.state_users -= 1;
     }
 
-    /// Freezes the state; an error or a panic says that the machine has no snapshots to give.
+    /// Freezes the state. An error or a panic means that the machine cannot provide a snapshot.
     pub(super) fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, String> {
         let machine = self.inner.as_ref().ok_or("it is being restored")?;
         caught("snapshot panicked", || machine.snapshot())?.map_err(|error| error.0)
@@ -284,7 +284,7 @@ impl Machine {
         caught("checkpoint panicked", || recovery::checkpoint(machine, own))?.map_err(|error| error.0)
     }
 
-    /// The run's proposers are answered: its allocations are used again.
+    /// Keeps an answered run's allocations for reuse.
     pub(super) fn recycle(&mut self, mut run: Run) {
         run.commands.clear();
         run.tokens.clear();
@@ -292,7 +292,8 @@ impl Machine {
         self.spare = Run { bytes: 0, ..run };
     }
 
-    /// Executes queries on this thread and appends their answers; `None` if the machine may block or is away.
+    /// Executes queries on this thread and appends their answers. `None` if the machine may block or is lent
+    /// out.
     pub(super) fn query_inline(
         &self,
         queries: &Queries,
@@ -305,7 +306,7 @@ impl Machine {
         })
     }
 
-    /// The machine's digest; `None` if it has none, is away, or has more to apply.
+    /// The machine's digest. `None` if it has none, is lent out, or has pending steps.
     pub(super) fn digest(&self) -> Option<u64> {
         if !self.steps.is_empty() {
             return None;
@@ -326,7 +327,7 @@ mod tests {
         types::{Ballot, ProposalId},
     };
 
-    /// Echoes, unless it is told to misbehave.
+    /// Echoes commands, except for those that make it misbehave.
     struct Echo {
         applied: Slot,
         runs: Vec<usize>,
@@ -386,7 +387,7 @@ mod tests {
         machine.query_inline(&queries, &mut answers).unwrap().map(|()| answers.remove(0))
     }
 
-    /// Applies the next run; returns who gets which reply.
+    /// Applies the next run and returns each token with its reply.
     fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("there is no run");

@@ -1,29 +1,32 @@
-//! The tokio driver: runs replicas on real storage, a real network and a real clock.
+//! The tokio driver, which runs replicas on real storage, a real network and a real clock.
 //!
-//! A [`Node`] owns one store, which has a thread, and one transport. Each of its groups has a
-//! [`Replica`](crate::core::Replica) and a [`StateMachine`](crate::StateMachine), and does its work in turns, which groups
-//! share. Nothing in a turn waits for the store, the network or a user: a slow disk does not stop heartbeats. A state
-//! machine runs in its group's turn, so a slow one delays its own group, and on tokio's current-thread runtime, where the
-//! groups share a task, the others too; on a multi-thread runtime each group has its own.
+//! A [`Node`] owns one transport and one store, which runs on its own thread. Each of its groups has a
+//! [`Replica`](crate::core::Replica) and a [`StateMachine`](crate::StateMachine), and runs in a worker's
+//! event loop. The loop never waits for the store, the network or a caller, so a slow disk does not stop
+//! heartbeats.
 //!
-//! # The way of a write
+//! By default the state machine also runs in the event loop, so a slow one delays its group. On tokio's
+//! current-thread runtime all groups share one worker, so it delays the other groups too. On a multi-thread
+//! runtime each group has its own worker.
 //!
-//! 1. [`Group::propose`] asks [`admission`] whether the group has room for the command, and
-//!    [hands it over](shared::Shared::submit) to the group's [`worker`].
-//! 2. The worker begins a turn (`Worker::run_iteration`) with everything that has arrived. The group's [`driver`]
-//!    [notes who waits](driver::Driver::take_request) for the command, and gives it to the replica.
-//! 3. The driver [carries out](driver::Driver::act) what the replica wants: an `Accept` for the peers, and a
-//!    [write](storage::Write), which takes along what may be said when it is durable.
-//! 4. The worker lets the messages of all groups leave, and hands their writes to the [`storage`]
-//!    thread.
-//! 5. That thread makes all writes that wait durable with one sync. On a follower the
-//!    acknowledgement leaves from there; a leader is [woken](durable::Durable) if its own vote decides.
-//! 6. The followers' acknowledgements come in through the [`router`], and are [events](event::Event) of another turn. When
-//!    the replica counts a quorum, the command is chosen, and goes to the [state machine](machine::Machine::push).
-//! 7. At the [end of the turn](driver::Driver::end_iteration) the machine applies it, and the user gets the
-//!    [reply](request::Reply::send).
+//! # The life of a write
+//!
+//! 1. [`Group::propose`] checks with [`admission`] control that the group has capacity, and
+//!    [submits](shared::Shared::submit) the command to the group's [`worker`].
+//! 2. The worker starts an iteration (`Worker::run_iteration`) with all pending input. The group's [`driver`]
+//!    [registers the caller](driver::Driver::take_request) and passes the command to the replica.
+//! 3. The driver [executes](driver::Driver::act) the replica's outputs: an `Accept` for the peers, and a
+//!    [write](storage::Write), which carries the messages to send once it is durable.
+//! 4. The worker sends the messages of all groups and passes their writes to the [`storage`] thread.
+//! 5. That thread makes all pending writes durable with one sync. On a follower it then sends the
+//!    acknowledgement itself. A leader is [woken](durable::Durable) if its own vote completes the quorum.
+//! 6. The followers' acknowledgements arrive through the [`router`] as [events](event::Event) of a later
+//!    iteration. Once the replica has a quorum, the command is chosen and queued for the [state
+//!    machine](machine::Machine::push).
+//! 7. At the [end of the iteration](driver::Driver::end_iteration) the machine applies the command, and the
+//!    caller gets the [reply](request::Reply::send).
 
-// The way of a write leads through private parts. That the links exist is checked all the same.
+// The walkthrough above links to private items. Rustdoc still checks that they exist.
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod admission;
@@ -106,26 +109,29 @@ use crate::{
     wire::Outgoing,
 };
 
-/// What a frame may need beside commands, in bytes: the other fields, and the lengths in a full batch.
+/// The bytes that a frame may need in addition to its commands: other fields, and the length prefixes of a
+/// full batch.
 const FRAME_HEADROOM: usize = 1 << 20;
 
-/// A running node. [`shutdown`](Self::shutdown) stops it in order; dropping it stops it too, without waiting, as a crash
-/// would: the store may then stay open for a moment.
+/// A running node.
+///
+/// [`shutdown`](Self::shutdown) stops it gracefully. Dropping it stops it abruptly, like a crash, and the
+/// store may stay open for a moment afterwards.
 pub struct Node {
     environment: Arc<Environment>,
     router: Arc<Router>,
     incarnation: Incarnation,
     findings: Vec<Finding>,
     metrics: Arc<NodeMetrics>,
-    /// Send beats to the peers, look for them, and search the logs for damage.
+    /// Background tasks such as heartbeats, discovery and the scrub.
     background: Vec<JoinHandle<()>>,
-    /// What the store held for groups that have not been added yet.
+    /// The recovered state of groups that have not been added yet.
     recovered: Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>,
     groups: Mutex<BTreeMap<GroupId, Served>>,
     workers: Workers,
     /// Groups that are being added or removed.
     changes: UnfinishedGroups,
-    /// How often each group was served and removed in this life of the node.
+    /// How often each running group has been removed since the node started.
     removals: Mutex<BTreeMap<GroupId, u64>>,
     is_down: bool,
 }
@@ -133,9 +139,9 @@ pub struct Node {
 /// A group that was added.
 struct Served {
     handle: Group,
-    /// The worker owns it: if that goes away with its runtime, so does the driver, and whoever waits is answered.
+    /// Owned by the worker, so that dropping the runtime drops the driver and answers all waiting callers.
     registration: Weak<Registration>,
-    /// Closes when everything of the group has ended on this node.
+    /// Closes when the group and its background jobs have ended.
     ended: oneshot::Receiver<Infallible>,
 }
 
@@ -143,7 +149,7 @@ struct Served {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The store could not be opened, or what it holds for the group cannot be used.
+    /// The store could not be opened, or its data for the group is unusable.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The transport could not be started.
@@ -155,11 +161,11 @@ pub enum NodeError {
     /// The state machine failed.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// The state machine's database does not belong to the group's log. It has not been changed; the text says how to
-    /// bootstrap a group from it.
+    /// The state machine's database does not belong to the group's log. It has not been changed; the text
+    /// says how to bootstrap a group from it.
     #[error("{0}")]
     ForeignState(String),
-    /// The configuration, or the call, makes no sense.
+    /// The configuration or the call is invalid.
     #[error("{0}")]
     Configuration(String),
     /// The node has stopped.
@@ -167,10 +173,10 @@ pub enum NodeError {
     Stopped(String),
 }
 
-/// What all groups of a node use.
+/// The resources that all groups of a node share.
 struct Environment {
     config: Config,
-    /// `config.replica`, in one place of memory for all groups.
+    /// A shared copy of `config.replica`.
     replica_config: Arc<ReplicaConfig>,
     identity: Identity,
     clock: Clock,
@@ -185,14 +191,15 @@ struct Environment {
 }
 
 impl Environment {
-    /// The error for a call that the store has left unanswered.
+    /// The error for a request that the store did not answer.
     fn stopped(&self) -> NodeError {
         NodeError::Stopped(self.halt.reason().unwrap_or_else(|| "the store is closed".into()))
     }
 
-    /// Updates the address book. If `update` says that it has changed, the transport and the watch over the peers follow.
+    /// Updates the address book. If `update` returns `true`, passes the new peers to the transport and the
+    /// liveness monitor.
     fn update_peers(&self, update: impl FnOnce(&mut AddressBook) -> bool) {
-        // Kept locked, so that an older set of peers never replaces a newer one.
+        // Hold the lock throughout, so that an older set of peers never replaces a newer one.
         let mut book = lock(&self.address_book);
         if !update(&mut book) {
             return;
@@ -206,7 +213,7 @@ impl Environment {
     }
 }
 
-/// The node's clock: monotonic, and the tests' clock in tests.
+/// The node's monotonic clock. It follows tokio's clock, which tests can pause.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     origin: Instant,
@@ -221,20 +228,20 @@ impl Clock {
         Time::at(instant.saturating_duration_since(self.origin))
     }
 
-    /// The instant `wait` from now, however long that is: adding to an [`Instant`] could overflow.
+    /// The instant `wait` from now. Unlike adding to an [`Instant`], this cannot overflow.
     fn after(self, wait: Duration) -> Instant {
         self.instant_of(self.now().plus(wait))
     }
 
     fn instant_of(self, time: Time) -> Instant {
-        // A day is as good as never, and no clock overflows.
+        // On overflow, one day from now stands in for "never".
         self.origin
             .checked_add(time.since_origin())
             .unwrap_or_else(|| Instant::now() + Duration::from_hours(24))
     }
 }
 
-/// The node's emergency stop: the first reason counts, and every group sees it before its next turn.
+/// The node's emergency stop. The first reason is kept, and every group sees it before its next iteration.
 #[derive(Clone)]
 struct Halt {
     reason: watch::Sender<Option<String>>,
@@ -269,12 +276,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Node {
-    /// Puts a node together: `Node::builder(storage, transport).config(..).spawn().await`.
+    /// Returns a builder: `Node::builder(storage, transport).config(..).spawn().await`.
     pub fn builder<S: Storage, T: Transport>(storage: S, transport: T) -> NodeBuilder<S, T> {
         NodeBuilder { storage, transport, config: Config::default(), snapshots: None, discovery: None }
     }
 
-    /// As [`builder`](Self::builder) with nothing beside this configuration.
+    /// Starts a node with `config`. Use [`builder`](Self::builder) to add a snapshot store or discovery.
     pub async fn spawn<S: Storage, T: Transport>(
         config: Config,
         storage: S,
@@ -288,45 +295,46 @@ impl Node {
         lock(&self.groups).get(&group).map(|served| served.handle.clone())
     }
 
-    /// The handles of all groups that were added, by id.
+    /// The handles of all added groups, ordered by id.
     pub fn groups(&self) -> Vec<Group> {
         lock(&self.groups).values().map(|served| served.handle.clone()).collect()
     }
 
-    /// Cluster, node and disk, as the store says.
+    /// The cluster, node and storage ids, as recorded in the store.
     pub fn identity(&self) -> Identity {
         self.environment.identity
     }
 
-    /// Which life of the node this is.
+    /// The node's incarnation, which increases with every start.
     pub const fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// What the store noticed about itself when it was opened.
+    /// The anomalies that the store found during recovery.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
-    /// What this node knows of each of its peers. A beat goes to every peer each
-    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval), whatever the number of groups.
+    /// The health of each peer. The node sends every peer one beat per
+    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval), regardless of the number of groups.
     pub fn peers(&self) -> Vec<PeerHealth> {
         self.environment.liveness.health()
     }
 
-    /// Has this node tell its peers something about the service on it: which release it is, say, or that its disk is nearly
-    /// full. The peers find it in [`PeerHealth::announced`] within a
-    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval). It goes with every beat until the next call replaces
-    /// it, or this node ends; it is not stored, and nobody acknowledges it.
+    /// Advertises service metadata to all peers, such as the release version or a disk space warning.
     ///
-    /// Where nodes of different releases must not get in each other's way, let each announce the newest format that it
-    /// knows, and use a newer one only when all members have announced it: a node that is silent, or of a release that
-    /// announces nothing, has not.
+    /// Peers see it in [`PeerHealth::announced`] within a
+    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval). It is sent with every beat until it
+    /// is replaced or the node stops, and is neither persisted nor acknowledged.
+    ///
+    /// For rolling upgrades, have each node announce the newest format that it supports, and use a format
+    /// only once all members have announced it. Treat a silent node, or one that announces nothing, as not
+    /// supporting it.
     ///
     /// # Errors
     ///
-    /// It has more than [`MAX_METADATA_BYTES`](crate::peers::Announcement::MAX_METADATA_BYTES); what was announced before
-    /// stays.
+    /// Fails if `metadata` exceeds [`MAX_METADATA_BYTES`](crate::peers::Announcement::MAX_METADATA_BYTES).
+    /// The previous announcement then stays in effect.
     pub fn announce(&self, metadata: impl Into<Bytes>) -> Result<(), NodeError> {
         let metadata = metadata.into();
         if metadata.len() > Announcement::MAX_METADATA_BYTES {
@@ -340,11 +348,11 @@ impl Node {
         Ok(())
     }
 
-    /// Sends the services on all peers a letter of the service on this node, past all groups and their logs: for what is worth
-    /// little a moment later. Never waits. A letter arrives at most once, and in the order in which this node sent them; not at
-    /// a peer that is not connected or does not keep up; returns how many of those there are.
+    /// Sends a best-effort message to the services on all peers, bypassing groups and their logs. Use it for
+    /// short-lived data. Peers receive it through [`on_broadcast`](Self::on_broadcast).
     ///
-    /// Whoever takes them is named by [`on_broadcast`](Self::on_broadcast) there.
+    /// Never waits. Messages arrive at most once, in the order in which this node sent them. Peers that are
+    /// disconnected or not keeping up are skipped, and their number is returned.
     pub fn broadcast(&self, message: impl Into<Bytes>) -> usize {
         let peers = self.environment.liveness.peers();
         if peers.is_empty() {
@@ -361,8 +369,8 @@ impl Node {
         self.broadcast(message)
     }
 
-    /// Has peers' [letters](Self::broadcast) handed over as they come. `handler` is called by the transport's tasks, for the
-    /// letters of one peer in their order, and must not block. The first call counts.
+    /// Sets the handler for peers' [broadcasts](Self::broadcast). It is called from the transport's tasks, in
+    /// order for each peer, and must not block. Only the first call to this method has an effect.
     pub fn on_broadcast(&self, handler: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
         let _ = self.router.peer_message_handler.set(Box::new(handler));
     }
@@ -372,29 +380,33 @@ impl Node {
         self.on_broadcast(take);
     }
 
-    /// What happens to the links with the peers from now on. A receiver that falls more than 256 events behind misses
-    /// the oldest and is told how many ([`RecvError::Lagged`](broadcast::error::RecvError::Lagged)).
+    /// Subscribes to future changes in peers' connections and liveness. A receiver that lags by more than 256
+    /// events misses the oldest and gets [`RecvError::Lagged`](broadcast::error::RecvError::Lagged).
     pub fn peer_events(&self) -> broadcast::Receiver<PeerEvent> {
         self.environment.liveness.events.subscribe()
     }
 
-    /// What the node has counted over all groups.
+    /// The node-wide metrics.
     pub const fn metrics(&self) -> &Arc<NodeMetrics> {
         &self.metrics
     }
 
-    /// Waits until the node halts by itself (a failed disk, as a rule), and says why. From then on every group answers
-    /// with that reason. A group that halts alone (its state machine failed) does not end this:
-    /// [`Group::wait_halted`] covers both.
+    /// Waits until the node halts, usually because its disk failed, and returns the reason. From then on all
+    /// groups fail requests with that reason.
+    ///
+    /// This does not return when only one group halts, for example because its state machine failed.
+    /// [`Group::wait_halted`] covers both cases.
     pub async fn halted(&self) -> String {
         let mut reason = self.environment.halt.reason.subscribe();
         let halted = reason.wait_for(Option::is_some).await;
         halted.ok().and_then(|reason| reason.clone()).unwrap_or_else(|| "the node is gone".into())
     }
 
-    /// Stops: the groups that this node leads are handed to other nodes (for at most [`Config::max_hand_over`]), no group
-    /// takes proposals any more, what waits is answered, the transport and the store are closed, in this order. On
-    /// return another node may use the store.
+    /// Shuts the node down gracefully.
+    ///
+    /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`]), stops accepting
+    /// proposals, answers pending requests, and closes the transport and then the store. When it returns, the
+    /// store can be opened again.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
         self.stop_tasks();
@@ -403,7 +415,7 @@ impl Node {
             let _ = served.ended.await;
         }
         self.workers.close().await;
-        // If this future is dropped before, dropping the node closes the transport.
+        // If this future is dropped before this point, `Drop` closes the transport.
         self.is_down = true;
         self.environment.transport.close().await;
         let closed = self.environment.storage.close().await;
@@ -412,19 +424,19 @@ impl Node {
         Ok(closed?)
     }
 
-    /// Ends the background tasks, and tells the groups to stop.
+    /// Aborts the background tasks and asks the groups to stop.
     fn stop_tasks(&self) {
         self.background.iter().for_each(JoinHandle::abort);
         self.router.close();
     }
 
-    /// A clean stop shall not cost an election timeout.
+    /// Avoids the election timeout that a graceful shutdown would otherwise cost.
     async fn transfer_leaderships(&self) {
         let limit = self.environment.config.max_hand_over;
         if limit.is_zero() {
             return;
         }
-        // Each is asked at the call, so they go on side by side.
+        // `retire` starts the transfer when called, so the transfers run concurrently.
         let led = self.groups().into_iter().filter(Group::is_leader);
         let asked: Vec<_> = led.map(|group| (group.id(), group.retire())).collect();
         let all = async {
@@ -464,7 +476,7 @@ impl fmt::Debug for Node {
     }
 }
 
-/// The result of a call, or what it was that panicked and what the panic said.
+/// Runs `call`, converting a panic into an error that holds `what` and the panic message.
 fn caught<T>(what: &str, call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
         let message = panic.downcast_ref::<&str>().copied();

@@ -1,4 +1,4 @@
-//! Messages of several groups that leave together.
+//! Batches the outgoing messages of several groups.
 
 use std::vec::Vec;
 
@@ -8,9 +8,9 @@ use crate::{
     types::NodeId,
 };
 
-/// What leaves with the next call of the transport, and whose it is.
+/// The frames for the next transport call, and their senders.
 pub(super) struct Outbox<S> {
-    /// A sender adds its messages here, and then [signs](Self::sign) them.
+    /// A sender appends its messages here and then calls [`sign`](Self::sign).
     pub(super) frames: Vec<(NodeId, Outgoing)>,
     /// Each sender, with the index in `frames` at which its messages end.
     senders: Vec<(usize, S)>,
@@ -23,24 +23,25 @@ impl<S> Default for Outbox<S> {
 }
 
 impl<S: Clone> Outbox<S> {
-    /// All messages since the last signature are of this sender.
+    /// Attributes all frames since the last call to `sender`.
     pub(super) fn sign(&mut self, sender: S) {
         if self.frames.len() > self.signed() {
             self.senders.push((self.frames.len(), sender));
         }
     }
 
-    /// Nothing leaves that was added since the last signature.
+    /// Discards the frames added since the last `sign`.
     pub(super) fn forget_unsigned(&mut self) {
         self.frames.truncate(self.signed());
     }
 
-    /// Up to where the messages have a sender.
+    /// The number of frames that have a sender.
     fn signed(&self) -> usize {
         self.senders.last().map_or(0, |(end, _)| *end)
     }
 
-    /// Sends everything; returns what was refused: whose message, and to which peer. A panic halts the node.
+    /// Sends all frames, and returns the sender and peer of each refused one. A transport panic halts the
+    /// node.
     pub(super) fn flush(&mut self, transport: &dyn Transport, halt: &Halt) -> Vec<(S, NodeId)> {
         if self.frames.is_empty() {
             return Vec::new();

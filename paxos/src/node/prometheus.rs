@@ -1,4 +1,4 @@
-//! What a node has counted, in Prometheus' text format.
+//! Renders a node's metrics in the Prometheus text format.
 
 use std::{fmt::Display, string::String, vec::Vec};
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Node {
-    /// Everything that the node, its groups and its transport have counted, in Prometheus' text format.
+    /// The metrics of the node, its groups and its transport, in the Prometheus text format.
     pub fn prometheus(&self) -> String {
         let registrations: Vec<_> =
             lock(&self.groups).values().filter_map(|served| served.registration.upgrade()).collect();
@@ -49,7 +49,7 @@ impl Node {
     }
 }
 
-/// A metric with one value for each peer.
+/// Writes a metric with one sample per peer.
 fn family<V: Display>(
     to: &mut Exposition,
     name: &'static str,

@@ -31,8 +31,8 @@ pub(super) enum Failure {
 
 type Inspect = dyn FnOnce(&dyn Any) -> Result<(), QueryError> + Send;
 
-/// The closure of a [`Group::inspect`](super::Group::inspect). It is shared, so that the read still has it when a
-/// [`Job`] is postponed.
+/// The closure of a [`Group::inspect`](super::Group::inspect). It is shared, so that the read still has it
+/// when a [`Job`] is postponed.
 #[derive(Clone)]
 pub(super) struct Inspection(Arc<Mutex<Option<Box<Inspect>>>>);
 

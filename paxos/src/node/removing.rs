@@ -1,4 +1,4 @@
-//! Removing a group at run time, and what keeps adding and removing the same group apart.
+//! Removes groups at run time, and prevents concurrent adding and removing of the same group.
 
 use std::{
     collections::BTreeMap,
@@ -15,23 +15,23 @@ use super::{
 };
 use crate::types::{GroupId, Incarnation, WriteOp};
 
-/// Groups to which something is being done, or was done by half.
+/// Groups whose addition or removal is in progress, or whose removal failed.
 pub(super) type UnfinishedGroups = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unfinished {
-    /// It is being added or removed.
+    /// The group is being added or removed.
     UnderWay,
-    /// Its removal failed on the way. What this node has read of it is gone, but the store may still hold it: a replica
-    /// that was started now would have forgotten its promises.
+    /// The removal failed partway. The recovered state is gone from memory, but the store may still hold the
+    /// group, so a replica started now would have forgotten its promises.
     HalfRemoved,
 }
 
-/// Marks a group that is being added or removed, so that nobody else does either meanwhile.
+/// A guard that gives one caller the exclusive right to add or remove a group.
 pub(super) struct Changing {
     changes: UnfinishedGroups,
     group: GroupId,
-    /// A removal has begun and not succeeded yet: if this is dropped now, the group is left half removed.
+    /// A removal has started but not succeeded. Dropping the guard now marks the group as half removed.
     removing: bool,
 }
 
@@ -69,12 +69,12 @@ impl Drop for Changing {
     }
 }
 
-/// So many bits of a replica's incarnation tell how often its group was removed in that life of the node.
+/// The low bits of a replica's incarnation, which count its group's removals since the node started.
 const REMOVAL_BITS: u32 = 16;
 
 impl Node {
-    /// The life of a replica that is started now. The log may hold commands of an earlier replica of this very node and
-    /// life, which has been removed since: the numbers of the new one's commands must not be taken for those.
+    /// The incarnation for a new replica. The log may hold commands from a replica that this same process has
+    /// since removed, and the new replica's proposal ids must not collide with those.
     pub(super) fn replica_incarnation(&self, group: GroupId) -> Result<Incarnation, NodeError> {
         let removals = lock(&self.removals).get(&group).copied().unwrap_or_default();
         if removals >> REMOVAL_BITS > 0 {
@@ -85,23 +85,24 @@ impl Node {
         Ok(Incarnation(self.incarnation.0 << REMOVAL_BITS | removals))
     }
 
-    /// Ends a group on this node and deletes all that the store holds of it, whether it was added or not. Its handles
-    /// answer that it was removed; open proposals end as truly as can be known; messages for it are dropped. On return
-    /// the removal is durable, and the group may be added again: as a fresh one, that remembers nothing. A crash on the
-    /// way leaves the group as it was, or removed, or without its snapshots: then it cannot be added before it is removed
-    /// once more.
+    /// Stops a group on this node and deletes all its stored data, whether or not it was added.
     ///
-    /// The other members are not told: each node removes its own replica. While they keep the group, this node is to them
-    /// a member that does not answer. If it is a voter there, make it none *first*, and do not add it again with the
-    /// same membership: a voter that has forgotten its promises can break the group.
+    /// Its handles then report that it was removed, pending proposals fail (with a definite error where
+    /// possible), and its messages are dropped. On return the removal is durable, and the group can be added
+    /// again, starting empty. A crash during removal leaves the group intact, removed, or without its
+    /// snapshots. In the last case it must be removed again before it can be added.
     ///
-    /// Once begun it is carried through, also if the future is dropped.
+    /// Other members are not notified, and see this node as unresponsive; each node removes its own replica.
+    /// If this node is a voter, demote it or remove it from the membership *first*, and do not add the group
+    /// again with the old membership. A voter that has forgotten its promises can violate safety.
+    ///
+    /// Once started, the removal completes even if the future is dropped.
     ///
     /// # Errors
     ///
-    /// If the group is being added or removed by another call; if its snapshots cannot be removed, or the node has
-    /// stopped: then the group may or may not be removed, is served no more, and cannot be added before it is removed once
-    /// more.
+    /// Fails if another call is adding or removing the group. Also fails if the snapshots cannot be deleted
+    /// or the node has stopped. The group is then stopped but may be only partly deleted, and must be removed
+    /// again before it can be added.
     pub async fn remove_group(&self, group: GroupId) -> Result<(), NodeError> {
         self.environment.halt.check()?;
         let changing = Changing::begin(&self.changes, group, true)?;
@@ -124,13 +125,13 @@ impl Node {
 
 /// Deletes the snapshots and the log of a group that has ended.
 async fn delete(environment: &Environment, group: GroupId, mut changing: Changing) -> Result<(), NodeError> {
-    // First: a snapshot without its log would be believed.
+    // Delete the snapshots first: a snapshot left without its log would be trusted at the next start.
     if let Some(snapshots) = &environment.snapshots {
         snapshots.try_run(move |store| store.remove_group(group)).await?;
     }
     let (done, removed) = oneshot::channel();
     let write = Write::new(group, vec![WriteOp::RemoveGroup { group }], true, Done::Removed(done));
-    // All other writes of the group are in front of this one.
+    // All other writes of the group are already queued ahead of this one.
     environment.storage.send(Job::Write(vec![write]));
     removed.await.map_err(|_| environment.stopped())?;
     environment.update_peers(|book| book.forget(group));

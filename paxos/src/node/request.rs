@@ -1,4 +1,4 @@
-//! What users ask of a group, and how they are answered.
+//! User requests and their reply channels.
 
 use std::{
     boxed::Box,
@@ -19,35 +19,36 @@ use crate::{
     types::{Slot, Time},
 };
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Read {
     /// Sees every write acknowledged before the read began, on any node.
     #[default]
     Linearizable,
-    /// As linearizable, and answered by a leader without a word to anybody while it holds a lease
-    /// ([`core::Config::lease`](crate::core::Config::lease)). On other nodes, and when the leader holds none (leases are
-    /// off, it is new, it hands over, a quorum has been silent), this is the same as [`Read::Linearizable`].
+    /// Linearizable, but a leader that holds a lease ([`core::Config::lease`](crate::core::Config::lease))
+    /// answers without contacting other nodes. This falls back to [`Read::Linearizable`] on other nodes, and
+    /// on a leader without a lease: leases are disabled, or the leader is new, is transferring leadership or
+    /// has not heard from a quorum.
     ///
-    /// **This trusts clocks**: if the monotonic clocks of two nodes drift apart by more than
-    /// [`Lease::max_drift_permille`](crate::core::Lease::max_drift_permille) allows for, or a clock stands still while
-    /// its machine is suspended, a leader that was replaced may answer from a state that is no longer the newest. A
-    /// process that merely stands still is safe: the clock is looked at again after the query has run.
+    /// **This relies on clocks.** A deposed leader may return stale data if the monotonic clocks of two nodes
+    /// drift by more than [`Lease::max_drift_permille`](crate::core::Lease::max_drift_permille), or if a
+    /// clock stops while its machine is suspended. A paused process is safe, because the lease is checked
+    /// again after the query has run.
     Lease,
-    /// Answered locally once this slot has been applied here: sees at least that.
+    /// Answered from the local state, which may be stale, once the slot `at_least` has been applied.
     Stale {
-        /// Wait for this slot; [`Slot::ZERO`] waits for nothing.
+        /// The slot to wait for. [`Slot::ZERO`] does not wait.
         at_least: Slot,
     },
 }
 
-/// The answers to a burst of reads; see `Group::query_all`.
+/// The answers to a batch of reads; see `Group::query_all`.
 #[derive(Clone, Debug)]
 pub struct Answers {
-    /// To the first queries, in order, all from the same state.
+    /// The answers to the first queries, in order, all from the same state.
     pub answers: Vec<Bytes>,
-    /// The other queries, in order.
+    /// The remaining queries, in order.
     pub unanswered: Vec<Bytes>,
 }
 
@@ -65,7 +66,7 @@ impl UserRequest {
         }
     }
 
-    /// How many commands or reads it is.
+    /// The number of commands or queries in the request.
     pub(super) fn count(&self) -> usize {
         match self {
             Self::Propose { .. } => 1,
@@ -77,7 +78,7 @@ impl UserRequest {
 
 pub(super) type Outcome = Result<Bytes, ProposeError>;
 
-/// Gets the outcome of one proposal. If it is dropped without one, whoever waits is told that it is unknown.
+/// Receives the outcome of one proposal. Dropping it reports `Unknown` to the caller.
 pub(super) enum Reply {
     One(oneshot::Sender<Outcome>, Trace),
     Callback(Callback, Trace),
@@ -94,7 +95,7 @@ impl Reply {
 
     pub(super) fn send(self, outcome: Outcome) {
         match self {
-            // Nobody listens any more: fine.
+            // The caller may have stopped waiting.
             Self::One(reply, _) => drop(reply.send(outcome)),
             Self::Callback(mut callback, _) => callback.call(outcome),
             Self::Batch { batch, position } => lock(&batch.outcomes)[position] = outcome,
@@ -102,7 +103,7 @@ impl Reply {
     }
 }
 
-/// Calls back exactly once, whatever happens.
+/// A callback that runs exactly once, at the latest when it is dropped.
 pub(super) struct Callback(Option<Box<dyn FnOnce(Outcome) + Send>>);
 
 impl Callback {
@@ -125,7 +126,7 @@ impl Drop for Callback {
     }
 }
 
-/// Collects the outcomes of a burst of proposals, and hands them over when the last proposal lets go of it.
+/// Collects the outcomes of a batch of proposals, and sends them when the last reference is dropped.
 pub(super) struct Batch {
     outcomes: Mutex<Vec<Outcome>>,
     reply: Option<oneshot::Sender<Vec<Outcome>>>,
@@ -141,7 +142,7 @@ impl Batch {
         })
     }
 
-    /// Sets the outcome of the command at this position and of all behind it.
+    /// Sets the outcome of all commands from `position` on.
     pub(super) fn set_from(&self, position: usize, outcome: Outcome) {
         lock(&self.outcomes)[position..].fill(outcome);
     }
@@ -237,16 +238,17 @@ pub(super) struct ReadRequest {
     pub(super) deadline: Time,
 }
 
-/// Answers a request that is neither a command nor a read: for the status, another leader, other members or a snapshot. If
-/// it is dropped without an answer, because the group has ended, the user hears that too.
+/// Answers an administrative request: status, leadership transfer, membership change or snapshot. If the
+/// group ends, this is dropped and the caller sees the channel close.
 pub(super) struct Responder<T> {
-    // Given back before the answer, which wakes somebody who may ask again at once.
+    // Declared first so that it is released before the caller is woken, who may send another request
+    // immediately.
     permit: OwnedSemaphorePermit,
     answer: oneshot::Sender<T>,
 }
 
 impl<T> Responder<T> {
-    /// Takes one of a group's permits; `None` if too many users wait already.
+    /// Takes one of the group's permits. `None` if too many requests are pending.
     pub(super) fn new(permits: &Arc<Semaphore>) -> Option<(Self, oneshot::Receiver<T>)> {
         let permit = permits.clone().try_acquire_owned().ok()?;
         let (answer, answered) = oneshot::channel();
@@ -255,7 +257,7 @@ impl<T> Responder<T> {
 
     pub(super) fn answer(self, answer: T) {
         drop(self.permit);
-        // Nobody listens any more: fine.
+        // The caller may have stopped waiting.
         let _ = self.answer.send(answer);
     }
 }

@@ -1,4 +1,4 @@
-//! Takes frames from the transport, checks where they come from, and hands them to their groups.
+//! Receives frames from the transport, checks their origin, and dispatches them to their groups.
 
 use std::{
     boxed::Box,
@@ -26,7 +26,7 @@ use crate::{
     wire::{Frame, Frames, Prefix, WireError},
 };
 
-/// Takes the letters of other nodes' services.
+/// Handles broadcasts from the services on other nodes.
 pub(super) type PeerMessageHandler = Box<dyn Fn(NodeId, Bytes) + Send + Sync>;
 
 pub(super) struct Router {
@@ -34,13 +34,13 @@ pub(super) struct Router {
     pub(super) routes: Arc<Routes>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) liveness: Arc<Liveness>,
-    /// Whoever takes letters; without one they are dropped.
+    /// Broadcasts are dropped until this is set.
     pub(super) peer_message_handler: OnceLock<PeerMessageHandler>,
     pub(super) closed: AtomicBool,
 }
 
 impl Router {
-    /// Takes nothing any more, and tells all groups to stop.
+    /// Stops accepting frames and asks all groups to stop.
     pub(super) fn close(&self) {
         self.closed.store(true, Relaxed);
         self.routes.notify_all(|| Event::Stop("the node was shut down"));
@@ -55,7 +55,7 @@ impl Router {
         decoded.ok()
     }
 
-    /// The group of this node that a frame is for. All other frames are dealt with here.
+    /// Returns the local group that a protocol message is for. All other frames are handled or dropped here.
     fn route(&self, frame: Frame<'_>) -> Option<(Arc<Shared>, Prefix)> {
         let prefix @ Prefix { cluster, from, .. } = frame.prefix();
         if cluster != self.identity.cluster || from == self.identity.node {
@@ -85,7 +85,7 @@ impl Router {
         None
     }
 
-    /// Hands everything that has come together over together.
+    /// Dispatches frames that arrived together as one batch.
     async fn frames(&self, frames: Frames) {
         let mut events = Vec::with_capacity(frames.iter().count());
         for frame in frames.iter() {
@@ -94,7 +94,7 @@ impl Router {
             let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {
                 Ok(reserved)
             } else {
-                // Nobody else waits for a busy group.
+                // Deliver what has been collected, so that other groups do not wait for this busy one.
                 Shared::notify_all(mem::take(&mut events));
                 group.inbox.take(frame.len()).await
             };

@@ -1,5 +1,5 @@
-//! The scrub: reads all logs of the node again and again, slowly, so that damage is found while the peers still hold what
-//! was lost, and not only when somebody needs it.
+//! The scrub, which slowly and repeatedly reads all of the node's logs. It finds damage while peers can still
+//! repair it, rather than when an entry is needed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,15 +8,15 @@ use tokio::time::{sleep, sleep_until};
 use super::{Environment, event::Event, load::Range, shared::Shared, storage::Job};
 use crate::{metrics::NodeMetrics, types::Slot};
 
-/// How much is read at once, in bytes of entries. The store does one thing at a time: a write waits no longer than this
-/// takes.
+/// The bytes of entries per read. The store handles one job at a time, so this bounds how long a write is
+/// delayed.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What a read costs at the least, in bytes: many small logs are not read all at once.
+/// The minimum cost charged for a read, so that many small logs are rate-limited too.
 const MIN_COST_BYTES: usize = 4 << 10;
 
-/// Reads all logs once in each [`scrub_interval`](super::Config::scrub_interval), until it is aborted. Nothing is read at
-/// the start: the store has just verified everything.
+/// Reads all logs once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first pass
+/// waits a full interval, since recovery has just verified everything.
 pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>) {
     let interval = environment.config.scrub_interval;
     let mut due = environment.clock.after(interval);
@@ -30,7 +30,7 @@ pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>
     }
 }
 
-/// Reads a group's log up to where it ends now, and tells the group what is damaged.
+/// Reads a group's log up to its current end, and reports damage to the group.
 async fn read_log(environment: &Environment, metrics: &NodeMetrics, group: &Arc<Shared>) {
     let first = || Slot(group.metrics.log_first_index.get());
     let last = Slot(group.metrics.log_last_index.get());
@@ -47,7 +47,7 @@ async fn read_log(environment: &Environment, metrics: &NodeMetrics, group: &Arc<
         }
         match upto {
             Some(upto) => next = upto.next().max(first()),
-            // Trimmed meanwhile, perhaps not all of it.
+            // The log was trimmed in the meantime, so continue at its new start.
             None if next < first() => next = first(),
             None => return,
         }

@@ -1,4 +1,4 @@
-//! The state of a group that its users' handles, its worker, the router and the store's thread share.
+//! The group state shared by its handles, its worker, the router and the storage thread.
 
 use std::{
     collections::BTreeMap,
@@ -33,9 +33,9 @@ pub(super) struct Shared {
     pub(super) node: NodeId,
     pub(super) clock: Clock,
     pub(super) admissions: Admissions,
-    /// Bounds the open requests that are neither commands nor reads.
+    /// Limits the number of pending administrative requests.
     pub(super) responders: Arc<Semaphore>,
-    /// The mailbox of the worker in which the group has its turns.
+    /// The mailbox of the group's worker.
     pub(super) mailbox: Mailbox,
     pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
@@ -66,7 +66,7 @@ impl Shared {
         GroupStatus { halted: self.stopped.get().cloned(), ..lock(&self.last_status).clone() }
     }
 
-    /// Counts refused requests, and says what their user is told.
+    /// Counts rejected requests and returns the error for their caller.
     pub(super) fn refused(&self, refusal: Refusal, count: usize) -> ProposeError {
         let rejected = &self.metrics.rejected;
         let counter = match refusal {
@@ -84,7 +84,7 @@ impl Shared {
         }
     }
 
-    /// Counts refused reads, and answers them. They must not count as open any more.
+    /// Counts and fails rejected reads. They must already have been released from admission.
     pub(super) fn refuse_reads(&self, queries: Queries, refusal: Refusal) {
         let error = match self.refused(refusal, queries.all().len()) {
             ProposeError::Stopped(why) => ReadError::Stopped(why),
@@ -93,8 +93,8 @@ impl Shared {
         queries.refuse(error);
     }
 
-    /// Answers a request that was let in but has not reached the replica, because the group has stopped: nothing
-    /// happened.
+    /// Fails an admitted request that never reached the replica because the group has stopped. It was
+    /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
         match request {
             UserRequest::Propose { command, reply, .. } => {
@@ -112,17 +112,17 @@ impl Shared {
         }
     }
 
-    /// Tells the group something, unless it has ended. Never waits: what bounds the events is said at each.
+    /// Sends the group an event, unless it has ended. Never waits, so each source must bound its own events.
     pub(super) fn notify(self: &Arc<Self>, event: Event) {
         let _ = self.mailbox.events.send(Mail::One(self.clone(), event));
     }
 
-    /// Tells several groups something; those of one worker hear it in one piece.
+    /// Sends events to several groups, as one batch if they share a worker.
     pub(super) fn notify_all(events: Vec<(Arc<Self>, Event)>) {
         let Some((first, _)) = events.first() else { return };
         let worker = first.mailbox.events.clone();
         if events.iter().all(|(group, _)| group.mailbox.events.same_channel(&worker)) {
-            // Nobody listens any more when the node's runtime is gone.
+            // Fails only if the node's runtime has ended.
             let _ = worker.send(Mail::Many(events));
         } else {
             for (group, event) in events {
@@ -131,7 +131,7 @@ impl Shared {
         }
     }
 
-    /// Hands over a request that was let in.
+    /// Passes an admitted request to the worker.
     pub(super) fn submit(self: &Arc<Self>, request: UserRequest) {
         let handed_over = self.mailbox.requests.send((self.clone(), request));
         if let Err(mpsc::error::SendError((_, request))) = handed_over {
@@ -140,21 +140,21 @@ impl Shared {
     }
 }
 
-/// What reaches a worker beside users' requests.
+/// A worker's inputs other than user requests.
 pub(super) enum Mail {
     One(Arc<Shared>, Event),
-    /// What has come at once for several groups: the messages of one read, or what came of one write of the store.
+    /// Events that occurred together: the messages of one network read, or the results of one storage write.
     Many(Vec<(Arc<Shared>, Event)>),
 }
 
-/// The sending ends of a worker's channels. Sending never waits; each sender says what bounds it.
+/// The sending ends of a worker's channels. They are unbounded, so each sender must bound what it sends.
 #[derive(Clone)]
 pub(super) struct Mailbox {
     pub(super) events: mpsc::UnboundedSender<Mail>,
     pub(super) requests: mpsc::UnboundedSender<(Arc<Shared>, UserRequest)>,
 }
 
-/// All groups that are served now, as the transport reaches them.
+/// The running groups, for routing incoming frames.
 #[derive(Default)]
 pub(super) struct Routes(RwLock<BTreeMap<GroupId, Arc<Shared>>>);
 
@@ -163,7 +163,7 @@ impl Routes {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group.id, group);
     }
 
-    /// From now on nothing reaches this group but that it is to stop.
+    /// Stops routing to the group and asks it to stop.
     pub(super) fn remove(&self, group: GroupId) {
         let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
         if let Some(group) = removed {

@@ -1,11 +1,11 @@
-//! Slow operations, for the log: at most one line a second for each kind and group, so that a group which is slow all
-//! the time is not made slower by saying so.
+//! Rate-limited logging of slow operations. Each group logs at most one line per second for each kind, so
+//! that logging does not slow it down further.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long nothing more is said of a kind.
+/// The minimum interval between two lines of the same kind.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The log of one kind of operation.
@@ -28,7 +28,8 @@ impl SlowLog {
         Self { threshold, logged_at: None, suppressed: 0 }
     }
 
-    /// Notes how long an operation took. If it is to be logged, returns how many slow ones went unlogged before it.
+    /// Records an operation's duration. If it should be logged, returns how many were suppressed since the
+    /// last line.
     pub(super) fn note(&mut self, took: Duration, now: Instant) -> Option<u64> {
         if took < self.threshold {
             return None;

@@ -1,4 +1,4 @@
-//! The node's snapshots: where they are kept, who works on them, and how fast they are sent.
+//! Access to the node's snapshot store: blocking calls, cancellation and the transfer rate limit.
 
 use std::{
     boxed::Box,
@@ -27,7 +27,7 @@ use crate::{
 pub(super) struct NodeSnapshots {
     pub(super) store: Arc<dyn SnapshotStore>,
     throttle: Throttle,
-    /// Whether work goes to threads where it may block: not in tests whose clock is paused.
+    /// Whether jobs run on blocking threads. `false` in tests with a paused clock.
     threads: bool,
 }
 
@@ -37,7 +37,7 @@ impl NodeSnapshots {
         Self { store, throttle, threads: config.storage_thread }
     }
 
-    /// Works with the store where that may block. `None` if the runtime ends meanwhile.
+    /// Runs a job that may block on the store. `None` if the runtime ends first.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&dyn SnapshotStore) -> T + Send + 'static,
@@ -46,7 +46,7 @@ impl NodeSnapshots {
         if self.threads { spawn_blocking(move || job(&*store)).await.ok() } else { Some(job(&*store)) }
     }
 
-    /// As [`run`](Self::run), with a panic and the end of the runtime as errors.
+    /// Like [`run`](Self::run), but turns a panic or the end of the runtime into an error.
     pub(super) async fn try_run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&dyn SnapshotStore) -> Result<T, SnapshotError> + Send + 'static,
@@ -55,7 +55,7 @@ impl NodeSnapshots {
         done.ok_or_else(|| SnapshotError::Stopped("the node's runtime has ended".into()))?
     }
 
-    /// Reads a piece for a peer when the throttle lets it; `None` if nobody wants it any more by then.
+    /// Reads a chunk for a peer once the rate limit allows it. `None` if it is cancelled first.
     pub(super) async fn read_chunk(
         &self,
         clock: Clock,
@@ -75,7 +75,7 @@ impl NodeSnapshots {
     }
 }
 
-/// A piece that a peer waits for.
+/// A chunk that a peer has requested.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkRequest {
     pub(super) to: NodeId,
@@ -84,7 +84,7 @@ pub(super) struct ChunkRequest {
     pub(super) max_bytes: usize,
 }
 
-/// Tells work that nobody wants its result any more.
+/// A cancellation token for background jobs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cancel(watch::Sender<bool>);
 
@@ -94,7 +94,7 @@ impl Cancel {
     }
 
     async fn cancelled(&self) {
-        // Its sender is here.
+        // Cannot fail, since `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|cancelled| *cancelled).await;
     }
 
@@ -138,7 +138,8 @@ pub(super) fn call<T>(call: impl FnOnce() -> Result<T, SnapshotError>) -> Result
         .unwrap_or_else(|why| Err(SnapshotError::Panicked(why)))
 }
 
-/// Writes a frozen state, and reads all of it back from the store: the log is trimmed behind it. Returns how many bytes it has.
+/// Saves a frozen state and verifies it by reading it back, since the log will be trimmed behind it. Returns
+/// its size in bytes.
 pub(super) fn save(
     store: &dyn SnapshotStore,
     header: &SnapshotHeader,
@@ -178,7 +179,7 @@ pub(super) fn save_checkpoint(
     })
 }
 
-/// Replaces a machine's state by a snapshot. After an error the machine is gone: its state is nobody's.
+/// Replaces a machine's state with a snapshot. On error the machine is dropped, since its state is undefined.
 pub(super) fn restore(
     store: &dyn SnapshotStore,
     own: Provenance,
@@ -194,11 +195,11 @@ pub(super) fn restore(
     Ok(machine)
 }
 
-/// Spreads the bytes of all transfers of a node over time: one piece is read after the other, in the order in which they
-/// were asked for, and the next one when the bytes of the last one have had their time.
+/// Rate-limits all snapshot transfers of a node. Chunks are read one at a time in request order, and each
+/// delays the next in proportion to its size.
 #[derive(Debug)]
 struct Throttle {
-    /// 0 for no bound: then nothing waits.
+    /// 0 means unlimited.
     bytes_per_second: u64,
     free_at: Mutex<Time>,
 }
@@ -208,7 +209,7 @@ impl Throttle {
         Self { bytes_per_second, free_at: Mutex::default() }
     }
 
-    /// Waits for the right to read a chunk. Without a bound nobody waits, so nothing is held.
+    /// Waits for permission to read a chunk. Without a limit, returns `None` immediately.
     async fn permit(&self, clock: Clock) -> Option<MutexGuard<'_, Time>> {
         if self.bytes_per_second == 0 {
             return None;
@@ -218,10 +219,10 @@ impl Throttle {
         Some(free_at)
     }
 
-    /// Gives a permit back, after it was used to send so many bytes.
+    /// Returns a permit and charges it for `bytes`.
     fn used(&self, permit: Option<MutexGuard<'_, Time>>, clock: Clock, bytes: usize) {
         if let Some(mut free_at) = permit {
-            // A chunk is not larger than what goes in a second: `Config::check` sees to it.
+            // `Config::check` ensures that one chunk takes at most a second.
             *free_at = clock.now().plus(Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
         }
     }

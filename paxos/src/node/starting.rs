@@ -53,10 +53,10 @@ use crate::{
     types::{Accepted, Ballot, ChosenMembership, GroupId, Membership, Slot},
 };
 
-/// How many users may wait for a group's answer to something other than a command or a read.
+/// The maximum number of pending administrative requests per group.
 const MAX_RESPONDERS: usize = 1_024;
 
-/// As of which slot the newest whole snapshot is; zero without one.
+/// The slot of the newest intact snapshot, or zero.
 fn newest_slot(found: &Found) -> Slot {
     found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
 }
@@ -71,8 +71,8 @@ impl From<OpenError> for NodeError {
     }
 }
 
-/// For a machine without a provenance that starts ahead of its log: obtains a read index, so that the driver halts the
-/// group if the machine is ahead of that too, even if no user ever calls this node.
+/// For a machine without a provenance that starts ahead of its log: obtains a read index, so that the driver
+/// halts the group if the machine is ahead of that too, even if no user ever calls this node.
 async fn confirm_history(group: Group, pause: Duration) {
     while let Err(ReadError::Expired | ReadError::NotLeader { .. } | ReadError::Overloaded { .. }) =
         group.read_barrier().await
@@ -81,7 +81,7 @@ async fn confirm_history(group: Group, pause: Duration) {
     }
 }
 
-/// Groups look whether the node has halted at the beginning of each turn, and would not begin one for that alone.
+/// Wakes the groups when the node halts, since they check for that only at the start of an iteration.
 async fn wake_when_halted(mut reason: watch::Receiver<Option<String>>, routes: Arc<Routes>) {
     if reason.wait_for(Option::is_some).await.is_ok() {
         routes.notify_all(|| Event::Wake);
@@ -171,25 +171,28 @@ impl Node {
         })
     }
 
-    /// Begins to serve a group: restores its machine from the newest snapshot if it is behind that, then takes part. `membership` is the
-    /// group's first membership, the same on every node. Groups may be added in any order and at any time; until then
-    /// peers' messages for the group are dropped.
+    /// Starts a group on this node, first restoring `machine` from the newest snapshot if it is behind it.
     ///
-    /// The machine is given everything that it does not hold ([`StateMachine::applied`]), as the log is read: the group
-    /// answers before that is done, linearizable reads wait for it.
+    /// `membership` is the group's initial membership and must be the same on every node. Groups can be added
+    /// at any time and in any order. Peer messages for a group are dropped until it is added.
+    ///
+    /// The log after [`StateMachine::applied`] is replayed in the background. The group accepts requests in
+    /// the meantime, and linearizable reads wait for the replay. Damaged log entries and lost snapshots are
+    /// repaired from peers while the group participates as far as it can. So is a
+    /// [`Persistent`](crate::Persistent) machine's database that is missing, outdated, or has outlived this
+    /// node's log.
     ///
     /// # Errors
     ///
-    /// The group is not added, and nothing has changed (but that snapshots which were found damaged are set aside), if it
-    /// exists already, if `membership` has no voter, or if the log no longer reaches back to the newest whole snapshot and
-    /// there is nobody else, or no snapshot store, to get one. What a machine that keeps its state itself holds beyond that
-    /// is no help: which commands have been applied, and who the members are, is in the snapshot and the log only. Damaged
-    /// entries of the log are no hindrance, nor are snapshots that are lost while others have theirs: both are repaired from
-    /// the peers while the group takes part as far as it can.
+    /// After an error the group is not added and nothing has changed, except that damaged snapshots are set
+    /// aside. The call fails if:
     ///
-    /// [`NodeError::ForeignState`] if the database of a [`Persistent`](crate::Persistent) machine does not belong to this
-    /// group; see [`bootstrap_group`](Self::bootstrap_group). A database that is missing, outdated, or has outlived this
-    /// node's log is repaired from the peers.
+    /// - the group has already been added, or `membership` has no voter;
+    /// - there is a gap between the newest intact snapshot and the log, and the node has no peer to fetch a
+    ///   snapshot from or no snapshot store. A machine's own persisted state cannot close the gap, because
+    ///   only the snapshot and the log record the membership and which commands have been applied;
+    /// - the database of a `Persistent` machine does not belong to this group ([`NodeError::ForeignState`]);
+    ///   see [`bootstrap_group`](Self::bootstrap_group).
     pub async fn add_group<M: StateMachine>(
         &self,
         group: GroupId,
@@ -207,15 +210,18 @@ impl Node {
         self.serve_group(group, membership, machine).await
     }
 
-    /// Begins to serve a group that exists already, of which this node knows nothing: it waits until a leader that has
-    /// been told to add this node tells it who the members are, learns everything, and takes part as it is admitted. Also
-    /// for a node that joined so once and is started again.
+    /// Joins an existing group without knowing its membership.
     ///
-    /// Unlike [`add_group`](Self::add_group) this never founds a group, whatever the node has forgotten.
+    /// The node waits until it is added to the group and the leader sends it the membership. It then catches
+    /// up and takes the role that it was given. Also use this to restart a node that originally joined this
+    /// way.
+    ///
+    /// Unlike [`add_group`](Self::add_group), this never bootstraps a new group, even if the node has lost
+    /// its data.
     ///
     /// # Errors
     ///
-    /// As [`add_group`](Self::add_group).
+    /// As for [`add_group`](Self::add_group).
     pub async fn join_group<M: StateMachine>(&self, group: GroupId, machine: M) -> Result<Group, NodeError> {
         self.serve_group(group, Membership::default(), machine).await
     }
@@ -247,7 +253,7 @@ impl Node {
         self.start_replica(group, membership, &recovered, machine, opened).await
     }
 
-    /// Keeps other calls from adding or removing the group, and returns what the store holds of it.
+    /// Prevents other calls from adding or removing the group, and returns its recovered state.
     fn reserve_group(&self, group: GroupId) -> Result<(Changing, Arc<RecoveredGroup>), NodeError> {
         self.environment.halt.check()?;
         let changing = Changing::begin(&self.changes, group, false)?;
@@ -333,7 +339,7 @@ impl Node {
         if let Some(slot) = distrusted {
             replica.distrust_state(slot);
         }
-        // Only now: after an error, or if the call is cancelled, the next try needs it.
+        // Remove it only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
         let in_force = replica.status(now).membership;
         if in_force.members.is_empty() && !membership.members.is_empty() {
@@ -391,7 +397,8 @@ impl Node {
         Ok(())
     }
 
-    /// No snapshot of this node reaches the log any more: that is an error, unless others may have one.
+    /// Handles a gap between this node's snapshots and its log. That is an error unless a peer can supply a
+    /// snapshot.
     fn report_lost_state(
         &self,
         group: GroupId,
@@ -431,15 +438,16 @@ impl Node {
         Ok(())
     }
 
-    /// Differs between the nodes and groups of one seed, or they would all stand for election at the same moment.
+    /// Derives a distinct seed for each node and group, so that they do not all start elections at the same
+    /// moment.
     fn seed(&self, group: GroupId) -> u64 {
         let seed = self.environment.config.seed.unwrap_or_else(|| fastrand::u64(..));
         let place = self.environment.identity.node.0 << 32 ^ u64::from(group.0);
         seed ^ place.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// The membership in force at the stored watermark: `first` if the log has had none, that of the snapshot if that
-    /// reaches as far; an unknown one if the entry is damaged, or gone with the snapshots.
+    /// Loads the membership in effect at the stored commit index. That is `first` if it has never changed,
+    /// the snapshot's if the snapshot covers the change, and an empty one if the entry is damaged or lost.
     async fn load_membership(
         &self,
         group: GroupId,
@@ -471,13 +479,13 @@ impl Node {
         Err(StorageError::Corrupt(why).into())
     }
 
-    /// Reads entries back: at least the first one of these slots, if there is any.
+    /// Reads log entries, including at least the first one in the range if it exists.
     async fn load(&self, group: GroupId, first: Slot, last: Slot) -> Result<Loaded, NodeError> {
         let range = Range { group, first, last, max_bytes: self.environment.config.max_write_bytes };
         self.environment.storage.read(Job::Load, range).await.ok_or_else(|| self.environment.stopped())
     }
 
-    /// The entries above the watermark, but for damaged ones.
+    /// Loads the entries above the commit index, skipping damaged ones.
     async fn load_tail(
         &self,
         group: GroupId,
@@ -504,7 +512,7 @@ impl Node {
         Ok(tail)
     }
 
-    /// Everything is read: the group has turns from now on.
+    /// Registers the fully recovered group with a worker.
     fn begin(
         &self,
         id: GroupId,

@@ -1,4 +1,4 @@
-//! What a group is on one node, and whether that node is in step with it.
+//! The status of a group on one node, and whether that node is in sync.
 
 use std::string::String;
 
@@ -9,7 +9,7 @@ use crate::{
     types::{NodeId, Slot},
 };
 
-/// What a group's state is now. `serde` writes it by the names of its fields.
+/// The status of a group on this node. It serializes with its field names.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupStatus {
     /// The replica's view.
@@ -18,51 +18,53 @@ pub struct GroupStatus {
     pub applied: Slot,
     /// The state machine's digest at `applied`, if it has one.
     pub digest: Option<u64>,
-    /// The snapshot, by its slot, that the state machine is being restored from. Applying and reading wait for it; voting
-    /// does not.
+    /// The slot of the snapshot that the state machine is being restored from. Applying and reading wait for
+    /// the restore, but voting does not.
     pub restoring: Option<Slot>,
-    /// Why the log cannot be trimmed, and grows: the state machine has no snapshots to give, the last one could not be read
-    /// back, or the snapshot store has failed for good. Not for a disk that is full: that passes.
+    /// Why the log cannot be trimmed and keeps growing: the state machine provides no snapshots, the last one
+    /// could not be read back, or the snapshot store has failed permanently. A full disk is transient and is
+    /// not reported here.
     pub snapshots_off: Option<String>,
-    /// Why the group stopped or halted, if it did; then the rest tells of the last moment before.
+    /// Why the group stopped or halted. If set, the other fields describe its last state before that.
     pub halted: Option<String>,
 }
 
-/// Whether a node is in step with a group; see [`GroupStatus::in_sync`].
+/// Whether a node is in sync with a group; see [`GroupStatus::in_sync`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InSync {
-    /// Nothing is in the way.
+    /// Whether the node is in sync, which means that there is no `obstacle`.
     pub in_sync: bool,
-    /// What is in the way, the gravest if it is more than one thing.
+    /// The most severe reason why the node is not in sync.
     pub obstacle: Option<Obstacle>,
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The highest chosen watermark that this node has heard of.
+    /// The highest commit index that this node knows of.
     pub known: Slot,
     /// The last slot that the state machine has applied.
     pub applied: Slot,
-    /// How many slots lie between the two.
+    /// How far `applied` is behind `known`.
     pub lag_slots: u64,
 }
 
-/// Why a node is not in step with a group.
+/// Why a node is not in sync with a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Obstacle {
     /// The group has stopped or halted on this node, for this reason.
     Halted(String),
-    /// Peers have trimmed what this node lacks, and it has no place for a snapshot: as of which slot theirs is.
+    /// Peers have trimmed entries that this node needs, and it has no snapshot store. Holds the slot of their
+    /// snapshot.
     Stranded(Slot),
-    /// The node fetches a snapshot from a peer.
+    /// The node is fetching a snapshot from a peer.
     Fetching(FetchStatus),
-    /// The state machine is being restored from the snapshot as of this slot.
+    /// The state machine is being restored from the snapshot at this slot.
     Restoring(Slot),
-    /// The node is no member with a part in the group: not yet, or not any more.
+    /// The node is not an active member: it has not been admitted yet, or has been removed.
     Standing(Standing),
     /// The node knows no leader.
     NoLeader,
-    /// So many slots are known to be chosen and not applied yet: more than the bound.
+    /// The state machine lags behind the commit index by more than the allowed number of slots.
     Behind {
         /// How many chosen slots are not applied here yet.
         lag_slots: u64,
@@ -70,9 +72,11 @@ pub enum Obstacle {
 }
 
 impl GroupStatus {
-    /// Whether the node follows (or is) the group's leader and has applied all that it knows to be chosen, but for
-    /// `max_lag_slots` at the most. What a node that is cut off has not heard of, it cannot know: it says so by knowing no
-    /// leader, up to two election timeouts later. A linearizable read is the way to be sure.
+    /// Reports whether the node leads or follows a leader, and has applied all but at most `max_lag_slots` of
+    /// the slots that it knows to be chosen.
+    ///
+    /// A partitioned node can appear to be in sync for up to two election timeouts, until it notices that it
+    /// has no leader. Use a linearizable read to be certain.
     pub fn in_sync(&self, max_lag_slots: u64) -> InSync {
         let replica = &self.replica;
         let lag_slots = replica.known.since(self.applied);

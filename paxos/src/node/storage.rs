@@ -1,10 +1,10 @@
-//! The store's own thread: merges the writes of all groups that wait into one, so that they share one sync.
+//! The storage thread. It merges the pending writes of all groups so that they share one sync (group commit).
 //!
-//! A write for which the disk has no room waits, and everything behind it, as if the disk were slow; reads go on.
+//! When the disk is full, writes wait in order as if it were slow, and reads continue.
 //!
-//! Nothing here ever waits for a group: jobs come through an unbounded channel, whose content is bounded by what
-//! the replicas may have in flight (windows, one open load each), and answers go back through the workers' unbounded
-//! channels, at most one for each job. So a full channel cannot lock anything up.
+//! The thread never waits for a group, so it cannot deadlock on a full channel. Jobs arrive through an
+//! unbounded channel, limited in practice by what the replicas may have in flight: their windows, and one
+//! load each. Results return through the workers' unbounded channels, at most one per job.
 
 mod merged;
 mod yielding;
@@ -46,31 +46,31 @@ use crate::{
     types::{GroupId, NodeId, Slot, WriteBatch, WriteOp},
 };
 
-/// How long writes that nobody waits for may wait for a synced write to ride along with.
+/// How long a write that needs no sync may wait to be merged with one that does.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// How many jobs are taken from the channel at once.
 const MAX_JOBS_AT_ONCE: usize = 1_024;
 
-/// How often a write for which there is no room is tried again.
+/// The retry interval for a write while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 
-/// One group's write, and what is to be done when it is durable.
+/// One group's write, and the actions to take once it is durable.
 pub(super) struct Write {
     pub(super) group: GroupId,
     ops: Vec<WriteOp>,
     sync: bool,
-    /// These leave then...
+    /// Sent once the write is durable.
     pub(super) messages: Vec<(NodeId, Outgoing)>,
-    /// ...and this one, unless a later write of the group becomes durable with it, whose acknowledgement speaks for both.
+    /// Also sent then, unless a later acknowledgement of the group in the same merged write supersedes it.
     pub(super) acknowledgement: Option<(NodeId, Outgoing)>,
     done: Done,
 }
 
-/// Whom to tell that a write is durable.
+/// Whom to notify when a write is durable.
 pub(super) enum Done {
     Group(Arc<Shared>, PersistId),
-    /// Whoever removes the group.
+    /// The caller that is removing the group.
     Removed(oneshot::Sender<()>),
     /// A write for a group that has not been started.
     Written(oneshot::Sender<()>),
@@ -82,13 +82,14 @@ impl Write {
     }
 }
 
-/// After so many slots the search for the damaged ones among them goes on in the next read.
+/// The maximum number of slots that one read searches for damage. The next read continues from there.
 const MAX_SEARCHED_SLOTS: usize = 1_024;
 
 pub(super) enum Job {
     Write(Vec<Write>),
     Load(Load),
-    /// Reads the store as it is, behind everything else that waits; one at a time.
+    /// A low-priority read that runs after all other pending jobs, without flushing writes first. At most one
+    /// is pending.
     Scrub(Load),
     Close(oneshot::Sender<Result<(), StorageError>>),
 }
@@ -100,19 +101,21 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    /// Never waits. After a failure of the store it does nothing: the node halts.
+    /// Never waits. Does nothing after a storage failure, which halts the node.
     pub(super) fn send(&self, job: Job) {
         let _ = self.jobs.send(job);
     }
 
-    /// Reads entries back, as a [`Job::Load`] or a [`Job::Scrub`]. `None` if the store has failed or is closed.
+    /// Reads entries back, as a [`Job::Load`] or a [`Job::Scrub`]. `None` if the store has failed or is
+    /// closed.
     pub(super) async fn read(&self, job: fn(Load) -> Job, range: Range) -> Option<Loaded> {
         let (reply, loaded) = oneshot::channel();
         self.send(job(Load { range, done: Box::new(move |loaded| drop(reply.send(loaded))) }));
         loaded.await.ok()
     }
 
-    /// Writes what is left, closes the store and ends the thread. On return the store may be opened again.
+    /// Flushes pending writes, closes the store and joins the thread. On return the store can be opened
+    /// again.
     pub(super) async fn close(&self) -> Result<(), StorageError> {
         let (reply, closed) = oneshot::channel();
         self.send(Job::Close(reply));
@@ -171,9 +174,9 @@ struct Server<S> {
     storage: S,
     transport: Weak<dyn Transport>,
     jobs: mpsc::UnboundedReceiver<Job>,
-    /// Received, in order.
+    /// Received jobs, in order.
     waiting: VecDeque<Job>,
-    /// `None` if the thread is not the store's own.
+    /// `None` if the store has no dedicated thread.
     yielding: Option<YieldPolicy>,
     max_write_bytes: usize,
     slow_sync: Duration,
@@ -181,11 +184,11 @@ struct Server<S> {
     halt: Halt,
 }
 
-/// Why no more jobs are served.
+/// Why the server stops.
 enum Exit {
-    /// Nobody can ask any more.
+    /// All handles have been dropped.
     Abandoned,
-    /// The store is to be closed; whom to tell.
+    /// A close was requested.
     Closed(oneshot::Sender<Result<(), StorageError>>),
     Failed(StorageError),
 }
@@ -212,11 +215,11 @@ impl<S: Storage> Server<S> {
             Exit::Abandoned => {}
             Exit::Closed(reply) => {
                 let result = self.storage.close().await;
-                // Whoever hears that the store is closed may open it again.
+                // Drop the store before replying, since the caller may reopen it.
                 drop(self.storage);
                 let _ = reply.send(result);
             }
-            // Already begins with "disk full".
+            // The message already begins with "disk full".
             Exit::Failed(error @ StorageError::Full { .. }) => self.halt.halt(&error.to_string()),
             Exit::Failed(error) => self.halt.halt(&format!("the store failed: {error}")),
         }
@@ -288,7 +291,7 @@ impl<S: Storage> Server<S> {
     async fn answer(&mut self, Load { range, done }: Load) -> Result<(), StorageError> {
         let loaded =
             match self.storage.read(range.group, range.first..range.last.next(), range.max_bytes).await {
-                // Damage of what one group holds; the store goes on.
+                // The damage affects only this group, so the store continues.
                 Err(StorageError::Corrupt(why)) => self.search(range, why).await?,
                 entries => Loaded { entries: entries?, ..Loaded::default() },
             };
@@ -296,7 +299,7 @@ impl<S: Storage> Server<S> {
         Ok(())
     }
 
-    /// Finds the first run of damaged slots, and reads what stands before it.
+    /// Finds the first run of damaged slots, and reads the entries before it.
     async fn search(&mut self, range: Range, why: String) -> Result<Loaded, StorageError> {
         let mut found = Loaded { why, ..Loaded::default() };
         let mut bytes = 0;
@@ -339,7 +342,7 @@ impl<S: Storage> Server<S> {
         Ok(())
     }
 
-    /// Writes a batch, once there is room for it; returns how long the store took.
+    /// Writes a batch, retrying while the disk is full. Returns the duration of the successful write.
     async fn store(&mut self, mut batch: WriteBatch) -> Result<Duration, Exit> {
         let mut waits_since = None;
         loop {
@@ -370,8 +373,8 @@ impl<S: Storage> Server<S> {
         }
     }
 
-    /// Until then, answers reads that have nothing to do with what is not written yet; all else waits. When the store is
-    /// closed that is dropped: nobody was told that it is durable.
+    /// Until `until`, serves the reads that do not depend on unwritten data; other jobs wait. Closing the
+    /// store discards that data, which is safe because it was never reported as durable.
     async fn serve_reads(&mut self, unwritten: &WriteBatch, until: Instant) -> Result<(), Exit> {
         let mut received = Vec::new();
         loop {
@@ -394,7 +397,7 @@ impl<S: Storage> Server<S> {
         }
     }
 
-    /// Whether a write that waits changes what is to be read.
+    /// Whether a queued write affects `range`.
     fn will_change(&self, range: &Range) -> bool {
         self.waiting.iter().any(|job| match job {
             Job::Write(writes) => writes.iter().any(|write| changes(&write.ops, range)),
@@ -402,7 +405,8 @@ impl<S: Storage> Server<S> {
         })
     }
 
-    /// Lets the messages leave that waited for these writes, sorted by group, and tells the groups that they are durable.
+    /// Sends the messages that waited for these writes and notifies their groups. `writes` must be sorted by
+    /// group.
     fn notify(&self, writes: impl Iterator<Item = Write>) {
         let mut outbox = Outbox::default();
         let mut acknowledgement = None;
@@ -417,7 +421,7 @@ impl<S: Storage> Server<S> {
             let acknowledgement = acknowledgement.take();
             match write.done {
                 Done::Removed(reply) => {
-                    // The disk holds nothing any more of what they say.
+                    // The state that these messages report has been deleted.
                     outbox.forget_unsigned();
                     let _ = reply.send(());
                 }
@@ -439,7 +443,7 @@ impl<S: Storage> Server<S> {
     }
 }
 
-/// A store that panics must not leave its node waiting, let alone voting.
+/// Halts the node if the store panics, so that the node neither hangs nor keeps voting.
 struct HaltOnPanic(Halt);
 
 impl Drop for HaltOnPanic {

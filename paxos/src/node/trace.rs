@@ -1,13 +1,13 @@
-//! `tracing` spans of commands, from the proposal to the reply. Without a subscriber that wants them they cost a look at a
-//! global number each.
+//! `tracing` spans that follow a command from proposal to reply. When disabled, each costs one atomic load.
 //!
-//! | span | from | to | fields |
+//! | span | starts | ends | fields |
 //! |---|---|---|---|
-//! | `propose` | the call | the reply | `group`, `node`, `commands`, `bytes`, and `slot` once it is being applied |
-//! | `apply` | a run of commands is given to the state machine | it has returned | `group`, `node`, `upto`, `commands` |
+//! | `propose` | at the call | at the reply | `group`, `node`, `commands`, `bytes`; `slot` once applied |
+//! | `apply` | when `apply` is called | when it returns | `group`, `node`, `upto`, `commands` |
 //!
-//! Both have the target `paxos::command` and the level `DEBUG`. A `propose` is a child of the span in which it was called;
-//! an `apply` follows from the proposals of this node that are in it, and what the state machine logs is inside of it.
+//! Both have the target `paxos::command` and the level `DEBUG`. A `propose` span is a child of the caller's
+//! span. An `apply` span follows from the spans of the local proposals in its run, and contains whatever the
+//! state machine logs.
 
 use std::boxed::Box;
 
@@ -20,7 +20,7 @@ use crate::{
     types::{GroupId, NodeId},
 };
 
-/// The span of a proposal, if anybody listens.
+/// The span of a proposal, if it is enabled.
 #[derive(Default)]
 pub(super) struct Trace(Option<Box<Span>>);
 
@@ -34,7 +34,7 @@ impl Trace {
     }
 }
 
-/// The span in which a run is applied. `proposal` gives that of a proposal of this node.
+/// Creates the span for applying a run. `proposal` looks up the span of a local proposal.
 pub(super) fn apply<'a>(
     group: GroupId,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! Who waits for what: users' open proposals and reads, and their deadlines.
+//! A group's pending requests and their deadlines.
 
 use std::{
     cmp::Reverse,
@@ -27,27 +27,27 @@ pub(super) enum Waiter {
         since: Instant,
         bytes: usize,
     },
-    /// A read; `slot` once it is known which one must be applied for it.
+    /// A read. `slot` is set once the slot that must be applied first is known.
     Read {
         request: ReadRequest,
         slot: Option<Slot>,
-        /// Whose lease must last until the query has run.
+        /// The ballot whose lease must still hold after the query has run.
         lease: Option<Ballot>,
     },
     Transfer(Responder<Result<NodeId, TransferError>>),
 }
 
-/// All who wait, by token. Tokens ascend, as the replica wants it.
+/// All waiters, by token. Tokens ascend, as the replica requires.
 #[derive(Default)]
 pub(super) struct Waiting {
     last: u64,
     waiters: HashMap<Token, Waiter, BuildHasherDefault<TokenHasher>>,
-    /// The reads whose slot is known, by that.
+    /// The reads whose slot is known, ordered by slot.
     reads: BTreeSet<(Slot, Token)>,
     deadlines: BinaryHeap<Reverse<(Time, Token)>>,
 }
 
-/// Tokens are numbers of our own making: spreading them needs no more than a multiplication.
+/// Tokens are generated locally, so a multiplicative hash is sufficient.
 #[derive(Default)]
 struct TokenHasher(u64);
 
@@ -79,7 +79,7 @@ impl Waiting {
         token
     }
 
-    /// The span of a proposal that waits.
+    /// The span of a pending proposal.
     pub(super) fn trace(&self, token: Token) -> Option<&Trace> {
         match self.waiters.get(&token) {
             Some(Waiter::Proposal { reply, .. }) => Some(reply.trace()),
@@ -87,7 +87,8 @@ impl Waiting {
         }
     }
 
-    /// The read may be answered once this slot is applied; under a lease, as long as that lasts.
+    /// Queues the read to run once the slot `known` is applied. `by` is the ballot of the lease that it
+    /// relies on.
     pub(super) fn note_read_slot(&mut self, token: Token, known: Slot, by: Option<Ballot>) {
         if let Some(Waiter::Read { slot, lease, .. }) = self.waiters.get_mut(&token) {
             *slot = Some(known);
@@ -128,7 +129,7 @@ impl Waiting {
         matches!(self.waiters.get(&token), Some(Waiter::Read { slot: Some(_), .. }))
     }
 
-    /// Takes a waiter out; what it asked for does not count as open any more.
+    /// Removes a waiter and releases its admission capacity.
     pub(super) fn remove(&mut self, token: Token, admissions: &Admissions) -> Option<Waiter> {
         let waiter = self.waiters.remove(&token)?;
         match &waiter {
@@ -139,20 +140,20 @@ impl Waiting {
                     self.reads.remove(&(*slot, token));
                 }
             }
-            // They give their places back by themselves.
+            // Their `Responder` releases its own permit.
             Waiter::Change(_) | Waiter::Transfer(_) => {}
         }
         Some(waiter)
     }
 
-    /// All tokens, in the order in which their users came.
+    /// All tokens, in arrival order.
     pub(super) fn tokens(&self) -> Vec<Token> {
         let mut tokens: Vec<_> = self.waiters.keys().copied().collect();
         tokens.sort_unstable();
         tokens
     }
 
-    /// The reads that wait for the group to say which slot they must see.
+    /// The reads that still wait for their read index.
     pub(super) fn reads_without_slot(&self) -> Vec<Token> {
         let has_no_slot = |token: &Token| matches!(self.waiters[token], Waiter::Read { slot: None, .. });
         self.tokens().into_iter().filter(has_no_slot).collect()
@@ -162,7 +163,7 @@ impl Waiting {
         self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
-    /// Someone whose deadline has passed, each once.
+    /// Returns a waiter whose deadline has passed. Each is returned only once.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<Token> {
         while self.next_deadline().is_some_and(|deadline| deadline <= now) {
             let Reverse((_, token)) = self.deadlines.pop()?;
@@ -173,8 +174,8 @@ impl Waiting {
         None
     }
 
-    /// Keeps the deadlines of those who were answered from piling up; constant time on average. Mostly the first in line is
-    /// the first who is answered.
+    /// Removes the deadlines of answered requests, in amortized constant time. Requests mostly complete in
+    /// deadline order.
     fn forget_deadlines_of_the_past(&mut self) {
         let is_answered = |Reverse((_, token)): &Reverse<(Time, Token)>| !self.waiters.contains_key(token);
         while self.deadlines.peek().is_some_and(is_answered) {

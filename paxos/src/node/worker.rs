@@ -1,11 +1,12 @@
-//! Workers: the tasks in which groups have their turns.
+//! Workers: the tasks that run the groups' event loops.
 //!
-//! A turn takes in everything that has arrived, for whatever groups, and then looks after each group that something has
-//! arrived for. Their messages leave together, with one system call for each peer, and their writes go to the store's thread
-//! in one piece: what a command costs beside the group's own work is shared by all that are under way.
+//! Each iteration takes all pending input, then processes every group that received some. The groups'
+//! messages are sent together, with one system call per peer, and their writes go to the storage thread as
+//! one job. This amortizes the I/O cost across all commands in flight.
 //!
-//! On tokio's current-thread runtime all groups of a node share a worker: none could go on beside another anyway. On a
-//! multi-thread one each group has its own, so that a state machine that takes long delays no other group.
+//! On tokio's current-thread runtime all groups of a node share one worker, since they could not run in
+//! parallel anyway. On a multi-thread runtime each group has its own, so that a slow state machine delays no
+//! other group.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +43,7 @@ use crate::{
 /// How far ahead the timer is set when nothing is due.
 const FAR: Duration = Duration::from_hours(1);
 
-/// A group's place in a worker.
+/// A group that is registered with a worker.
 pub(super) struct Registration {
     shared: Arc<Shared>,
     /// `None` once the group has ended.
@@ -50,7 +51,7 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    /// Lets gauges and the last known status follow the replica now, unless the group is at work.
+    /// Updates the gauges and the cached status, unless the worker is running the group right now.
     pub(super) fn refresh(&self) {
         if let Ok(mut driver) = self.driver.try_lock()
             && let Some(driver) = driver.as_mut()
@@ -64,12 +65,12 @@ impl Registration {
 #[derive(Clone)]
 pub(super) struct WorkerHandle {
     pub(super) mailbox: Mailbox,
-    /// The worker ends with its last group, once nobody has a handle any more.
+    /// The worker exits once all handles are dropped and its last group has ended.
     groups: mpsc::UnboundedSender<Arc<Registration>>,
 }
 
 impl WorkerHandle {
-    /// Starts a worker without groups. It keeps `alive` until it has let go of everything.
+    /// Starts a worker without groups. It holds `alive` until it has released all its resources.
     fn spawn(environment: Arc<Environment>, alive: mpsc::Sender<Infallible>) -> Self {
         let (events, mail) = mpsc::unbounded_channel();
         let (requests, requested) = mpsc::unbounded_channel();
@@ -91,7 +92,7 @@ impl WorkerHandle {
         Self { mailbox: Mailbox { events, requests }, groups }
     }
 
-    /// The group has its turns in this worker from now on.
+    /// Moves a group into this worker.
     pub(super) fn register(self, shared: Arc<Shared>, driver: Driver) -> Weak<Registration> {
         let registration = Arc::new(Registration { shared, driver: Mutex::new(Some(driver)) });
         // Fails only if the runtime has ended.
@@ -102,9 +103,9 @@ impl WorkerHandle {
 
 /// The workers of a node.
 pub(super) struct Workers {
-    /// For all groups; `None` if each has its own.
+    /// The worker for all groups, or `None` if each has its own.
     shared: Option<WorkerHandle>,
-    /// Every worker has a sender, and nothing is ever sent.
+    /// Every worker holds a sender, so `ended` closes when the last one exits. Nothing is ever sent.
     alive: Option<mpsc::Sender<Infallible>>,
     ended: mpsc::Receiver<Infallible>,
 }
@@ -117,13 +118,13 @@ impl Workers {
         Self { shared, alive: Some(alive), ended }
     }
 
-    /// Where the next group is to have its turns.
+    /// The worker for a new group.
     pub(super) fn for_group(&self, environment: &Arc<Environment>) -> WorkerHandle {
         let alive = self.alive.clone().expect("no group is added to a node that is shut down");
         self.shared.clone().unwrap_or_else(|| WorkerHandle::spawn(environment.clone(), alive))
     }
 
-    /// No group comes any more. Waits until the last worker has let go of the store and everything else.
+    /// Stops accepting groups, and waits until all workers have released the store and their other resources.
     pub(super) async fn close(&mut self) {
         self.alive = None;
         self.shared = None;
@@ -136,20 +137,20 @@ struct Worker {
     new_groups: mpsc::UnboundedReceiver<Arc<Registration>>,
     mail: mpsc::UnboundedReceiver<Mail>,
     requests: mpsc::UnboundedReceiver<(Arc<Shared>, UserRequest)>,
-    /// Received, and not looked at yet.
+    /// A request that was received but not processed yet.
     taken_request: Option<(Arc<Shared>, UserRequest)>,
     groups: BTreeMap<GroupId, Arc<Registration>>,
     deadlines: Deadlines,
-    /// The groups of this turn; between two turns, those that left something to be done.
+    /// The groups in this iteration. Between iterations, the groups with work left.
     busy: Vec<Arc<Registration>>,
     iteration: Iteration,
-    /// No more groups come.
+    /// No more groups will be added.
     is_closing: bool,
     _alive: mpsc::Sender<Infallible>,
 }
 
 impl Worker {
-    /// Runs until the last group has ended and no more will come.
+    /// Runs until the last group has ended and no more can be added.
     async fn run(mut self) {
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         let mut armed = Time::default();
@@ -167,15 +168,15 @@ impl Worker {
                     () = timer.as_mut() => {}
                 }
             }
-            // What else has arrived comes first, and has its part in the turn.
+            // Let other tasks deliver their input first, so that this iteration includes it.
             yield_now().await;
             self.run_iteration(first_mail);
             self.arm(timer.as_mut(), &mut armed);
         }
     }
 
-    /// Sets the timer, unless it is due early enough anyway: a deadline that moves on with every message then costs an
-    /// idle turn now and then, not a timer operation each time.
+    /// Resets the timer unless it already fires early enough. A deadline that moves with every message then
+    /// costs an occasional idle iteration instead of a timer operation per message.
     fn arm(&self, timer: Pin<&mut Sleep>, armed: &mut Time) {
         let due = self.deadlines.next().unwrap_or_else(|| self.iteration.now.plus(FAR));
         if due < *armed || timer.is_elapsed() {
@@ -190,11 +191,12 @@ impl Worker {
                 self.end(&group, End::Halted(why.clone()));
             }
         }
-        // All that has come before the look at the clock: whoever was held up must not take that for silence.
+        // Process all mail that arrived before the clock is read, so that a stalled worker does not mistake
+        // its own delay for silent peers.
         let waiting = self.mail.len();
         self.iteration.clock_read_at = Instant::now();
         self.iteration.now = self.environment.clock.time_of(self.iteration.clock_read_at);
-        // Before the first mail for them.
+        // Register new groups before handling their mail.
         self.admit_new_groups();
         if let Some(mail) = first_mail {
             self.take_mail(mail);
@@ -210,7 +212,7 @@ impl Worker {
         self.act(&busy);
         busy.retain(|group| self.finish(group));
         if !busy.is_empty() {
-            // Whoever had no time in this turn is the first in one of the next.
+            // Rotate, so that every group gets to use the time budget first.
             busy.rotate_left(1);
         }
         self.busy = busy;
@@ -222,7 +224,7 @@ impl Worker {
         }
     }
 
-    /// A group has its turns here from now on; or no more will come.
+    /// Adds a group to this worker. `None` means that no more will come.
     fn admit(&mut self, new_group: Option<Arc<Registration>>) {
         match new_group {
             Some(group) => {
@@ -255,7 +257,7 @@ impl Worker {
         self.groups.get(&group.id).filter(|registration| Arc::ptr_eq(&registration.shared, group)).cloned()
     }
 
-    /// Takes in so many requests that the turn stays short: a burst counts for all of its commands.
+    /// Takes up to `max_turn_inputs` requests, to keep the iteration short. Each command of a batch counts.
     fn take_requests(&mut self) {
         let mut budget = self.environment.config.max_turn_inputs;
         while budget > 0
@@ -263,7 +265,7 @@ impl Worker {
         {
             budget = budget.saturating_sub(request.count());
             let registration = self.registration_of(&group).or_else(|| {
-                // Another thread may have added the group since this turn began.
+                // Another thread may have added the group since this iteration began.
                 self.admit_new_groups();
                 self.registration_of(&group)
             });
@@ -292,7 +294,8 @@ impl Worker {
         }
     }
 
-    /// Does a part of a turn with a group. An error or a panic ends the group; `None` if it has ended, now or before.
+    /// Runs `part` on the group's driver. An error or a panic ends the group. Returns `None` if the group has
+    /// ended.
     fn drive<T>(
         &mut self,
         group: &Registration,
@@ -306,7 +309,7 @@ impl Worker {
         done.map_err(End::Broken).flatten().map_err(|end| self.end(group, end)).ok()
     }
 
-    /// Does something with a group, which has a part in this turn then.
+    /// Runs `part` on the group's driver, and includes the group in this iteration.
     fn include(
         &mut self,
         group: Arc<Registration>,
@@ -321,12 +324,12 @@ impl Worker {
         }
     }
 
-    /// Carries out what the groups want; then sends all their messages, and hands over all their writes.
+    /// Executes the groups' outputs, then sends all their messages and submits all their writes.
     fn act(&mut self, busy: &[Arc<Registration>]) {
         for (index, group) in busy.iter().enumerate() {
             let earlier_writes = self.iteration.writes.len();
             if self.drive(group, Driver::act).is_none() {
-                // The group has ended, and nothing counts on its writes yet.
+                // The group has ended, and nothing depends on these writes yet.
                 self.iteration.writes.truncate(earlier_writes);
             }
             self.iteration.outbox.sign(index);
@@ -344,7 +347,7 @@ impl Worker {
         self.iteration.clock_read_at = Instant::now();
     }
 
-    /// Ends a group's turn. Returns whether it has left something for the next one.
+    /// Ends the iteration for a group. Returns whether it has work left.
     fn finish(&mut self, group: &Registration) -> bool {
         let done = self.drive(group, |driver, iteration| {
             driver.end_iteration(iteration)?;
@@ -357,7 +360,7 @@ impl Worker {
         is_busy
     }
 
-    /// The group has no more turns: everybody who waits for it is answered.
+    /// Removes the group from this worker and answers all its waiting callers.
     fn end(&mut self, group: &Registration, end: End) {
         let Some(driver) = lock(&group.driver).take() else {
             return;
@@ -373,7 +376,7 @@ impl Worker {
 }
 
 impl Drop for Worker {
-    /// The runtime may end without the node: nobody shall wait for what no one does any more.
+    /// Fails queued requests, in case the runtime is dropped before the node.
     fn drop(&mut self) {
         self.requests.close();
         while let Some((group, request)) = self.taken_request.take().or_else(|| self.requests.try_recv().ok())
@@ -383,7 +386,8 @@ impl Drop for Worker {
     }
 }
 
-/// Takes what waits in a channel. It is usually empty, and checking that costs less than a failed receive.
+/// Takes the next item without waiting. The channel is usually empty, and checking that is cheaper than a
+/// failed receive.
 fn next_of<T>(channel: &mut mpsc::UnboundedReceiver<T>) -> Option<T> {
     if channel.is_empty() {
         return None;

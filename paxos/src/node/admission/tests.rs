@@ -53,18 +53,18 @@ fn what_cannot_be_in_time_is_refused_at_once_unless_nothing_is_open() {
     assert_eq!(admission.retry_after(), Duration::from_secs(1));
 }
 
-/// A server that does one request after the other, and its users.
+/// A simulated FIFO server and its clients.
 struct World {
     admission: Admission,
     limiter: Limiter,
     now: Duration,
     queue: VecDeque<Duration>,
-    /// What a request takes beside its turn.
+    /// The latency of a request without queueing.
     base: Duration,
     admitted: usize,
     refused: usize,
     completed: usize,
-    /// The longest of late.
+    /// The highest latency since the last `forget`.
     slowest: Duration,
 }
 
@@ -91,7 +91,7 @@ impl World {
         self.refused += count - admitted;
     }
 
-    /// One step of time in which the server can do so many; returns how many it did.
+    /// Advances time by one step and completes up to `capacity` requests. Returns how many completed.
     fn serve(&mut self, capacity: usize) -> usize {
         self.now += STEP;
         let (mut done, mut fastest) = (0, Duration::MAX);
@@ -150,7 +150,7 @@ fn a_stall_or_a_burst_is_no_overload() {
     let mut world = World::new();
     for _ in 0..30 {
         world.offer(2, 10, 20);
-        // The disk stops for a second; then there is a burst.
+        // The disk stalls for a second, and later a burst arrives.
         world.offer(1, 10, 0);
         world.offer(1, 10, 60);
         world.arrive(5_000);

@@ -1,4 +1,4 @@
-//! Answers waiting users when their requests fail, and when the group ends.
+//! Answers waiting callers when their requests fail or the group ends.
 
 use super::{Driver, End};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Driver {
-    /// The proposal or read did not happen.
+    /// Fails a proposal or read that definitely was not executed.
     pub(super) fn reject(&mut self, token: Token, reason: Rejection) {
         let Some(waiter) = self.waiting.remove(token, &self.shared.admissions) else {
             return;
@@ -49,13 +49,13 @@ impl Driver {
                 counter.increment();
                 request.queries.refuse(error);
             }
-            // Neither expires nor is it cancelled: the replica ends it by itself.
+            // Transfers never expire and are never cancelled: the replica completes them itself.
             Waiter::Transfer(_) => {}
         }
     }
 
-    /// No outcome will be known: a proposal or a change may or may not happen later. Reads and transfers end so only when
-    /// the group stops.
+    /// Fails a request whose outcome is unknown: a proposal or membership change may still take effect. Reads
+    /// and transfers get here only when the group stops.
     pub(super) fn fail(&mut self, token: Token) {
         match self.waiting.remove(token, &self.shared.admissions) {
             Some(Waiter::Proposal { reply, .. }) => {
@@ -71,7 +71,7 @@ impl Driver {
         }
     }
 
-    /// Whether this node has belonged to the group, and does no more.
+    /// Whether this node has been removed from the group.
     pub(super) fn has_left(&self) -> bool {
         let membership = self.shared.membership.borrow();
         membership.removed.contains(&self.shared.node) && membership.member(self.shared.node).is_none()
@@ -82,15 +82,15 @@ impl Driver {
         self.shared.membership.send_replace(membership.clone());
         self.environment.update_peers(|book| book.put_in_force(self.shared.id, membership));
         if self.has_left() {
-            // No leader would ever answer them.
+            // No leader would answer these reads.
             for token in self.waiting.reads_without_slot() {
                 self.step(now, Input::Cancel { token });
             }
         }
     }
 
-    /// Answers everything that is open, as truly as can be known, and lets nothing in any more. What is still being
-    /// written or restored may take its time to notice: that is what the future waits for.
+    /// Stops admitting requests and answers all open ones, with a definite outcome where possible. The
+    /// returned future waits for background jobs, such as a snapshot or restore, to notice the cancellation.
     pub(in crate::node) fn end(mut self, end: End) -> impl Future<Output = ()> + Send + 'static {
         let replica_is_sane = !matches!(end, End::Broken(_));
         let why = match end {
@@ -125,7 +125,8 @@ impl Driver {
         }
     }
 
-    /// Asks the replica which open proposals certainly did not happen. Nothing else that it says is carried out.
+    /// Asks the replica which open proposals definitely were not executed. All its other outputs are
+    /// discarded.
     fn cancel_all(&mut self, now: Time) {
         for token in self.waiting.tokens() {
             self.replica.step(now, Input::Cancel { token });
@@ -140,7 +141,7 @@ impl Driver {
                     Waiter::Proposal { reply, .. } => reply.send(Err(ProposeError::Stopped(why))),
                     Waiter::Change(reply) => reply.answer(Err(ChangeError::Stopped(why))),
                     Waiter::Read { request, .. } => request.queries.refuse(ReadError::Stopped(why)),
-                    // Cannot be cancelled.
+                    // Transfers cannot be cancelled.
                     Waiter::Transfer(_) => {}
                 }
             }

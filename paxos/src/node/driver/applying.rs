@@ -1,4 +1,4 @@
-//! Works with the state machine: in the group's turns, or on a thread of its own if it may block.
+//! Applies chosen commands: in the event loop, or on a blocking thread if the state machine may block.
 
 use std::{boxed::Box, string::ToString, time::Duration};
 
@@ -17,7 +17,8 @@ use crate::{
 };
 
 impl Driver {
-    /// Goes on with the machine for a while. What is left is done in the next turns, unless it is too much to be kept.
+    /// Runs the machine's queued steps for up to `MAX_APPLY_TIME`. The rest waits for later iterations,
+    /// unless it exceeds `max_unapplied_bytes`.
     pub(super) fn work(&mut self, iteration: &mut Iteration) -> Result<(), End> {
         let max_unapplied_bytes = self.environment.config.max_unapplied_bytes;
         while self.machine.has_step() {
@@ -46,8 +47,8 @@ impl Driver {
         Ok(())
     }
 
-    /// The machine is away until the run is applied. If it may block, that happens on another thread: the group votes, and
-    /// answers heartbeats, all the while.
+    /// Lends the machine out until the run is applied. A machine that may block runs on another thread, while
+    /// the group keeps voting and answering heartbeats.
     fn apply(&mut self, iteration: &mut Iteration, run: Run) -> Result<(), End> {
         let Some(machine) = self.machine.lend() else { return Ok(()) };
         let span = trace::apply(self.shared.id, self.shared.node, &run, |token| self.waiting.trace(token));
@@ -62,7 +63,8 @@ impl Driver {
         Ok(())
     }
 
-    /// While the machine cannot take more, what is chosen stays with the replica, which has it on its disk.
+    /// Backpressure: while the machine cannot take more, the replica holds back chosen entries, which are on
+    /// its disk.
     pub(super) fn hold_apply(&mut self, now: Time) {
         let is_full = self.machine.waiting_bytes() > self.environment.config.max_unapplied_bytes;
         let holds = self.snapshots.restoring.is_some() || (is_full && !self.machine.has_step());
@@ -73,9 +75,11 @@ impl Driver {
         }
     }
 
-    /// Takes the machine back from a run, and gives the proposers their replies. Returns when that began.
+    /// Reclaims the machine after a run and replies to the proposers. Returns the time at which it was
+    /// called.
     pub(super) fn applied(&mut self, Applied { machine, mut run, began }: Applied) -> Result<Instant, End> {
-        // Those whose commands are in the run hear "unknown" when the group ends: they were chosen.
+        // If the run failed, its proposers get `Unknown` when the group ends, since their commands were
+        // chosen.
         self.machine.reclaim(machine.map_err(|error| End::Halted(error.to_string()))?, run.upto);
         let metrics = &self.shared.metrics;
         let now = Instant::now();

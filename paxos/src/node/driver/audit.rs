@@ -1,5 +1,5 @@
-//! Drives the [comparison of state digests](crate::node::audit): sends its messages, has digests computed, and
-//! acts on its verdicts.
+//! Drives the [comparison of state digests](crate::node::audit): sends its messages, has digests computed,
+//! and acts on its verdicts.
 
 use std::{
     boxed::Box,
@@ -54,8 +54,8 @@ fn compute(frozen: Result<Option<Frozen>, String>, wanted: &Weak<()>) -> Result<
 }
 
 impl Driver {
-    /// Requests or starts a round if one is due. Called before the replica is polled, so a `Start` leaves ahead
-    /// of every message about a later slot.
+    /// Requests or starts a round if one is due. Called before the replica is polled, so a `Start` leaves
+    /// ahead of every message about a later slot.
     pub(super) fn poll_audit(&mut self, now: Time) {
         if let Some(computation) = &mut self.digest_computation
             && self.machine.is_restore_next()
@@ -168,7 +168,7 @@ impl Driver {
             Ok(None) => self.audit.skip(now),
             Err(why) => {
                 log!(warn, self, slot = %round.slot, why, "the state digest could not be computed");
-                // Repeated requests would make the peers compute theirs in vain.
+                // Stop requesting rounds, which would only waste the peers' time.
                 self.audit.skip(now);
             }
         }

@@ -23,7 +23,8 @@ pub(in crate::node) struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    /// Returns the machine that the group starts with: `machine` itself, or a placeholder if it is distrusted.
+    /// Returns the machine that the group starts with: `machine` itself, or a placeholder if it is
+    /// distrusted.
     pub(in crate::node) fn new(
         machine: Box<dyn AnyMachine>,
         chosen: Slot,
@@ -64,8 +65,8 @@ impl Driver {
     }
 }
 
-/// Stands in for a distrusted machine. The replica applies nothing before it installs a snapshot, so only stale
-/// reads get here.
+/// Stands in for a distrusted machine. The replica applies nothing before it installs a snapshot, so only
+/// stale reads get here.
 pub(in crate::node) struct Placeholder {
     may_block: bool,
 }

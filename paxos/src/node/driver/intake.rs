@@ -1,4 +1,4 @@
-//! What a turn takes in: peers' messages, the store's answers, users' requests.
+//! Handles a group's inputs: peer messages, storage completions and user requests.
 
 use bytes::Bytes;
 
@@ -101,13 +101,14 @@ impl Driver {
         }
     }
 
-    /// Waits until it is known which slot the read has to see.
+    /// Registers a read whose slot is not known yet.
     fn wait_for_read(&mut self, request: ReadRequest) -> Token {
         let deadline = Some(request.deadline);
         self.waiting.add(Waiter::Read { request, slot: None, lease: None }, deadline)
     }
 
-    /// A lease ended before the query under it had run: asks a quorum after all, in the next turn.
+    /// Retries a read through a quorum in the next iteration, because the lease expired before its query
+    /// finished.
     pub(super) fn read_without_lease(&mut self, request: ReadRequest) {
         self.shared.admissions.reads.resumed(request.queries.weight());
         let token = self.wait_for_read(request);

@@ -1,7 +1,7 @@
-//! Drives a group on this node: gives its replica what arrives, carries out what the replica wants, and looks after the
-//! state machine and the users who wait. A [worker](super::worker) calls it, in turns.
+//! Drives one group on this node: feeds inputs to the replica, executes its outputs, and manages the state
+//! machine and waiting callers. A [worker](super::worker) calls it from its event loop.
 
-/// Logs an event with the group and the node of a driver.
+/// Logs an event with the driver's group and node.
 macro_rules! log {
     ($level:ident, $driver:expr, $($event:tt)*) => {
         tracing::$level!(group = %$driver.shared.id, node = %$driver.shared.node, $($event)*)
@@ -41,36 +41,35 @@ use crate::{
     types::{NodeId, Time},
 };
 
-/// For how long a turn answers reads, of all its groups, before it looks at everything else again.
+/// The time budget of one iteration for answering reads, across all its groups.
 const MAX_READ_TIME: Duration = Duration::from_millis(5);
 
-/// For how long a turn applies what is chosen, before it looks at everything else again: heartbeats must not be late
-/// because much was chosen at once.
+/// The time budget of one iteration for applying commands, so that a large backlog does not delay heartbeats.
 const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 
-/// How often gauges and the last known status follow the replica at the most, if nobody asks for them.
+/// The minimum interval between unrequested updates of the gauges and the cached status.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// Why a group ends.
 pub(super) enum End {
-    /// The node stops: nothing is wrong with the group.
+    /// The group was stopped on request.
     Stopped(String),
-    /// The group cannot go on; its replica can still be asked what became of the open proposals.
+    /// The group cannot continue, but its replica can still report the outcome of open proposals.
     Halted(String),
-    /// The replica itself broke an invariant; it must not be called again.
+    /// The replica violated an invariant and must not be called again.
     Broken(String),
 }
 
-/// A turn is one round of work of the groups that share a worker. This is what they have in common during it.
+/// The state that a worker's groups share during one event-loop iteration.
 pub(super) struct Iteration {
-    /// When it began: after everything that it takes in had arrived.
+    /// The start of the iteration, read after all its events had arrived.
     pub(super) now: Time,
-    /// The last look at the clock.
+    /// The most recent clock reading.
     pub(super) clock_read_at: Instant,
-    /// Since when chosen commands are applied in this turn, or reads answered.
+    /// When this iteration started applying commands. `answering_since` is the same for reads.
     pub(super) applying_since: Option<Instant>,
     pub(super) answering_since: Option<Instant>,
-    /// The senders are numbered as the busy groups.
+    /// Senders are indexes into the worker's list of busy groups.
     pub(super) outbox: Outbox<usize>,
     pub(super) writes: Vec<storage::Write>,
 }
@@ -92,10 +91,10 @@ pub(super) struct Driver {
     environment: Arc<Environment>,
     shared: Arc<Shared>,
     replica: Replica,
-    /// Up to which of its writes the replica knows that they are durable.
+    /// The last write that the replica knows to be durable.
     durable: PersistId,
     machine: Machine,
-    /// The replica keeps to itself what is to be applied.
+    /// Whether the replica has been asked to hold back chosen entries.
     holds_apply: bool,
     waiting: Waiting,
     reads: Reads,
@@ -105,14 +104,14 @@ pub(super) struct Driver {
     read_limiter: Limiter,
     snapshots: SnapshotWork,
     unconfirmed: Unconfirmed,
-    /// The group has a part in the present turn, or left something for the next one.
+    /// Whether the group is in the current iteration or has work left for the next one.
     pub(super) is_busy: bool,
-    /// Peers to which the transport refused a message in the last turn.
+    /// Peers to which the transport refused a message in the last iteration.
     refused: BTreeSet<NodeId>,
     slow: SlowLogs,
-    /// When gauges and status followed the replica last, and whether it rested then.
+    /// When the gauges and status were last updated, and whether the replica was quiesced then.
     refreshed: Option<(Time, bool)>,
-    /// Dropped when everything has ended.
+    /// Dropped once the group and its background jobs have ended.
     ended: oneshot::Sender<Infallible>,
 }
 
@@ -160,13 +159,13 @@ impl Driver {
         }
     }
 
-    /// When the group wants a turn whatever arrives.
+    /// The group's next timer deadline.
     pub(super) fn due(&self) -> Option<Time> {
         let due = [self.replica.deadline(), self.waiting.next_deadline(), self.audit.deadline()];
         due.into_iter().flatten().min()
     }
 
-    /// Carries out what follows from everything that was taken in.
+    /// Executes the outputs that result from this iteration's inputs.
     pub(super) fn act(&mut self, iteration: &mut Iteration) -> Result<(), End> {
         let now = iteration.now;
         while let Some(peer) = self.refused.pop_first() {
@@ -192,8 +191,8 @@ impl Driver {
         }
     }
 
-    /// Runs a job that may block outside of the turns; the group is told the event that it returns. In tests whose clock is
-    /// paused it runs as a task.
+    /// Runs a blocking job outside the event loop and sends the group the resulting event. Without
+    /// `storage_thread`, the job runs as a task.
     fn spawn_blocking(&mut self, job: impl FnOnce() -> Event + Send + 'static) {
         let (shared, jobs) = (self.shared.clone(), self.snapshots.jobs());
         if self.environment.config.storage_thread {
@@ -203,7 +202,7 @@ impl Driver {
         }
     }
 
-    /// Gives the replica an input, after what the store has done meanwhile.
+    /// Steps the replica with `input`, after reporting any writes that have become durable.
     pub(super) fn step(&mut self, now: Time, input: Input) {
         self.note_durable(now);
         self.replica.step(now, input);
@@ -217,15 +216,15 @@ impl Driver {
         }
     }
 
-    /// Does what others wait for less urgently than peers for messages.
+    /// Answers reads and applies commands. This comes last because peer messages are more urgent.
     pub(super) fn end_iteration(&mut self, iteration: &mut Iteration) -> Result<(), End> {
         self.is_busy = false;
-        // The machine may be away for a while then.
+        // Answer reads first, since `work` may lend the machine out.
         self.answer_reads(iteration);
         self.work(iteration)?;
         self.answer_reads(iteration);
         self.hold_apply(iteration.now);
-        // Others may have to be asked in place of a peer that cannot be reached.
+        // The replica may have to send to other peers in place of an unreachable one.
         self.is_busy |= !self.refused.is_empty();
         self.refresh(iteration.now);
         Ok(())

@@ -1,4 +1,4 @@
-//! Carries out what the replica wants.
+//! Executes the replica's outputs.
 
 use std::{boxed::Box, format, string::ToString};
 

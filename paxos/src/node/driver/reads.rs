@@ -25,7 +25,7 @@ use crate::{
     types::{Ballot, Time},
 };
 
-/// The most reads in one serial batch.
+/// The maximum number of reads in one serial batch.
 const MAX_BATCH_READS: usize = 64;
 
 /// The reads that run on other threads, or wait for one. Tokens ascend, so the sets are FIFO queues.
@@ -58,7 +58,7 @@ impl Driver {
         }
         let mut completed = Completed::NONE;
         while let Some((token, request)) = self.waiting.next_read(self.machine.applied()) {
-            // Reads may cost anything: an iteration must not take so long that heartbeats are late.
+            // A query can be arbitrarily expensive, and a long iteration would delay heartbeats.
             let since = *iteration.answering_since.get_or_insert(iteration.clock_read_at);
             if iteration.clock_read_at - since > MAX_READ_TIME {
                 self.is_busy = true;

@@ -1,7 +1,7 @@
-//! A group's snapshots: freezing the machine, moving pieces, and installing what a peer has sent.
+//! Takes, transfers and installs a group's snapshots.
 //!
-//! Everything that may block is done elsewhere, and comes back as an event. While the machine is being restored it is
-//! *away*: the replica votes and answers heartbeats all the while, only applying and reading wait.
+//! Blocking work runs outside the event loop and reports back with an event. During a restore the state
+//! machine is lent out: applying and reading wait, but the replica keeps voting and answering heartbeats.
 
 use std::{
     boxed::Box,
@@ -28,35 +28,35 @@ use crate::{
     types::{Slot, Time},
 };
 
-/// A snapshot with fewer bytes is written in a moment.
+/// Snapshots up to this size are cheap enough to need no minimum gap.
 const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 
-/// How many bytes of the log come between a snapshot of this size and the next one: half as many, so that snapshots of a large state
-/// write no more than twice what its users write.
+/// The log bytes required between a snapshot of this size and the next. Half its size limits snapshot writes
+/// to twice the volume of user writes.
 const fn gap_behind(bytes: u64) -> u64 {
     if bytes > SMALL_SNAPSHOT_BYTES { bytes / 2 } else { 0 }
 }
 
 type SaveReply = Responder<Result<Slot, SnapshotError>>;
 
-/// What a group is doing about snapshots.
+/// A group's snapshot activity.
 #[derive(Default)]
 pub(super) struct SnapshotWork {
     uses_checkpoints: bool,
-    /// Why the group takes none.
+    /// Why snapshots are disabled.
     off: Option<String>,
-    /// What was wrong with the last one, if it could not be read back.
+    /// Why the last snapshot could not be read back.
     unreadable: Option<String>,
-    /// As of which slot the newest durable one is.
+    /// The slot of the newest durable snapshot.
     newest: Slot,
-    /// Users who wait for one as of this slot or later.
+    /// Callers waiting for a snapshot at or after the given slot.
     wanted: Vec<(Slot, SaveReply)>,
-    /// The one that the machine is being restored from, and since when.
+    /// The slot of the snapshot being restored, and when the restore started.
     pub(super) restoring: Option<(Slot, Instant)>,
-    /// Chunks are stored one after the other: each with the slot of its snapshot and its offset in that.
+    /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
     to_store: VecDeque<(Slot, u64, Chunk)>,
     storing: bool,
-    /// All that is done elsewhere for the group.
+    /// All of the group's background jobs.
     jobs: JoinSet<()>,
     cancel: Cancel,
 }
@@ -69,19 +69,19 @@ impl SnapshotWork {
         work
     }
 
-    /// The jobs under way. Those that are done are forgotten, or they would pile up.
+    /// Returns the running jobs, after reaping finished ones so that they do not accumulate.
     pub(super) fn jobs(&mut self) -> &mut JoinSet<()> {
         while self.jobs.try_join_next().is_some() {}
         &mut self.jobs
     }
 
-    /// Nobody wants the results any more; waits until nothing is under way.
+    /// Cancels all jobs and waits for them to end.
     pub(super) async fn end(&mut self) {
         self.cancel.cancel();
         while self.jobs.join_next().await.is_some() {}
     }
 
-    /// Why there is no snapshot behind which the log could be trimmed.
+    /// Why no snapshot is available for trimming the log.
     pub(super) fn blocker(&self) -> Option<String> {
         self.off.clone().or_else(|| self.unreadable.clone())
     }
@@ -100,7 +100,7 @@ impl Drop for SnapshotWork {
 }
 
 impl Driver {
-    /// A user wants a snapshot of at least what is applied now.
+    /// Handles a request for a snapshot that includes everything applied so far.
     pub(super) fn want_snapshot(&mut self, now: Time, reply: SaveReply) {
         if self.environment.snapshots.is_none() {
             let why = "the node has no snapshot store; give it one with Node::builder(..).snapshots(..)";
@@ -111,14 +111,14 @@ impl Driver {
         }
         let upto = self.machine.applied();
         if !self.machine.is_lent() && self.replica.status(now).applied < upto {
-            // It keeps its state itself, and the log is still being read up to there.
+            // The machine persists its own state, and log replay has not reached its slot yet.
             return reply.answer(Err(SnapshotError::Unready { upto }));
         }
         self.snapshots.wanted.push((upto, reply));
         self.answer_wanted(now);
     }
 
-    /// Answers whoever wanted a snapshot that is there now, and asks for another one if somebody still waits.
+    /// Answers the requests that the newest snapshot satisfies, and asks for another snapshot if any remain.
     fn answer_wanted(&mut self, now: Time) {
         let newest = self.snapshots.newest;
         for (_, reply) in self.snapshots.wanted.extract_if(.., |(at_least, _)| *at_least <= newest) {
@@ -129,7 +129,7 @@ impl Driver {
         }
     }
 
-    /// Freezes the machine, which has applied up to the header's slot, and saves it elsewhere.
+    /// Freezes the machine, which is at the header's slot, and saves the snapshot in the background.
     pub(super) fn take_snapshot(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
         let (snapshots, source) = match (self.environment.snapshots.clone(), self.freeze(upto)) {
@@ -162,11 +162,11 @@ impl Driver {
             return Err(SnapshotError::Off(why.clone()));
         }
         if !self.machine.is_at(upto) {
-            // It, or a part of it, was ahead of the log when it was started, or it is being restored.
+            // The machine, or part of it, started ahead of the log, or it is being restored.
             return Err(SnapshotError::Unready { upto });
         }
         if self.snapshots.uses_checkpoints {
-            // A database may be busy for a moment. Unlike a machine without snapshots, it is asked again.
+            // A database may be busy only briefly, so a failure does not disable snapshots.
             let own = self.provenance();
             let is_checkpoint = self.replica.wants_checkpoint();
             let source = if is_checkpoint { self.machine.checkpoint(own) } else { self.machine.snapshot() };
@@ -232,7 +232,7 @@ impl Driver {
     fn save_failed(&mut self, now: Time, upto: Slot, error: &SnapshotError) {
         self.note_snapshot_failure(now, upto, error, "a snapshot could not be saved");
         if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
-            // The state would be lost with the log. The next one is tried all the same: it may be another state.
+            // Trimming the log would lose the state. Keep trying, since a later state may be saved correctly.
             self.shared.metrics.alarms.increment();
             log!(error, self, %upto, %error, "alarm: the state machine's snapshot is of no use, so the log is kept, and grows");
             self.snapshots.unreadable = Some(error.to_string());
@@ -265,7 +265,7 @@ impl Driver {
         self.shared.metrics.snapshot_failures.increment();
         log!(warn, self, %upto, %error, "{what}");
         if matches!(error, SnapshotError::Poisoned(_)) && self.snapshots.off.is_none() {
-            // It would refuse every further one.
+            // A poisoned store rejects all further snapshots.
             let why = format!("{error}; restart the node");
             self.snapshots.off = Some(why.clone());
             self.step(now, Input::SnapshotsOff);
@@ -293,7 +293,7 @@ impl Driver {
     ) {
         let ChunkRequest { to, upto, offset, .. } = request;
         let Chunk { total, data } = chunk.unwrap_or_else(|error| {
-            // A newer one may have taken its place: the peer asks for that.
+            // A newer snapshot may have replaced it, in which case the peer requests that one.
             if !matches!(error, SnapshotError::Missing { .. }) {
                 self.note_snapshot_failure(now, upto, &error, "a snapshot cannot be read for a peer");
             }
@@ -326,7 +326,7 @@ impl Driver {
     pub(super) fn chunk_stored(&mut self, now: Time, upto: Slot, stored: Result<Received, SnapshotError>) {
         self.snapshots.storing = false;
         if !matches!(stored, Ok(Received::UpTo(_))) {
-            // What is still to be stored of it is of no use.
+            // The snapshot's remaining chunks are no longer needed.
             self.snapshots.to_store.retain(|(of, ..)| *of != upto);
         }
         let input = match stored {
@@ -346,7 +346,7 @@ impl Driver {
         self.store_next_chunk();
     }
 
-    /// Sends the machine away to be restored. The proposers of all that was handed out before have their replies by now.
+    /// Lends the machine out to be restored. All earlier runs have been applied and answered by now.
     pub(super) fn install_snapshot(&mut self, upto: Slot) {
         if self.machine.applied() >= upto {
             return;

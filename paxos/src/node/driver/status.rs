@@ -1,4 +1,4 @@
-//! What a group tells of itself: leader, status, gauges.
+//! Publishes a group's leader, status and gauges.
 
 use super::{Driver, REFRESH};
 use crate::{
@@ -27,7 +27,7 @@ impl Driver {
         GroupStatus { digest: self.machine.digest(), ..self.status_without_digest(now) }
     }
 
-    /// Slots that the store could not give back are to be repaired.
+    /// Asks the replica to repair slots that the store could not read.
     pub(super) fn note_damage(&mut self, now: Time, loaded: &Loaded) {
         let (Some(first), Some(last)) = (loaded.damaged.first(), loaded.damaged.last()) else {
             return;
@@ -57,7 +57,7 @@ impl Driver {
     }
 
     pub(super) fn refresh(&mut self, now: Time) {
-        // A replica that falls asleep may have no turn for hours.
+        // Refresh when the replica quiesces, since it may not run again for hours.
         let is_quiesced = self.replica.is_quiesced();
         if self
             .refreshed
@@ -66,7 +66,7 @@ impl Driver {
             return;
         }
         self.refreshed = Some((now, is_quiesced));
-        // A digest may be costly: it is for those who ask for the status.
+        // A digest may be expensive, so only explicit status requests compute one.
         let status = self.status_without_digest(now);
         set_gauges(&self.shared, &status);
         *lock(&self.shared.last_status) = status;

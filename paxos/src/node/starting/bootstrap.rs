@@ -24,8 +24,8 @@ impl Node {
     ///
     /// This node, reachable at `address`, becomes the only member, and the log begins behind that state, so
     /// every later member receives it as a snapshot. Start the others with empty machines and
-    /// [`join_group`](Self::join_group), and add them with [`Group::change_membership`]. Restart this node with
-    /// `join_group` too.
+    /// [`join_group`](Self::join_group), and add them with [`Group::change_membership`]. Restart this node
+    /// with `join_group` too.
     ///
     /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
     /// data directories and databases away.
@@ -35,8 +35,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// If the node has no snapshot store, if its log already knows the group, or if the state cannot be saved.
-    /// After an error or a crash, the group has either been created or the call can be repeated.
+    /// If the node has no snapshot store, if its log already knows the group, or if the state cannot be
+    /// saved. After an error or a crash, the group has either been created or the call can be repeated.
     pub async fn bootstrap_group<M: StateMachine>(
         &self,
         group: GroupId,
@@ -88,7 +88,8 @@ impl Node {
     }
 }
 
-/// Advances the machine to the header's slot, and saves the checkpoint or snapshot that the log begins behind.
+/// Advances the machine to the header's slot, and saves the checkpoint or snapshot that the log begins
+/// behind.
 fn save_first(
     store: &dyn SnapshotStore,
     own: Provenance,
@@ -96,7 +97,8 @@ fn save_first(
     machine: &mut dyn StateMachine,
 ) -> Result<Opened, OpenError> {
     let upto = header.upto;
-    // Snapshots without a log are left over from another group with this id, or from an interrupted bootstrap.
+    // Snapshots without a log are left over from another group with this id, or from an interrupted
+    // bootstrap.
     store.remove_group(header.group)?;
     machine.apply(Chosen { upto, commands: &[] }, &mut vec![])?;
     let applied = machine.applied();

@@ -1,4 +1,4 @@
-//! Copies of nodes' disks that run beside the nodes.
+//! Detects processes that run on a copy of a node's disk while the original is running.
 
 use std::{format, sync::Arc, vec::Vec};
 
@@ -6,9 +6,9 @@ use super::super::{Environment, Node};
 use crate::transport::Duplicate;
 
 impl Node {
-    /// Processes that run on copies of the nodes' disks, and call this node or are found by it: a restored backup, as a rule,
-    /// that was started beside the original. They are refused, and do no harm; those that have not been seen for a minute are
-    /// left out. A node that is such a copy itself halts.
+    /// The processes seen in the last minute that run on a copy of some node's disk, typically a backup that
+    /// was restored while the original is still running. Their connections are refused, so they do no harm. A
+    /// node that finds that it is such a copy halts.
     pub fn duplicates(&self) -> Vec<Duplicate> {
         self.environment.transport.doubles()
     }
@@ -19,7 +19,8 @@ impl Node {
     }
 }
 
-/// Halts the node if it turns out to run on a copy of its disk, while the original runs too. The transport is silent by then.
+/// Halts the node if it runs on a copy of its disk while the original is running. The transport has already
+/// stopped sending by then.
 pub(super) async fn watch(environment: Arc<Environment>) {
     let own = environment.identity.node;
     loop {

@@ -1,4 +1,4 @@
-//! Writes of several groups that share one write of the store.
+//! Merges the writes of several groups into one storage write.
 
 use std::{mem, vec::Vec};
 
@@ -23,7 +23,7 @@ impl Merged {
         self.writes.iter().any(|write| changes(&write.ops, range))
     }
 
-    /// Takes all changes out, those of each group together, so that the store turns to each group once.
+    /// Takes all operations, sorted by group so that the store visits each group once.
     pub(super) fn take_batch(&mut self) -> WriteBatch {
         self.writes.sort_by_key(|write| write.group);
         let mut ops = Vec::with_capacity(self.writes.iter().map(|write| write.ops.len()).sum());
@@ -35,7 +35,7 @@ impl Merged {
     }
 }
 
-/// Whether these changes, once written, change what is read of the range. What is trimmed nobody reads.
+/// Whether `ops` affect a read of `range`. Trims do not, since trimmed entries are never read.
 pub(super) fn changes(ops: &[WriteOp], range: &Range) -> bool {
     ops.iter().filter(|op| op.group() == range.group).any(|op| match op {
         WriteOp::Accept { slot, .. } => (range.first..=range.last).contains(slot),

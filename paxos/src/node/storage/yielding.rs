@@ -1,22 +1,23 @@
-//! When the store's thread yields the processor.
+//! Decides when the storage thread yields the CPU.
 
 use std::{thread, time::Duration};
 
 use tokio::time::Instant;
 
-/// Whoever keeps the processor for longer after a yield has other things to do than to hand over writes.
+/// A yield that takes longer gave the CPU to unrelated work, not to a thread that submits writes.
 const QUICK_YIELD: Duration = Duration::from_millis(1);
-/// How many writes in a row go without a yield at the most, however slow the yields are.
+/// The maximum number of consecutive writes without a yield.
 const MAX_PAUSE: u32 = 1_023;
 
-/// Yields to the thread that the storage thread displaced by waking up. That is usually the one that hands over writes, so
-/// what it was about to hand over shares the next sync. Next to programs that keep the processor busy, it hardly ever
-/// yields.
+/// Yields to the thread that the storage thread preempted when it woke up. That thread is usually submitting
+/// writes, which can then share the next sync. If other programs keep the CPU busy, yields are slow and back
+/// off exponentially.
 #[derive(Debug, Default)]
 pub(super) struct YieldPolicy {
     /// Writes until the next yield.
     pause: u32,
-    /// What `pause` was after the last yield: 0 if that was quick, else ever longer.
+    /// The value of `pause` after the last yield: 0 after a quick one, and roughly doubled after each slow
+    /// one.
     last_pause: u32,
 }
 
