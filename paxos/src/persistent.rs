@@ -37,7 +37,8 @@ pub trait Persistent {
     /// durable, and write the part of the state that is not in the database, which is usually nothing.
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError>;
 
-    /// Called at start, before any `apply`, with the bytes of the checkpoint taken at `upto`, if there is one.
+    /// Called at start, before any `apply`, with the bytes of the checkpoint taken at `upto`, if there is
+    /// one.
     ///
     /// A database that is behind `upto` is not an error: the machine stays where it is, and the node brings
     /// it up to date from the log or from a peer.

@@ -17,10 +17,10 @@ pub(crate) const BOOTSTRAP_ADVICE: &str = "To start a new group from this state,
     node with an empty data directory, and let the others join with empty state. To take the group's state \
     instead, move the database away and start the node again";
 
-/// What the store holds of a group's log.
+/// A summary of a group's stored log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogState {
-    /// The store knows nothing of the group.
+    /// The store has no record of the group.
     pub(crate) is_empty: bool,
     pub(crate) trimmed: Slot,
 }
@@ -68,7 +68,7 @@ pub(crate) fn open(
     if let Some(other) = stored.filter(|stored| !stored.is_same_group(own)) {
         return Err(foreign(own, &describe(other)));
     }
-    // Without a provenance, a database beside a log was written before its machine became `Persistent`.
+    // A database that has a log but no provenance was written before its machine became `Persistent`.
     let is_trusted = reaches == Slot::ZERO || (!log.is_empty && stored.is_none_or(|stored| stored == own));
     if !is_trusted {
         return open_distrusted(store, own, log, machine);
@@ -97,8 +97,8 @@ pub(crate) fn open(
     Ok(opened)
 }
 
-/// Reopens the machine from the checkpoint. Returns its header if the replica can start from it: it belongs to
-/// this log, the log continues behind it, and the database has reached it.
+/// Reopens the machine from the checkpoint. Returns its header if the replica can start from it: it belongs
+/// to this log, the log continues from it, and the database has reached it.
 pub(crate) fn reopen<E: From<SnapshotError> + From<MachineError>>(
     checkpoints: &dyn CheckpointStore,
     own: Provenance,

@@ -1,8 +1,8 @@
-//! Several state machines in one group, told apart by a machine id.
+//! Runs several state machines in one group, addressed by machine id.
 //!
-//! A group is one log, so its machines share one order, one leader, one snapshot and one disk write per entry: cheaper
-//! than a group for each when they are small, and a reader sees them all as of one slot. A slow machine delays the
-//! others; machines that should fail and scale apart belong in groups of their own.
+//! The machines share the group's log, leader, snapshot and disk writes. For small machines that is cheaper
+//! than a group each, and a reader sees them all at the same slot. A slow machine delays the others, so
+//! machines that should fail or scale independently belong in separate groups.
 //!
 //! ```
 //! # use paxos::{StateMachine, router::{MachineId, Router, RouterError}};
@@ -17,27 +17,29 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What cannot wedge a group
+//! # Errors
 //!
-//! A command for an id that no machine has is refused before it is proposed ([`Routes::command`]). If one is chosen all the
-//! same (proposed by a node of another version, or with bytes of its own), every replica skips it, with the same answer
-//! ([`RouterError::UnknownMachine`]) and an alarm ([`Routes::skipped`], and an error in the log), and goes on.
+//! [`Routes::command`] rejects a command for an unknown machine id before it is proposed. Such a command can
+//! still be chosen if it comes from another version or was encoded by hand. It does not block the group:
+//! every replica skips it, answers with [`RouterError::UnknownMachine`], logs an error and counts it in
+//! [`Routes::skipped`].
 //!
-//! What a machine *rejects* is a reply of its own. An *error* or a panic of one machine's `apply` says that this replica
-//! cannot follow the log, as for any machine: the group halts on this node, all its machines with it. To go on with the
-//! others would leave a replica that looks alive and holds a part of its state that nobody can rely on.
+//! A machine *rejects* a command through its own reply. An *error* or a panic in any machine's `apply` halts
+//! the whole group on this node. Continuing with the other machines would leave a replica that looks healthy
+//! although part of its state is unreliable.
 //!
-//! # Machines come and go
+//! # Adding and removing machines
 //!
-//! All replicas must do the same with the same command, though their nodes are upgraded one after the other:
+//! All replicas must handle each command identically, even during a rolling upgrade:
 //!
-//! - *To add one*: roll out a version that has it as [`added_machine`](Router::added_machine), to all nodes; only then propose
-//!   commands for it. A snapshot of an older version does not hold it, and then it begins empty, as it was. From the
-//!   version after that on it is a plain [`machine`](Router::machine).
-//! - *To remove one*: stop proposing for it, on all nodes; then roll out a version that has its id as
-//!   [`retired`](Router::retired): its part of older snapshots is skipped. The id must never be used again, and must
-//!   stay retired for as long as a snapshot that holds it may come up.
-//! - A snapshot that lacks a machine, or holds one that the router does not know, is refused with the reason.
+//! - *To add a machine*, roll out a version that registers it with [`added_machine`](Router::added_machine)
+//!   to all nodes, and only then propose commands for it. Restoring an older snapshot, which lacks the
+//!   machine, leaves it empty. Later versions register it with [`machine`](Router::machine).
+//! - *To remove a machine*, stop proposing commands for it on all nodes, then roll out a version that
+//!   declares its id [`retired`](Router::retired). Its part of older snapshots is skipped. Never reuse the
+//!   id, and keep it retired while any snapshot may still contain it.
+//!
+//! Otherwise, a snapshot that lacks a machine or contains an unknown one is rejected.
 
 mod checkpoint;
 mod group;
@@ -69,7 +71,7 @@ use crate::{
     varint,
 };
 
-/// Names a machine of a [`Router`].
+/// Identifies a machine within a [`Router`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MachineId(pub u32);
@@ -80,25 +82,26 @@ impl fmt::Display for MachineId {
     }
 }
 
-/// Why a routed command or query has no reply of a machine.
+/// Why a routed command or query failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouterError {
-    /// Did not happen: no machine of the group has this id.
+    /// The group has no machine with this id, so nothing was executed.
     #[error("the group has no machine {0}; it has {1}")]
     UnknownMachine(MachineId, String),
-    /// The proposal has no reply; the error says whether it happened.
+    /// The proposal failed. The error says whether the command may have been executed.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The read has no answer.
+    /// The read failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The group does not run a [`Router`] of this version. Nothing happened if this one does.
+    /// The reply is not in this [`Router`] version's format. If the group does run this router, nothing was
+    /// executed.
     #[error("the group's reply is none of a router: does it run one?")]
     Malformed,
 }
 
-/// The ids of a router's machines, and its alarm. Cheap to clone.
+/// Addresses a router's machines, and exposes its count of skipped commands. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Routes {
     ids: Arc<[MachineId]>,
@@ -106,7 +109,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// The command to propose, for one of the machines; or the query to ask.
+    /// Encodes a command or query for `machine`.
     pub fn command(&self, machine: MachineId, payload: &[u8]) -> Result<Bytes, RouterError> {
         if !self.ids.contains(&machine) {
             return Err(self.unknown(machine));
@@ -117,7 +120,7 @@ impl Routes {
         Ok(command.into())
     }
 
-    /// What the answer to a command or query says.
+    /// Extracts the machine's reply from the router's answer to a command or query.
     pub fn reply(&self, answer: &Bytes) -> Result<Bytes, RouterError> {
         match answer.split_first() {
             Some((&REPLY, _)) => Ok(answer.slice(1..)),
@@ -134,8 +137,8 @@ impl Routes {
         &self.ids
     }
 
-    /// How many commands this replica has skipped because no machine has their id: an alarm, and always zero as long
-    /// as all nodes run the same machines.
+    /// How many commands this replica has skipped because of an unknown machine id. It stays zero while all
+    /// nodes run the same machines, so alert on any other value.
     pub fn skipped(&self) -> u64 {
         self.skipped.load(Relaxed)
     }
@@ -148,27 +151,27 @@ impl Routes {
 
 /// A machine's reply follows.
 const REPLY: u8 = 0;
-/// An id follows that no machine has.
+/// An unknown machine id follows.
 const UNKNOWN: u8 = 1;
-/// These bytes name no machine.
+/// The command has no valid machine id.
 const MALFORMED: u8 = 2;
-/// The machine has kept the effect of this command on its disk, and its reply was given in an earlier life.
+/// An on-disk machine applied this command before the restart, and its reply is no longer available.
 const BEFORE: u8 = 3;
 
-/// A machine and its part of the run under way.
+/// A machine and its share of the current run.
 struct Routed {
     machine: Box<dyn StateMachine>,
-    /// Its snapshot when it was empty, if a snapshot without it means just that.
+    /// A snapshot of the empty machine, restored if a router snapshot lacks this machine.
     empty: Option<Vec<u8>>,
     /// Older versions of the router lack this machine.
     is_added: bool,
     commands: Vec<ApplyCommand>,
-    /// Which replies of the run are its own.
+    /// The positions of its commands among the run's replies.
     indexes: Vec<usize>,
     replies: Vec<Bytes>,
 }
 
-/// A [`StateMachine`] made of several. See the [module](self).
+/// A [`StateMachine`] composed of several machines. See the [module documentation](self).
 #[derive(Default)]
 pub struct Router {
     machines: BTreeMap<MachineId, Routed>,
@@ -203,7 +206,7 @@ impl Router {
         self.with(id, Box::new(machine), None)
     }
 
-    /// Adds a machine that snapshots of an older version do not hold: it begins empty then.
+    /// Adds a machine that older versions' snapshots lack. Restoring such a snapshot leaves it empty.
     ///
     /// # Panics
     ///
@@ -219,7 +222,7 @@ impl Router {
         router
     }
 
-    /// Says that an id belonged to a machine that is gone: its part of a snapshot is skipped.
+    /// Declares that `id` belonged to a removed machine, whose part of a snapshot is skipped.
     ///
     /// # Panics
     ///
@@ -262,14 +265,14 @@ impl Router {
         Ok(())
     }
 
-    /// What is needed to address the machines, once they are all there.
+    /// Returns the routes to the machines. Call it after all of them have been added.
     pub fn routes(&self) -> Routes {
         Routes { ids: self.machines.keys().copied().collect(), skipped: Arc::clone(&self.skipped) }
     }
 
     fn skip(&self, command: &ApplyCommand, id: Option<MachineId>) -> Bytes {
         let count = self.skipped.fetch_add(1, Relaxed) + 1;
-        // A flood of them fills no log.
+        // Back off exponentially, so that a flood of such commands does not fill the log.
         if count.is_power_of_two() {
             tracing::error!(
                 slot = command.slot.0,
@@ -282,7 +285,7 @@ impl Router {
         not_routed(id)
     }
 
-    /// Gives each machine its commands of the run; the others are answered.
+    /// Distributes the run's commands to their machines, and answers those that no machine will apply.
     fn sort(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) {
         for (index, command) in (replies.len()..).zip(chosen.commands) {
             let (id, payload) = split(&command.payload);
@@ -325,7 +328,7 @@ fn routed_reply(reply: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Whose these bytes are, and what is for it.
+/// Splits a command or query into its machine id and payload.
 fn split(bytes: &Bytes) -> (Option<MachineId>, Bytes) {
     let mut rest = &bytes[..];
     let id = varint::take(&mut rest).and_then(|id| u32::try_from(id).ok());
@@ -355,7 +358,7 @@ impl Routed {
 }
 
 impl StateMachine for Router {
-    /// What all machines have applied. Those that keep their state on disk may be further.
+    /// The slot that all machines have applied. On-disk machines may be ahead of it.
     fn applied(&self) -> Slot {
         self.applied
     }
@@ -426,7 +429,7 @@ impl StateMachine for Router {
         Ok(())
     }
 
-    /// Of all machines; `None` if one has none, or they are not at one slot.
+    /// Covers all machines. `None` if one has no digest, or if they are at different slots.
     fn digest(&self) -> Option<u64> {
         if self.reaches() != self.applied {
             return None;
@@ -443,8 +446,8 @@ impl StateMachine for Router {
         Some(Box::new(FrozenDigests(frozen.collect::<Option<_>>()?)))
     }
 
-    /// If the digests of all machines are stable, and none is being added or retired: versions of a router
-    /// with different machines have different digests.
+    /// True if all machines have stable digests and none is being added or retired, since routers with
+    /// different machines have different digests.
     fn digest_is_stable(&self) -> bool {
         self.retired.is_empty()
             && self.machines.values().all(|routed| !routed.is_added && routed.machine.digest_is_stable())

@@ -1,4 +1,4 @@
-//! Snapshots: what stands beside the machine's state in them, and where they are kept.
+//! Snapshot metadata and snapshot stores.
 
 #[cfg(feature = "std")]
 mod files;
@@ -28,42 +28,42 @@ pub use self::{
 };
 use crate::types::{ChosenMembership, GroupId, Incarnation, NodeId, ProposalId, Slot};
 
-/// Everything beside the machine's state that a replica needs in order to go on from a snapshot: the state as of a slot,
-/// in place of all entries up to it.
+/// The metadata that a replica needs, in addition to the machine's state, to resume from a snapshot. A
+/// snapshot replaces all log entries up to its slot.
 ///
-/// The replica makes it ([`Output::TakeSnapshot`](crate::core::Output::TakeSnapshot)); whoever keeps the snapshot keeps
-/// it together with the machine's bytes, and gives it back unaltered
+/// The replica creates the header ([`Output::TakeSnapshot`](crate::core::Output::TakeSnapshot)). The driver
+/// stores it with the machine's bytes and passes it back unchanged
 /// ([`Start::snapshot`](crate::core::Start::snapshot),
 /// [`Input::SnapshotReceived`](crate::core::Input::SnapshotReceived)).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotHeader {
-    /// Whose state it is.
+    /// The snapshot's group.
     pub group: GroupId,
-    /// The state is that after this slot: it holds the effects of all slots up to it, and of no other.
+    /// The state reflects exactly the slots up to and including this one.
     pub upto: Slot,
-    /// The last membership chosen at or below `upto`: the one in force after it.
+    /// The membership in effect after `upto`: the last one chosen at or below it.
     pub membership: ChosenMembership,
-    /// Which commands the state has seen: the same command in a later slot is a copy.
+    /// The duplicate filter at `upto`.
     pub origins: Origins,
-    /// The running hash over everything applied up to `upto` ([`LogHash`](crate::core::LogHash)); zero if it is not
-    /// known.
+    /// The running hash of all entries up to `upto` ([`LogHash`](crate::core::LogHash)), or zero if it is
+    /// unknown.
     pub hash: u64,
 }
 
-/// A snapshot's header cannot be read.
+/// A snapshot header could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed snapshot header: {0}")]
 pub struct MalformedHeader(alloc::string::String);
 
 impl SnapshotHeader {
-    /// The header as bytes: a CBOR map by name, so that a later version can add to it.
+    /// Encodes the header as a CBOR map with named fields, so that later versions can add fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         ciborium::into_writer(self, &mut bytes).expect("plain fields can be encoded into memory");
         bytes
     }
 
-    /// Reads what [`encode`](Self::encode) wrote. All bytes have to be used.
+    /// Decodes the output of [`encode`](Self::encode). Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedHeader> {
         let mut rest = bytes;
         let header =
@@ -72,17 +72,17 @@ impl SnapshotHeader {
     }
 }
 
-/// Which command of each node comes next: the duplicate filter.
+/// The duplicate filter, which tracks the next expected command from each node.
 ///
-/// A node numbers its commands 1, 2, 3, ... in each of its lives, and sends them again, in order, until they are
-/// applied. A command counts only if it is the next one of its origin's latest life. Every replica filters the same log,
-/// so all skip the same commands, and each command takes effect at most once and in its origin's order.
+/// In each incarnation a node numbers its commands from 1, and resends them in order until they are applied.
+/// A command is applied only if it is the next one from its node's latest incarnation. All replicas filter
+/// the same log and skip the same commands, so each takes effect at most once and in its node's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Origins(BTreeMap<NodeId, (Incarnation, u64)>);
 
 impl Origins {
-    /// Counts the command; false if it must be skipped.
+    /// Records the command. Returns `false` if it must be skipped.
     pub(crate) fn admit(&mut self, id: ProposalId) -> bool {
         let known = self.0.get_mut(&id.node);
         let counts = id.sequence != 0 && next_of(known.as_deref(), id.incarnation) == id.sequence;
@@ -96,13 +96,13 @@ impl Origins {
         counts
     }
 
-    /// The next sequence number of a node's life; zero if a later life has been seen.
+    /// The next sequence number of a node's incarnation, or zero if a later incarnation has been seen.
     pub(crate) fn next(&self, node: NodeId, incarnation: Incarnation) -> u64 {
         next_of(self.0.get(&node), incarnation)
     }
 }
 
-/// The next sequence number of a life, from the last command that counted of any life of that node.
+/// The next sequence number of `incarnation`, given the last command admitted from its node.
 fn next_of(known: Option<&(Incarnation, u64)>, incarnation: Incarnation) -> u64 {
     match known {
         Some((latest, _)) if *latest > incarnation => 0,

@@ -1,4 +1,4 @@
-//! The `StateMachine` trait: the service that is replicated.
+//! The `StateMachine` trait, which a replicated service implements.
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
@@ -9,31 +9,35 @@ use crate::{
     types::{Ballot, ProposalId, Slot},
 };
 
-/// A command that is chosen and must be applied now.
+/// A chosen command, ready to be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyCommand {
-    /// The slot of the entry that holds it.
+    /// The slot of the log entry that holds the command.
     pub slot: Slot,
-    /// The ballot of the leader that first proposed it, the same on every replica: a fencing token. A machine that
-    /// fences keeps the highest it has seen, since entries of a deposed leader may still be chosen later.
+    /// The ballot of the leader that first proposed the command. It is the same on every replica and can
+    /// serve as a fencing token. A machine that fences must keep the highest ballot it has seen, since a
+    /// deposed leader's entries may still be chosen later.
     pub ballot: Ballot,
-    /// Who proposed it.
+    /// Identifies the proposal and the node that made it.
     pub id: ProposalId,
-    /// The command itself.
+    /// The command's bytes.
     pub payload: Bytes,
 }
 
-/// A run of chosen commands, in order.
+/// A *run*: a batch of consecutive chosen commands, in log order.
 #[derive(Clone, Copy, Debug)]
 pub struct Chosen<'a> {
-    /// After this run the machine has applied all slots up to this one, whether or not they held commands.
+    /// The last slot of the run. Afterwards the machine has applied all slots up to it, including those
+    /// without commands.
     pub upto: Slot,
     /// The commands; may be empty.
     pub commands: &'a [ApplyCommand],
 }
 
-/// A replica cannot follow the log any more: it halts, says why, and never applies again. Not for a command that the
-/// service rejects: that is a *reply*, the same on every replica.
+/// A fatal error: the replica can no longer follow the log. It halts with this reason and applies nothing
+/// more.
+///
+/// Do not use it to reject a command. A rejection is a *reply*, which is the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("state machine failed: {0}")]
 pub struct MachineError(pub String);
@@ -45,9 +49,9 @@ impl MachineError {
     }
 }
 
-/// A frozen state, to be written somewhere while the machine goes on applying.
+/// A frozen state that is written out while the machine continues to apply commands.
 pub trait SnapshotSource: Send {
-    /// Writes the whole state. Called once, from a thread where it may block.
+    /// Writes the whole state. Called once, on a thread where it may block.
     fn write_to(self: Box<Self>, to: &mut dyn std::io::Write) -> std::io::Result<()>;
 }
 
@@ -65,13 +69,14 @@ impl QueryError {
 }
 
 /// Answers queries on blocking threads, in parallel with each other and with
-/// [`apply`](StateMachine::apply): a pool of read-only connections, for example. See [`StateMachine::reader`].
+/// [`apply`](StateMachine::apply): a pool of read-only connections, for example. See
+/// [`StateMachine::reader`].
 pub trait ParallelReader: Send + Sync {
     /// Opens a consistent view of the state, such as a read transaction. It must include every `apply` that
     /// has returned, and no partly applied command. A view serves one `Group::query` or `Group::query_all`.
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError>;
 
-    /// How many views may be open at once. Further reads wait without occupying a thread. Asked once.
+    /// How many views may be open at once. Further reads wait without occupying a thread. Called once.
     fn max_views(&self) -> usize {
         8
     }
@@ -106,52 +111,62 @@ impl DigestSource for u64 {
     }
 }
 
-/// A service. Deterministic: the same commands in the same order give the same state and the same replies on every
-/// replica, however they are grouped into runs. So `apply` must not look at clocks, randomness, addresses, the order of
-/// a hash map, or where a run begins. `paxos::testing::state_machine` puts a machine through this contract.
+/// A replicated service.
 ///
-/// Most services need not implement this: [`TypedStateMachine`](crate::typed::TypedStateMachine) has typed commands and
-/// writes its snapshots itself, and [`Typed`](crate::typed::Typed) makes a `StateMachine` of it.
+/// It must be deterministic: the same commands in the same order must produce the same state and replies on
+/// every replica, however they are batched. `apply` must therefore not depend on clocks, randomness, memory
+/// addresses, hash map iteration order or run boundaries. `paxos::testing::state_machine` tests a machine
+/// against this contract.
 ///
-/// # What it is sent
+/// Most services need not implement this trait. A [`TypedStateMachine`](crate::typed::TypedStateMachine) has
+/// typed commands and gets snapshots automatically, and [`Typed`](crate::typed::Typed) adapts it to
+/// `StateMachine`.
 ///
-/// - *Runs* ([`Chosen`]): each goes on where the machine is, at [`applied`](Self::applied), and ends at a higher slot. Where one
-///   ends and the next begins differs between replicas, and after a restart.
-/// - *Runs without commands*, and slots without any in the middle of a run: the log also holds no-ops and memberships. Such
-///   a run moves [`applied`](Self::applied) on, and changes nothing else.
-/// - *Commands of any bytes*: none at all, garbage, and the same bytes again, if a client says the same twice. Several
-///   commands may share a slot.
-/// - *Ballots* that go down from one slot to the next: what an old leader began may be chosen behind what a newer one has.
-///   The ids of one node's commands go up: by one, or to the first one of its next life.
+/// # Input
 ///
-/// After a restart a machine in memory is sent everything again that the newest snapshot does not hold, and a machine on
-/// disk everything above the slot where it starts. So what `apply` does beside changing the state (a mail, a line in a
-/// log) is done again then, as it is done on every replica.
+/// A machine must handle:
 ///
-/// Never: a slot twice in one life, or one below [`applied`](Self::applied); a command that was proposed once and is
-/// in the log twice (the copy is left out); any call after an error or a panic of [`apply`](Self::apply) or
-/// [`restore`](Self::restore); a call while another one is under way;
-/// [`snapshot`](Self::snapshot) in the middle of a run; [`restore`](Self::restore) to a slot that is applied already,
-/// unless the machine is [`Persistent`].
+/// - *Runs* of commands ([`Chosen`]). Each starts after [`applied`](Self::applied) and ends at a higher slot.
+///   Run boundaries differ between replicas and across restarts.
+/// - *Empty runs*, and slots without commands within a run, because the log also holds no-ops and membership
+///   changes. An empty run only advances [`applied`](Self::applied).
+/// - *Arbitrary payloads*: empty, malformed, or identical to an earlier one if a client submits it twice.
+///   Several commands may share a slot.
+/// - *Decreasing ballots*, because an old leader's entry may be chosen after a newer leader's. Each node's
+///   proposal ids do increase: by one, or to the first id of a later incarnation.
 ///
-/// # Calls
+/// After a restart, an in-memory machine is given all commands after the newest snapshot, and an on-disk
+/// machine all commands after its own slot. Side effects of `apply`, such as sending an email, are therefore
+/// repeated after a restart, and also occur on every replica.
 ///
-/// One call at a time, in the group's turns. `apply` and `query` should not block; what they do delays the whole group
-/// (and, on a runtime with a single thread, the whole node). A machine that must block says so:
-/// [`may_block`](Self::may_block). To answer queries in parallel, it offers a [`reader`](Self::reader).
+/// The node guarantees that:
+///
+/// - a machine never receives a slot twice, or one at or below [`applied`](Self::applied);
+/// - a proposal that appears in the log twice is applied only once;
+/// - nothing is called after [`apply`](Self::apply) or [`restore`](Self::restore) has failed or panicked;
+/// - [`snapshot`](Self::snapshot) is called only between runs;
+/// - [`restore`](Self::restore) never goes to an already applied slot, unless the machine is [`Persistent`].
+///
+/// # Concurrency
+///
+/// Calls never overlap, and by default run in the group's event loop. `apply` and `query` should not block
+/// there, since they delay the whole group, and on a single-threaded runtime the whole node. A machine that
+/// has to block declares that with [`may_block`](Self::may_block). To answer queries in parallel, it provides
+/// a [`reader`](Self::reader).
 ///
 /// # Errors
 ///
-/// A command that the service rejects, or cannot even read, is a *reply*: every replica gives the same, and goes on. An
-/// error or a panic of `apply` says that this replica cannot follow any more: the group halts on this node, the reason
-/// is in its status, and the machine is not called again. An error or a panic of a query fails only that read.
+/// A command that the service rejects or cannot parse must produce a *reply*, the same on every replica. An
+/// error or a panic in `apply` means that this replica cannot continue: the group halts on this node, its
+/// status shows the reason, and the machine is not called again. An error or a panic in a query fails only
+/// that read.
 ///
-/// # What a crash leaves
+/// # Crash recovery
 ///
-/// A machine in memory starts empty, with [`applied`](Self::applied) and [`durable`](Self::durable) at
-/// [`Slot::ZERO`], and is brought up to date from a snapshot and the log. A machine that keeps its state on disk
-/// starts where it made it durable, and is given everything above it. It must make the state and the slot durable
-/// together: a slot that is behind its state would have commands applied twice, one that is ahead would lose them.
+/// An in-memory machine starts empty, with [`applied`](Self::applied) and [`durable`](Self::durable) at
+/// [`Slot::ZERO`], and catches up from a snapshot and the log. An on-disk machine starts at its last durable
+/// slot and is given everything after it. It must persist the state and the slot atomically: if the slot
+/// lags, commands are applied twice, and if it is ahead, they are lost.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "not a `StateMachine`",
@@ -159,43 +174,47 @@ impl DigestSource for u64 {
     note = "or implement `paxos::StateMachine` itself, for commands and snapshots of your own format"
 )]
 pub trait StateMachine: Send + 'static {
-    /// The last slot whose effects the state holds.
+    /// The last slot that has been applied to the state.
     fn applied(&self) -> Slot;
 
-    /// The last slot of which any effect shows in the state: [`applied`](Self::applied), as a rule. A machine that is
-    /// made of several is ahead of itself while some of them, on disk, hold more than the others. Until the others have
-    /// caught up its state is that of no slot, so no snapshot is taken of it and it has no digest.
+    /// The highest slot that has affected any part of the state. This is usually [`applied`](Self::applied).
+    ///
+    /// It is higher in a composite machine whose on-disk parts are ahead of its other parts. Until those
+    /// catch up, the state corresponds to no single slot, so it has no snapshot and no digest.
     fn reaches(&self) -> Slot {
         self.applied()
     }
 
-    /// The last slot whose effects survive a crash of the process. Machines in memory keep the default.
+    /// The last slot whose effects survive a process crash. In-memory machines keep the default.
     fn durable(&self) -> Slot {
         Slot::ZERO
     }
 
-    /// A machine that keeps its state in a database implements [`Persistent`] and returns `Some(self)`. Its log is
-    /// then trimmed without copying the state, and its database cannot be mistaken for that of another log. The
-    /// answer must not change during the machine's lifetime.
+    /// A machine that keeps its state in a database implements [`Persistent`] and returns `Some(self)`. Its
+    /// log is then trimmed without copying the state, and its database cannot be mistaken for that of another
+    /// log. The answer must not change during the machine's lifetime.
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         None
     }
 
-    /// Whether [`apply`](Self::apply) or [`query`](Self::query) may take long or wait for a disk, a lock or a
-    /// future. Asked once, when the group starts. If so, both run on a blocking thread, one call at a time, and
-    /// only the group's own reads and commands wait for them: the group keeps voting and answering heartbeats.
-    /// That costs two thread switches per run or batch of queries, so the default is no.
+    /// Whether [`apply`](Self::apply) or [`query`](Self::query) may be slow, or wait for a disk, a lock or a
+    /// future. Called once, when the group starts.
     ///
-    /// On such a thread `tokio::runtime::Handle::current().block_on(..)` runs a future to its end.
+    /// If `true`, both run on a blocking thread, one call at a time. Only the group's own reads and commands
+    /// wait for them; it keeps voting and answering heartbeats. That costs two thread switches per run or
+    /// batch of queries, so the default is `false`.
+    ///
+    /// On that thread, `tokio::runtime::Handle::current().block_on(..)` can be used to wait for a future.
     fn may_block(&self) -> bool {
         false
     }
 
     /// Applies a run of commands and pushes exactly one reply for each, in order. Afterwards
-    /// [`applied`](Self::applied) is `chosen.upto`. Slots never come twice in one life and never go back.
+    /// [`applied`](Self::applied) must return `chosen.upto`. Slots are strictly increasing from one run to
+    /// the next.
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError>;
 
-    /// Answers a read from the state as it is. Must not change it.
+    /// Answers a query from the current state, without changing it.
     fn query(&self, query: Bytes) -> Bytes;
 
     /// [`query`](Self::query) for machines whose reads can fail, on an I/O error for example. The node calls
@@ -204,25 +223,27 @@ pub trait StateMachine: Send + 'static {
         Ok(self.query(query))
     }
 
-    /// A reader that answers queries in parallel with each other and with [`apply`](Self::apply). Asked when
+    /// A reader that answers queries in parallel with each other and with [`apply`](Self::apply). Called when
     /// the group starts and after each [`restore`](Self::restore); must not block. Before a restore the node
     /// waits for all views to close, and drops the reader.
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
         None
     }
 
-    /// Freezes the state as of [`applied`](Self::applied), which is also what it [`reaches`](Self::reaches); should take
-    /// microseconds, the writing comes later, while [`apply`](Self::apply) goes on. Changes nothing. What is applied later
-    /// must not show in it.
+    /// Freezes the state at [`applied`](Self::applied), without changing it. Only called while that equals
+    /// [`reaches`](Self::reaches).
     ///
-    /// The log is trimmed behind a snapshot when all its bytes have been read back from the store. Whether they are a state
-    /// that [`restore`](Self::restore) takes, only the machine can tell: wrap the source into a
-    /// [`ReadBack`](crate::snapshot::ReadBack), and a snapshot that cannot be read is never kept.
+    /// This should take microseconds. The returned source is written later, concurrently with
+    /// [`apply`](Self::apply), and must not reflect later commands.
+    ///
+    /// The log is trimmed once the snapshot's bytes have been read back from the store. Only the machine can
+    /// check that [`restore`](Self::restore) would accept them. Wrap the source in a
+    /// [`ReadBack`](crate::snapshot::ReadBack) so that an unreadable snapshot is never kept.
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError>;
 
-    /// Replaces the whole state, whatever it was, by a snapshot as of `upto`; [`applied`](Self::applied) is `upto` then.
-    /// From the same commands on it gives the same replies as the machine that the snapshot was taken of. After an error
-    /// the machine is not used any more.
+    /// Replaces the whole state with the snapshot taken at `upto`. Afterwards [`applied`](Self::applied) must
+    /// return `upto`, and the machine must behave exactly like the one that took the snapshot. After an error
+    /// the machine is not used again.
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError>;
 
     /// A digest of the state, for comparing replicas at the same slot; `None` if the machine has none.
@@ -233,7 +254,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Freezes the state as of [`applied`](Self::applied), for the digest that replicas compare. Called where
-    /// [`apply`](Self::apply) is called, between two runs; the slow part belongs in [`DigestSource::compute`].
+    /// [`apply`](Self::apply) is called, between two runs; the slow part belongs in
+    /// [`DigestSource::compute`].
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         Some(Box::new(self.digest()?))
     }

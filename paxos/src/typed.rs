@@ -51,7 +51,8 @@
 //! - *Nesting* is limited to 4,096 levels in states and 256 levels elsewhere. A value must also be shallow
 //!   enough to clone and drop on a normal thread, whose stack is usually 2 MiB.
 //! - *Strings* may have any length, except that in a command, those that are deserialized by reference
-//!   (`deserialize_str`, which types like `Url` use) are limited to 4,096 bytes. `String` and `Vec<u8>` are not.
+//!   (`deserialize_str`, which types like `Url` use) are limited to 4,096 bytes. `String` and `Vec<u8>` are
+//!   not.
 //! - Map keys may have any type, and floats keep every bit.
 //!
 //! These rules are checked at run time. A *command* that does not round-trip is rejected when it is proposed.

@@ -1,7 +1,7 @@
 //! A router with at least one persistent machine.
 //!
-//! Its checkpoint has the format of its [snapshot](super::snapshot). Each machine's part begins with a byte that
-//! says whether the machine's checkpoint or its full snapshot follows.
+//! Its checkpoint has the format of its [snapshot](super::snapshot). Each machine's part begins with a byte
+//! that says whether the machine's checkpoint or its full snapshot follows.
 
 use std::{
     boxed::Box,

@@ -1,11 +1,11 @@
-//! Handles of the machines.
+//! Handles for the individual machines of a router.
 
 use bytes::Bytes;
 
 use super::{MachineId, RouterError, Routes};
 use crate::node::{self, Group};
 
-/// A handle of one machine in a group that runs a [`Router`](super::Router).
+/// A handle to one machine in a group that runs a [`Router`](super::Router).
 #[derive(Clone, Debug)]
 pub struct RoutedGroup {
     group: Group,
@@ -14,7 +14,7 @@ pub struct RoutedGroup {
 }
 
 impl RoutedGroup {
-    /// The handle of `machine` in `group`; an error if the router has no such machine.
+    /// Creates a handle to `machine` in `group`. Fails if the router has no such machine.
     pub fn new(group: Group, routes: Routes, machine: MachineId) -> Result<Self, RouterError> {
         if !routes.ids.contains(&machine) {
             return Err(routes.unknown(machine));
@@ -27,7 +27,7 @@ impl RoutedGroup {
         &self.group
     }
 
-    /// As [`Group::propose`], for this machine.
+    /// Like [`Group::propose`], for this machine.
     pub fn propose(&self, command: &[u8]) -> impl Future<Output = Result<Bytes, RouterError>> + Send + use<> {
         let proposal = self.routes.command(self.machine, command);
         let proposal = proposal.map(|command| self.group.propose(command));
@@ -35,7 +35,7 @@ impl RoutedGroup {
         async move { routes.reply(&proposal?.await?) }
     }
 
-    /// As [`Group::query`], to this machine.
+    /// Like [`Group::query`], for this machine.
     pub fn query(
         &self,
         read: node::Read,

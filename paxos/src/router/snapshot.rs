@@ -1,7 +1,8 @@
-//! The snapshot of a router: those of its machines, one behind the other.
+//! A router's snapshot: the snapshots of its machines, concatenated.
 //!
-//! It is `PRTR`, a version byte, the count of machines and their ids (u32 each), and for each machine, in this order, its
-//! own snapshot in chunks: a length (u32) and so many bytes; the length zero ends it. All little-endian.
+//! It starts with `PRTR`, a version byte, the number of machines and their ids. Each machine's snapshot
+//! follows in the same order, as length-prefixed chunks that end with a zero length. Counts, ids and lengths
+//! are little-endian `u32`s.
 
 use core::mem;
 use std::{
@@ -43,7 +44,7 @@ impl SnapshotSource for Frozen {
     }
 }
 
-/// Writes what it is given in chunks, none of them empty.
+/// Frames its input as non-empty, length-prefixed chunks.
 struct Chunks<'a> {
     to: &'a mut dyn Write,
     chunk: Vec<u8>,
@@ -74,7 +75,7 @@ impl Write for Chunks<'_> {
 /// One machine's part of a snapshot.
 struct Part<'a> {
     from: &'a mut dyn Read,
-    /// What is left of the chunk.
+    /// The unread bytes of the current chunk.
     left: u32,
     ended: bool,
 }
@@ -136,7 +137,8 @@ fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
 }
 
 impl Router {
-    /// Gives each machine its part with `read`. An added machine without a part is emptied, unless it `may_stay`.
+    /// Gives each machine its part with `read`. An added machine without a part is emptied, unless it
+    /// `may_stay`.
     pub(super) fn read_parts(
         &mut self,
         upto: Slot,

@@ -10,7 +10,7 @@ use crate::{
     types::{Ballot, ProposalId},
 };
 
-/// Joins what it is told. On a disk, if it is told so: then it survives with what it has.
+/// Concatenates its commands. With `on_disk`, it reports its state as durable.
 #[derive(Clone, Debug, Default)]
 struct Text {
     applied: Slot,
@@ -57,7 +57,7 @@ impl StateMachine for Text {
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         self.contents.clear();
-        // Leaves the last line to others.
+        // Strip the newline that `write_to` appends.
         let mut text = String::new();
         from.read_to_string(&mut text).map_err(|error| MachineError(error.to_string()))?;
         self.contents = text.trim_end().into();
@@ -87,7 +87,7 @@ fn command(machine: MachineId, payload: &str) -> Bytes {
     command.into()
 }
 
-/// Each command in a slot of its own, all in one run.
+/// Applies the commands as one run, each in its own slot.
 fn run(router: &mut Router, commands: &[(MachineId, &str)]) -> Result<Vec<Bytes>, MachineError> {
     let first = router.applied.next();
     let commands: Vec<ApplyCommand> = (first.0..)
@@ -153,7 +153,7 @@ fn an_error_of_one_machine_is_one_of_all_and_says_whose() {
 
 #[test]
 fn a_router_conforms() {
-    // The typed machine takes small numbers, and halts at what another version may have written.
+    // The typed machine gets only small CBOR integers, since other well-formed values would halt it.
     let commands: Vec<Bytes> = (0..60_u8)
         .map(|number| match number % 3 {
             0 => command(A, &number.to_string()),
@@ -161,7 +161,7 @@ fn a_router_conforms() {
             _ => command(GONE, &char::from(number % 24).to_string()),
         })
         .collect();
-    // Runs differ, so the query must not tell of them.
+    // Run boundaries vary, so the query goes to the machine whose answer does not count runs.
     let new = || {
         let typed = crate::typed::Typed::new(Sum::default());
         router().machine(GONE, typed)

@@ -1,25 +1,25 @@
-//! Answers that hold the machine's replies, in little memory.
+//! Wraps the machine's replies in answers, with few allocations.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::wire::Answer;
 
-/// So many bytes of short answers share an allocation. An answer that is kept keeps all of it: not more than a few times
-/// of what the bounds on kept replies count for each.
+/// The size of an allocation that short answers share. One cached answer pins all of it, so it is only a
+/// small multiple of what the reply limits charge per answer.
 const SHARED_BYTES: usize = 256;
-/// A longer answer has an allocation of its own.
+/// A longer answer gets its own allocation.
 const MAX_SHARED_ANSWER_BYTES: usize = 64;
 
-/// Wraps replies. Most are short, and nearly each command has one, on every replica.
+/// Wraps replies. This runs for nearly every command on every replica, and most replies are short.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answers {
     buffer: BytesMut,
-    /// The last short answer: machines say the same again and again, so most answers share its bytes.
+    /// The last short answer. Replies often repeat, and then share these bytes.
     last: Bytes,
 }
 
 impl Answers {
-    /// The bytes of [`Answer::Reply`].
+    /// Encodes an [`Answer::Reply`].
     pub(super) fn wrap(&mut self, reply: &[u8]) -> Bytes {
         if self.last.get(1..) == Some(reply) {
             return self.last.clone();

@@ -37,7 +37,7 @@ impl<M: StateMachine> Persistent for Sessions<M> {
     fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         let tables = Tables::read_from(from, self.limits)?;
         self.database()?.reopen(upto, from)?;
-        // The table must never be ahead of the database: it would take commands for executed that were not.
+        // The table must never be ahead of the database, or it would treat unexecuted commands as executed.
         if self.machine.applied() >= upto {
             tables.install(self, upto);
         }

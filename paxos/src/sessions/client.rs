@@ -1,4 +1,4 @@
-//! The client's side of a session.
+//! The session client.
 
 use std::{
     collections::BTreeSet,

@@ -1,50 +1,57 @@
-//! Exactly-once commands round any [`StateMachine`]: a client may repeat a command at any node, after any failure, and it
-//! has one effect and one answer.
+//! Exactly-once commands for any [`StateMachine`]. A client can retry a command on any node after any
+//! failure, and it still takes effect only once, with the same reply.
 //!
-//! [`Sessions`] is a state machine that wraps another one. A client opens a session and numbers its commands in it;
-//! the wrapper executes each number once, keeps the reply for as long as the client may ask for it again, and has all of
-//! that in its snapshots. [`SessionClient`] is the client's side: it numbers, repeats at other nodes, and ends with the
-//! reply or with an error that says truthfully whether the command may have happened. This is what section 6.3 of
-//! Ongaro's *Consensus: Bridging Theory and Practice* describes, with several commands at a time in each session.
+//! [`Sessions`] wraps another state machine. A client opens a session and numbers its commands. The wrapper
+//! executes each number once, caches the reply while the client may still retry, and includes this state in
+//! its snapshots. [`SessionClient`] is the matching client. It numbers commands, retries them on other nodes,
+//! and returns either the reply or an error that says whether the command may have been executed. The design
+//! follows section 6.3 of Ongaro's *Consensus: Bridging Theory and Practice*, with concurrent commands in
+//! each session.
 //!
-//! # What is executed
+//! # Deduplication
 //!
-//! A command is executed if its session lives and its sequence is in the window `acked .. acked + max_window` and was not
-//! executed before; every later copy is answered from the kept reply. `acked` is the highest that the session's client
-//! has sent: it has the answers to everything below, or has given up on it, and nothing below is executed any more. So
-//! giving up is final: once a later command of the session with a higher `acked` is answered, no late copy of the command
-//! can have an effect.
+//! A command is executed if its session is open, its sequence number is in the window
+//! `acked .. acked + max_window`, and that number has not been executed before. Duplicates are answered from
+//! the reply cache.
 //!
-//! Commands that are on their way *at the same time* are executed in the order in which they come, which after a
-//! failure may be another one than that of their sequences: a copy of 7 may overtake the retry of 6. Nothing is held
-//! back or refused because something below it is missing. A client that needs an order waits for the answer to the first
-//! before it sends the second; or it sends both in one burst
-//! ([`SessionClient::call_all`]), which is always repeated in order.
+//! `acked` is the highest value that the client has sent. The client has received or abandoned all answers
+//! below it, and no command below it is executed any more. Abandoning a command is therefore final: once a
+//! command with an `acked` above it has been answered, a delayed copy cannot take effect.
 //!
-//! # When a session ends
+//! *Concurrent* commands execute in log order, which after a failure may differ from sequence order: command
+//! 7 may overtake the retry of command 6. A gap in the sequence never delays or rejects a command. A client
+//! that needs ordering either waits for each reply before sending the next command, or sends one batch with
+//! [`SessionClient::call_all`], which is always retried in order.
 //!
-//! Only the log decides, so all replicas agree: commands carry a stamp (the client's wall clock), and the group's clock
-//! moves on with the fastest of its clients' clocks, by the time that passes between their stamps. A session expires when
-//! the group's clock has moved on by more than its time to live since its last command. What time a client's clock shows
-//! does not matter, and a minute or more without any command is not counted: so a clock that is wrong by years, or is set
-//! to another year, ends no session, and one that is set ahead by less ends only sessions that were about to expire. If
-//! there are [`Limits::max_sessions`] already, opening one ends the least recently used one. A command of a session that is gone, or never was, is answered
-//! [`Expired`](Answer::Expired): that copy is not executed, and never will be, since ids are not used again.
+//! # Expiry
 //!
-//! When kept replies reach a bound the oldest go first. Their commands are still not executed again: whoever repeats one is
-//! told that it was executed and that its reply is gone ([`ReplyDropped`](Answer::ReplyDropped)).
+//! Expiry depends only on the log, so all replicas agree on it. Each command carries a timestamp from its
+//! client's wall clock. The group's clock advances by the time between a client's timestamps, following the
+//! fastest client. A session expires once that clock has advanced by more than the session's TTL since its
+//! last command.
 //!
-//! # The machine inside
+//! Absolute times do not matter, and a jump or idle period of more than a minute is ignored. A client clock
+//! that is wrong by years, or is set to another year, therefore expires no session. A smaller jump expires
+//! only sessions that were about to expire.
 //!
-//! It is given its own bytes of each command, with the slot, ballot (the fencing token) and proposer as they were, and a
-//! run of commands as one run. Queries go to it unchanged. The limits must be the same on all replicas; a snapshot
-//! that was taken under others is refused.
+//! If [`Limits::max_sessions`] sessions are open, opening another evicts the least recently used one. A
+//! command for an unknown session is answered with [`Expired`](Answer::Expired). That attempt is never
+//! executed, since session ids are not reused.
 //!
-//! A machine that keeps its state on disk must be [`Persistent`]; otherwise its state would survive a crash that the
-//! sessions do not, and [`apply`](StateMachine::apply) fails. The sessions are then saved with each checkpoint. After
-//! a restart, the commands between the checkpoint and the database's slot pass through the session table without
-//! being executed again. Their replies are lost, so this replica answers a retry of one with
-//! [`ReplyDropped`](Answer::ReplyDropped).
+//! When the reply cache is full, the oldest replies are evicted. Their commands are still never executed
+//! twice: a retry is answered with [`ReplyDropped`](Answer::ReplyDropped).
+//!
+//! # The inner machine
+//!
+//! It receives each command's payload with the original slot, ballot (the fencing token) and proposal id, and
+//! runs stay batched. Queries pass through unchanged. The limits must be the same on all replicas, and a
+//! snapshot taken with different limits is rejected.
+//!
+//! A machine that keeps its state on disk must be [`Persistent`]; otherwise its state would survive a crash
+//! that the sessions do not, and [`apply`](StateMachine::apply) fails. The sessions are then saved with each
+//! checkpoint. After a restart, the commands between the checkpoint and the database's slot pass through the
+//! session table without being executed again. Their replies are lost, so this replica answers a retry of one
+//! with [`ReplyDropped`](Answer::ReplyDropped).
 
 mod answers;
 mod checkpoint;
@@ -88,18 +95,21 @@ use crate::{
     types::Slot,
 };
 
-/// The bounds of a [`Sessions`] machine. They decide what is executed: the same on all replicas, for ever.
+/// The limits of a [`Sessions`] machine. They affect which commands are executed, so they must be the same on
+/// all replicas and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Limits {
-    /// How many sessions live at a time; at least 1. Default 16 384.
+    /// The maximum number of open sessions; at least 1. Default 16,384.
     pub max_sessions: usize,
-    /// How far above the lowest unanswered sequence of a session another one may be; at least 1. Default 16 384.
+    /// The size of a session's window of sequence numbers, counted from the lowest unacknowledged one; at
+    /// least 1. Default 16,384.
     pub max_window: u64,
-    /// The longest time to live that a session can ask for, in milliseconds. Default one day.
+    /// The longest TTL that a session can request, in milliseconds. Default one day.
     pub max_ttl_ms: u64,
-    /// How many bytes of replies are kept for one session, each counted with 64 more. Default 4 MiB.
+    /// The maximum size of one session's cached replies. Each counts as its length plus 64 bytes. Default 4
+    /// MiB.
     pub max_session_reply_bytes: usize,
-    /// How many bytes of replies are kept for all sessions. Default 64 MiB.
+    /// The maximum size of all cached replies. Default 64 MiB.
     pub max_reply_bytes: usize,
 }
 
@@ -115,7 +125,7 @@ impl Default for Limits {
     }
 }
 
-/// A [`StateMachine`] with exactly-once sessions round it. See the [module](self).
+/// Wraps a [`StateMachine`] to execute commands exactly once. See the [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Sessions<M> {
     machine: M,
@@ -123,9 +133,9 @@ pub struct Sessions<M> {
     applied: Slot,
     table: Table,
     replies: Replies,
-    /// A hash over everything that has been decided, for [`digest`](StateMachine::digest).
+    /// A running hash of all session decisions, for [`digest`](StateMachine::digest).
     hash: u64,
-    /// Of the run under way; empty between runs.
+    /// Scratch space for the current run; empty between runs.
     steps: Vec<Step>,
     commands: Vec<ApplyCommand>,
     inner_replies: Vec<Bytes>,
@@ -133,12 +143,12 @@ pub struct Sessions<M> {
 }
 
 impl<M: StateMachine> Sessions<M> {
-    /// Sessions with the default limits round this machine.
+    /// Wraps `machine`, with the default limits.
     pub fn new(machine: M) -> Self {
         Self::with_limits(machine, Limits::default())
     }
 
-    /// Sessions with these limits round this machine.
+    /// Wraps `machine`, with the given limits.
     pub fn with_limits(mut machine: M, limits: Limits) -> Self {
         let limits = Limits {
             max_sessions: limits.max_sessions.max(1),
@@ -146,7 +156,7 @@ impl<M: StateMachine> Sessions<M> {
             ..limits
         };
         Self {
-            // The table starts empty, wherever the database is.
+            // The table starts empty, whatever slot the database is at.
             applied: if machine.persistent().is_some() { Slot::ZERO } else { machine.applied() },
             machine,
             limits,
@@ -160,7 +170,7 @@ impl<M: StateMachine> Sessions<M> {
         }
     }
 
-    /// The machine inside.
+    /// The inner machine.
     pub const fn machine(&self) -> &M {
         &self.machine
     }
@@ -170,17 +180,17 @@ impl<M: StateMachine> Sessions<M> {
         self.machine
     }
 
-    /// How many sessions live; those whose time is over count until something notices.
+    /// The number of open sessions. Expiry is lazy, so this may include expired ones.
     pub fn sessions(&self) -> usize {
         self.table.len()
     }
 
-    /// How many bytes of replies are kept for clients that may ask again.
+    /// The size of the reply cache, in bytes.
     pub const fn reply_bytes(&self) -> usize {
         self.replies.bytes()
     }
 
-    /// Decides what to do for a command, and what the machine is given of it.
+    /// Decides how to handle a command, and queues its payload if the inner machine must execute it.
     fn decide(&mut self, command: &ApplyCommand) {
         let payload = match Command::decode(&command.payload) {
             Some(Command::Call(call, payload)) => {
@@ -275,9 +285,9 @@ impl<M: StateMachine> Sessions<M> {
         Ok(())
     }
 
-    /// Answers the commands of the run, in order, and keeps and releases replies on the way.
+    /// Answers the run's commands in order, and updates the reply cache.
     fn answer(&mut self, replies: &mut Vec<Bytes>) {
-        // There is one inner reply for each step that takes one: `run_machine` has counted them.
+        // `run_machine` has checked that there is one inner reply for each step that consumes one.
         let mut inner = self.inner_replies.drain(..);
         let mut next = || inner.next().unwrap_or_default();
         for step in &self.steps {
@@ -363,7 +373,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Ok(())
     }
 
-    /// The sessions and the machine inside, if that has a digest.
+    /// Covers the sessions and the inner machine. `None` if that has no digest.
     fn digest(&self) -> Option<u64> {
         let sessions = self.table_digest()?;
         Some(combine_digests(self.machine.digest()?, sessions))

@@ -1,16 +1,16 @@
-//! What sessions have, by place, in pages that a frozen copy shares.
+//! A copy-on-write array of per-session data.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::array;
 
-/// Where a session is in the table, and its replies in [`Replies`](super::replies::Replies). Used again for another
-/// session when it has ended.
+/// A session's index in the table and in [`Replies`](super::replies::Replies). It is reused after the session
+/// ends.
 pub(super) type Place = u32;
 
 /// How many places share a page.
 const PAGE_PLACES: usize = 64;
 
-/// One item for each place. Cloning freezes all of them, in microseconds: a page is copied when one side writes to it.
+/// One item per place. Cloning takes microseconds, because a page is copied only when it is written to.
 #[derive(Clone, Debug)]
 pub(super) struct Pages<T>(Vec<Arc<[T; PAGE_PLACES]>>);
 

@@ -8,8 +8,8 @@ use crate::{error::ProposeError, node::Group, types::NodeId};
 
 pub(super) type Outcome = Result<Bytes, ProposeError>;
 
-/// Where a [`SessionClient`](super::SessionClient) proposes: a [`Group`] handle, or any `Fn(Vec<Bytes>, Duration) -> Future`,
-/// for example over your own network.
+/// Where a [`SessionClient`](super::SessionClient) proposes: a [`Group`] handle, or any
+/// `Fn(Vec<Bytes>, Duration) -> Future`, for example over your own network.
 pub trait Proposer: Send + Sync + 'static {
     /// Proposes commands in order, waits at most `timeout`, and returns one outcome per command. Any error
     /// other than [`Unknown`](ProposeError::Unknown) must guarantee that the command was not executed and

@@ -1,7 +1,8 @@
-//! The replies that clients may ask for again, within bounds in bytes.
+//! The size-limited reply cache, from which retries are answered.
 //!
-//! Replies are kept, released and dropped in the order of the log, after a run has been executed: what is kept does not
-//! depend on where a run begins. When a bound is reached the oldest replies go: of the session, or of all.
+//! Replies are cached, released and evicted in log order after a run has been executed, so the contents do
+//! not depend on run boundaries. When a session's limit or the global limit is reached, the oldest replies
+//! are evicted.
 
 use alloc::collections::VecDeque;
 use std::vec::Vec;
@@ -13,22 +14,22 @@ use super::{
     pages::{Pages, Place},
 };
 
-/// What a kept reply costs beside its bytes, for the bounds.
+/// The overhead that each cached reply is charged, in addition to its length.
 pub(super) const OVERHEAD_BYTES: usize = 64;
 
-/// When the replies of all sessions take too much, so much more goes: this part of the bound. To find the oldest of all
-/// is a lot of work, and must not be done for each.
+/// A global eviction frees an extra `1 / SLACK` of the limit, because finding the oldest replies is too
+/// expensive to repeat for each new one.
 const SLACK: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     pub(super) sequence: u64,
-    /// When it was kept among all replies.
+    /// The reply's insertion order across all sessions.
     pub(super) age: u64,
     pub(super) reply: Bytes,
 }
 
-/// The kept replies of one session, by sequence.
+/// One session's cached replies, sorted by sequence number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OfSession {
     pub(super) kept: VecDeque<Kept>,
@@ -38,7 +39,7 @@ pub(super) struct OfSession {
 impl OfSession {
     fn index_of(&self, sequence: u64) -> Option<usize> {
         let first = self.kept.front()?.sequence;
-        // Without gaps, as nearly always, that is the place.
+        // There are rarely gaps, so the offset from the first sequence number is usually the index.
         let guess = usize::try_from(sequence.checked_sub(first)?).ok()?;
         match self.kept.get(guess) {
             Some(kept) if kept.sequence == sequence => Some(guess),
@@ -56,14 +57,14 @@ impl OfSession {
         }
     }
 
-    /// Removes the replies below a sequence.
+    /// Removes the replies below `acked`.
     fn release(&mut self, acked: u64) {
         while self.kept.front().is_some_and(|first| first.sequence < acked) {
             self.pop();
         }
     }
 
-    /// Removes the reply to the lowest sequence.
+    /// Removes the reply with the lowest sequence number.
     fn pop(&mut self) {
         self.bytes -= self.kept.pop_front().map_or(0, |kept| cost(&kept.reply));
     }
@@ -78,7 +79,7 @@ fn cost(reply: &Bytes) -> usize {
     reply.len() + OVERHEAD_BYTES
 }
 
-/// All kept replies.
+/// The cached replies of all sessions.
 #[derive(Clone, Debug)]
 pub(super) struct Replies {
     limits: Limits,
@@ -96,18 +97,18 @@ impl Replies {
         self.bytes
     }
 
-    /// The kept reply to a sequence of a session whose client needs nothing below `acked` any more.
+    /// Releases the session's replies below `acked`, and looks up the one for `sequence`.
     pub(super) fn get(&mut self, place: Place, sequence: u64, acked: u64) -> Option<Bytes> {
         let session = self.change(place, |session| session.release(acked));
         session.kept.get(session.index_of(sequence)?).map(|kept| kept.reply.clone())
     }
 
-    /// A session has ended.
+    /// Drops the replies of a session that has ended.
     pub(super) fn forget(&mut self, place: Place) {
         self.change(place, |session| *session = OfSession::default());
     }
 
-    /// Keeps the reply to a sequence of a session whose client needs nothing below `acked` any more.
+    /// Releases the session's replies below `acked`, and caches the one for `sequence`.
     pub(super) fn keep(&mut self, place: Place, sequence: u64, acked: u64, reply: Bytes) {
         let Limits { max_session_reply_bytes, max_reply_bytes, .. } = self.limits;
         self.ages += 1;
@@ -135,7 +136,7 @@ impl Replies {
         session
     }
 
-    /// Drops the oldest replies of all until what is left has at most so many bytes.
+    /// Evicts the oldest replies of all sessions until at most `most` bytes remain.
     fn drop_oldest(&mut self, most: usize) {
         let kept = self.sessions.iter().flat_map(|(place, session)| {
             let kept = session.kept.iter();
@@ -151,7 +152,7 @@ impl Replies {
         }
     }
 
-    /// Everything that a snapshot holds; false if that is more than the bounds allow.
+    /// Loads the replies from a snapshot. Returns `false` if they exceed the limits.
     pub(super) fn restore(&mut self, all: Vec<(Place, Kept)>) -> bool {
         for (place, kept) in all {
             self.ages = self.ages.max(kept.age);

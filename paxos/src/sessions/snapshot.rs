@@ -1,12 +1,14 @@
-//! The sessions in a snapshot, ahead of the machine inside.
+//! The snapshot format: the session tables, followed by the inner machine's snapshot.
 //!
 //! ```text
-//! snapshot = "PSES" version u8, length u64, tables, the machine's own snapshot up to the end
-//! tables   = limits, clock, last id, hash, count x session                      (numbers are varints)
-//! session  = id ttl used acked next, count x (what is executed above next), count x (sequence age length reply)
+//! snapshot = "PSES" version u8, length u64, tables, the inner machine's snapshot
+//! tables   = limits, clock, pace, last id, hash, count x session                (numbers are varints)
+//! session  = id ttl used pace acked next, count x (sequence executed above next),
+//!            count x (sequence age length reply)
 //! ```
 //!
-//! Sessions come with the least recently used first, sequences ascend. Whatever does not fit the limits is refused.
+//! Sessions are ordered from least to most recently used, and sequence numbers ascend. A snapshot that
+//! exceeds the limits is rejected.
 
 use std::{
     boxed::Box,
@@ -33,7 +35,7 @@ use crate::{
 
 const MAGIC: [u8; 4] = *b"PSES";
 const VERSION: u8 = 2;
-/// No snapshot has an id above it.
+/// Session ids in a valid snapshot are below this.
 const MAX_ID: u64 = 1 << 62;
 
 struct Frozen {
@@ -98,7 +100,7 @@ impl Frozen {
             let kept = &self.replies.get(place).unwrap_or(&none).kept;
             varint::put(kept.len() as u64, &mut bytes);
             for Kept { sequence, age, reply } in kept {
-                // Without the mark of an answer.
+                // Strip the `Answer::REPLY` tag.
                 let reply = reply.get(1..).unwrap_or_default();
                 for number in [*sequence, *age, reply.len() as u64] {
                     varint::put(number, &mut bytes);
@@ -141,7 +143,7 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
     }
     let length = u64::from_le_bytes(length);
     let mut bytes = Vec::new();
-    // Memory grows with what is there, not with what the length claims.
+    // Allocate for the bytes actually read, since the length is untrusted.
     from.take(length).read_to_end(&mut bytes).map_err(cannot_read)?;
     if bytes.len() as u64 != length {
         return Err(MachineError::new("the sessions' snapshot is cut off"));
@@ -161,7 +163,7 @@ impl Tables {
         Self::read(&read_encoded(from)?, limits)
     }
 
-    /// Replaces the state of `sessions` by these tables, which were frozen at `upto`.
+    /// Replaces the state of `sessions` with these tables, which were frozen at `upto`.
     pub(super) fn install<M>(self, sessions: &mut Sessions<M>, upto: Slot) {
         sessions.applied = upto;
         sessions.hash = self.hash;
@@ -262,7 +264,7 @@ fn read_replies(from: &mut &[u8]) -> Result<Vec<Kept>, MachineError> {
     ascending(from, kept, |kept| kept.sequence)
 }
 
-/// As many items as the bytes say, each with a higher key than the one before it.
+/// Reads a count and that many items, whose keys must be strictly ascending.
 fn ascending<T>(
     from: &mut &[u8],
     read: impl Fn(&mut &[u8]) -> Result<T, MachineError>,

@@ -1,7 +1,7 @@
-//! Which sessions live, and which of their sequences have been executed.
+//! The session table: which sessions are open, and which of their sequence numbers have been executed.
 //!
-//! Nothing here depends on the machine's replies: so it is settled for a whole run of commands, before the machine
-//! executes any of them, which of them it is to execute.
+//! The table does not depend on the machine's replies, so a whole run can be deduplicated before any of it
+//! executes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -15,29 +15,29 @@ use super::{
     wire::{Answer, Call, SessionId},
 };
 
-/// The group's clock stops here, in the year 10889: a stamp cannot make the ids run out.
+/// The cap on the group's clock (the year 10889), so that a timestamp cannot exhaust the session ids.
 pub(super) const MAX_CLOCK_MS: u64 = 1 << 48;
-/// Stamps move the group's clock by what passes between them, if that is not more: else nobody has used a session
-/// meanwhile, or a client's clock was set.
+/// The largest step by which a timestamp advances the group's clock. A larger gap is ignored: either all
+/// sessions were idle, or the client's clock was changed.
 const MAX_PAUSE_MS: u64 = 60_000;
-/// No session lives for less.
+/// Shorter TTLs are raised to this.
 const MIN_TTL_MS: u64 = 1_000;
 
-/// How a client's clock reads against the group's. Only the passing of its time counts, not which time it shows: clocks
-/// that are wrong by years pass time as well as others.
+/// The offset between a client's clock and the group's. Only elapsed time counts, so a clock that is wrong by
+/// years works as well as any other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pace {
-    /// By how much the group's clock was ahead of the client's, and [`MAX_CLOCK_MS`].
+    /// The group's clock minus the client's, biased by [`MAX_CLOCK_MS`] to keep it unsigned.
     pub(super) lead_ms: u64,
 }
 
 impl Pace {
-    /// Of a client whose stamp comes while the group's clock shows `clock_ms`.
+    /// The offset of a client whose timestamp arrives when the group's clock is at `clock_ms`.
     fn new(stamp_ms: u64, clock_ms: u64) -> Self {
         Self { lead_ms: MAX_CLOCK_MS + clock_ms - stamp_ms.min(MAX_CLOCK_MS) }
     }
 
-    /// What the group's clock shows after this stamp.
+    /// Returns the group's clock after this timestamp.
     fn advance(&mut self, stamp_ms: u64, clock_ms: u64) -> u64 {
         let now = (stamp_ms.min(MAX_CLOCK_MS) + self.lead_ms).saturating_sub(MAX_CLOCK_MS);
         if now.saturating_sub(clock_ms) > MAX_PAUSE_MS {
@@ -52,16 +52,16 @@ impl Pace {
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) ttl_ms: u64,
-    /// The group's clock when it was last used.
+    /// The group's clock at the session's last use.
     pub(super) used_ms: u64,
-    /// Of its client.
+    /// The offset of the client's clock.
     pub(super) pace: Pace,
-    /// When it was last used among all sessions; [`Table::insert`] sets it.
+    /// The session's key in the LRU order, assigned by [`Table::insert`].
     pub(super) used: u64,
     pub(super) acked: u64,
-    /// Everything below has been executed or given up.
+    /// All lower sequence numbers have been executed or abandoned.
     pub(super) next: u64,
-    /// What has been executed above `next`.
+    /// The executed sequence numbers above `next`.
     pub(super) ahead: BTreeSet<u64>,
 }
 
@@ -101,18 +101,18 @@ impl Session {
     }
 }
 
-/// What is to be done for a command, and in this order for the commands of a run.
+/// One step in answering a run. Steps are processed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The machine's next reply is its answer.
+    /// Answer with the machine's next reply, and cache it.
     Execute { place: Place, sequence: u64, acked: u64 },
-    /// It was executed before, in this run or an earlier one.
+    /// Answer a duplicate from the cache. It was executed earlier, possibly in this run.
     Repeat { place: Place, sequence: u64, acked: u64 },
-    /// The machine's next reply is its answer, and nobody will ask again.
+    /// Answer with the machine's next reply, without caching it.
     Bare,
-    /// The machine is not concerned.
+    /// Answer without involving the machine.
     Answer(Answer),
-    /// A session has ended, no answer.
+    /// Drop the replies of a session that has ended. Produces no answer.
     Forget(Place),
 }
 
@@ -121,21 +121,21 @@ pub(super) struct Table {
     limits: Limits,
     /// 0 until a session is opened.
     pub(super) clock_ms: u64,
-    /// Of those who open sessions, taken together.
+    /// A clock offset shared by all `Open` commands.
     pub(super) opening: Pace,
-    /// The last id that was given out.
+    /// The last id that was assigned.
     pub(super) last_id: SessionId,
-    /// Counts the uses of sessions.
+    /// The LRU counter.
     uses: u64,
     places: HashMap<SessionId, Place>,
-    /// Those that have ended have the id zero, which is never given out.
+    /// Free places have the id zero, which is never assigned.
     pub(super) sessions: Pages<Session>,
     free: Vec<Place>,
-    /// All places below have been used.
+    /// The lowest place that has never been used.
     next_place: Place,
-    /// The living sessions, the least recently used first.
+    /// The open sessions, least recently used first.
     by_use: BTreeMap<u64, Place>,
-    /// The session that was used last: it is used again, as a rule.
+    /// The most recently used session, cached because it is usually used next.
     recent: Option<(SessionId, Place)>,
 }
 
@@ -190,7 +190,7 @@ impl Table {
         steps.push(Step::Forget(place));
     }
 
-    /// The place of a session, if it is in the table; its time may be over.
+    /// The place of a session that is still in the table. It may have expired.
     fn place_of(&self, id: SessionId) -> Option<Place> {
         match self.recent {
             Some((recent, place)) if recent == id => Some(place),
@@ -198,7 +198,7 @@ impl Table {
         }
     }
 
-    /// Opens a session, after those that have expired, or had to make room, have gone.
+    /// Opens a session, after evicting those that have expired or exceed the limit.
     pub(super) fn open(&mut self, ttl_ms: u64, stamp_ms: u64, steps: &mut Vec<Step>) {
         if self.clock_ms == 0 {
             self.clock_ms = stamp_ms.clamp(1, MAX_CLOCK_MS);
@@ -210,7 +210,7 @@ impl Table {
         {
             self.remove(oldest, steps);
         }
-        // Higher than all before it, and above those of a group that had this group's id in an earlier life.
+        // Deriving ids from the clock also keeps them above those of an earlier group with the same group id.
         self.last_id = SessionId(self.clock_ms.max(self.last_id.0 + 1));
         self.insert(Session {
             id: self.last_id,

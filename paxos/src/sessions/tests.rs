@@ -14,7 +14,7 @@ use crate::{
     types::{Ballot, Incarnation, NodeId, ProposalId},
 };
 
-/// Counts; each reply is how many commands there were, and the command itself. Remembers how it was called.
+/// Counts commands, replies with the count and the payload, and records the runs that it receives.
 #[derive(Clone, Debug, Default)]
 struct Counter {
     applied: Slot,
@@ -226,7 +226,7 @@ fn a_clock_that_is_wrong_by_years_ends_no_session() {
         let closed = Command::Close { session: at_its_end, stamp_ms: u64::MAX };
         apply(&mut machine, closed.encode());
     }
-    // It is set right, and wrong again.
+    // The clock is corrected, and then jumps again.
     for (sequence, stamp_ms) in (101..).zip([1_100, 2 * YEAR_MS, 1_200, 3 * YEAR_MS]) {
         swap(&mut machine);
         apply(&mut machine, call_at(ahead, sequence, sequence, stamp_ms));
@@ -341,7 +341,7 @@ fn a_snapshot_that_does_not_fit_is_refused_with_the_reason() {
     for cut in 0..bytes.len() {
         refused(LIMITS, &bytes[..cut]);
     }
-    // Whatever is damaged: an error or another state, never a panic, and never beyond the bounds.
+    // Any corruption must yield an error or a state within the limits, and never a panic.
     for index in 13..bytes.len() {
         for bit in 0..8 {
             let mut damaged = bytes.clone();

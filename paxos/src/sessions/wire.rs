@@ -1,15 +1,16 @@
-//! How session commands and their answers look in bytes.
+//! The encoding of session commands and their answers.
 //!
 //! ```text
 //! command = 0 session sequence (sequence - acked) stamp payload    a call
 //!         | 1 time-to-live stamp                                   opens a session
-//!         | 2 session stamp                                        closes it
-//!         | 3 payload                                              outside of all sessions
+//!         | 2 session stamp                                        closes a session
+//!         | 3 payload                                              a command without a session
 //! answer  = 0 reply | 1 session | 2 | 3 | 4 | 5 | 6 | 7            see `Answer`
 //! ```
 //!
-//! A kind is one byte; in a call the session and the stamp have eight, the lowest first, since they nearly fill them;
-//! all other numbers are varints; payloads and replies run to the end. A call costs some twenty bytes.
+//! The kind is one byte. In a call, the session and the stamp are little-endian `u64`s, since varints would
+//! save little. All other numbers are varints. Payloads and replies extend to the end. A call's header takes
+//! about 20 bytes.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::varint;
 
-/// Names a session of one group: unique for ever there, and never given out again when the session has ended.
+/// Identifies a session within a group. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SessionId(pub u64);
@@ -30,26 +31,27 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// What a client writes before a command's own bytes, so that however often it is proposed it has one effect.
+/// The header that a client puts before a command's payload to make retries idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The client's session.
     pub session: SessionId,
-    /// The command's number in the session: 1, 2, 3, ... It stays with the command in every retry, and is never used
-    /// for another one.
+    /// The command's sequence number in the session, starting at 1. It is the same in every retry, and is
+    /// never used for another command.
     pub sequence: u64,
-    /// The client has the answers to everything below this, or has given up on it: nothing below it is executed or
-    /// answered any more. At most `sequence`.
+    /// The client has received or abandoned all answers below this sequence number, so those commands are no
+    /// longer executed or answered. At most `sequence`.
     pub acked: u64,
-    /// The client's wall clock, in milliseconds since 1970. Moves the group's clock, by which sessions expire.
+    /// The client's wall clock, in milliseconds since the Unix epoch. It advances the group's clock, which
+    /// expires sessions.
     pub stamp_ms: u64,
 }
 
 impl Call {
-    /// No header is longer, in bytes.
+    /// The maximum length of an encoded header.
     pub const MAX_BYTES: usize = 1 + 8 + 2 * varint::MAX_BYTES + 8;
 
-    /// Writes the header; the command's own bytes follow it.
+    /// Writes the header. The caller appends the payload.
     pub fn put(&self, to: &mut impl BufMut) {
         to.put_u8(CALL);
         to.put_u64_le(self.session.0);
@@ -58,7 +60,7 @@ impl Call {
         to.put_u64_le(self.stamp_ms);
     }
 
-    /// The whole command.
+    /// Encodes the header followed by `payload`.
     pub fn encode(&self, payload: &[u8]) -> Bytes {
         let mut command = Vec::with_capacity(Self::MAX_BYTES + payload.len());
         self.put(&mut command);
@@ -67,27 +69,27 @@ impl Call {
     }
 }
 
-/// What the log holds for a [`Sessions`](super::Sessions) machine.
+/// A log command for a [`Sessions`](super::Sessions) machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A command of a session, and the machine's part of it.
+    /// A command within a session: the header, and the payload for the inner machine.
     Call(Call, Bytes),
-    /// Opens a session; answered with [`Answer::Opened`]. Repeated after a failure it may open two; the one that nobody
-    /// uses expires.
+    /// Opens a session and is answered with [`Answer::Opened`]. A retry may open a second session, and the
+    /// unused one then expires.
     Open {
-        /// For how long the session lives without a command, in milliseconds of the group's clock.
+        /// How long the session may be idle, in milliseconds of the group's clock.
         ttl_ms: u64,
         /// As in [`Call`].
         stamp_ms: u64,
     },
-    /// Ends a session; answered with [`Answer::Closed`], also if there is none.
+    /// Closes a session and is answered with [`Answer::Closed`], even if the session does not exist.
     Close {
-        /// Which.
+        /// The session to close.
         session: SessionId,
         /// As in [`Call`].
         stamp_ms: u64,
     },
-    /// A command outside of all sessions: handed on each time that it comes.
+    /// A command without a session. It is not deduplicated.
     Bare(Bytes),
 }
 
@@ -120,7 +122,7 @@ impl Command {
         bytes.into()
     }
 
-    /// Reads a command; what is inside of it is a slice of the bytes. `None` if it is none.
+    /// Decodes a command without copying its payload. `None` if the bytes are malformed.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let (kind, mut rest) = bytes.split_first()?;
         let command = match *kind {
@@ -150,36 +152,36 @@ fn word(from: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*word))
 }
 
-/// What a [`Sessions`](super::Sessions) machine answers. All but the first three say that this copy of the command was
-/// not executed and never will be.
+/// The answer of a [`Sessions`](super::Sessions) machine. All variants except the first three mean that this
+/// attempt was not executed and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The machine's own reply: of the one execution, however often it is asked for.
+    /// The inner machine's reply. Retries get the reply of the original execution.
     Reply(Bytes),
     /// The session is open.
     Opened(SessionId),
     /// The session is closed.
     Closed,
-    /// The session has expired, was closed, or never was. Earlier copies of the command may have been executed.
+    /// The session has expired, was closed, or never existed. An earlier attempt may have been executed.
     Expired,
-    /// The command was executed, by another copy, but its reply is not kept any more: a bound on bytes was reached.
+    /// An earlier attempt was executed, but its reply has been evicted from the cache.
     ReplyDropped,
-    /// Below `acked`: the client has said that it has the answer, or has given up.
+    /// The sequence number is below `acked`: the client has already received or abandoned the answer.
     Stale,
-    /// The sequence is too far above `acked`.
+    /// The sequence number is too far above `acked`.
     BeyondWindow {
-        /// The first sequence that is too high at present.
+        /// The first sequence number beyond the current window.
         end: u64,
     },
-    /// These bytes are no session command.
+    /// The bytes are not a valid session command.
     Malformed,
 }
 
 impl Answer {
-    /// What the bytes of [`Answer::Reply`] begin with.
+    /// The first byte of an encoded [`Answer::Reply`].
     pub(super) const REPLY: u8 = 0;
 
-    /// The bytes of [`Answer::Reply`], in an allocation of their own.
+    /// Encodes an [`Answer::Reply`] into a new allocation.
     pub(super) fn wrap(reply: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(1 + reply.len());
         bytes.push(Self::REPLY);
@@ -187,7 +189,7 @@ impl Answer {
         bytes.into()
     }
 
-    /// The reply's bytes.
+    /// Encodes the answer.
     pub fn encode(&self) -> Bytes {
         let number = |kind: u8, number| {
             let mut bytes = Vec::with_capacity(1 + varint::MAX_BYTES);
@@ -207,8 +209,8 @@ impl Answer {
         }
     }
 
-    /// Reads an answer; a machine's reply is a slice of the bytes. `None` if it is none: the group does not run a
-    /// [`Sessions`](super::Sessions) machine of this version.
+    /// Decodes an answer without copying the reply. `None` if the bytes are malformed, which means that the
+    /// group does not run this version of [`Sessions`](super::Sessions).
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let (kind, mut rest) = bytes.split_first()?;
         let answer = match *kind {

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot, the same in every store and on the wire.
+//! The snapshot format, shared by all stores and by transfers.
 //!
 //! ```text
 //! magic     8 bytes, the last one is the format's version
@@ -7,9 +7,9 @@
 //! end       0 u32, length of the state u64, checksum u32     nothing follows
 //! ```
 //!
-//! Numbers are little-endian. Every checksum is the crc32c over all bytes of the file before it, other checksums left
-//! out: so each piece is checked by itself, blocks that are lost, repeated or exchanged are noticed, and the last
-//! checksum is one over the whole.
+//! Numbers are little-endian. Each checksum is the CRC-32C of all preceding bytes except earlier checksums.
+//! Each block can therefore be verified as it is read, lost, repeated or reordered blocks are detected, and
+//! the last checksum covers the whole file.
 
 use alloc::{boxed::Box, format, string::String, vec, vec::Vec};
 use std::io::{self, Read, Write};
@@ -22,10 +22,10 @@ use crate::{
 
 const MAGIC: [u8; 8] = *b"paxsnap\x01";
 
-/// How much of the state one checksum is for.
+/// The bytes of state per checksummed block.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The most that is believed of a length on a disk or from a peer.
+/// Upper limits for lengths read from a disk or a peer.
 const MAX_HEADER_BYTES: usize = 64 << 20;
 const MAX_BLOCK_BYTES: usize = 16 << 20;
 
@@ -48,7 +48,7 @@ pub(super) fn encode(
     blocks.end().map_err(EncodeError::Store)
 }
 
-/// Who failed.
+/// Whether the store or the source failed.
 #[derive(Debug)]
 pub(super) enum EncodeError {
     Store(io::Error),
@@ -98,7 +98,7 @@ impl Blocks<'_> {
         self.put(&[&0_u32.to_le_bytes(), &state_bytes.to_le_bytes()])
     }
 
-    /// These bytes and a checksum, in one write.
+    /// Writes `parts` and their checksum in one call.
     fn put(&mut self, parts: &[&[u8]]) -> io::Result<()> {
         let mut bytes = parts.concat();
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
@@ -130,12 +130,12 @@ impl Write for Blocks<'_> {
     }
 }
 
-/// Reads a snapshot, checking all that it reads.
+/// Reads a snapshot, verifying all bytes before returning them.
 #[derive(Debug)]
 pub(super) struct Decoder<R> {
     from: R,
     checksum: u32,
-    /// The bytes up to here are good.
+    /// The length of the verified prefix.
     verified_bytes: u64,
     state_bytes: u64,
     block: Vec<u8>,
@@ -143,14 +143,14 @@ pub(super) struct Decoder<R> {
     ended: bool,
 }
 
-/// Another version of this program wrote it: no damage.
+/// The snapshot is not damaged, but has another version's format.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("it has format {found}, this program reads {}", MAGIC[7])]
 struct OtherFormat {
     found: u8,
 }
 
-/// What an error of reading says about the snapshot itself; `None` if it is the system that refused something.
+/// Classifies a read error as damage or an unsupported format. `None` for an ordinary I/O error.
 pub(super) fn finding(group: GroupId, upto: Slot, error: &io::Error) -> Option<SnapshotError> {
     let other = error.get_ref().and_then(|inner| inner.downcast_ref());
     if let Some(OtherFormat { found }) = other {
@@ -181,7 +181,7 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// At the beginning: reads the header, which must be that of this snapshot.
+    /// Reads the header, which must match `group` and `upto`.
     pub(super) fn open(from: R, group: GroupId, upto: Slot) -> io::Result<(Self, SnapshotHeader)> {
         let mut decoder = Self::new(from);
         let header = decoder.header()?;
@@ -202,7 +202,7 @@ impl<R: Read> Decoder<R> {
         if magic == MAGIC {
             return self.rest_of_header();
         }
-        // If all but the version is as this version writes it, it is the version that is damaged.
+        // If the header verifies under the current version, only the version byte is damaged.
         self.checksum = crc32c::crc32c(&MAGIC);
         Err(match self.rest_of_header() {
             Ok(_) => damaged("its version is damaged"),
@@ -262,7 +262,7 @@ impl<R: Read> Decoder<R> {
         Ok(bytes)
     }
 
-    /// Asks for no more memory than there are bytes.
+    /// Allocates for the bytes actually read, since `length` is untrusted.
     fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(length.min(BLOCK_BYTES));
         if (&mut self.from).take(length as u64).read_to_end(&mut bytes)? < length {
@@ -272,7 +272,7 @@ impl<R: Read> Decoder<R> {
         Ok(bytes)
     }
 
-    /// The checksum after a piece of this length.
+    /// Verifies the checksum that follows a section of `length` bytes.
     fn check(&mut self, length: usize) -> io::Result<()> {
         let expected = self.checksum;
         let mut bytes = [0; 4];
@@ -308,7 +308,7 @@ impl<R: Read> Read for Decoder<R> {
     }
 }
 
-/// Reads a whole snapshot, which must be this one.
+/// Verifies a whole snapshot, which must match `group` and `upto`.
 pub(super) fn verify(from: impl Read, group: GroupId, upto: Slot) -> io::Result<SnapshotHeader> {
     let (mut decoder, header) = Decoder::open(from, group, upto)?;
     decoder.drain()?;
@@ -320,17 +320,18 @@ pub(super) fn slot_of(from: impl Read) -> io::Result<Slot> {
     Ok(Decoder::new(from).header()?.upto)
 }
 
-/// How many bytes from the beginning on are good, of a snapshot that need not be complete.
+/// The length of the valid prefix of a possibly incomplete snapshot.
 pub(super) fn verified_bytes(from: impl Read) -> u64 {
     let mut decoder = Decoder::new(from);
     if decoder.header().is_ok() {
-        // Where it fails is what is asked for.
+        // An error is expected: it marks the end of the valid prefix.
         let _ = decoder.drain();
     }
     decoder.verified_bytes
 }
 
-/// Up to `max_bytes` of `total`, from `offset` on; what the reader at that offset gives.
+/// Reads a chunk of up to `max_bytes` from a snapshot of `total` bytes. `from` must be positioned at
+/// `offset`.
 pub(super) fn read_piece(
     mut from: impl Read,
     total: u64,

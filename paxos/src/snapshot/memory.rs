@@ -1,4 +1,4 @@
-//! Snapshots in memory.
+//! An in-memory snapshot store.
 
 use alloc::{
     boxed::Box,
@@ -25,8 +25,8 @@ use crate::{
     types::{GroupId, Slot},
 };
 
-/// Snapshots in memory, for tests and for stores in memory: they survive a crash of the node as long as a clone of this
-/// lives, and no longer. Clones are the same store.
+/// An in-memory snapshot store, for tests and in-memory nodes. Clones share the same store, so keeping one
+/// lets the snapshots survive a simulated crash of the node.
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots {
     groups: Arc<Mutex<BTreeMap<GroupId, Held>>>,
@@ -36,7 +36,7 @@ pub struct MemorySnapshots {
 #[derive(Debug, Default)]
 struct Held {
     whole: BTreeMap<Slot, Bytes>,
-    /// As for files: those of which a piece was read since some were last dropped.
+    /// The snapshots from which a chunk has been read since the last cleanup.
     read: BTreeSet<Slot>,
     partial: Option<Partial>,
     checkpoint: Option<(Slot, Bytes)>,
@@ -55,12 +55,12 @@ impl Default for MemorySnapshots {
 }
 
 impl MemorySnapshots {
-    /// A store without any snapshots.
+    /// An empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Keeps so many snapshots of each group (at least 1; 2 unless told otherwise).
+    /// Sets how many snapshots to keep per group (at least 1; the default is 2).
     #[must_use]
     pub fn keep(mut self, count: usize) -> Self {
         self.keep = count.max(1);

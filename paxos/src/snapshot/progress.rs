@@ -1,11 +1,11 @@
-//! How far a snapshot has come that is fetched from a peer, the same in every store.
+//! Tracks the progress of a snapshot transfer, for all stores.
 
 use alloc::format;
 
 use super::{Chunk, Received, SnapshotError};
 use crate::types::{GroupId, Slot};
 
-/// What is stored of a snapshot: so many bytes from its beginning on, without a gap.
+/// The first `bytes` bytes of a snapshot of `total` bytes have been stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) upto: Slot,
@@ -14,12 +14,13 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Whether the piece belongs to this very snapshot.
+    /// Whether the chunk belongs to this snapshot.
     pub(super) fn is_of(&self, upto: Slot, chunk: &Chunk) -> bool {
         (self.upto, self.total) == (upto, chunk.total)
     }
 
-    /// Whether the piece begins just where the stored ones end: then it is to be appended. Else it changes nothing.
+    /// Whether the chunk starts where the stored bytes end, and so must be appended. Other chunks are
+    /// ignored.
     pub(super) fn continues(
         &self,
         group: GroupId,
@@ -37,7 +38,7 @@ impl Progress {
         Ok(offset == self.bytes)
     }
 
-    /// What to say of it, as long as there is more to come.
+    /// The progress to report, or `None` if all bytes have arrived.
     pub(super) fn unfinished(&self) -> Option<Received> {
         (self.bytes < self.total).then_some(Received::UpTo(self.bytes))
     }

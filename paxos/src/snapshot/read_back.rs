@@ -1,4 +1,4 @@
-//! Reads a state back while it is written.
+//! Verifies a snapshot by reading it back while it is written.
 
 use std::{
     any::Any,
@@ -12,26 +12,31 @@ use std::{
 
 use crate::state_machine::SnapshotSource;
 
-/// Enough for states that are nested some thousand levels deep, in builds without optimization too. Only what is used of it
-/// takes memory.
+/// Enough for a state nested several thousand levels deep, even in a debug build. Only the part in use takes
+/// physical memory.
 const DEEP_STACK_BYTES: usize = 256 << 20;
 
-/// So much is handed on at once.
+/// The buffer size for copying.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A [`SnapshotSource`] whose bytes are read back while they are written. If that fails the snapshot fails, nothing is
-/// trimmed for it, and the group says why: a state that nobody can read would be lost with the log behind it.
+/// A [`SnapshotSource`] that is read back while it is written.
 ///
-/// `check` gets the bytes that `source` writes, and should read them as [`restore`](crate::StateMachine::restore) does.
-/// Both run beside each other, on threads of their own with 256 MiB of stack, so a state may be nested deep; nothing is
-/// held in memory but what `check` keeps.
+/// If reading fails, the snapshot fails, the log is not trimmed, and the group reports the reason. Otherwise,
+/// trimming the log behind an unreadable snapshot would lose the state.
+///
+/// `check` receives the bytes that `source` writes, and should parse them as
+/// [`restore`](crate::StateMachine::restore) does. The two run concurrently, each on a thread with a 256 MiB
+/// stack, so the state may be deeply nested. The bytes are streamed, so only what `check` keeps stays in
+/// memory.
 ///
 /// ```
 /// use paxos::{MachineError, SnapshotSource, snapshot::ReadBack};
 /// # use std::io;
 /// # struct Frozen(u64);
 /// # impl SnapshotSource for Frozen {
-/// #     fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> { to.write_all(&self.0.to_le_bytes()) }
+/// #     fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
+/// #         to.write_all(&self.0.to_le_bytes())
+/// #     }
 /// # }
 /// fn read(from: &mut dyn io::Read) -> io::Result<u64> {
 ///     // ... as `restore` reads it
@@ -55,7 +60,7 @@ where
     S: SnapshotSource,
     C: FnOnce(&mut dyn Read) -> io::Result<()> + Send,
 {
-    /// What `source` writes, if `check` can read it.
+    /// Wraps `source` so that writing it fails unless `check` can read the output.
     pub const fn new(source: S, check: C) -> Self {
         Self { source, check }
     }
@@ -84,7 +89,7 @@ where
             })?;
             let checking =
                 on_deep_stack(scope, move || check(&mut BufReader::with_capacity(PIECE_BYTES, reader)))?;
-            // Afterwards both pipes are closed, and whoever is still at one of them ends.
+            // `tee` closes both pipes when it returns, which unblocks both threads.
             let stored = tee(written, to, copy);
             let (wrote, checked) = (joined(writing), joined(checking));
             stored?;
@@ -96,7 +101,7 @@ where
     }
 }
 
-/// Copies to both, until the end. An error is that of `to`: whoever reads the copy may stop when he has enough.
+/// Copies `from` to both `to` and `copy`. Errors from `copy` are ignored, since its reader may stop early.
 fn tee(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<()> {
     let mut copy = Some(copy);
     let mut piece = vec![0; PIECE_BYTES];
@@ -111,7 +116,7 @@ fn tee(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<
     }
 }
 
-/// Does something beside the caller that may need much room on the stack.
+/// Runs `job` on a scoped thread with a large stack.
 pub(crate) fn on_deep_stack<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     job: impl FnOnce() -> T + Send + 'scope,
@@ -119,7 +124,7 @@ pub(crate) fn on_deep_stack<'scope, T: Send + 'scope>(
     Builder::new().name("paxos-snapshot".into()).stack_size(DEEP_STACK_BYTES).spawn_scoped(scope, job)
 }
 
-/// What a thread has come to; a panic is an error.
+/// Joins a thread, converting a panic into an error.
 pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
     let message = |panic: Box<dyn Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(|text| String::from(*text));
@@ -134,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes so many bytes, or fails behind them.
+    /// Writes the given number of bytes, and then optionally fails.
     struct Source(usize, bool);
 
     impl SnapshotSource for Source {

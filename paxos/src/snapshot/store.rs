@@ -1,4 +1,4 @@
-//! The `SnapshotStore` trait: where snapshots are kept.
+//! The `SnapshotStore` trait.
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -12,42 +12,43 @@ use crate::{
     types::{GroupId, Slot},
 };
 
-/// Keeps the snapshots of a node's groups: a few of each, the newest ones, and what has come so far of one that is being
-/// fetched from a peer.
+/// Stores the newest few snapshots of each of a node's groups, and any that is being received from a peer.
 ///
-/// A snapshot here is a run of bytes: the [`SnapshotHeader`], the machine's state, and checksums over both, in a format
-/// that all stores share (see [`FileSnapshots`](super::FileSnapshots)). Peers get just these bytes, so that every
-/// receiver checks what the first writer wrote.
+/// A stored snapshot is a byte stream that holds the [`SnapshotHeader`], the machine's state and checksums
+/// over both. All stores share this format (see [`FileSnapshots`](super::FileSnapshots)). Peers receive the
+/// same bytes, so the checksums work end to end.
 ///
-/// # Calls
+/// # Concurrency
 ///
-/// From several threads at once, on which the calls may block. For one group there is at any time at most one call of
-/// [`save`](Self::save) and one of [`store_chunk`](Self::store_chunk), and any number of the others.
+/// Methods are called concurrently from several threads, and may block. Each group has at most one
+/// [`save`](Self::save) and one [`store_chunk`](Self::store_chunk) in progress, and any number of other
+/// calls.
 ///
-/// # What a crash leaves
+/// # Crash safety
 ///
-/// A crash (`kill -9`, power failure) leaves every snapshot whose [`save`](Self::save), or last
-/// [`store_chunk`](Self::store_chunk), had returned, and of any other one either all or nothing that is ever given out.
+/// A snapshot survives a crash (`kill -9` or power failure) once its [`save`](Self::save) or last
+/// [`store_chunk`](Self::store_chunk) has returned. Any other snapshot is afterwards either complete or never
+/// returned.
 ///
 /// # Errors
 ///
-/// An error of [`save`](Self::save) or [`store_chunk`](Self::store_chunk) leaves the older snapshots as they were. The
-/// caller may try again later, with another snapshot: space may have been freed.
+/// A failed [`save`](Self::save) or [`store_chunk`](Self::store_chunk) leaves older snapshots intact. The
+/// caller may try again later with another snapshot, since space may have been freed.
 pub trait SnapshotStore: Send + Sync + 'static {
-    /// The newest snapshot of the group that is whole, and the damaged ones that are newer. Every byte of it is verified,
-    /// so it takes its time; called when a group is started. A newer one in the format of another version of the program
-    /// is no damage: [`SnapshotError::WrongFormat`].
+    /// Returns the group's newest intact snapshot and any newer damaged ones. Called when a group starts. It
+    /// verifies every byte, so it may be slow. A snapshot in another version's format does not count as
+    /// damaged, and fails the call with [`SnapshotError::WrongFormat`].
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError>;
 
-    /// Writes a snapshot; on return it is durable. Then drops all but the newest few; one that a peer still fetches
-    /// ([`read_chunk`](Self::read_chunk)) or that is being [read](Self::open) is not dropped under it.
+    /// Writes a snapshot durably, then deletes all but the newest few. This must not disrupt a peer's
+    /// transfer ([`read_chunk`](Self::read_chunk)) or an [open reader](Self::open).
     fn save(&self, header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<(), SnapshotError>;
 
-    /// The machine's state in a snapshot, for [`StateMachine::restore`](crate::StateMachine::restore). Damage is an error
-    /// of the reader, never data and never an early end.
+    /// Opens the machine's state in a snapshot, for [`StateMachine::restore`](crate::StateMachine::restore).
+    /// The reader must report damage as an error, never as wrong data or an early end of file.
     fn open(&self, group: GroupId, upto: Slot) -> Result<Box<dyn io::Read + Send>, SnapshotError>;
 
-    /// A piece of a snapshot, for a peer: up to `max_bytes` from `offset` on, empty at and beyond the end.
+    /// Reads up to `max_bytes` at `offset`, for sending to a peer. The chunk is empty at or beyond the end.
     fn read_chunk(
         &self,
         group: GroupId,
@@ -56,12 +57,15 @@ pub trait SnapshotStore: Send + Sync + 'static {
         max_bytes: usize,
     ) -> Result<Chunk, SnapshotError>;
 
-    /// Takes in a piece of a peer's snapshot. It is appended if it begins just where what is stored of that snapshot
-    /// ends, else it changes nothing. A piece at offset 0 of a snapshot with another slot or another length begins anew
-    /// and drops what was stored before: there is one at a time.
+    /// Stores a chunk of a peer's snapshot.
     ///
-    /// What is stored survives a restart as far as it can be verified. When the last piece is there, the whole is
-    /// verified, made durable, and counts as a snapshot of this node; on any error then, the pieces are dropped.
+    /// The chunk is appended if it starts exactly where the stored bytes end, and is ignored otherwise. A
+    /// group has one transfer at a time: a chunk at offset 0 with a different slot or total length discards
+    /// the current one and starts a new one.
+    ///
+    /// The verifiable prefix of a transfer survives a restart. After the last chunk the snapshot is verified
+    /// and made durable, and becomes one of this node's snapshots. If that fails, all its chunks are
+    /// discarded.
     fn store_chunk(
         &self,
         group: GroupId,
@@ -70,8 +74,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
         chunk: Chunk,
     ) -> Result<Received, SnapshotError>;
 
-    /// Drops everything that is kept for the group; on return that is durable. After an error anything of it may be left,
-    /// or come back after a crash.
+    /// Durably deletes everything stored for the group. After an error, any of it may remain, or reappear
+    /// after a crash.
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError>;
 
     /// A store that implements [`CheckpointStore`] returns `Some(self)`. With any other store, a
@@ -81,13 +85,16 @@ pub trait SnapshotStore: Send + Sync + 'static {
     }
 }
 
-/// A [`SnapshotStore`] that also keeps one checkpoint per group, for [`Persistent`](crate::Persistent) machines.
+/// A [`SnapshotStore`] that also keeps one checkpoint per group, for [`Persistent`](crate::Persistent)
+/// machines.
 ///
-/// A checkpoint has the form of a snapshot, but holds only the state that is not in the machine's database. The
-/// methods of [`SnapshotStore`] never return it; [`remove_group`](SnapshotStore::remove_group) deletes it.
+/// A checkpoint has the form of a snapshot, but holds only the state that is not in the machine's database.
+/// The methods of [`SnapshotStore`] never return it; [`remove_group`](SnapshotStore::remove_group) deletes
+/// it.
 pub trait CheckpointStore {
-    /// Replaces the group's checkpoint, whatever its slot; on return the new one is durable. An error or a crash
-    /// leaves the old one or the new one. Never called while [`save`](SnapshotStore::save) runs for the group.
+    /// Replaces the group's checkpoint, whatever its slot; on return the new one is durable. An error or a
+    /// crash leaves the old one or the new one. Never called while [`save`](SnapshotStore::save) runs for the
+    /// group.
     fn save_checkpoint(
         &self,
         header: &SnapshotHeader,
@@ -102,125 +109,125 @@ pub trait CheckpointStore {
         group: GroupId,
     ) -> Result<Option<(SnapshotHeader, Box<dyn io::Read + Send>)>, SnapshotError>;
 
-    /// Deletes the group's full snapshots at or below `upto`. They may come back after a crash.
+    /// Deletes the group's full snapshots at or below `upto`. They may reappear after a crash.
     fn remove_snapshots(&self, group: GroupId, upto: Slot) -> Result<(), SnapshotError>;
 }
 
-/// What a store holds for a group.
+/// The snapshots that a store found for a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// The newest whole snapshot.
+    /// The newest intact snapshot.
     pub newest: Option<SnapshotHeader>,
-    /// Newer ones that cannot be used: as of which slot, and why. They are set aside and never looked at again.
+    /// Newer, damaged snapshots, each with its slot and the reason. They are set aside and never used again.
     pub damaged: Vec<(Slot, String)>,
 }
 
-/// A piece of a snapshot.
+/// A chunk of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
-    /// How many bytes the whole snapshot has.
+    /// The length of the whole snapshot, in bytes.
     pub total: u64,
-    /// The piece.
+    /// The chunk's bytes.
     pub data: Bytes,
 }
 
-/// How far a transfer has come.
+/// The progress of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// So many bytes are stored, without a gap.
+    /// This many bytes from the start have been stored.
     UpTo(u64),
-    /// The snapshot is whole and durable.
+    /// The snapshot is complete and durable.
     Whole(Box<SnapshotHeader>),
 }
 
-/// Why a snapshot could not be kept or given.
+/// Why a snapshot could not be saved or read.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The disk is full.
     #[error("disk full while {doing}: {cause}; free space, and the next snapshot is saved again")]
     Full {
-        /// What the store was doing.
+        /// The operation that failed.
         doing: String,
-        /// What the system said.
+        /// The underlying error.
         cause: Arc<io::Error>,
     },
-    /// The system refused something.
+    /// An I/O operation failed.
     #[error("the snapshot store failed while {doing}: {cause}")]
     Io {
-        /// What the store was doing, with the path.
+        /// The operation that failed, with its path.
         doing: String,
-        /// What the system said.
+        /// The underlying error.
         cause: Arc<io::Error>,
     },
-    /// There is no such snapshot, or none any more.
+    /// The snapshot does not exist, or has been deleted.
     #[error("there is no snapshot of group {group} as of slot {upto}")]
     Missing {
-        /// Whose.
+        /// The snapshot's group.
         group: GroupId,
-        /// As of which slot.
+        /// The snapshot's slot.
         upto: Slot,
     },
-    /// The snapshot's bytes are not what was written.
+    /// The snapshot failed verification.
     #[error("the snapshot of group {group} as of slot {upto} is damaged: {detail}")]
     Damaged {
-        /// Whose.
+        /// The snapshot's group.
         group: GroupId,
-        /// As of which slot.
+        /// The snapshot's slot.
         upto: Slot,
-        /// What is wrong.
+        /// A description of the damage.
         detail: String,
     },
-    /// The state machine did not write its state.
+    /// The state machine failed to write its state.
     #[error("the state machine could not write its state: {0}")]
     Source(String),
     /// Another process has the store open.
     #[error("{directory} is in use by another process; one process may open a snapshot directory")]
     Locked {
-        /// Where.
+        /// The locked directory.
         directory: String,
     },
-    /// Whether an earlier snapshot, or its removal, survives a crash is unknown: its directory could not be synced.
-    /// Nothing is saved or removed any more until the store is opened again.
+    /// A directory sync failed, so an earlier save or deletion may not be durable. The store rejects all
+    /// changes until it is reopened.
     #[error(
         "since an earlier failure the snapshot store neither takes nor removes anything before it is opened again: {0}"
     )]
     Poisoned(String),
-    /// The group takes no snapshots: there is no store, the state machine has none to give, or the store has failed for
-    /// good ([`Poisoned`](Self::Poisoned)).
+    /// Snapshots are disabled for the group: there is no store, the state machine provides none, or the store
+    /// is [`Poisoned`](Self::Poisoned).
     #[error("the group takes no snapshots: {0}")]
     Off(String),
-    /// The state machine cannot be frozen at that slot now: it is being restored, or was ahead of the log when it was
-    /// started.
+    /// The state machine cannot be frozen at this slot yet: it is being restored, or it started ahead of the
+    /// log.
     #[error(
         "the state machine is not at slot {upto}: it is being restored, or still ahead of the log; try again later"
     )]
     Unready {
-        /// As of which slot the snapshot would have been.
+        /// The slot of the requested snapshot.
         upto: Slot,
     },
-    /// So many wait for the group to answer a question about itself already: nothing was done.
+    /// The group has too many pending administrative requests. Nothing was done.
     #[error("too many questions about the group are open; ask again in {retry_after:?}")]
     Overloaded {
-        /// When another try makes sense.
+        /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// The store panicked, or the state machine while it wrote its state.
+    /// The store panicked, or the state machine panicked while writing its state.
     #[error("{0}")]
     Panicked(String),
-    /// The snapshot is in a format of another version of this program. It is left as it is.
+    /// The snapshot has another version's format. It is left untouched.
     #[error(
         "the snapshot of group {group} as of slot {upto} is in format {found}, this program reads {expected}; run the \
          version that wrote it"
     )]
     WrongFormat {
-        /// Whose.
+        /// The snapshot's group.
         group: GroupId,
-        /// As of which slot.
+        /// The snapshot's slot.
         upto: Slot,
-        /// The version found.
+        /// The snapshot's format version.
         found: u8,
-        /// The version that this program reads.
+        /// The format version that this program reads.
         expected: u8,
     },
     /// The group has stopped.
@@ -229,7 +236,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// An IO error, told apart from a full disk by its kind.
+    /// Wraps an I/O error as `Full` if the disk or quota is exhausted, and as `Io` otherwise.
     pub fn io(doing: impl Into<String>, cause: io::Error) -> Self {
         let doing = doing.into();
         let cause = Arc::new(cause);

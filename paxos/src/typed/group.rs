@@ -68,7 +68,7 @@ pub fn decode_reply<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, TypedError> 
     }
 }
 
-/// A typed handle of a group that runs the [`Service`] `M`.
+/// A typed handle to a group that runs the [`Service`] `M`.
 #[derive(Debug)]
 pub struct TypedGroup<M> {
     group: Group,

@@ -1,4 +1,4 @@
-//! What is done to files and directories, step by step, so that tests can make any step fail.
+//! File system operations with fault injection, so that tests can fail any step.
 
 use std::{
     fmt,
@@ -9,11 +9,11 @@ use std::{
 
 use crate::directory;
 
-/// A file is synced whenever it has grown by so much. The log shares the disk, and waits for whatever is being flushed: with
-/// one sync at the end that would be the whole state.
+/// A file is synced each time it grows by this much. Log syncs wait for other flushes on the same disk, so a
+/// single sync at the end would stall them for the whole snapshot.
 pub(super) const SYNC_BYTES: u64 = 2 << 20;
 
-/// Everything that changes the disk.
+/// An operation that changes the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     CreateDirectory,
@@ -29,7 +29,7 @@ type Faults = dyn Fn(Step) -> io::Result<()> + Send + Sync;
 
 #[derive(Default)]
 pub(super) struct Disk {
-    /// Asked before each step; none in production.
+    /// Called before each step; `None` in production.
     pub(super) faults: Option<std::boxed::Box<Faults>>,
 }
 
@@ -44,13 +44,13 @@ impl Disk {
         self.faults.as_ref().map_or(Ok(()), |fails| fails(step))
     }
 
-    /// Creates the directory, and all above it that are missing, durably.
+    /// Durably creates the directory and any missing parents.
     pub(super) fn create_directory(&self, path: &Path) -> io::Result<()> {
         let make = |path: &Path| self.make_directory(path);
         directory::create_by(path, &make, &|path| self.sync_directory(path))
     }
 
-    /// Not durable yet. One that is there is fine.
+    /// Creates the directory unless it exists, without syncing.
     pub(super) fn make_directory(&self, path: &Path) -> io::Result<()> {
         self.before(Step::CreateDirectory)?;
         match directory::make_private(path) {
@@ -59,7 +59,7 @@ impl Disk {
         }
     }
 
-    /// An empty file, whatever was there.
+    /// Creates or truncates a file.
     pub(super) fn create(&self, path: &Path) -> io::Result<File> {
         self.before(Step::Create)?;
         directory::private().write(true).create(true).truncate(true).open(path)
@@ -67,7 +67,7 @@ impl Disk {
 
     pub(super) fn write(&self, file: &mut File, bytes: &[u8]) -> io::Result<()> {
         if let Err(error) = self.before(Step::Write) {
-            // As a full disk or a crash would: some of it is there.
+            // Simulate the partial write that a full disk or a crash leaves.
             file.write_all(bytes.get(..bytes.len() / 2).unwrap_or_default())?;
             return Err(error);
         }
@@ -96,7 +96,7 @@ impl Disk {
         fs::remove_file(path)
     }
 
-    /// With all that is in it. One that is not there is fine.
+    /// Removes the directory and its contents, if it exists.
     pub(super) fn remove_directory(&self, path: &Path) -> io::Result<()> {
         self.before(Step::Remove)?;
         match fs::remove_dir_all(path) {

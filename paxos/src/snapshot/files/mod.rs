@@ -1,4 +1,4 @@
-//! Snapshots in files.
+//! A snapshot store backed by files.
 
 mod checkpoint;
 mod disk;
@@ -39,25 +39,25 @@ use crate::{
 
 const LOCK: &str = "lock";
 
-/// How many snapshots of a group are kept unless [`FileSnapshots::keep`] says otherwise.
+/// The default for [`FileSnapshots::keep`].
 pub(super) const KEEP: usize = 2;
 
-/// Snapshots in files, a directory for each group.
+/// A snapshot store that keeps files in one directory per group.
 ///
 /// ```text
 /// lock                                  locked by the process that has the store open
-/// group-<id>/<slot>.snapshot            whole and durable
+/// group-<id>/<slot>.snapshot            complete and durable
 /// group-<id>/checkpoint                 the last checkpoint of a persistent machine
 /// group-<id>/<slot>.saving              being written; removed when the store is opened
-/// group-<id>/<slot>-<bytes>.partial     what has come so far of a peer's; goes on after a restart
-/// group-<id>/<slot>.damaged             was found damaged, and set aside
+/// group-<id>/<slot>-<bytes>.partial     being received from a peer; resumed after a restart
+/// group-<id>/<slot>.damaged             found to be damaged, and set aside
 /// ```
 ///
-/// A snapshot is written under another name, synced, renamed, and the directory is synced: under its own name it is
-/// whole. All names are made from numbers. The format of a file: the header and then the state in blocks of up to 64
-/// KiB, each with a crc32c over everything up to there, the last one over the whole file.
+/// A snapshot is written under a temporary name, synced and renamed, and then the directory is synced. A file
+/// with its final name is therefore always complete. It holds the header, followed by the state in blocks of
+/// up to 64 KiB. Each block ends with a CRC-32C of everything before it.
 ///
-/// Like the log, the directory belongs to one node, so it is best kept inside of the node's data directory.
+/// Like the log, the directory belongs to one node, so it is best placed inside the node's data directory.
 #[derive(Debug)]
 pub struct FileSnapshots {
     directory: PathBuf,
@@ -68,20 +68,20 @@ pub struct FileSnapshots {
     poisoned: OnceLock<String>,
 }
 
-/// What one group has.
+/// The files of one group.
 #[derive(Debug)]
 struct GroupFiles {
     group: GroupId,
     directory: PathBuf,
-    /// Whether the directory is there, durably.
+    /// Whether the directory exists durably.
     made: Mutex<bool>,
-    /// Snapshots of which a piece was read since snapshots were last dropped.
+    /// The snapshots from which a chunk has been read since the last cleanup.
     read: Mutex<BTreeSet<Slot>>,
-    /// Held while a piece is stored.
+    /// Locked while a chunk is stored.
     partial: Mutex<Option<Partial>>,
 }
 
-/// A snapshot on its way from a peer.
+/// A snapshot that is being received from a peer.
 #[derive(Debug)]
 struct Partial {
     progress: Progress,
@@ -98,7 +98,7 @@ fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
 }
 
 impl FileSnapshots {
-    /// Opens the directory, or creates it; removes what an earlier life did not finish.
+    /// Opens or creates the directory, and removes files that an earlier process left unfinished.
     pub fn open(directory: impl Into<PathBuf>) -> Result<Self, SnapshotError> {
         Self::open_on(Disk::default(), directory.into())
     }
@@ -123,17 +123,19 @@ impl FileSnapshots {
         Ok(store)
     }
 
-    /// Keeps so many snapshots of each group (at least 1; 2 unless told otherwise). The older ones are for peers that are
-    /// just fetching them. One can stand in for a newest one that turns out to be damaged only as long as the log reaches
-    /// back to it, which is trimmed up to [`keep_entries`](crate::core::Config::keep_entries) behind the newest.
+    /// Sets how many snapshots to keep per group (at least 1; the default is 2).
+    ///
+    /// Older snapshots serve peers that are still fetching them. One can replace a damaged newest snapshot
+    /// only while the log reaches back to it, and the log is trimmed to
+    /// [`keep_entries`](crate::core::Config::keep_entries) before the newest.
     #[must_use]
     pub fn keep(mut self, count: usize) -> Self {
         self.keep = count.max(1);
         self
     }
 
-    /// Removes snapshots that were being written, and pieces that are of no use any more. A rename that an earlier life
-    /// did not live to sync is made durable before anybody believes the name.
+    /// Removes unfinished snapshots and obsolete partial transfers. Also syncs the directories, in case an
+    /// earlier process crashed between a rename and its sync.
     fn clean_up(&self) -> Result<(), SnapshotError> {
         self.disk.sync_directory(&self.directory).map_err(failed("syncing", &self.directory))?;
         let entries = fs::read_dir(&self.directory).map_err(failed("listing", &self.directory))?;
@@ -143,7 +145,7 @@ impl FileSnapshots {
                 continue;
             };
             let files = self.files(group);
-            // An earlier version left it to the umask who may read them.
+            // Earlier versions left the permissions to the umask.
             crate::directory::make_existing_private(&files.directory)
                 .map_err(failed("closing to other users", &files.directory))?;
             self.disk.sync_directory(&files.directory).map_err(failed("syncing", &files.directory))?;
@@ -186,7 +188,7 @@ impl FileSnapshots {
         }
     }
 
-    /// Gives a file that is synced its own name, durably, and drops old ones.
+    /// Durably renames a synced file to its final name, and deletes old snapshots.
     fn publish(&self, files: &GroupFiles, from: &Path, upto: Slot) -> Result<(), SnapshotError> {
         let path = files.path(Name::whole(upto));
         self.disk.rename(from, &path).map_err(failed("renaming", from))?;
@@ -195,7 +197,7 @@ impl FileSnapshots {
         Ok(())
     }
 
-    /// Never tried again if it fails: it may then succeed without having done anything.
+    /// A failed sync is never retried, because a retry may report success without persisting anything.
     fn sync_or_poison(&self, directory: &Path) -> Result<(), SnapshotError> {
         self.disk.sync_directory(directory).map_err(|error| {
             let error = failed("syncing", directory)(error);
@@ -204,7 +206,7 @@ impl FileSnapshots {
         })
     }
 
-    /// Makes the group's directory, once.
+    /// Creates the group's directory on first use.
     fn make(&self, files: &GroupFiles) -> Result<(), SnapshotError> {
         let mut made = lock(&files.made);
         if !*made {
@@ -228,7 +230,7 @@ impl FileSnapshots {
         let saved = save(&files, &path);
         match &saved {
             Ok(()) => self.drop_overtaken(&files, header.upto),
-            // What is left is removed when the store is opened.
+            // If this fails, the file is removed when the store is next opened.
             Err(_) => {
                 let _ = self.disk.remove(&path);
             }
@@ -250,7 +252,7 @@ impl FileSnapshots {
         self.disk.sync(&file).map_err(failed("syncing", path))
     }
 
-    /// All pieces are there.
+    /// Verifies and publishes a fully received snapshot.
     fn complete(&self, files: &GroupFiles, partial: &Partial) -> Result<SnapshotHeader, SnapshotError> {
         let (path, upto) = (files.path(partial.name()), partial.progress.upto);
         self.disk.sync(&partial.file).map_err(failed("syncing", &path))?;
@@ -329,7 +331,7 @@ impl SnapshotStore for FileSnapshots {
                     break;
                 }
                 Err(SnapshotError::Damaged { upto, detail, .. }) => {
-                    // If it cannot be set aside it is found again: no harm.
+                    // If the rename fails, the damage is simply detected again next time.
                     let aside = files.path(Name::damaged(upto));
                     let _ = self.disk.rename(&files.path(name), &aside);
                     found.damaged.push((upto, detail));
@@ -387,7 +389,7 @@ impl SnapshotStore for FileSnapshots {
         let stored = self.store(&files, &mut partial, upto, offset, &chunk);
         if stored.is_err() {
             *partial = None;
-            // A full disk gets its space back; what cannot be removed is replaced by the next one.
+            // Free the space in case the disk is full. If this fails, the next transfer removes the file.
             let _ = self.drop_partials(&files);
         }
         stored
@@ -413,7 +415,7 @@ impl GroupFiles {
         self.directory.join(name.to_string())
     }
 
-    /// Everything of the group that has a name of ours.
+    /// The names of the group's files, ignoring foreign ones.
     fn names(&self) -> Result<Vec<Name>, SnapshotError> {
         let entries = match fs::read_dir(&self.directory) {
             Ok(entries) => entries,
@@ -442,7 +444,7 @@ impl GroupFiles {
             .map_err(|error| self.unreadable(path, upto, error))
     }
 
-    /// What is stored of this snapshot, also by an earlier life.
+    /// Reopens a partial transfer of this snapshot, possibly from before a restart.
     fn find_partial(&self, upto: Slot, total: u64) -> Result<Option<Partial>, SnapshotError> {
         let name = Name::partial(upto, total);
         if !self.names()?.contains(&name) {
@@ -452,7 +454,7 @@ impl GroupFiles {
         let reading = failed("reading", &path);
         let open = || {
             let mut file = OpenOptions::new().read(true).write(true).open(&path)?;
-            // After a power failure anything may be in it; what is good is kept.
+            // After a power failure the tail may be garbage, so keep only the verified prefix.
             let bytes = encoding::verified_bytes(BufReader::new(&file)).min(total);
             file.set_len(bytes)?;
             file.seek(SeekFrom::Start(bytes))?;
@@ -462,7 +464,7 @@ impl GroupFiles {
         Ok(Some(Partial { progress: Progress { upto, total, bytes }, file }))
     }
 
-    /// Damage, another format, or the system's refusal.
+    /// Classifies a read error as damage, an unsupported format or an I/O error.
     fn unreadable(&self, path: &Path, upto: Slot, error: io::Error) -> SnapshotError {
         encoding::finding(self.group, upto, &error).unwrap_or_else(|| failed("reading", path)(error))
     }

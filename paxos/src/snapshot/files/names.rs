@@ -1,4 +1,5 @@
-//! Names of files and directories: made from numbers, and read back to the letter. Nothing that a peer says is in one.
+//! File and directory names. They are built only from numbers, so a peer cannot inject a path, and are parsed
+//! strictly.
 
 use alloc::{format, string::String};
 use core::fmt;
@@ -37,7 +38,7 @@ impl Name {
         Self { upto, kind: Kind::Partial { total } }
     }
 
-    /// `None` for a file that is none of ours.
+    /// `None` for a name that this store would not generate.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (stem, kind) = text.split_once('.')?;
         let (upto, total) = match stem.split_once('-') {

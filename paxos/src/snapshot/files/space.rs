@@ -1,4 +1,4 @@
-//! What is dropped, and when: snapshots leave room on the disk for the log, and for the next snapshot.
+//! Snapshot retention, which leaves disk space for the log and for the next snapshot.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
@@ -13,19 +13,18 @@ use crate::{
     types::Slot,
 };
 
-/// Snapshots leave so much of the disk to the log, in bytes: it goes on while they wait.
+/// The disk space that snapshots leave free, so that the log can continue when they cannot.
 const MAX_LEFT_BYTES: u64 = 64 << 20;
-/// On a small disk it is this part.
+/// On a small disk, the reserve is `1 / LEFT_PART` of its size instead.
 const LEFT_PART: u64 = 16;
 
-/// What must stay free.
 fn reserved_for_log(space: DiskSpace) -> u64 {
     MAX_LEFT_BYTES.min(space.total / LEFT_PART)
 }
 
 impl FileSnapshots {
-    /// Sees to it that so many bytes can be written and the log still has room, if need be by dropping all but the newest
-    /// snapshot.
+    /// Ensures that `bytes` can be written without using the log's reserve, deleting all but the newest
+    /// snapshot if necessary.
     pub(super) fn ensure_space(&self, files: &GroupFiles, bytes: u64) -> io::Result<()> {
         let lacks_space = || {
             directory::disk_space(&self.directory)
@@ -49,7 +48,7 @@ impl FileSnapshots {
         }
     }
 
-    /// Whether a snapshot that is as large as the newest one could be written now.
+    /// Whether there is space for another snapshot as large as the newest one.
     fn has_space_for_next(&self, files: &GroupFiles, newest: Option<Slot>) -> bool {
         let newest = newest.and_then(|upto| fs::metadata(files.path(Name::whole(upto))).ok());
         let bytes = newest.map_or(0, |found| found.len());
@@ -57,8 +56,9 @@ impl FileSnapshots {
             .is_none_or(|space| space.free >= bytes + reserved_for_log(space))
     }
 
-    /// Drops all but the newest few, or all but the newest if the next one would find no room beside them, unless they were
-    /// read since the last time: a peer may be fetching them. What cannot be removed now is removed next time.
+    /// Deletes all but the newest `keep` snapshots, or all but one if the next would not fit. Snapshots read
+    /// since the last call are kept, since a peer may be fetching them. Failed deletions are retried on the
+    /// next call.
     pub(super) fn drop_old(&self, files: &GroupFiles) {
         let Ok(names) = files.names() else { return };
         let newest = names.iter().filter(|name| name.kind == Kind::Whole).map(|name| name.upto).max();
@@ -81,12 +81,12 @@ impl FileSnapshots {
         }
     }
 
-    /// Drops the pieces of a snapshot that is no newer than the one that has just been saved. What cannot be removed is
-    /// replaced by the next one, or removed when the store is opened.
+    /// Deletes partial transfers at or below the slot `saved`. If that fails, the next transfer or the next
+    /// start removes them.
     pub(super) fn drop_overtaken(&self, files: &GroupFiles, saved: Slot) {
-        // Not under somebody who stores a piece, or completes the whole.
+        // Hold the lock, so that no transfer is being written or completed.
         let mut partial = lock(&files.partial);
-        // The space is free when the file is closed, too.
+        // Close the file, or deleting it would not free its space.
         partial.take_if(|partial| partial.progress.upto <= saved);
         let Ok(names) = files.names() else { return };
         for name in names {

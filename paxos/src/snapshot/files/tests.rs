@@ -49,7 +49,7 @@ fn newest(store: &FileSnapshots) -> Option<u64> {
     store.newest(GROUP).unwrap().newest.map(|header| header.upto.0)
 }
 
-/// The newest one, which must be what was saved.
+/// Returns the newest snapshot's slot, after checking its contents.
 fn read_newest(store: &FileSnapshots) -> Option<u64> {
     let upto = newest(store)?;
     let mut bytes = Vec::new();
@@ -83,7 +83,7 @@ fn receive(store: &FileSnapshots, upto: u64, whole: &Chunk) -> Result<(), Snapsh
     }
 }
 
-/// Fails at step `at`, and at all later ones if it is a crash. The counter tells how many steps there were.
+/// Fails step `at` and, if `crash` is set, all later steps. Also returns a counter of the steps attempted.
 fn failing(at: u64, crash: bool, kind: io::ErrorKind) -> (Disk, Arc<AtomicU64>) {
     let steps = Arc::new(AtomicU64::new(0));
     let counted = steps.clone();
@@ -98,7 +98,7 @@ fn failing(at: u64, crash: bool, kind: io::ErrorKind) -> (Disk, Arc<AtomicU64>) 
     (disk, steps)
 }
 
-/// Saves three, receives one, saves one more; returns the last one that was acknowledged.
+/// Saves three snapshots, receives one and saves another. Returns the last acknowledged slot and all errors.
 fn history(store: &FileSnapshots, transferred: &Chunk) -> (u64, Vec<SnapshotError>) {
     let mut acknowledged = 0;
     let mut errors = Vec::new();
@@ -202,7 +202,7 @@ fn a_full_disk_at_any_step_costs_that_snapshot_only() {
             assert!(read_newest(&store).unwrap_or_default() >= acknowledged, "step {at}");
             let left = names(directory.path());
             assert!(!left.iter().any(|name| name.ends_with(".partial")), "step {at}: {left:?}");
-            // A directory that could not be synced is not believed any more; all else is tried again.
+            // A failed directory sync poisons the store. Every other failure is recoverable.
             let is_poisoned = matches!(errors.last(), Some(SnapshotError::Poisoned(_)));
             assert!(is_poisoned || errors.len() <= 1, "step {at}: {errors:?}");
         }
@@ -274,7 +274,7 @@ fn a_group_that_could_not_be_removed_is_there_and_can_be_removed_later() {
     assert!(!directory.path().join("group-1").exists());
 }
 
-/// Two snapshots in files; the second one is to be damaged.
+/// A store with two snapshots, and the path of the newer one.
 fn two() -> (TempDir, FileSnapshots, std::path::PathBuf) {
     let directory = tempdir().unwrap();
     let store = FileSnapshots::open(directory.path()).unwrap();
@@ -294,7 +294,7 @@ impl SnapshotSource for Short {
     }
 }
 
-/// Damages the newest snapshot; the older one must be found instead, and the damage be told.
+/// Damages the newest snapshot, and checks that the store reports it and falls back to the older one.
 fn falls_back(store: &FileSnapshots, path: &Path, damaged: &[u8], what: &str) {
     fs::write(path, damaged).unwrap();
     let mut state = Vec::new();
@@ -347,7 +347,7 @@ fn a_newer_format_is_no_damage_and_is_left_alone() {
     assert_eq!(fs::read(&path).unwrap(), newer);
 }
 
-/// A disk that works, and what it was asked to do.
+/// A working disk that records its steps.
 fn recording() -> (Disk, Arc<Mutex<Vec<Step>>>) {
     let steps = Arc::new(Mutex::new(Vec::new()));
     let recorded = steps.clone();
@@ -393,7 +393,7 @@ fn a_group_whose_directory_could_not_be_synced_is_given_no_snapshot() {
     let directory = tempdir().unwrap();
     let (disk, steps) = failing(u64::MAX, false, io::ErrorKind::Other);
     drop(FileSnapshots::open_on(disk, directory.path().to_owned()).unwrap());
-    // Behind what opening takes, and the creation of the group's directory.
+    // Fail the step after opening the store and creating the group's directory.
     let (disk, _) = failing(steps.load(SeqCst) + 1, false, io::ErrorKind::Other);
     let store = FileSnapshots::open_on(disk, directory.path().to_owned()).unwrap();
     for _ in 0..2 {
@@ -410,7 +410,7 @@ fn a_transfer_goes_on_from_what_is_good_of_it() {
     let store = FileSnapshots::open(directory.path()).unwrap();
     assert_eq!(store.store_chunk(GROUP, Slot(4), 0, first.clone()).unwrap(), Received::UpTo(70_000));
     drop(store);
-    // A power failure: what was never synced is zeros, or nothing.
+    // Simulate a power failure, after which unsynced data is zeroed or missing.
     let path = directory.path().join(format!("group-1/00000000000000000004-{}.partial", whole.total));
     let mut stored = fs::read(&path).unwrap();
     stored[69_000..].fill(0);
@@ -451,7 +451,7 @@ fn a_transfer_that_is_overtaken_while_it_is_completed_is_completed() {
         faults: Some(Box::new(move |step| {
             if step == Step::Sync && !completed_once.swap(true, SeqCst) {
                 completes.lock().unwrap().send(()).unwrap();
-                // It may well wait for this transfer to end.
+                // Use a timeout, because the save may be waiting for this transfer.
                 let _ = is_saved.lock().unwrap().recv_timeout(Duration::from_millis(300));
             }
             Ok(())

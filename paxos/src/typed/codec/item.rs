@@ -36,8 +36,8 @@ pub(super) struct Output<W>(pub(super) W);
 impl<W: Write> Sink for Output<W> {
     fn item(&mut self, item: Header) -> io::Result<()> {
         match item {
-            // ciborium would use 16 bits where possible. Sessions store replies, so their size must not differ
-            // between releases.
+            // ciborium would use 16 bits where possible. Sessions store replies, so their size must not
+            // differ between releases.
             Header::Float(value) if f64::from(value as f32).to_bits() == value.to_bits() => {
                 self.0.write_all(&[0xfa])?;
                 self.0.write_all(&(value as f32).to_be_bytes())
