@@ -52,10 +52,10 @@ pub enum ProposeError {
     #[error("no node is reachable: {0}")]
     Unreachable(String),
     /// Executed, but a typed service's reply could not be encoded or decoded.
-    #[error("the command has happened, but its reply is lost: {0}")]
+    #[error("the command was executed, but its reply is lost: {0}")]
     ReplyLost(String),
     /// The command may have been executed, or may be executed later.
-    #[error("the outcome is unknown: the command may have happened, or may happen later")]
+    #[error("the outcome is unknown: the command may have been executed, or may be executed later")]
     Unknown,
 }
 

@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// Ends every message that rejects a database.
-pub(crate) const BOOTSTRAP_ADVICE: &str = "To start a new group from this state, call Node::bootstrap_group on one \
-    node with an empty data directory, and let the others join with empty state. To take the group's state \
-    instead, move the database away and start the node again";
+pub(crate) const BOOTSTRAP_ADVICE: &str = "To start a new group from this state, call \
+    Node::bootstrap_group on one node with an empty data directory, and let the others join with empty \
+    state. To take the group's state instead, move the database away and start the node again";
 
 /// A summary of a group's stored log.
 #[derive(Clone, Copy, Debug)]
@@ -196,9 +196,7 @@ fn restore_from(
     let group = own.group;
     let from = store.open(group, upto).map_err(|error| MachineError(format!("{error}")));
     from.and_then(|mut from| restore(machine, own, upto, &mut from)).map_err(|MachineError(why)| {
-        MachineError(format!(
-            "group {group} could not be restored from its snapshot as of slot {upto}: {why}"
-        ))
+        MachineError(format!("group {group} could not be restored from its snapshot at slot {upto}: {why}"))
     })
 }
 

@@ -97,7 +97,7 @@ pub enum RouterError {
     Read(#[from] ReadError),
     /// The reply is not in this [`Router`] version's format. If the group does run this router, nothing was
     /// executed.
-    #[error("the group's reply is none of a router: does it run one?")]
+    #[error("the reply is not from a router; check that the group runs one")]
     Malformed,
 }
 
@@ -258,7 +258,7 @@ impl Router {
         let reaches = self.reaches();
         if reaches != self.applied {
             return Err(MachineError(format!(
-                "a machine on disk holds the slots up to {reaches}, and others those up to {} only",
+                "an on-disk machine is at slot {reaches}, but others are only at slot {}",
                 self.applied
             )));
         }
@@ -279,7 +279,8 @@ impl Router {
                 proposed_by = command.id.node.0,
                 machine = id.map(|id| id.0),
                 skipped = count,
-                "a command for a machine that this group does not have was skipped; do all nodes run the same version?"
+                "a command for a machine that this group does not have was skipped; do all nodes run the \
+                 same version?"
             );
         }
         not_routed(id)

@@ -68,7 +68,7 @@ impl SnapshotHeader {
         let mut rest = bytes;
         let header =
             ciborium::from_reader(&mut rest).map_err(|error| MalformedHeader(alloc::format!("{error}")))?;
-        if rest.is_empty() { Ok(header) } else { Err(MalformedHeader("bytes follow its fields".into())) }
+        if rest.is_empty() { Ok(header) } else { Err(MalformedHeader("trailing bytes".into())) }
     }
 }
 
@@ -121,14 +121,14 @@ mod tests {
     }
 
     #[test]
-    fn a_command_counts_once_in_order_and_in_its_origins_latest_life() {
+    fn a_command_is_admitted_once_in_order_and_only_from_the_latest_incarnation() {
         let mut origins = Origins::default();
         assert!(!origins.admit(id(1, 2)), "the first one is missing");
         assert!(origins.admit(id(1, 1)) && origins.admit(id(1, 2)));
         assert!(!origins.admit(id(1, 2)), "seen already");
         assert!(!origins.admit(id(1, 4)), "3 is missing");
-        assert!(origins.admit(id(3, 1)), "a later life begins anew");
-        assert!(!origins.admit(id(1, 3)), "an earlier life is over");
+        assert!(origins.admit(id(3, 1)), "a later incarnation starts at 1");
+        assert!(!origins.admit(id(1, 3)), "an earlier incarnation is rejected");
         assert_eq!(
             (origins.next(NodeId(1), Incarnation(3)), origins.next(NodeId(1), Incarnation(1))),
             (2, 0)
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_as_it_was_and_a_damaged_one_is_refused() {
+    fn a_header_round_trips_and_a_damaged_one_is_rejected() {
         let mut origins = Origins::default();
         assert!(origins.admit(id(7, 1)));
         let header = SnapshotHeader {

@@ -121,7 +121,7 @@ pub enum StorageError {
         expected: String,
     },
     /// The directory holds an unsupported format or is not a store.
-    #[error("{directory} has storage format {found}, this program reads {expected}")]
+    #[error("{directory} has storage format {found}, but this version supports format {expected}")]
     WrongFormat {
         /// The store's location.
         directory: String,

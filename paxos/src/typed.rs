@@ -102,7 +102,8 @@ use crate::{
 /// It must be deterministic, like any [`StateMachine`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
-    note = "implement `paxos::typed::TypedStateMachine` for it; it must be `Clone`, `Serialize`, `Deserialize` and `Send` too"
+    note = "implement `paxos::typed::TypedStateMachine` for it; it must be `Clone`, `Serialize`, \
+            `Deserialize` and `Send` too"
 )]
 pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A replicated write.
@@ -225,8 +226,8 @@ fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>
     ciborium::into_writer(command, &mut bytes).map_err(|error| Fault::new(error.to_string()))?;
     if !matches_digest(command, digest, &read_command(&bytes)?, SHALLOW)? {
         return Err(Fault::new(
-            "it changes in a round trip; check for untagged enums, `Some(None)`, and skipped fields without a \
-             matching `default`",
+            "it changes in a round trip; check for untagged enums, `Some(None)`, and skipped fields without \
+             a matching `default`",
         ));
     }
     Ok(bytes)
@@ -327,13 +328,14 @@ fn read_state<M: TypedStateMachine>(from: &mut dyn io::Read) -> io::Result<M> {
 fn compare<M: TypedStateMachine>(state: &M, read_back: &M) -> io::Result<()> {
     if !matches_digest(state, codec::digest(state, MAX_LEVELS)?, read_back, MAX_LEVELS)? {
         return Err(io::Error::other(
-            "the state changes in a round trip; check that the `default` of each `skip_serializing_if` field equals \
-             the skipped value",
+            "the state changes in a round trip; check that the `default` of each `skip_serializing_if` \
+             field equals the skipped value",
         ));
     }
     if !state.is_same(read_back) {
         return Err(io::Error::other(
-            "the state changes in a round trip, according to `is_same`; check for skipped fields and untagged enums",
+            "the state changes in a round trip, according to `is_same`; check for skipped fields and \
+             untagged enums",
         ));
     }
     Ok(())

@@ -67,7 +67,7 @@ fn a_newer_format_is_rejected() {
         fs::write(&file, format!("{newer}checksum {checksum:08x}\n")).expect("a writable file");
         let error = refusal(backend, directory.path(), OWNER);
         assert!(matches!(error, StorageError::WrongFormat { .. }), "{error:?}");
-        let expected = format!("format {next}, this program reads {current}");
+        let expected = format!("format {next}, but this version supports format {current}");
         assert!(error.to_string().contains(&expected), "{error}");
     }
 }

@@ -114,7 +114,8 @@ fn a_clone_of_a_node_is_rejected_and_the_original_keeps_running() {
     signal(cluster.pid(copied), "-CONT");
     let mut copy = Copy::start(copied, &directory, free_ports(1)[0], &[]);
     let said = copy.ended();
-    let original = format!("a copy of the disk of node {copied}, which runs at {}", cluster.peer(copied));
+    let original =
+        format!("a copy of the disk of node {copied}, which is still running at {}", cluster.peer(copied));
     assert!(said.contains(&original) && !said.contains("member update"), "{said}");
     for node in 1..=3 {
         eventually("the members report the duplicate", || {
@@ -263,7 +264,11 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
     eventually("the third node raises an alarm", || {
         let status = cluster.status(3).map_err(|error| error.to_string())?;
         let alarms = status["alarms"].to_string();
-        if alarms.contains("founded anew") { Ok(()) } else { Err(format!("{status} {}", cluster.log(3))) }
+        if alarms.contains("bootstrapped again") {
+            Ok(())
+        } else {
+            Err(format!("{status} {}", cluster.log(3)))
+        }
     });
     write(&cluster, 2, "later");
 }

@@ -136,7 +136,11 @@ fn client_certificates_can_be_required() {
     let put = over_tls(served.resp, &["put", "key", "value"], &flags(&served.set(), "client"));
     assert!(put.status.success(), "{}", said(&put));
     let refused = over_tls(served.resp, &["put", "key", "other"], &served.authority());
-    assert!(!refused.status.success() && !said(&refused).contains("may have happened"), "{}", said(&refused));
+    assert!(
+        !refused.status.success() && !said(&refused).contains("may have been executed"),
+        "{}",
+        said(&refused)
+    );
 }
 
 #[test]

@@ -108,7 +108,7 @@ impl Config {
             ("max_write_bytes", self.max_write_bytes),
         ];
         if let Some((name, _)) = counts.iter().find(|(_, value)| *value == 0) {
-            return Err(format!("{name} is 0: nothing could ever be done; set it to at least 1"));
+            return Err(format!("{name} is 0, which would block all progress; set it to at least 1"));
         }
         let Weight { count, bytes } = Weight::MAX;
         let replica = &self.replica;
@@ -124,14 +124,15 @@ impl Config {
         let (rate, chunk) = (self.max_snapshot_bytes_per_second, self.replica.snapshot_chunk_bytes);
         if rate != 0 && rate < chunk as u64 {
             return Err(format!(
-                "max_snapshot_bytes_per_second is {rate}, less than one chunk (replica.snapshot_chunk_bytes, {chunk}): \
-                 whoever waits for it would think that this node is gone; raise it, or set it to 0 for no bound"
+                "max_snapshot_bytes_per_second is {rate}, less than one chunk \
+                 (replica.snapshot_chunk_bytes, {chunk}): peers would time out waiting for a chunk; raise \
+                 it, or set it to 0 for no limit"
             ));
         }
         if self.scrub_bytes_per_second > 0 && self.scrub_interval.is_zero() {
             return Err(
-                "scrub_interval is 0: the node would do nothing else than read its logs; set it to an hour, say, or \
-                 turn the scrub off with scrub_bytes_per_second = 0"
+                "scrub_interval is 0: the node would read its logs continuously; set it to an hour, for \
+                 example, or disable the scrub with scrub_bytes_per_second = 0"
                     .into(),
             );
         }
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_that_cannot_be_counted_are_refused() {
+    fn limits_that_would_overflow_the_counters_are_rejected() {
         assert_eq!(Config::default().check(), Ok(()));
         let mut config = Config::default();
         config.replica.max_pending_commands = 1 << 24;
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scrub_without_a_pause_is_refused() {
+    fn a_scrub_interval_of_zero_is_rejected() {
         let config = Config { scrub_interval: Duration::ZERO, ..Config::default() };
         let refused = config.check().unwrap_err();
         assert!(refused.contains("scrub_interval is 0"), "{refused}");

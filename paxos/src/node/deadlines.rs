@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_deadline_of_each_group_counts_and_passes_once() {
+    fn each_group_keeps_its_earliest_deadline_which_fires_once() {
         let at = |seconds| Time::at(Duration::from_secs(seconds));
         let mut deadlines = Deadlines::default();
         for (group, due) in [(1, 5), (2, 4), (1, 3), (1, 9), (3, 1)] {

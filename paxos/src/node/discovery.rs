@@ -52,7 +52,7 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
             continue;
         }
         let found = discover(discovery.clone(), node).await;
-        tracing::info!(%node, ?found, "no peer answers; these may be some");
+        tracing::info!(%node, ?found, "no peer is reachable; trying the discovered addresses");
         let hints = found.into_iter().map(|peer| (peer.node, peer.address)).collect();
         environment.update_peers(|book| book.set_hints(hints));
         tokio::time::sleep(pause).await;
@@ -71,10 +71,10 @@ async fn discover(discovery: Arc<dyn Discovery>, node: NodeId) -> Vec<Peer> {
     match tokio::time::timeout(SEARCH_WITHIN, search.join_next()).await {
         Ok(Some(Ok(found))) => return found.into_iter().take(MAX_HINTS).collect(),
         Ok(Some(Err(error))) => {
-            tracing::error!(%node, %error, "the search for peers panicked; it is tried again");
+            tracing::error!(%node, %error, "peer discovery panicked and will be retried");
         }
         Ok(None) => {}
-        Err(_) => tracing::warn!(%node, limit = ?SEARCH_WITHIN, "the search for peers takes too long"),
+        Err(_) => tracing::warn!(%node, limit = ?SEARCH_WITHIN, "peer discovery timed out"),
     }
     Vec::new()
 }

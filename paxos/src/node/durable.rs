@@ -49,12 +49,12 @@ mod tests {
     #[test]
     fn a_group_is_woken_once_and_only_for_the_write_that_it_waits_for() {
         let durable = Durable::new();
-        assert!(!durable.advance(PersistId(1)), "nobody waits");
-        assert!(durable.wake_for(Some(PersistId(1))), "it is so far already");
+        assert!(!durable.advance(PersistId(1)), "no write is awaited");
+        assert!(durable.wake_for(Some(PersistId(1))), "the write is already durable");
         assert!(!durable.wake_for(Some(PersistId(3))));
         assert!(!durable.advance(PersistId(2)));
         assert!(durable.advance(PersistId(4)));
-        assert!(!durable.advance(PersistId(5)), "it has been woken");
+        assert!(!durable.advance(PersistId(5)), "the group was already woken");
         assert!(!durable.wake_for(None));
         assert!(!durable.advance(PersistId(6)));
         assert_eq!(durable.upto(), PersistId(6));

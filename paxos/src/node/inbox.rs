@@ -90,7 +90,7 @@ mod tests {
     const MAX_WAIT: Duration = Duration::from_millis(50);
 
     #[tokio::test(start_paused = true)]
-    async fn a_stuck_group_keeps_a_transport_waiting_once_only() {
+    async fn a_stuck_group_blocks_the_transport_only_once() {
         let inbox = InboxCapacity::new(100, MAX_WAIT);
         assert_eq!(inbox.take(60).await, Ok(60));
         let began = tokio::time::Instant::now();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_frame_larger_than_the_room_goes_alone() {
+    async fn a_frame_larger_than_the_capacity_takes_the_whole_inbox() {
         let inbox = InboxCapacity::new(100, MAX_WAIT);
         assert_eq!(inbox.take(1_000).await, Ok(100));
         assert_eq!(inbox.take(1).await, Err(Dropped::Busy));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_a_group_that_has_ended() {
+    async fn a_closed_inbox_fails_without_waiting() {
         let inbox = InboxCapacity::new(100, MAX_WAIT);
         assert_eq!(inbox.take(100).await, Ok(100));
         inbox.close();

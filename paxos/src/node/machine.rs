@@ -100,7 +100,7 @@ impl Run {
         let machine = match self.apply_checked(&mut *machine) {
             Ok(()) => Ok(machine),
             Err(error) => {
-                let _ = caught("dropping it panicked", || drop(machine));
+                let _ = caught("dropping the state machine panicked", || drop(machine));
                 Err(error)
             }
         };
@@ -390,7 +390,7 @@ mod tests {
     /// Applies the next run and returns each token with its reply.
     fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
         let Some(Step::Apply(run)) = machine.next_step() else {
-            panic!("there is no run");
+            panic!("expected a pending run");
         };
         let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), Instant::now());
         machine.reclaim(back?, run.upto);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_one_round_are_one_run_and_each_is_answered() {
+    fn queued_entries_form_one_run_and_each_command_is_answered() {
         let mut machine = machine(0);
         machine.push(entry(1, "a"));
         machine.push(ChosenEntry { commands: Vec::new(), ..entry(2, "") });
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn much_to_apply_is_applied_in_several_runs() {
+    fn a_large_backlog_is_applied_in_several_runs() {
         let mut machine = machine(0);
         for slot in 1..=600 {
             machine.push(entry(slot, "12345"));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_without_a_payload_take_their_place_among_what_waits_too() {
+    fn empty_commands_count_towards_the_waiting_bytes() {
         let mut machine = machine(0);
         for slot in 1..=600 {
             machine.push(entry(slot, ""));
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_is_frozen_where_it_was_asked_for_it() {
+    fn the_machine_is_frozen_at_the_requested_slot() {
         let mut machine = machine(0);
         machine.push(entry(1, "a"));
         machine.push_step(Step::Freeze(SnapshotHeader { upto: Slot(1), ..SnapshotHeader::default() }));
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_never_given_what_it_already_holds() {
+    fn entries_that_the_machine_has_already_applied_are_skipped() {
         let mut machine = machine(2);
         machine.push(entry(1, "a"));
         machine.push(entry(2, "b"));
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_breaks_its_contract_is_found_out() {
+    fn contract_violations_by_the_machine_are_detected() {
         for (command, finding) in [
             ("panic", "apply panicked: asked to"),
             ("fail", "asked to"),
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_that_panics_spoils_nothing() {
+    fn a_panicking_query_does_not_affect_later_queries() {
         let machine = machine(0);
         assert!(matches!(ask(&machine, "panic"), Err(Failure::Panic(why)) if why.contains("query panicked")));
         assert_eq!(ask(&machine, "").unwrap(), "[]");

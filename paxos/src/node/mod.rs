@@ -266,7 +266,7 @@ impl Halt {
         });
         if first {
             self.metrics.halted.set(1);
-            tracing::error!(why, "node halted: it votes no more; restart it when the cause is gone");
+            tracing::error!(why, "node halted and no longer votes; fix the cause and restart it");
         }
     }
 }
@@ -442,12 +442,18 @@ impl Node {
         let all = async {
             for (group, retired) in asked {
                 if let Err(error) = retired.await {
-                    tracing::info!(node = %self.environment.identity.node, %group, %error, "still leads at its end");
+                    tracing::info!(
+                        node = %self.environment.identity.node, %group, %error,
+                        "could not transfer leadership before shutdown"
+                    );
                 }
             }
         };
         if tokio::time::timeout(limit, all).await.is_err() {
-            tracing::info!(node = %self.environment.identity.node, ?limit, "not all groups were handed over in time");
+            tracing::info!(
+                node = %self.environment.identity.node, ?limit,
+                "leadership transfers timed out during shutdown"
+            );
         }
     }
 }

@@ -34,16 +34,16 @@ impl Node {
         let help = "Bytes of frames received from the peer";
         family(to, "paxos_peer_received_bytes_total", Counter, help, received);
         let alive = health.iter().map(|peer| (peer.node, u8::from(peer.alive == Some(true))));
-        family(to, "paxos_peer_alive", Gauge, "1 if this node hears the peer", alive);
+        family(to, "paxos_peer_alive", Gauge, "1 if heartbeats from the peer are arriving", alive);
         let connected = health.iter().map(|peer| (peer.node, u8::from(peer.connected)));
         family(to, "paxos_peer_connected", Gauge, "1 if the transport can send to the peer", connected);
         let round_trips = health.iter().filter_map(|peer| Some((peer.node, peer.round_trip?.as_secs_f64())));
-        let help = "How long a small message to the peer and its answer take";
+        let help = "Smoothed round-trip time to the peer";
         family(to, "paxos_peer_rtt_seconds", Gauge, help, round_trips);
         let connects = counters.iter().map(|(peer, counters)| (*peer, counters.connects));
         family(to, "paxos_peer_connects_total", Counter, "Connections made with the peer", connects);
 
-        let help = "Connections and frames of strangers refused";
+        let help = "Connections and frames rejected because they came from outside the cluster";
         to.family("paxos_refused_strangers_total", Counter, help);
         to.value(&[], transport.counters(None).refused_strangers);
     }

@@ -44,11 +44,11 @@ impl Changing {
         let mut all = lock(changes);
         match all.get(&group) {
             Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(
-                "group {group} is being added or removed right now; wait for that call to end"
+                "group {group} is being added or removed by another call; wait for it to finish"
             ))),
             Some(Unfinished::HalfRemoved) if !removing => Err(NodeError::Configuration(format!(
-                "an earlier removal of group {group} failed on the way, so the store may still hold a part of it; call \
-                 Node::remove_group once more and add the group when that has succeeded"
+                "an earlier removal of group {group} did not complete, so the store may still hold part of \
+                 it; call Node::remove_group again before adding the group"
             ))),
             _ => {
                 all.insert(group, Unfinished::UnderWay);
@@ -79,7 +79,8 @@ impl Node {
         let removals = lock(&self.removals).get(&group).copied().unwrap_or_default();
         if removals >> REMOVAL_BITS > 0 {
             return Err(NodeError::Configuration(format!(
-                "group {group} was removed {removals} times since the node was started; restart the node to add it again"
+                "group {group} was removed {removals} times since the node was started; restart the node to \
+                 add it again"
             )));
         }
         Ok(Incarnation(self.incarnation.0 << REMOVAL_BITS | removals))

@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_forgotten_hears_that_the_outcome_is_unknown() {
+    fn a_dropped_reply_reports_an_unknown_outcome() {
         let (called, heard) = std::sync::mpsc::channel();
         let callback = Callback::new(Box::new(move |outcome| called.send(outcome).unwrap()));
         drop(Reply::Callback(callback, Trace::default()));
@@ -276,7 +276,7 @@ mod tests {
         let (reply, mut outcomes) = oneshot::channel();
         let batch = Batch::new(2, reply, Trace::default());
         Reply::Batch { batch: batch.clone(), position: 1 }.send(Ok(Bytes::from_static(b"done")));
-        assert!(outcomes.try_recv().is_err(), "one of the burst is still open");
+        assert!(outcomes.try_recv().is_err(), "one command of the batch is still pending");
         drop(Reply::Batch { batch, position: 0 });
         let expected = std::vec![Err(ProposeError::Unknown), Ok(Bytes::from_static(b"done"))];
         assert_eq!(outcomes.try_recv(), Ok(expected));

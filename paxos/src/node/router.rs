@@ -62,7 +62,7 @@ impl Router {
             self.metrics.stranger_frames.increment();
             tracing::debug!(
                 node = %self.identity.node, %cluster, %from,
-                "dropped a frame of another cluster or of a node with this node's id"
+                "dropped a frame from another cluster or from a node with this node's id"
             );
         } else if frame.is_beat() {
             self.well_formed(self.liveness.heard(frame));

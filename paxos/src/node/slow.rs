@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slow_ones_are_said_once_a_second_and_the_others_are_counted() {
+    fn slow_operations_are_logged_once_per_second_with_a_count_of_suppressed_ones() {
         let mut log = SlowLog::new(Duration::from_millis(10));
         let (fast, slow) = (Duration::from_millis(9), Duration::from_millis(10));
         let begin = Instant::now();

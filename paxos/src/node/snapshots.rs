@@ -99,7 +99,7 @@ impl Cancel {
     }
 
     fn check(&self) -> io::Result<()> {
-        if *self.0.borrow() { Err(io::Error::other("the node stops")) } else { Ok(()) }
+        if *self.0.borrow() { Err(io::Error::other("the node is stopping")) } else { Ok(()) }
     }
 }
 
@@ -134,7 +134,7 @@ impl SnapshotSource for Cancellable<Box<dyn SnapshotSource>> {
 
 /// Calls the store, and turns a panic into an error.
 pub(super) fn call<T>(call: impl FnOnce() -> Result<T, SnapshotError>) -> Result<T, SnapshotError> {
-    caught("the snapshot store, or what it called, panicked", call)
+    caught("the snapshot store or the snapshot source panicked", call)
         .unwrap_or_else(|why| Err(SnapshotError::Panicked(why)))
 }
 
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn transfers_share_the_pace_and_an_idle_time_is_not_saved_up() {
+    async fn transfers_share_the_rate_limit_and_idle_time_earns_no_credit() {
         let began = Instant::now();
         let clock = Clock { origin: began };
         let throttle = Throttle::new(1_000);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_a_bound_nobody_waits_for_anybody() {
+    async fn without_a_rate_limit_transfers_never_wait() {
         let clock = Clock { origin: Instant::now() };
         let throttle = Throttle::new(0);
         let one = throttle.permit(clock).await;
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_is_cancelled_while_waiting_gives_up_its_place() {
+    async fn a_cancelled_read_releases_the_throttle() {
         let clock = Clock { origin: Instant::now() };
         let config = Config { max_snapshot_bytes_per_second: 1, ..Config::default() };
         let snapshots = NodeSnapshots::new(Arc::new(crate::MemorySnapshots::new()), &config);

@@ -98,8 +98,9 @@ impl Node {
         let frame = config.replica.max_frame_bytes().saturating_add(FRAME_HEADROOM);
         if frame > transport.max_frame_bytes() {
             return Err(NodeError::Configuration(format!(
-                "the transport takes frames of up to {} bytes, but the replica's max_command_bytes, max_batch_bytes, \
-                 max_message_bytes and snapshot_chunk_bytes make frames of up to {frame}; lower those or raise the transport's bound",
+                "the transport accepts frames of up to {} bytes, but the replica's max_command_bytes, \
+                 max_batch_bytes, max_message_bytes and snapshot_chunk_bytes allow frames of up to {frame}; \
+                 lower those or raise the transport's limit",
                 transport.max_frame_bytes()
             )));
         }
@@ -111,7 +112,7 @@ impl Node {
             storage::start(&config, storage, sender, metrics.clone(), halt.clone()).await?;
         let identity = recovered.identity;
         for finding in &recovered.findings {
-            tracing::warn!(node = %identity.node, ?finding, "the store has noticed something");
+            tracing::warn!(node = %identity.node, ?finding, "the store found an anomaly during recovery");
         }
         let clock = Clock { origin: Instant::now() };
         let routes = Arc::new(Routes::default());
@@ -360,13 +361,13 @@ impl Node {
         if let (Some(first), Some(last)) = (damaged.first(), damaged.last()) {
             tracing::error!(
                 %group, %node, slots = damaged.len(), %first, %last,
-                "the log is damaged; the peers are asked for what it held"
+                "the log is damaged; repairing it from peers"
             );
         }
         if in_force.at > Slot::ZERO && in_force.membership.version == 0 {
             tracing::error!(
                 %group, %node, slot = %in_force.at,
-                "the entry that says who the members are is damaged; the node does not vote until it has it back"
+                "the membership entry is damaged; this node does not vote until it is repaired"
             );
         }
     }
@@ -391,8 +392,8 @@ impl Node {
         }
         tracing::error!(
             %group, node = %identity.node, %slot,
-            "the database was written from another log; it is not used until a peer's snapshot has replaced it. \
-             If no peer has the group's state: {BOOTSTRAP_ADVICE}"
+            "the database was written from another log; it is not used until a peer's snapshot has replaced \
+             it. If no peer has the group's state: {BOOTSTRAP_ADVICE}"
         );
         Ok(())
     }
@@ -409,32 +410,34 @@ impl Node {
     ) -> Result<(), StorageError> {
         let what = match (&self.environment.snapshots, &found.newest) {
             (Some(_), _) if let Some(slot) = database => format!(
-                "and the database, at slot {slot}, is older than the last checkpoint, or that checkpoint is lost; start \
-                 the node with the database and the snapshot directory that it had. If no other member has the state, \
-                 move the data directory away and call Node::bootstrap_group, which gives up the later slots"
+                "and the database, at slot {slot}, is older than the last checkpoint, or that checkpoint is \
+                 lost; start the node with the database and the snapshot directory that it had. If no other \
+                 member has the state, move the data directory away and call Node::bootstrap_group, which \
+                 discards the later slots"
             ),
             (None, _) => String::from(
-                "and the node has no snapshot store; start it with the one that it had (Node::builder(..).snapshots(..))",
+                "and the node has no snapshot store; start it with the one that it had \
+                 (Node::builder(..).snapshots(..))",
             ),
             (Some(_), None) => String::from(
-                "and there is no whole snapshot; start the node with the snapshots that it had, or move its data \
-                 directory away and let the node join anew",
+                "and there is no intact snapshot; start the node with the snapshots that it had, or move \
+                 its data directory away and let the node rejoin",
             ),
             (Some(_), Some(SnapshotHeader { upto: newest, .. })) => format!(
-                "but the newest whole snapshot is as of slot {newest}; move the node's data directory away and let the \
-                 node join anew"
+                "but the newest intact snapshot is at slot {newest}; move the node's data directory away \
+                 and let the node rejoin"
             ),
         };
         let mut why = vec![format!("the log of group {group} begins after slot {trimmed}, {what}")];
         for (upto, detail) in &found.damaged {
-            why.push(format!("the snapshot as of slot {upto} is damaged: {detail}"));
+            why.push(format!("the snapshot at slot {upto} is damaged: {detail}"));
         }
         let error = StorageError::Corrupt(why.join("; "));
         let node = self.environment.identity.node;
         if self.environment.snapshots.is_none() || self.is_alone(in_force) {
             return Err(error);
         }
-        tracing::error!(%group, %node, %error, "the state is lost; the other nodes are asked for a snapshot");
+        tracing::error!(%group, %node, %error, "the state is lost; requesting a snapshot from peers");
         Ok(())
     }
 
@@ -474,8 +477,7 @@ impl Node {
         {
             return Ok(ChosenMembership { at, ballot: accepted.ballot, membership });
         }
-        let why =
-            format!("group {group}: the store does not hold the membership that it names, at slot {at}");
+        let why = format!("group {group}: the store is missing its membership entry at slot {at}");
         Err(StorageError::Corrupt(why).into())
     }
 
@@ -502,7 +504,8 @@ impl Node {
             let loaded = self.load(group, *from, upto).await?;
             let Some(done) = loaded.last() else {
                 return Err(NodeError::Storage(StorageError::Corrupt(format!(
-                    "group {group}: the store's index names an entry at slot {from}, but it does not give it back"
+                    "group {group}: the store's index lists an entry at slot {from}, but reading it \
+                     returned nothing"
                 ))));
             };
             next = done.next();

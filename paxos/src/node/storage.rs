@@ -336,7 +336,7 @@ impl<S: Storage> Server<S> {
         }
         self.metrics.log_written_bytes.add(bytes as u64);
         if took > self.slow_sync {
-            tracing::warn!(millis = took.as_millis() as u64, bytes, sync, "slow write of the store");
+            tracing::warn!(millis = took.as_millis() as u64, bytes, sync, "slow storage write");
         }
         self.notify(merged.writes.drain(..));
         Ok(())
@@ -351,7 +351,10 @@ impl<S: Storage> Server<S> {
                 Ok(()) => {
                     if let Some(since) = waits_since {
                         let waited = began.duration_since(since);
-                        tracing::info!(seconds = waited.as_secs(), "the store has room again: it goes on");
+                        tracing::info!(
+                            seconds = waited.as_secs(),
+                            "disk space is available again; resuming writes"
+                        );
                         self.metrics.log_waits_for_room.set(0);
                     }
                     return Ok(began.elapsed());
@@ -362,7 +365,7 @@ impl<S: Storage> Server<S> {
                         self.metrics.log_waits_for_room.set(1);
                         tracing::error!(
                             doing, %cause,
-                            "disk full: this node writes nothing until there is room, and goes on by itself then"
+                            "disk full: writes are paused, and resume automatically when space is available"
                         );
                     }
                     batch = given_back;

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_means_one_waiter_for_ever_and_tokens_ascend() {
+    fn tokens_ascend_and_are_never_reused() {
         let (mut waiting, admissions) = (Waiting::default(), admissions());
         let first = waiting.add(proposal(), None);
         assert!(waiting.remove(first, &admissions).is_some());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn only_those_who_still_wait_expire() {
+    fn only_pending_requests_expire() {
         let (mut waiting, admissions) = (Waiting::default(), admissions());
         let late = waiting.add(proposal(), Some(at(20)));
         let early = waiting.add(proposal(), Some(at(10)));

@@ -118,7 +118,8 @@ fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
     let [m0, m1, m2, m3, version] = header;
     if [m0, m1, m2, m3] != MAGIC {
         return Err(MachineError::new(
-            "the snapshot is not one of a router: it was taken of another service, or before a router was put round it",
+            "the snapshot was not written by a router: it belongs to another service, or was taken before \
+             the machine was added to a router",
         ));
     }
     if version != VERSION {
@@ -169,15 +170,16 @@ impl Router {
         for id in ids {
             if !self.machines.contains_key(id) && !self.retired.contains(id) {
                 return Err(MachineError(format!(
-                    "the snapshot holds machine {id}, which this version does not have; run the version that wrote it, \
-                     or declare the id retired"
+                    "the snapshot holds machine {id}, which this version does not have; run the version \
+                     that wrote it, or declare the id retired"
                 )));
             }
         }
         let mut lacking = self.machines.iter().filter(|(id, _)| !ids.contains(id));
         match lacking.find(|(_, routed)| routed.empty.is_none() && !may_stay(routed)) {
             Some((id, _)) => Err(MachineError(format!(
-                "the snapshot lacks machine {id}; if it is older than that machine, declare it an added one"
+                "the snapshot lacks machine {id}; if it predates that machine, register the machine with \
+                 Router::added_machine"
             ))),
             None => Ok(()),
         }

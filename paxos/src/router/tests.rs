@@ -146,7 +146,7 @@ fn a_command_for_an_unknown_machine_is_skipped_with_an_answer_and_an_alarm() {
 }
 
 #[test]
-fn an_error_of_one_machine_is_one_of_all_and_says_whose() {
+fn an_error_in_one_machine_fails_the_router_and_names_the_machine() {
     let error = run(&mut router(), &[(A, "a"), (B, "fail")]).unwrap_err();
     assert_eq!(error.0, "machine 300: asked to");
 }
@@ -200,7 +200,7 @@ fn a_snapshot_of_other_machines_is_refused_unless_they_were_added_or_retired() {
     let refused = |mut router: Router, bytes: &[u8]| router.restore(Slot(2), &mut &bytes[..]).unwrap_err().0;
     assert!(refused(a(), &bytes).contains("holds machine 300"));
     assert!(refused(router().machine(GONE, Text::default()), &bytes).contains("lacks machine 7"));
-    assert!(refused(router(), b"another snapshot").contains("not one of a router"));
+    assert!(refused(router(), b"another snapshot").contains("not written by a router"));
     for cut in 0..bytes.len() {
         refused(router(), &bytes[..cut]);
     }
@@ -209,7 +209,7 @@ fn a_snapshot_of_other_machines_is_refused_unless_they_were_added_or_retired() {
     run(&mut upgraded, &[(GONE, "skipped elsewhere")]).unwrap();
     upgraded.restore(Slot(2), &mut &bytes[..]).unwrap();
     assert_eq!(ask(&upgraded, B), "x in 0 runs");
-    assert_eq!(ask(&upgraded, GONE), " in 1 runs", "as if it had never been told anything");
+    assert_eq!(ask(&upgraded, GONE), " in 1 runs", "the added machine is reset to empty");
     assert_eq!(run(&mut upgraded, &[(GONE, "new")]).unwrap()[0], "\0new");
 
     let mut without = a().retired(B);
@@ -218,7 +218,7 @@ fn a_snapshot_of_other_machines_is_refused_unless_they_were_added_or_retired() {
 }
 
 #[test]
-fn parts_larger_than_a_chunk_come_back() {
+fn parts_larger_than_a_chunk_round_trip() {
     let mut origin = router();
     let long = "long ".repeat(CHUNK_BYTES);
     run(&mut origin, &[(A, &long), (B, "x")]).unwrap();
@@ -229,7 +229,7 @@ fn parts_larger_than_a_chunk_come_back() {
 }
 
 #[test]
-fn a_machine_on_disk_is_not_given_again_what_it_holds() {
+fn a_machine_on_disk_is_not_given_commands_that_it_has_already_applied() {
     let mut router = Router::new().machine(A, Text::on_disk(2, "ab")).machine(B, Text::default());
     assert_eq!((router.applied(), router.durable()), (Slot::ZERO, Slot::ZERO));
     run(&mut router, &[(A, "a"), (A, "b"), (A, "c"), (B, "x")]).unwrap();
@@ -243,7 +243,7 @@ fn there_is_no_snapshot_while_a_machine_on_disk_is_ahead_of_the_others() {
     run(&mut router, &[(A, "a"), (B, "x")]).unwrap();
     assert_eq!((router.applied(), router.reaches()), (Slot(2), Slot(3)));
     let refused = router.snapshot().map(drop).unwrap_err().0;
-    assert!(refused.contains("up to 3"), "{refused}");
+    assert!(refused.contains("is at slot 3"), "{refused}");
 
     run(&mut router, &[(A, "c")]).unwrap();
     assert_eq!(router.reaches(), router.applied());

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_every_length_are_what_the_wire_says() {
+    fn wrapped_replies_of_every_length_decode_correctly() {
         let mut answers = Answers::default();
         let all: vec::Vec<_> = (0..200).map(|bytes| vec![7; bytes]).collect();
         let wrapped: vec::Vec<_> = all.iter().map(|reply| answers.wrap(reply)).collect();

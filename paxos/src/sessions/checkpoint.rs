@@ -16,7 +16,7 @@ use crate::{
 impl<M: StateMachine> Sessions<M> {
     fn database(&mut self) -> Result<&mut dyn Persistent, MachineError> {
         let database = self.machine.persistent();
-        database.ok_or_else(|| MachineError::new("the machine inside of Sessions is not persistent"))
+        database.ok_or_else(|| MachineError::new("the machine wrapped in Sessions is not persistent"))
     }
 }
 

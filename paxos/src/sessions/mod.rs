@@ -268,15 +268,16 @@ impl<M: StateMachine> Sessions<M> {
     fn run_machine(&mut self, upto: Slot) -> Result<(), MachineError> {
         if self.machine.durable() > Slot::ZERO && self.machine.persistent().is_none() {
             return Err(MachineError::new(
-                "the machine inside of Sessions keeps its state on disk, but sessions live in memory: after a crash, retries \
-                 would be executed twice. Implement paxos::Persistent for it",
+                "the machine wrapped in Sessions keeps its state on disk, but sessions live in memory: \
+                 after a crash, retries would be executed twice. Implement paxos::Persistent for it",
             ));
         }
         let commands = &self.commands;
         self.machine.apply(Chosen { upto, commands }, &mut self.inner_replies)?;
         if self.inner_replies.len() != commands.len() || self.machine.applied() != upto {
             return Err(MachineError(format!(
-                "the machine inside of Sessions gave {} replies to {} commands and has applied {} instead of {upto}",
+                "the machine wrapped in Sessions gave {} replies to {} commands and has applied {} instead \
+                 of {upto}",
                 self.inner_replies.len(),
                 commands.len(),
                 self.machine.applied()

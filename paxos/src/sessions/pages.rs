@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frozen_copy_keeps_what_was_there() {
+    fn a_clone_is_unaffected_by_later_writes() {
         let mut pages = Pages::new();
         *pages.get_mut(70) = 7;
         let frozen = pages.clone();

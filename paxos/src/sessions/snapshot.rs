@@ -132,8 +132,8 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
     let [m0, m1, m2, m3, version, length @ ..] = header;
     if [m0, m1, m2, m3] != MAGIC {
         return Err(MachineError::new(
-            "the snapshot is not one of a machine with sessions: it was taken of another service, or before sessions \
-             were put round it",
+            "the snapshot has no session table: it belongs to another service, or was taken before the \
+             machine was wrapped in Sessions",
         ));
     }
     if version != VERSION {
@@ -146,7 +146,7 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
     // Allocate for the bytes actually read, since the length is untrusted.
     from.take(length).read_to_end(&mut bytes).map_err(cannot_read)?;
     if bytes.len() as u64 != length {
-        return Err(MachineError::new("the sessions' snapshot is cut off"));
+        return Err(MachineError::new("the sessions' snapshot is truncated"));
     }
     Ok(bytes)
 }
@@ -184,8 +184,8 @@ impl Tables {
         };
         if taken != limits {
             return Err(MachineError(format!(
-                "the snapshot was taken with {taken:?}, but this replica runs with {limits:?}; the limits must be the \
-                 same on all replicas"
+                "the snapshot was taken with {taken:?}, but this replica runs with {limits:?}; the limits \
+                 must be the same on all replicas"
             )));
         }
         let mut table = Table::new(limits);
@@ -203,11 +203,11 @@ impl Tables {
             let (low, high) = (session.acked, session.acked.saturating_add(limits.max_window));
             demand(
                 session.id <= table.last_id && !table.contains(session.id),
-                "a session id that was not given out, or twice",
+                "an unassigned or duplicate session id",
             )?;
             demand(
                 (used_ms..=table.clock_ms).contains(&session.used_ms),
-                "sessions that are not in the order of their use",
+                "sessions that are not in LRU order",
             )?;
             used_ms = session.used_ms;
             let (next, ahead) = (session.next, session.ahead.clone());
@@ -216,14 +216,14 @@ impl Tables {
                 let executed = reply.sequence < next || ahead.contains(&reply.sequence);
                 demand(
                     executed && (low..high).contains(&reply.sequence),
-                    "a reply to what was not executed",
+                    "a reply to a command that was not executed",
                 )?;
                 kept.push((place, reply));
             }
         }
         demand(from.is_empty(), "bytes after the last session")?;
         let mut replies = Replies::new(limits);
-        demand(replies.restore(kept), "replies beyond their bounds")?;
+        demand(replies.restore(kept), "replies that exceed the limits")?;
         Ok(Self { hash, table, replies })
     }
 }

@@ -162,7 +162,7 @@ impl Table {
 
     fn session(&self, place: Place) -> &Session {
         let session = self.sessions.get(place);
-        session.expect("a place is given out when its session is written")
+        session.expect("every assigned place holds a session")
     }
 
     pub(super) fn contains(&self, id: SessionId) -> bool {

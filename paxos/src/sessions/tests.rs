@@ -144,7 +144,7 @@ fn swap(machine: &mut Machine) {
 }
 
 #[test]
-fn a_command_has_one_effect_and_one_answer_however_often_it_comes() {
+fn a_retried_command_executes_once_and_gets_the_same_reply() {
     let mut machine = machine();
     let session = open(&mut machine);
     let command = call(session, 1, 1);
@@ -157,7 +157,7 @@ fn a_command_has_one_effect_and_one_answer_however_often_it_comes() {
 }
 
 #[test]
-fn the_machine_gets_a_run_as_one_run_with_everything_but_the_header_unchanged() {
+fn the_inner_machine_gets_one_run_with_only_the_headers_removed() {
     let mut machine = machine();
     let session = open(&mut machine);
     let bare = Command::Bare(Bytes::from_static(b"bare")).encode();
@@ -173,7 +173,7 @@ fn the_machine_gets_a_run_as_one_run_with_everything_but_the_header_unchanged() 
 }
 
 #[test]
-fn what_overtakes_is_executed_once_and_so_is_what_it_overtook() {
+fn reordered_commands_are_each_executed_once() {
     let mut machine = machine();
     let session = open(&mut machine);
     assert_eq!(apply(&mut machine, call(session, 3, 1)), reply("1 c3"));
@@ -188,7 +188,7 @@ fn what_overtakes_is_executed_once_and_so_is_what_it_overtook() {
 }
 
 #[test]
-fn what_a_client_has_given_up_is_never_executed_later() {
+fn an_abandoned_command_is_never_executed_later() {
     let mut machine = machine();
     let session = open(&mut machine);
     apply(&mut machine, call(session, 1, 1));
@@ -201,20 +201,24 @@ fn what_a_client_has_given_up_is_never_executed_later() {
 }
 
 #[test]
-fn sessions_expire_by_the_stamps_in_the_log() {
+fn sessions_expire_according_to_the_timestamps_in_the_log() {
     let mut machine = machine();
     let idle = open_at(&mut machine, 5_000, 1_000);
     let busy = open_at(&mut machine, 5_000, 1_000);
     assert_eq!(apply(&mut machine, call_at(busy, 1, 1, 6_000)), reply("1 c1"), "just in time");
     assert_eq!(apply(&mut machine, call_at(busy, 2, 2, 6_001)), reply("2 c2"));
     swap(&mut machine);
-    assert_eq!(apply(&mut machine, call_at(idle, 1, 1, 0)), Answer::Expired, "whatever its own clock says");
+    assert_eq!(
+        apply(&mut machine, call_at(idle, 1, 1, 0)),
+        Answer::Expired,
+        "its own timestamp is irrelevant"
+    );
     assert_eq!(apply(&mut machine, call(SessionId(u64::MAX), 1, 1)), Answer::Expired);
     assert_eq!(machine.sessions(), 1);
 }
 
 #[test]
-fn a_clock_that_is_wrong_by_years_ends_no_session() {
+fn a_clock_that_is_wrong_by_years_expires_no_session() {
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
     let mut machine = machine();
     let session = open_at(&mut machine, 90_000, 1_000);
@@ -235,7 +239,7 @@ fn a_clock_that_is_wrong_by_years_ends_no_session() {
 }
 
 #[test]
-fn a_clock_that_is_wrong_by_years_passes_time() {
+fn a_clock_that_is_wrong_by_years_still_advances_the_group_clock() {
     let mut machine = machine();
     let idle = open_at(&mut machine, 90_000, 1_000);
     let ahead = open_at(&mut machine, 90_000, 1 << 40);
@@ -246,7 +250,7 @@ fn a_clock_that_is_wrong_by_years_passes_time() {
 }
 
 #[test]
-fn time_that_nobody_uses_a_session_in_is_not_counted() {
+fn long_periods_in_which_all_sessions_are_idle_are_not_counted() {
     let mut machine = machine();
     let session = open_at(&mut machine, 90_000, 1_000);
     assert_eq!(apply(&mut machine, call_at(session, 1, 1, 10_000_000)), reply("1 c1"));
@@ -258,7 +262,7 @@ fn time_that_nobody_uses_a_session_in_is_not_counted() {
 }
 
 #[test]
-fn the_least_recently_used_session_makes_room_and_its_id_never_comes_back() {
+fn the_least_recently_used_session_is_evicted_and_its_id_is_never_reused() {
     let mut machine = machine();
     let sessions = [(); 3].map(|()| open(&mut machine));
     apply(&mut machine, call(sessions[0], 1, 1));
@@ -274,13 +278,13 @@ fn the_least_recently_used_session_makes_room_and_its_id_never_comes_back() {
 }
 
 #[test]
-fn kept_replies_are_bounded_and_what_lost_its_reply_is_not_executed_again() {
+fn the_reply_cache_is_bounded_and_eviction_never_causes_a_second_execution() {
     let mut machine = machine();
     let first = open(&mut machine);
     for sequence in 1..=4 {
         apply(&mut machine, call(first, sequence, 1));
     }
-    assert_eq!(apply(&mut machine, call(first, 1, 1)), Answer::ReplyDropped, "the session's bound");
+    assert_eq!(apply(&mut machine, call(first, 1, 1)), Answer::ReplyDropped, "the per-session limit");
     assert_eq!(apply(&mut machine, call(first, 2, 1)), reply("2 c2"));
     let second = open(&mut machine);
     for sequence in 1..=3 {
@@ -288,13 +292,13 @@ fn kept_replies_are_bounded_and_what_lost_its_reply_is_not_executed_again() {
     }
     assert!(machine.reply_bytes() <= LIMITS.max_reply_bytes);
     swap(&mut machine);
-    assert_eq!(apply(&mut machine, call(first, 2, 1)), Answer::ReplyDropped, "the bound of all");
+    assert_eq!(apply(&mut machine, call(first, 2, 1)), Answer::ReplyDropped, "the global limit");
     assert_eq!(apply(&mut machine, call(first, 4, 1)), reply("4 c4"));
     assert_eq!(machine.query(Bytes::new()), "7");
 }
 
 #[test]
-fn sessions_round_a_machine_conform() {
+fn a_machine_wrapped_in_sessions_conforms() {
     let ids = 1_000..1_006;
     let opened = ids.clone().map(|_| Command::Open { ttl_ms: 5_000, stamp_ms: 1_000 }.encode());
     let calls = (0..120_u64).map(|number| {
@@ -321,7 +325,7 @@ fn a_machine_that_keeps_its_state_on_disk_is_refused() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_is_refused_with_the_reason() {
+fn an_incompatible_snapshot_is_rejected_with_the_reason() {
     let mut origin = machine();
     let session = open(&mut origin);
     apply(&mut origin, call(session, 1, 1));
@@ -334,7 +338,7 @@ fn a_snapshot_that_does_not_fit_is_refused_with_the_reason() {
     };
     let other = Limits { max_window: 5, ..LIMITS };
     assert!(refused(other, &bytes).contains("limits must be the same"));
-    assert!(refused(LIMITS, b"the counter's own snapshot").contains("not one of a machine with sessions"));
+    assert!(refused(LIMITS, b"the counter's own snapshot").contains("has no session table"));
     let mut newer = bytes.clone();
     newer[4] = 3;
     assert!(refused(LIMITS, &newer).contains("format 3"));

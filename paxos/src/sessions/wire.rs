@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_and_answers_come_back_and_cut_ones_are_refused() {
+    fn commands_and_answers_round_trip_and_truncated_commands_are_rejected() {
         let call = Call {
             session: SessionId(1_700_000_000_000),
             sequence: 300,

@@ -145,7 +145,7 @@ pub(super) struct Decoder<R> {
 
 /// The snapshot is not damaged, but has another version's format.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("it has format {found}, this program reads {}", MAGIC[7])]
+#[error("it has format {found}, but this version supports format {}", MAGIC[7])]
 struct OtherFormat {
     found: u8,
 }
@@ -157,7 +157,7 @@ pub(super) fn finding(group: GroupId, upto: Slot, error: &io::Error) -> Option<S
         return Some(SnapshotError::WrongFormat { group, upto, found: *found, expected: MAGIC[7] });
     }
     let detail = match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it ends too early".into(),
+        io::ErrorKind::UnexpectedEof => "it is truncated".into(),
         io::ErrorKind::InvalidData => format!("{error}"),
         _ => return None,
     };
@@ -186,10 +186,7 @@ impl<R: Read> Decoder<R> {
         let mut decoder = Self::new(from);
         let header = decoder.header()?;
         if (header.group, header.upto) != (group, upto) {
-            return Err(damaged(format!(
-                "its header is that of group {} as of slot {}",
-                header.group, header.upto
-            )));
+            return Err(damaged(format!("its header is for group {} at slot {}", header.group, header.upto)));
         }
         Ok((decoder, header))
     }
@@ -246,10 +243,10 @@ impl<R: Read> Decoder<R> {
         let state_bytes = u64::from_le_bytes(self.number()?);
         self.check(12)?;
         if state_bytes != self.state_bytes {
-            return Err(damaged("its length is not what its end says"));
+            return Err(damaged("its length does not match its trailer"));
         }
         if self.from.read(&mut [0])? != 0 {
-            return Err(damaged("bytes follow its end"));
+            return Err(damaged("it has trailing bytes"));
         }
         self.ended = true;
         Ok(())

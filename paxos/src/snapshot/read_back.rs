@@ -95,7 +95,7 @@ where
             stored?;
             wrote?;
             checked.map_err(|error| {
-                io::Error::new(error.kind(), format!("what it writes cannot be read back: {error}"))
+                io::Error::new(error.kind(), format!("the snapshot cannot be read back: {error}"))
             })
         })
     }
@@ -162,23 +162,23 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_back_is_written_whole() {
+    fn a_readable_snapshot_is_written_completely() {
         assert_eq!(write(Source(0, false), read_all), Ok(0));
         assert_eq!(write(Source(1_000_000, false), read_all), Ok(1_000_000));
         assert_eq!(write(Source(1_000_000, false), |_| Ok(())), Ok(1_000_000), "it need not read all");
     }
 
     #[test]
-    fn what_cannot_be_read_back_is_an_error_that_says_why() {
+    fn an_unreadable_snapshot_fails_with_the_reason() {
         let failed = write(Source(1_000_000, false), |_| Err(io::Error::other("too long"))).unwrap_err();
-        assert_eq!(failed, "what it writes cannot be read back: too long");
+        assert_eq!(failed, "the snapshot cannot be read back: too long");
         let failed = write(Source(9, false), |_| panic!("index out of bounds")).unwrap_err();
         assert!(failed.contains("it panicked: index out of bounds"), "{failed}");
         assert_eq!(write(Source(9, true), read_all).unwrap_err(), "the source fails");
     }
 
     #[test]
-    fn a_store_that_fails_is_told_apart() {
+    fn a_store_error_keeps_its_kind() {
         struct Full;
         impl Write for Full {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {

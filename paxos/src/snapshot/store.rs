@@ -145,7 +145,7 @@ pub enum Received {
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The disk is full.
-    #[error("disk full while {doing}: {cause}; free space, and the next snapshot is saved again")]
+    #[error("disk full while {doing}: {cause}; free up space so that the next snapshot can be saved")]
     Full {
         /// The operation that failed.
         doing: String,
@@ -161,7 +161,7 @@ pub enum SnapshotError {
         cause: Arc<io::Error>,
     },
     /// The snapshot does not exist, or has been deleted.
-    #[error("there is no snapshot of group {group} as of slot {upto}")]
+    #[error("there is no snapshot of group {group} at slot {upto}")]
     Missing {
         /// The snapshot's group.
         group: GroupId,
@@ -169,7 +169,7 @@ pub enum SnapshotError {
         upto: Slot,
     },
     /// The snapshot failed verification.
-    #[error("the snapshot of group {group} as of slot {upto} is damaged: {detail}")]
+    #[error("the snapshot of group {group} at slot {upto} is damaged: {detail}")]
     Damaged {
         /// The snapshot's group.
         group: GroupId,
@@ -182,16 +182,14 @@ pub enum SnapshotError {
     #[error("the state machine could not write its state: {0}")]
     Source(String),
     /// Another process has the store open.
-    #[error("{directory} is in use by another process; one process may open a snapshot directory")]
+    #[error("{directory} is in use by another process; only one process may open a snapshot directory")]
     Locked {
         /// The locked directory.
         directory: String,
     },
     /// A directory sync failed, so an earlier save or deletion may not be durable. The store rejects all
     /// changes until it is reopened.
-    #[error(
-        "since an earlier failure the snapshot store neither takes nor removes anything before it is opened again: {0}"
-    )]
+    #[error("after an earlier failure, the snapshot store rejects all changes until it is reopened: {0}")]
     Poisoned(String),
     /// Snapshots are disabled for the group: there is no store, the state machine provides none, or the store
     /// is [`Poisoned`](Self::Poisoned).
@@ -200,14 +198,15 @@ pub enum SnapshotError {
     /// The state machine cannot be frozen at this slot yet: it is being restored, or it started ahead of the
     /// log.
     #[error(
-        "the state machine is not at slot {upto}: it is being restored, or still ahead of the log; try again later"
+        "the state machine is not at slot {upto}: it is being restored, or still ahead of the log; try \
+         again later"
     )]
     Unready {
         /// The slot of the requested snapshot.
         upto: Slot,
     },
     /// The group has too many pending administrative requests. Nothing was done.
-    #[error("too many questions about the group are open; ask again in {retry_after:?}")]
+    #[error("the group has too many pending administrative requests; retry in {retry_after:?}")]
     Overloaded {
         /// How long to wait before retrying.
         retry_after: Duration,
@@ -217,8 +216,8 @@ pub enum SnapshotError {
     Panicked(String),
     /// The snapshot has another version's format. It is left untouched.
     #[error(
-        "the snapshot of group {group} as of slot {upto} is in format {found}, this program reads {expected}; run the \
-         version that wrote it"
+        "the snapshot of group {group} at slot {upto} has format {found}, but this version supports format \
+         {expected}; run the version that wrote it"
     )]
     WrongFormat {
         /// The snapshot's group.

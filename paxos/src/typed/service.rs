@@ -19,7 +19,8 @@ use crate::{
 /// encode.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
-    note = "implement `paxos::typed::TypedStateMachine` for state in memory, or `paxos::typed::Service` for any other"
+    note = "implement `paxos::typed::TypedStateMachine` for state in memory, or `paxos::typed::Service` for \
+            any other"
 )]
 pub trait Service: 'static {
     /// A replicated change.
@@ -107,9 +108,9 @@ impl<S: Service> Dispatcher<S> {
             Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),
             Err(why) => {
                 return Err(MachineError(format!(
-                    "slot {slot} holds a command that this version of the service cannot read ({why}): start a version \
-                     that can; if none exists, skip it on all nodes with `Typed::skip_slots([Slot({slot})])`, or with \
-                     the `skip_slots` of a service on disk",
+                    "slot {slot} holds a command that this version of the service cannot read ({why}): \
+                     start a version that can; if none exists, skip it on all nodes with \
+                     `Typed::skip_slots([Slot({slot})])`, or with the `skip_slots` of a service on disk",
                     slot = command.slot
                 )));
             }

@@ -149,7 +149,7 @@ fn a_reply_that_does_not_round_trip_is_reported_as_lost() {
     let lost = decode_reply::<Reply>(&Outcome::Ok(Reply { sum: 0 }).encode());
     assert!(matches!(&lost, Err(TypedError::Propose(error)) if !error.is_definite()), "{lost:?}");
     let lost = decode_reply::<()>(&Outcome::Ok(Some(Some(None::<u8>))).encode());
-    assert!(lost.unwrap_err().to_string().contains("has happened, but its reply is lost"));
+    assert!(lost.unwrap_err().to_string().contains("was executed, but its reply is lost"));
     assert_eq!(decode_reply(&Outcome::Ok(Some(())).encode()), Ok(Some(())));
     let foreign = decode_reply::<i64>(b"+OK\r\n");
     assert!(matches!(foreign, Err(TypedError::Malformed(_))), "{foreign:?}");

@@ -167,7 +167,7 @@ async fn a_group_whose_removal_failed_must_be_removed_before_it_is_added_again()
     assert!(node.group(GROUP).is_none());
     let refused = node.add_group(GROUP, members(1..=3), List::default()).await.unwrap_err();
     assert!(
-        refused.to_string().contains("call Node::remove_group once more"),
+        refused.to_string().contains("call Node::remove_group again"),
         "the store still holds its promises: {refused}"
     );
     cluster.snapshots[&1].fail(false);

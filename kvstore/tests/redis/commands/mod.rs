@@ -324,7 +324,7 @@ fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     assert_eq!(asked(&["get", "n"]).status.code(), Some(3));
     let output = asked(&["put", "n", "1"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("may have happened"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("may have been executed"));
 
     cluster.kill(1);
     cluster.kill(2);

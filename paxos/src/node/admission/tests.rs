@@ -14,7 +14,7 @@ fn admission(count: usize, bytes: usize) -> Admission {
 }
 
 #[test]
-fn the_beginning_of_a_burst_is_let_in_as_far_as_there_is_room() {
+fn the_longest_prefix_of_a_batch_that_fits_is_admitted() {
     let admission = admission(3, 100);
     assert_eq!(admission.admit(&requests(&[10, 10]), None), (2, None));
     assert_eq!(admission.admit(&requests(&[10, 10]), None), (1, Some(Refusal::Full)));
@@ -22,16 +22,24 @@ fn the_beginning_of_a_burst_is_let_in_as_far_as_there_is_room() {
     admission.ended(Weight { count: 2, bytes: 20 });
     assert_eq!(admission.admit(&requests(&[80, 20]), None), (1, Some(Refusal::Bytes)));
     admission.ended(admission.open());
-    assert_eq!(admission.admit(&requests(&[500]), None), (1, None), "alone it is let in");
+    assert_eq!(
+        admission.admit(&requests(&[500]), None),
+        (1, None),
+        "an oversized request is admitted when nothing is open"
+    );
     assert_eq!(admission.admit(&requests(&[1]), None), (0, Some(Refusal::Bytes)));
     admission.ended(admission.open());
     assert_eq!(admission.open(), Weight::default());
 }
 
 #[test]
-fn reads_of_one_burst_are_let_in_together_or_not_at_all() {
+fn a_batch_of_reads_is_admitted_entirely_or_not_at_all() {
     let admission = admission(3, 100);
-    assert_eq!(admission.admit_all(&requests(&[1; 5]), None), Ok(()), "alone they are let in");
+    assert_eq!(
+        admission.admit_all(&requests(&[1; 5]), None),
+        Ok(()),
+        "an oversized batch is admitted when nothing is open"
+    );
     assert_eq!(admission.open(), Weight { count: 5, bytes: 5 });
     admission.ended(admission.open());
     assert_eq!(admission.admit_all(&requests(&[1; 2]), None), Ok(()));
@@ -40,7 +48,7 @@ fn reads_of_one_burst_are_let_in_together_or_not_at_all() {
 }
 
 #[test]
-fn what_cannot_be_in_time_is_refused_at_once_unless_nothing_is_open() {
+fn a_request_that_would_miss_its_deadline_is_rejected_unless_nothing_is_open() {
     let admission = admission(1_000, 1_000);
     admission.follow(1_000, Duration::from_millis(10), Duration::from_millis(300));
     let in_time = |millis| admission.admit(&requests(&[0]), Some(Duration::from_millis(millis)));
@@ -49,7 +57,7 @@ fn what_cannot_be_in_time_is_refused_at_once_unless_nothing_is_open() {
     assert_eq!(in_time(10), (1, None));
     assert_eq!(admission.admit(&requests(&[0; 500]), None), (500, None));
     assert_eq!(in_time(299), (0, Some(Refusal::Deadline)));
-    assert_eq!(in_time(300), (1, None), "some were that fast of late");
+    assert_eq!(in_time(300), (1, None), "a recent request was that fast");
     assert_eq!(admission.retry_after(), Duration::from_secs(1));
 }
 
@@ -124,7 +132,7 @@ impl World {
 }
 
 #[test]
-fn ten_times_too_much_is_served_at_full_pace_with_a_bounded_wait() {
+fn tenfold_overload_keeps_full_throughput_and_bounded_latency() {
     let mut world = World::new();
     world.offer(10, 100, 10);
     world.forget();
@@ -135,7 +143,7 @@ fn ten_times_too_much_is_served_at_full_pace_with_a_bounded_wait() {
 }
 
 #[test]
-fn many_clients_that_wait_for_their_answers_are_no_overload() {
+fn many_closed_loop_clients_are_not_treated_as_overload() {
     let mut world = World::new();
     world.arrive(16_000);
     for _ in 0..60 * 200 {
@@ -146,7 +154,7 @@ fn many_clients_that_wait_for_their_answers_are_no_overload() {
 }
 
 #[test]
-fn a_stall_or_a_burst_is_no_overload() {
+fn a_stall_or_a_burst_is_not_treated_as_overload() {
     let mut world = World::new();
     for _ in 0..30 {
         world.offer(2, 10, 20);
@@ -160,7 +168,7 @@ fn a_stall_or_a_burst_is_no_overload() {
 }
 
 #[test]
-fn a_slow_network_is_no_overload() {
+fn a_slow_network_is_not_treated_as_overload() {
     let mut world = World::new();
     world.base = Duration::from_millis(800);
     world.offer(60, 20, 40);
@@ -168,7 +176,7 @@ fn a_slow_network_is_no_overload() {
 }
 
 #[test]
-fn a_network_that_becomes_slower_than_the_target_under_overload_costs_no_more_than_in_proportion() {
+fn throughput_degrades_proportionally_if_the_network_slows_under_overload() {
     let mut world = World::new();
     world.offer(20, 100, 10);
     world.base = Duration::from_millis(900);
@@ -181,7 +189,7 @@ fn a_network_that_becomes_slower_than_the_target_under_overload_costs_no_more_th
 }
 
 #[test]
-fn when_the_overload_ends_everything_is_let_in_again() {
+fn all_requests_are_admitted_again_after_overload_ends() {
     let mut world = World::new();
     world.offer(20, 100, 10);
     assert!(world.limiter.limit < 2_000);

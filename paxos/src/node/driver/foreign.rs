@@ -58,8 +58,8 @@ impl Driver {
     pub(super) fn reject_state(&self) -> End {
         self.shared.metrics.alarms.increment();
         End::Halted(format!(
-            "the state machine started at slot {}, which the log of group {} had not reached: its database was \
-             written from another log. {BOOTSTRAP_ADVICE}",
+            "the state machine started at slot {}, which the log of group {} had not reached: its database \
+             was written from another log. {BOOTSTRAP_ADVICE}",
             self.unconfirmed.slot, self.shared.id
         ))
     }

@@ -88,16 +88,17 @@ impl Driver {
                 log!(error, self, ?alarm, "alarm");
                 let why = match alarm {
                     Alarm::Missing { slot } => {
-                        format!("the store does not give back the chosen entry at slot {slot}")
+                        format!("the store did not return the chosen entry at slot {slot}")
                     }
                     Alarm::LifeReused { slot } => format!(
-                        "slot {slot} holds a command of this very life that was never proposed in it: the store has \
-                         forgotten its earlier lives"
+                        "slot {slot} holds a command with this node's current incarnation that it never \
+                         proposed: the store has lost its record of earlier incarnations"
                     ),
                     Alarm::FoundedTwice { peer } => format!(
-                        "node {peer} speaks for a group that was founded anew, after most voters had lost their disks. What \
-                         this node holds is from before, and stays as it is. To keep it, stop the other nodes; to give it up, \
-                         move this node's data directory away and start it again"
+                        "node {peer} belongs to a group that was bootstrapped again after most voters lost \
+                         their disks. This node's data predates that and is left unchanged. To keep it, \
+                         stop the other nodes; to discard it, move this node's data directory away and \
+                         start it again"
                     ),
                     Alarm::Quarantined(why) => {
                         self.shared.metrics.quarantined.set(1);

@@ -177,7 +177,8 @@ impl Driver {
                 warn,
                 self,
                 why,
-                "the state machine gives no snapshot: the group takes none any more, and its log grows"
+                "the state machine cannot take snapshots; they are now disabled for the group, and its log \
+                 will grow"
             );
             self.shared.metrics.snapshot_failures.increment();
             self.snapshots.off = Some(why.clone());
@@ -234,7 +235,10 @@ impl Driver {
         if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
             // Trimming the log would lose the state. Keep trying, since a later state may be saved correctly.
             self.shared.metrics.alarms.increment();
-            log!(error, self, %upto, %error, "alarm: the state machine's snapshot is of no use, so the log is kept, and grows");
+            log!(
+                error, self, %upto, %error,
+                "alarm: the state machine's snapshot is unusable, so the log cannot be trimmed"
+            );
             self.snapshots.unreadable = Some(error.to_string());
         }
         self.snapshot_failed(upto, error);
@@ -332,7 +336,7 @@ impl Driver {
         let input = match stored {
             Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
             Ok(Received::Whole(header)) => {
-                log!(info, self, %upto, "a peer's snapshot is complete");
+                log!(info, self, %upto, "received a peer's snapshot");
                 self.snapshots.newest = self.snapshots.newest.max(upto);
                 Input::SnapshotReceived(*header)
             }
@@ -372,7 +376,7 @@ impl Driver {
     ) -> Result<(), End> {
         let machine = machine.map_err(|why| {
             End::Halted(format!(
-                "the state machine could not be restored from the snapshot as of slot {upto}: {why}"
+                "the state machine could not be restored from the snapshot at slot {upto}: {why}"
             ))
         })?;
         self.machine.reclaim(machine, upto);

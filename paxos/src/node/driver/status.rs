@@ -35,7 +35,7 @@ impl Driver {
         self.shared.metrics.damaged_reads.increment();
         log!(
             error, self, %first, %last, why = loaded.why.as_str(),
-            "the log is damaged; the peers are asked for what it held"
+            "the log is damaged; repairing it from peers"
         );
         self.step(now, Input::Damaged { slots: loaded.damaged.clone() });
     }

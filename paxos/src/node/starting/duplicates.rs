@@ -28,9 +28,10 @@ pub(super) async fn watch(environment: Arc<Environment>) {
         let duplicates = environment.transport.doubles();
         if let Some(duplicate) = duplicates.iter().find(|duplicate| duplicate.is_here) {
             return environment.halt.halt(&format!(
-                "this process runs on a copy of the disk of node {own}, which runs at {original}, where the members look for \
-                 it. If that one is to go, stop it first. To try the copy, start it where it cannot reach that cluster; to \
-                 make another cluster of it beside that one is not possible yet",
+                "this process runs on a copy of the disk of node {own}, which is still running at \
+                 {original}. To replace that node, stop it first. To test the copy, start it where it \
+                 cannot reach the cluster; starting a second cluster from it alongside the first is not \
+                 supported",
                 original = duplicate.original
             ));
         }

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_has_to_wait_long_after_a_yield_yields_ever_less() {
+    fn slow_yields_back_off_exponentially() {
         let mut policy = YieldPolicy::default();
         let mut pauses = Vec::new();
         for _ in 0..12 {
@@ -58,6 +58,6 @@ mod tests {
         policy.note(Duration::from_micros(10));
         assert_eq!(policy.pause, 0);
         policy.note(Duration::from_millis(3));
-        assert_eq!(policy.pause, 1, "a single long wait says little");
+        assert_eq!(policy.pause, 1, "one slow yield causes only a short pause");
     }
 }

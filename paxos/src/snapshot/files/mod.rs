@@ -110,7 +110,7 @@ impl FileSnapshots {
             crate::directory::make_existing_directory_private(&directory)?;
             crate::directory::make_existing_private(&directory.join(LOCK))
         };
-        close().map_err(failed("closing to other users", &directory))?;
+        close().map_err(failed("restricting the permissions of", &directory))?;
         let store = Self {
             directory,
             keep: KEEP,
@@ -147,7 +147,7 @@ impl FileSnapshots {
             let files = self.files(group);
             // Earlier versions left the permissions to the umask.
             crate::directory::make_existing_private(&files.directory)
-                .map_err(failed("closing to other users", &files.directory))?;
+                .map_err(failed("restricting the permissions of", &files.directory))?;
             self.disk.sync_directory(&files.directory).map_err(failed("syncing", &files.directory))?;
             *lock(&files.made) = true;
             let names = files.names()?;
@@ -265,7 +265,7 @@ impl FileSnapshots {
         self.make(files)?;
         self.drop_partials(files)?;
         let path = files.path(Name::partial(upto, total));
-        self.ensure_space(files, total).map_err(failed("looking for room for", &path))?;
+        self.ensure_space(files, total).map_err(failed("checking free space for", &path))?;
         let file = self.disk.create(&path).map_err(failed("creating", &path))?;
         let bytes = 0;
         Ok(Partial { progress: Progress { upto, total, bytes }, file })

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_to_the_letter() {
+    fn names_round_trip_and_are_parsed_strictly() {
         for name in [
             Name::whole(Slot(0)),
             Name::saving(Slot(7)),

@@ -40,7 +40,7 @@ impl FileSnapshots {
             Some(space) => Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 std::format!(
-                    "{} bytes are free, {} of them for the log",
+                    "{} bytes are free, of which {} are reserved for the log",
                     space.free,
                     reserved_for_log(space)
                 ),

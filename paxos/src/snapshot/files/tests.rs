@@ -54,7 +54,7 @@ fn read_newest(store: &FileSnapshots) -> Option<u64> {
     let upto = newest(store)?;
     let mut bytes = Vec::new();
     store.open(GROUP, Slot(upto)).unwrap().read_to_end(&mut bytes).unwrap();
-    assert!(bytes == state(upto), "the state as of {upto} has changed");
+    assert!(bytes == state(upto), "the state at slot {upto} has changed");
     Some(upto)
 }
 
@@ -127,10 +127,13 @@ fn a_crash_at_any_step_leaves_all_or_nothing() {
         };
         let store = FileSnapshots::open(directory.path()).unwrap();
         let newest = read_newest(&store).unwrap_or_default();
-        assert!(newest >= acknowledged, "step {at}: {acknowledged} was acknowledged, {newest} is there");
+        assert!(
+            newest >= acknowledged,
+            "step {at}: {acknowledged} was acknowledged, but the newest is {newest}"
+        );
         let left = names(directory.path());
         assert!(!left.iter().any(|name| name.ends_with(".saving")), "step {at}: {left:?}");
-        assert_eq!(history(&store, &transferred).0, 5, "step {at}: it goes on");
+        assert_eq!(history(&store, &transferred).0, 5, "step {at}: the store keeps working");
         assert_eq!(read_newest(&store), Some(5));
         if steps.load(SeqCst) <= at {
             assert!(at > 20, "only {at} steps were made to fail");
@@ -185,7 +188,7 @@ fn a_checkpoint_outlives_the_snapshots_and_its_damage_is_reported() {
 }
 
 #[test]
-fn a_full_disk_at_any_step_costs_that_snapshot_only() {
+fn a_full_disk_at_any_step_fails_only_that_snapshot() {
     let transferred = sent(4);
     for at in 0.. {
         let directory = tempdir().unwrap();
@@ -233,7 +236,7 @@ fn a_directory_that_could_not_be_synced_is_never_synced_again() {
 }
 
 #[test]
-fn a_removal_that_could_not_be_synced_is_not_taken_for_durable_when_it_is_tried_again() {
+fn retrying_a_removal_after_a_failed_sync_does_not_report_success() {
     let directory = tempdir().unwrap();
     let breaks = Arc::new(AtomicBool::new(false));
     let broken = breaks.clone();
@@ -254,7 +257,7 @@ fn a_removal_that_could_not_be_synced_is_not_taken_for_durable_when_it_is_tried_
 }
 
 #[test]
-fn a_group_that_could_not_be_removed_is_there_and_can_be_removed_later() {
+fn a_failed_removal_leaves_the_group_intact_and_can_be_retried() {
     let directory = tempdir().unwrap();
     let breaks = Arc::new(AtomicBool::new(false));
     let broken = breaks.clone();
@@ -325,18 +328,18 @@ fn a_flipped_bit_anywhere_falls_back_to_the_older_one() {
 }
 
 #[test]
-fn a_file_cut_off_anywhere_falls_back_to_the_older_one() {
+fn a_file_truncated_anywhere_falls_back_to_the_older_one() {
     let (_directory, store, path) = two();
     let sound = fs::read(&path).unwrap();
     for length in 0..sound.len() {
         falls_back(&store, &path, &sound[..length], &format!("cut off after {length} bytes"));
     }
-    falls_back(&store, &path, &[&sound[..], &[0; 4_096]].concat(), "with zeros behind it");
+    falls_back(&store, &path, &[&sound[..], &[0; 4_096]].concat(), "with trailing zeros");
     falls_back(&store, &path, &std::vec![0; sound.len()], "all zeros");
 }
 
 #[test]
-fn a_newer_format_is_no_damage_and_is_left_alone() {
+fn a_newer_format_is_not_treated_as_damage() {
     let (directory, store, path) = two();
     let newer = b"paxsnap\x09 and what only a later version knows how to read".to_vec();
     fs::write(&path, &newer).unwrap();
@@ -371,11 +374,11 @@ fn each_directory_that_is_created_is_synced_into_its_parent() {
     assert_eq!(steps.lock().unwrap()[..3], [Step::CreateDirectory, Step::SyncDirectory, Step::Create]);
     steps.lock().unwrap().clear();
     save(&store, 2).unwrap();
-    assert_eq!(steps.lock().unwrap()[0], Step::Create, "once is enough");
+    assert_eq!(steps.lock().unwrap()[0], Step::Create, "the directory is created only once");
 }
 
 #[test]
-fn what_an_earlier_life_may_not_have_synced_is_synced_before_it_is_believed() {
+fn opening_syncs_directories_that_an_earlier_process_may_have_left_unsynced() {
     let directory = tempdir().unwrap();
     let store = FileSnapshots::open(directory.path()).unwrap();
     for upto in [1, 2] {
@@ -389,7 +392,7 @@ fn what_an_earlier_life_may_not_have_synced_is_synced_before_it_is_believed() {
 }
 
 #[test]
-fn a_group_whose_directory_could_not_be_synced_is_given_no_snapshot() {
+fn saving_fails_if_the_group_directory_could_not_be_synced() {
     let directory = tempdir().unwrap();
     let (disk, steps) = failing(u64::MAX, false, io::ErrorKind::Other);
     drop(FileSnapshots::open_on(disk, directory.path().to_owned()).unwrap());
@@ -403,7 +406,7 @@ fn a_group_whose_directory_could_not_be_synced_is_given_no_snapshot() {
 }
 
 #[test]
-fn a_transfer_goes_on_from_what_is_good_of_it() {
+fn a_transfer_resumes_from_its_verified_prefix() {
     let whole = sent(4);
     let directory = tempdir().unwrap();
     let first = Chunk { total: whole.total, data: whole.data.slice(..70_000) };
@@ -426,7 +429,7 @@ fn a_transfer_goes_on_from_what_is_good_of_it() {
 }
 
 #[test]
-fn a_transfer_that_a_saved_snapshot_has_overtaken_is_removed() {
+fn saving_a_newer_snapshot_removes_a_partial_transfer() {
     let directory = tempdir().unwrap();
     let store = FileSnapshots::open(directory.path()).unwrap();
     let mut chunk = sent(4);
@@ -436,11 +439,11 @@ fn a_transfer_that_a_saved_snapshot_has_overtaken_is_removed() {
     let left = names(directory.path());
     assert_eq!(left.len(), 1, "{left:?}");
     let held = store.files(GROUP).partial.lock().unwrap().is_some();
-    assert!(!held, "its space is not free before it is closed");
+    assert!(!held, "the file must be closed to free its space");
 }
 
 #[test]
-fn a_transfer_that_is_overtaken_while_it_is_completed_is_completed() {
+fn a_transfer_completes_even_if_a_newer_snapshot_is_saved_concurrently() {
     let whole = sent(4);
     let directory = tempdir().unwrap();
     let (completes, completing) = mpsc::channel();
@@ -469,7 +472,7 @@ fn a_transfer_that_is_overtaken_while_it_is_completed_is_completed() {
 }
 
 #[test]
-fn strangers_in_the_directory_are_left_alone() {
+fn foreign_files_in_the_directory_are_left_alone() {
     let directory = tempdir().unwrap();
     for path in ["group-1", "group-x", "notes"] {
         fs::create_dir_all(directory.path().join(path)).unwrap();
@@ -484,7 +487,7 @@ fn strangers_in_the_directory_are_left_alone() {
 }
 
 #[test]
-fn a_large_snapshot_reaches_the_disk_bit_by_bit() {
+fn a_large_snapshot_is_synced_incrementally() {
     struct Large;
     impl SnapshotSource for Large {
         fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
@@ -504,7 +507,7 @@ fn a_large_snapshot_reaches_the_disk_bit_by_bit() {
     let [own, peer] = directories.each_ref().map(open);
     own.save(&SnapshotHeader { group: GROUP, upto: Slot(1), ..SnapshotHeader::default() }, Box::new(Large))
         .unwrap();
-    assert_eq!(syncs.swap(0, SeqCst), 4, "three on the way, and one at the end");
+    assert_eq!(syncs.swap(0, SeqCst), 4, "three while writing, and one at the end");
     receive(&peer, 1, &own.read_chunk(GROUP, Slot(1), 0, usize::MAX).unwrap()).unwrap();
     assert_eq!(syncs.load(SeqCst), 4);
 }

@@ -105,7 +105,7 @@ pub(super) fn gives(store: &dyn SnapshotStore, group: GroupId, upto: u64, bytes:
     store.open(group, Slot(upto))?.read_to_end(&mut read)?;
     ensure!(
         read == state(group, upto, bytes),
-        "the state as of {upto} has changed ({} bytes instead of {bytes})",
+        "the state at slot {upto} has changed ({} bytes instead of {bytes})",
         read.len()
     );
     Ok(())

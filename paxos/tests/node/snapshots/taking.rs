@@ -99,7 +99,7 @@ async fn a_damaged_snapshot_is_reported_and_the_older_one_is_used() {
     let node = node_with_files(&disk, directory.path(), &config).await;
     let refused = node.add_group(GROUP, members([1]), List::default()).await.unwrap_err();
     let refused = refused.to_string();
-    assert!(refused.contains("there is no whole snapshot") && refused.contains("is damaged: "), "{refused}");
+    assert!(refused.contains("there is no intact snapshot") && refused.contains("is damaged: "), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]

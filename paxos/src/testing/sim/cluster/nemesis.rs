@@ -269,7 +269,7 @@ impl<W: Workload> Cluster<'_, W> {
                 return;
             }
             let peer = self.random.pick(&peers);
-            self.trace(|| format!("-- n{} reaches n{} only, and not for long", leader + 1, peer + 1));
+            self.trace(|| format!("-- n{} reaches n{} only, and only briefly", leader + 1, peer + 1));
             for (from, to) in pair_links(count, (leader, peer)) {
                 self.network.cut(from, to);
             }
