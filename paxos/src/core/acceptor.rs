@@ -160,7 +160,7 @@ impl Base {
 
     /// Handles the leader's commit index: entries up to `chosen` that were accepted at `ballot` are chosen.
     pub(super) fn on_leader_commit_index(&mut self, ballot: Ballot, chosen: Slot) {
-        if planted::is("watermark_of_any_ballot") {
+        if planted::is("commit_index_of_any_ballot") {
             while self.log.chosen() < chosen && self.log.get(self.log.chosen().next()).is_some() {
                 self.advance_chosen();
             }

@@ -151,7 +151,7 @@ impl Admission {
     }
 
     /// Sets the adaptive limit, the time between completions (`each`) and the best recent latency.
-    fn follow(&self, limit: usize, each: Duration, fastest: Duration) {
+    fn set_limit(&self, limit: usize, each: Duration, fastest: Duration) {
         self.limit.store(limit, Relaxed);
         self.each_nanos.store(nanos(each), Relaxed);
         self.fastest_nanos.store(nanos(fastest), Relaxed);
@@ -166,7 +166,7 @@ impl Admission {
     /// The suggested retry delay: the time until about half of the open requests have completed.
     pub(super) fn retry_after(&self) -> Duration {
         if self.each_nanos.load(Relaxed) == 0 {
-            return UNKNOWN_PACE;
+            return DEFAULT_RETRY_AFTER;
         }
         let half = self.time_for(self.open().count / 2);
         half.clamp(Duration::from_millis(5), Duration::from_secs(1))
@@ -180,7 +180,7 @@ pub(super) struct Admissions {
 }
 
 /// The retry delay until the throughput has been measured.
-const UNKNOWN_PACE: Duration = Duration::from_millis(100);
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The shortest measurement interval.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The floor of the adaptive limit. Some requests must get through to detect a change in throughput.
@@ -203,7 +203,7 @@ pub(super) struct Limiter {
     /// group's capacity.
     was_slow: bool,
     /// The best recent rate, in completions per second.
-    pace: f64,
+    throughput: f64,
     baseline: Baseline,
 }
 
@@ -238,7 +238,7 @@ impl Limiter {
             fastest: Duration::MAX,
             settled_at: now,
             was_slow: false,
-            pace: 0.0,
+            throughput: 0.0,
             baseline: Baseline { least: Duration::MAX, next: Duration::MAX, began: now },
         }
     }
@@ -262,9 +262,9 @@ impl Limiter {
         let fastest = std::mem::replace(&mut self.fastest, Duration::MAX);
         self.began = now;
         self.completed = 0;
-        self.pace = rate.max(self.pace * 0.9);
+        self.throughput = rate.max(self.throughput * 0.9);
         self.adjust(now, fastest, of.open().count);
-        of.follow(self.limit, Duration::from_secs_f64(1.0 / self.pace.max(1e-3)), fastest);
+        of.set_limit(self.limit, Duration::from_secs_f64(1.0 / self.throughput.max(1e-3)), fastest);
         Some(self.limit)
     }
 
@@ -274,8 +274,8 @@ impl Limiter {
         let acceptable = self.target.max(self.baseline.least.saturating_mul(2));
         let is_slow = fastest > acceptable && open >= MIN_LIMIT;
         if is_slow && self.was_slow {
-            let in_good_time = (self.pace * acceptable.as_secs_f64()) as usize;
-            let limit = in_good_time.min(self.limit).max(MIN_LIMIT).min(self.max);
+            let sustainable = (self.throughput * acceptable.as_secs_f64()) as usize;
+            let limit = sustainable.min(self.limit).max(MIN_LIMIT).min(self.max);
             if limit < self.limit {
                 self.limit = limit;
                 self.settled_at = now.plus(fastest);

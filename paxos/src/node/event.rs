@@ -81,7 +81,7 @@ pub(super) enum Event {
     /// A user pauses or resumes log trimming.
     PauseTrimming(bool),
     /// The nodes to notify as soon as an entry is chosen.
-    HurryTo(Vec<NodeId>),
+    NotifyPromptly(Vec<NodeId>),
     /// A user requests a membership change.
     ChangeMembership {
         expected: u64,

@@ -387,7 +387,7 @@ impl Group {
     /// nodes whose clients wait for other clients' writes. The remaining nodes may find out only with the
     /// next heartbeat, which is cheaper. Each call replaces the whole set.
     pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
-        self.0.notify(Event::HurryTo(nodes));
+        self.0.notify(Event::NotifyPromptly(nodes));
     }
 
     #[doc(hidden)] // renamed to `notify_promptly`

@@ -205,7 +205,7 @@ impl Liveness {
 }
 
 /// Sends this node's beats and detects silent peers. Runs until aborted.
-pub(super) async fn keep_watch(environment: Arc<Environment>) {
+pub(super) async fn monitor(environment: Arc<Environment>) {
     let liveness = &environment.liveness;
     let mut tick = interval(environment.config.replica.heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

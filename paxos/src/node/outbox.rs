@@ -10,7 +10,7 @@ use crate::{
 
 /// The frames for the next transport call, and their senders.
 pub(super) struct Outbox<S> {
-    /// A sender appends its messages here and then calls [`sign`](Self::sign).
+    /// A sender appends its messages here and then calls [`attribute_to`](Self::attribute_to).
     pub(super) frames: Vec<(NodeId, Outgoing)>,
     /// Each sender, with the index in `frames` at which its messages end.
     senders: Vec<(usize, S)>,
@@ -24,13 +24,13 @@ impl<S> Default for Outbox<S> {
 
 impl<S: Clone> Outbox<S> {
     /// Attributes all frames since the last call to `sender`.
-    pub(super) fn sign(&mut self, sender: S) {
+    pub(super) fn attribute_to(&mut self, sender: S) {
         if self.frames.len() > self.signed() {
             self.senders.push((self.frames.len(), sender));
         }
     }
 
-    /// Discards the frames added since the last `sign`.
+    /// Discards the frames added since the last `attribute_to`.
     pub(super) fn forget_unsigned(&mut self) {
         self.frames.truncate(self.signed());
     }

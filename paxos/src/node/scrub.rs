@@ -10,7 +10,7 @@ use crate::{metrics::NodeMetrics, types::Slot};
 
 /// The bytes of entries per read. The store handles one job at a time, so this bounds how long a write is
 /// delayed.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The minimum cost charged for a read, so that many small logs are rate-limited too.
 const MIN_COST_BYTES: usize = 4 << 10;
@@ -36,7 +36,7 @@ async fn read_log(environment: &Environment, metrics: &NodeMetrics, group: &Arc<
     let last = Slot(group.metrics.log_last_index.get());
     let mut next = first();
     while next <= last {
-        let range = Range { group: group.id, first: next, last, max_bytes: PIECE_BYTES };
+        let range = Range { group: group.id, first: next, last, max_bytes: CHUNK_BYTES };
         let Some(read) = environment.storage.read(Job::Scrub, range).await else { return };
         let upto = read.last();
         let bytes: usize = read.entries.iter().map(|(_, accepted)| accepted.entry.size()).sum();

@@ -148,7 +148,7 @@ impl Node {
             halt,
         });
         let mut background = vec![
-            tokio::spawn(liveness::keep_watch(environment.clone())),
+            tokio::spawn(liveness::monitor(environment.clone())),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
             tokio::spawn(duplicates::watch(environment.clone())),
         ];

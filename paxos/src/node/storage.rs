@@ -431,7 +431,7 @@ impl<S: Storage> Server<S> {
                 Done::Written(reply) => _ = reply.send(()),
                 Done::Group(group, id) => {
                     outbox.frames.extend(acknowledgement);
-                    outbox.sign(group.clone());
+                    outbox.attribute_to(group.clone());
                     if group.durable.advance(id) {
                         answers.push((group, Event::Wake));
                     }

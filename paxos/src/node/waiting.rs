@@ -74,7 +74,7 @@ impl Waiting {
         self.waiters.insert(token, waiter);
         if let Some(deadline) = deadline {
             self.deadlines.push(Reverse((deadline, token)));
-            self.forget_deadlines_of_the_past();
+            self.prune_deadlines();
         }
         token
     }
@@ -176,7 +176,7 @@ impl Waiting {
 
     /// Removes the deadlines of answered requests, in amortized constant time. Requests mostly complete in
     /// deadline order.
-    fn forget_deadlines_of_the_past(&mut self) {
+    fn prune_deadlines(&mut self) {
         let is_answered = |Reverse((_, token)): &Reverse<(Time, Token)>| !self.waiters.contains_key(token);
         while self.deadlines.peek().is_some_and(is_answered) {
             self.deadlines.pop();

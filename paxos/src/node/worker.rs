@@ -332,7 +332,7 @@ impl Worker {
                 // The group has ended, and nothing depends on these writes yet.
                 self.iteration.writes.truncate(earlier_writes);
             }
-            self.iteration.outbox.sign(index);
+            self.iteration.outbox.attribute_to(index);
         }
         for (index, peer) in self.iteration.outbox.flush(&*self.environment.transport, &self.environment.halt)
         {

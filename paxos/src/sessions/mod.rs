@@ -299,8 +299,8 @@ impl<M: StateMachine> Sessions<M> {
                     reply
                 }
                 Step::Repeat { place, sequence, acked } => {
-                    let kept = self.replies.get(place, sequence, acked);
-                    kept.unwrap_or_else(|| Answer::ReplyDropped.encode())
+                    let cached = self.replies.get(place, sequence, acked);
+                    cached.unwrap_or_else(|| Answer::ReplyDropped.encode())
                 }
                 Step::Bare => self.answers.wrap(&next()),
                 Step::Answer(ref answer) => answer.encode(),

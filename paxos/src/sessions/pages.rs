@@ -5,7 +5,7 @@ use core::array;
 
 /// A session's index in the table and in [`Replies`](super::replies::Replies). It is reused after the session
 /// ends.
-pub(super) type Place = u32;
+pub(super) type SessionIndex = u32;
 
 /// How many places share a page.
 const PAGE_PLACES: usize = 64;
@@ -20,12 +20,12 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// `None` if nothing was ever written to the place's page.
-    pub(super) fn get(&self, place: Place) -> Option<&T> {
+    pub(super) fn get(&self, place: SessionIndex) -> Option<&T> {
         let place = place as usize;
         self.0.get(place / PAGE_PLACES)?.get(place % PAGE_PLACES)
     }
 
-    pub(super) fn get_mut(&mut self, place: Place) -> &mut T {
+    pub(super) fn get_mut(&mut self, place: SessionIndex) -> &mut T {
         let place = place as usize;
         let page = place / PAGE_PLACES;
         if self.0.len() <= page {
@@ -41,7 +41,7 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// The items of all pages, by place.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Place, &T)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (SessionIndex, &T)> {
         (0..).zip(self.0.iter().flat_map(|page| page.iter()))
     }
 }

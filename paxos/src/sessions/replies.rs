@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{
     Limits,
-    pages::{Pages, Place},
+    pages::{Pages, SessionIndex},
 };
 
 /// The overhead that each cached reply is charged, in addition to its length.
@@ -22,7 +22,7 @@ pub(super) const OVERHEAD_BYTES: usize = 64;
 const SLACK: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct CachedReply {
     pub(super) sequence: u64,
     /// The reply's insertion order across all sessions.
     pub(super) age: u64,
@@ -31,47 +31,47 @@ pub(super) struct Kept {
 
 /// One session's cached replies, sorted by sequence number.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OfSession {
-    pub(super) kept: VecDeque<Kept>,
+pub(super) struct SessionReplies {
+    pub(super) cached: VecDeque<CachedReply>,
     bytes: usize,
 }
 
-impl OfSession {
+impl SessionReplies {
     fn index_of(&self, sequence: u64) -> Option<usize> {
-        let first = self.kept.front()?.sequence;
+        let first = self.cached.front()?.sequence;
         // There are rarely gaps, so the offset from the first sequence number is usually the index.
         let guess = usize::try_from(sequence.checked_sub(first)?).ok()?;
-        match self.kept.get(guess) {
-            Some(kept) if kept.sequence == sequence => Some(guess),
-            _ => self.kept.binary_search_by_key(&sequence, |kept| kept.sequence).ok(),
+        match self.cached.get(guess) {
+            Some(cached) if cached.sequence == sequence => Some(guess),
+            _ => self.cached.binary_search_by_key(&sequence, |cached| cached.sequence).ok(),
         }
     }
 
-    fn insert(&mut self, kept: Kept) {
-        self.bytes += cost(&kept.reply);
-        if self.kept.back().is_none_or(|last| last.sequence < kept.sequence) {
-            self.kept.push_back(kept);
+    fn insert(&mut self, cached: CachedReply) {
+        self.bytes += cost(&cached.reply);
+        if self.cached.back().is_none_or(|last| last.sequence < cached.sequence) {
+            self.cached.push_back(cached);
         } else {
-            let index = self.kept.partition_point(|other| other.sequence < kept.sequence);
-            self.kept.insert(index, kept);
+            let index = self.cached.partition_point(|other| other.sequence < cached.sequence);
+            self.cached.insert(index, cached);
         }
     }
 
     /// Removes the replies below `acked`.
     fn release(&mut self, acked: u64) {
-        while self.kept.front().is_some_and(|first| first.sequence < acked) {
+        while self.cached.front().is_some_and(|first| first.sequence < acked) {
             self.pop();
         }
     }
 
     /// Removes the reply with the lowest sequence number.
     fn pop(&mut self) {
-        self.bytes -= self.kept.pop_front().map_or(0, |kept| cost(&kept.reply));
+        self.bytes -= self.cached.pop_front().map_or(0, |cached| cost(&cached.reply));
     }
 
     fn remove(&mut self, sequence: u64) {
-        let removed = self.index_of(sequence).and_then(|index| self.kept.remove(index));
-        self.bytes -= removed.map_or(0, |kept| cost(&kept.reply));
+        let removed = self.index_of(sequence).and_then(|index| self.cached.remove(index));
+        self.bytes -= removed.map_or(0, |cached| cost(&cached.reply));
     }
 }
 
@@ -83,7 +83,7 @@ fn cost(reply: &Bytes) -> usize {
 #[derive(Clone, Debug)]
 pub(super) struct Replies {
     limits: Limits,
-    pub(super) sessions: Pages<OfSession>,
+    pub(super) sessions: Pages<SessionReplies>,
     ages: u64,
     bytes: usize,
 }
@@ -98,18 +98,18 @@ impl Replies {
     }
 
     /// Releases the session's replies below `acked`, and looks up the one for `sequence`.
-    pub(super) fn get(&mut self, place: Place, sequence: u64, acked: u64) -> Option<Bytes> {
+    pub(super) fn get(&mut self, place: SessionIndex, sequence: u64, acked: u64) -> Option<Bytes> {
         let session = self.change(place, |session| session.release(acked));
-        session.kept.get(session.index_of(sequence)?).map(|kept| kept.reply.clone())
+        session.cached.get(session.index_of(sequence)?).map(|cached| cached.reply.clone())
     }
 
     /// Drops the replies of a session that has ended.
-    pub(super) fn forget(&mut self, place: Place) {
-        self.change(place, |session| *session = OfSession::default());
+    pub(super) fn forget(&mut self, place: SessionIndex) {
+        self.change(place, |session| *session = SessionReplies::default());
     }
 
     /// Releases the session's replies below `acked`, and caches the one for `sequence`.
-    pub(super) fn keep(&mut self, place: Place, sequence: u64, acked: u64, reply: Bytes) {
+    pub(super) fn keep(&mut self, place: SessionIndex, sequence: u64, acked: u64, reply: Bytes) {
         let Limits { max_session_reply_bytes, max_reply_bytes, .. } = self.limits;
         self.ages += 1;
         let age = self.ages;
@@ -118,7 +118,7 @@ impl Replies {
             if cost(&reply) > max_session_reply_bytes.min(max_reply_bytes) {
                 return;
             }
-            session.insert(Kept { sequence, age, reply });
+            session.insert(CachedReply { sequence, age, reply });
             while session.bytes > max_session_reply_bytes {
                 session.pop();
             }
@@ -128,7 +128,7 @@ impl Replies {
         }
     }
 
-    fn change(&mut self, place: Place, change: impl FnOnce(&mut OfSession)) -> &OfSession {
+    fn change(&mut self, place: SessionIndex, change: impl FnOnce(&mut SessionReplies)) -> &SessionReplies {
         let session = self.sessions.get_mut(place);
         let before = session.bytes;
         change(session);
@@ -138,11 +138,11 @@ impl Replies {
 
     /// Evicts the oldest replies of all sessions until at most `most` bytes remain.
     fn drop_oldest(&mut self, most: usize) {
-        let kept = self.sessions.iter().flat_map(|(place, session)| {
-            let kept = session.kept.iter();
-            kept.map(move |kept| (kept.age, place, kept.sequence))
+        let cached = self.sessions.iter().flat_map(|(place, session)| {
+            let cached = session.cached.iter();
+            cached.map(move |cached| (cached.age, place, cached.sequence))
         });
-        let mut all: Vec<_> = kept.collect();
+        let mut all: Vec<_> = cached.collect();
         all.sort_unstable();
         for (_, place, sequence) in all {
             if self.bytes <= most {
@@ -153,10 +153,10 @@ impl Replies {
     }
 
     /// Loads the replies from a snapshot. Returns `false` if they exceed the limits.
-    pub(super) fn restore(&mut self, all: Vec<(Place, Kept)>) -> bool {
-        for (place, kept) in all {
-            self.ages = self.ages.max(kept.age);
-            let session = self.change(place, |session| session.insert(kept));
+    pub(super) fn restore(&mut self, all: Vec<(SessionIndex, CachedReply)>) -> bool {
+        for (place, cached) in all {
+            self.ages = self.ages.max(cached.age);
+            let session = self.change(place, |session| session.insert(cached));
             if session.bytes > self.limits.max_session_reply_bytes {
                 return false;
             }

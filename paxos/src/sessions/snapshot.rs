@@ -21,9 +21,9 @@ use std::{
 use super::{
     Limits, Sessions,
     pages::Pages,
-    pages::Place,
-    replies::{Kept, OfSession, Replies},
-    table::{MAX_CLOCK_MS, Pace, Session, Table},
+    pages::SessionIndex,
+    replies::{CachedReply, Replies, SessionReplies},
+    table::{ClockOffset, MAX_CLOCK_MS, Session, Table},
     wire::{Answer, SessionId},
 };
 use crate::{
@@ -41,11 +41,11 @@ const MAX_ID: u64 = 1 << 62;
 struct Frozen {
     limits: Limits,
     clock_ms: u64,
-    opening: Pace,
+    opening: ClockOffset,
     last_id: SessionId,
     hash: u64,
     sessions: Pages<Session>,
-    replies: Pages<OfSession>,
+    replies: Pages<SessionReplies>,
     machine: Box<dyn SnapshotSource>,
 }
 
@@ -70,8 +70,8 @@ pub(super) fn freeze<M>(sessions: &Sessions<M>, machine: Box<dyn SnapshotSource>
 
 impl Frozen {
     fn tables(&self) -> Vec<u8> {
-        let is_live = |(_, session): &(Place, &Session)| session.id != SessionId::default();
-        let mut sessions: Vec<(Place, &Session)> = self.sessions.iter().filter(is_live).collect();
+        let is_live = |(_, session): &(SessionIndex, &Session)| session.id != SessionId::default();
+        let mut sessions: Vec<(SessionIndex, &Session)> = self.sessions.iter().filter(is_live).collect();
         sessions.sort_unstable_by_key(|(_, session)| session.used);
         let mut bytes = Vec::new();
         for word in self.limits.words() {
@@ -86,7 +86,7 @@ impl Frozen {
                 session.id.0,
                 session.ttl_ms,
                 session.used_ms,
-                session.pace.lead_ms,
+                session.clock_offset.lead_ms,
                 session.acked,
                 session.next,
                 session.ahead.len() as u64,
@@ -96,10 +96,10 @@ impl Frozen {
             for sequence in &session.ahead {
                 varint::put(*sequence, &mut bytes);
             }
-            let none = OfSession::default();
-            let kept = &self.replies.get(place).unwrap_or(&none).kept;
-            varint::put(kept.len() as u64, &mut bytes);
-            for Kept { sequence, age, reply } in kept {
+            let none = SessionReplies::default();
+            let cached = &self.replies.get(place).unwrap_or(&none).cached;
+            varint::put(cached.len() as u64, &mut bytes);
+            for CachedReply { sequence, age, reply } in cached {
                 // Strip the `Answer::REPLY` tag.
                 let reply = reply.get(1..).unwrap_or_default();
                 for number in [*sequence, *age, reply.len() as u64] {
@@ -190,22 +190,22 @@ impl Tables {
         }
         let mut table = Table::new(limits);
         table.clock_ms = number(from)?;
-        table.opening = pace(from)?;
+        table.opening = read_clock_offset(from)?;
         table.last_id = SessionId(number(from)?);
-        demand(table.clock_ms <= MAX_CLOCK_MS && table.last_id.0 < MAX_ID, "a clock or an id out of range")?;
+        ensure(table.clock_ms <= MAX_CLOCK_MS && table.last_id.0 < MAX_ID, "a clock or an id out of range")?;
         let hash = number(from)?;
         let count = size(from)?;
-        demand(count <= limits.max_sessions, "too many sessions")?;
-        let mut kept = Vec::new();
+        ensure(count <= limits.max_sessions, "too many sessions")?;
+        let mut cached = Vec::new();
         let mut used_ms = 0;
         for _ in 0..count {
             let session = read_session(from, &limits)?;
             let (low, high) = (session.acked, session.acked.saturating_add(limits.max_window));
-            demand(
+            ensure(
                 session.id <= table.last_id && !table.contains(session.id),
                 "an unassigned or duplicate session id",
             )?;
-            demand(
+            ensure(
                 (used_ms..=table.clock_ms).contains(&session.used_ms),
                 "sessions that are not in LRU order",
             )?;
@@ -214,16 +214,16 @@ impl Tables {
             let place = table.insert(session);
             for reply in read_replies(from)? {
                 let executed = reply.sequence < next || ahead.contains(&reply.sequence);
-                demand(
+                ensure(
                     executed && (low..high).contains(&reply.sequence),
                     "a reply to a command that was not executed",
                 )?;
-                kept.push((place, reply));
+                cached.push((place, reply));
             }
         }
-        demand(from.is_empty(), "bytes after the last session")?;
+        ensure(from.is_empty(), "bytes after the last session")?;
         let mut replies = Replies::new(limits);
-        demand(replies.restore(kept), "replies that exceed the limits")?;
+        ensure(replies.restore(cached), "replies that exceed the limits")?;
         Ok(Self { hash, table, replies })
     }
 }
@@ -233,35 +233,35 @@ fn read_session(from: &mut &[u8], limits: &Limits) -> Result<Session, MachineErr
         id: SessionId(number(from)?),
         ttl_ms: number(from)?,
         used_ms: number(from)?,
-        pace: pace(from)?,
+        clock_offset: read_clock_offset(from)?,
         acked: number(from)?,
         next: number(from)?,
         ..Session::default()
     };
     let end = session.acked.saturating_add(limits.max_window);
-    demand((1..=session.next).contains(&session.acked) && session.next <= end, "a window out of range")?;
+    ensure((1..=session.next).contains(&session.acked) && session.next <= end, "a window out of range")?;
     session.ahead = ascending(from, number, |sequence| *sequence)?.into_iter().collect::<BTreeSet<u64>>();
     let bounds = (session.ahead.first(), session.ahead.last());
-    demand(
+    ensure(
         bounds.0.is_none_or(|first| *first > session.next) && bounds.1.is_none_or(|last| *last < end),
         "a window out of range",
     )?;
     Ok(session)
 }
 
-fn pace(from: &mut &[u8]) -> Result<Pace, MachineError> {
+fn read_clock_offset(from: &mut &[u8]) -> Result<ClockOffset, MachineError> {
     let lead_ms = number(from)?;
-    demand(lead_ms <= 2 * MAX_CLOCK_MS, "a client's clock out of range")?;
-    Ok(Pace { lead_ms })
+    ensure(lead_ms <= 2 * MAX_CLOCK_MS, "a client's clock out of range")?;
+    Ok(ClockOffset { lead_ms })
 }
 
-fn read_replies(from: &mut &[u8]) -> Result<Vec<Kept>, MachineError> {
-    let kept = |from: &mut &[u8]| {
+fn read_replies(from: &mut &[u8]) -> Result<Vec<CachedReply>, MachineError> {
+    let cached = |from: &mut &[u8]| {
         let (sequence, age, length) = (number(from)?, number(from)?, size(from)?);
         let reply = from.split_off(..length).ok_or_else(cut)?;
-        Ok(Kept { sequence, age, reply: Answer::wrap(reply) })
+        Ok(CachedReply { sequence, age, reply: Answer::wrap(reply) })
     };
-    ascending(from, kept, |kept| kept.sequence)
+    ascending(from, cached, |cached| cached.sequence)
 }
 
 /// Reads a count and that many items, whose keys must be strictly ascending.
@@ -274,13 +274,13 @@ fn ascending<T>(
     let mut items: Vec<T> = Vec::new();
     for _ in 0..count {
         let item = read(from)?;
-        demand(items.last().is_none_or(|last| key(last) < key(&item)), "sequences that do not ascend")?;
+        ensure(items.last().is_none_or(|last| key(last) < key(&item)), "sequences that do not ascend")?;
         items.push(item);
     }
     Ok(items)
 }
 
-fn demand(condition: bool, otherwise: &str) -> Result<(), MachineError> {
+fn ensure(condition: bool, otherwise: &str) -> Result<(), MachineError> {
     if condition {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use super::{
     Limits,
-    pages::{Pages, Place},
+    pages::{Pages, SessionIndex},
     wire::{Answer, Call, SessionId},
 };
 
@@ -26,12 +26,12 @@ const MIN_TTL_MS: u64 = 1_000;
 /// The offset between a client's clock and the group's. Only elapsed time counts, so a clock that is wrong by
 /// years works as well as any other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pace {
+pub(super) struct ClockOffset {
     /// The group's clock minus the client's, biased by [`MAX_CLOCK_MS`] to keep it unsigned.
     pub(super) lead_ms: u64,
 }
 
-impl Pace {
+impl ClockOffset {
     /// The offset of a client whose timestamp arrives when the group's clock is at `clock_ms`.
     fn new(stamp_ms: u64, clock_ms: u64) -> Self {
         Self { lead_ms: MAX_CLOCK_MS + clock_ms - stamp_ms.min(MAX_CLOCK_MS) }
@@ -55,7 +55,7 @@ pub(super) struct Session {
     /// The group's clock at the session's last use.
     pub(super) used_ms: u64,
     /// The offset of the client's clock.
-    pub(super) pace: Pace,
+    pub(super) clock_offset: ClockOffset,
     /// The session's key in the LRU order, assigned by [`Table::insert`].
     pub(super) used: u64,
     pub(super) acked: u64,
@@ -105,15 +105,15 @@ impl Session {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Answer with the machine's next reply, and cache it.
-    Execute { place: Place, sequence: u64, acked: u64 },
+    Execute { place: SessionIndex, sequence: u64, acked: u64 },
     /// Answer a duplicate from the cache. It was executed earlier, possibly in this run.
-    Repeat { place: Place, sequence: u64, acked: u64 },
+    Repeat { place: SessionIndex, sequence: u64, acked: u64 },
     /// Answer with the machine's next reply, without caching it.
     Bare,
     /// Answer without involving the machine.
     Answer(Answer),
     /// Drop the replies of a session that has ended. Produces no answer.
-    Forget(Place),
+    Forget(SessionIndex),
 }
 
 #[derive(Clone, Debug)]
@@ -122,21 +122,21 @@ pub(super) struct Table {
     /// 0 until a session is opened.
     pub(super) clock_ms: u64,
     /// A clock offset shared by all `Open` commands.
-    pub(super) opening: Pace,
+    pub(super) opening: ClockOffset,
     /// The last id that was assigned.
     pub(super) last_id: SessionId,
     /// The LRU counter.
     uses: u64,
-    places: HashMap<SessionId, Place>,
+    places: HashMap<SessionId, SessionIndex>,
     /// Free places have the id zero, which is never assigned.
     pub(super) sessions: Pages<Session>,
-    free: Vec<Place>,
+    free: Vec<SessionIndex>,
     /// The lowest place that has never been used.
-    next_place: Place,
+    next_place: SessionIndex,
     /// The open sessions, least recently used first.
-    by_use: BTreeMap<u64, Place>,
+    by_use: BTreeMap<u64, SessionIndex>,
     /// The most recently used session, cached because it is usually used next.
-    recent: Option<(SessionId, Place)>,
+    recent: Option<(SessionId, SessionIndex)>,
 }
 
 impl Table {
@@ -144,7 +144,7 @@ impl Table {
         Self {
             limits,
             clock_ms: 0,
-            opening: Pace::default(),
+            opening: ClockOffset::default(),
             last_id: SessionId(0),
             uses: 0,
             places: HashMap::new(),
@@ -160,7 +160,7 @@ impl Table {
         self.by_use.len()
     }
 
-    fn session(&self, place: Place) -> &Session {
+    fn session(&self, place: SessionIndex) -> &Session {
         let session = self.sessions.get(place);
         session.expect("every assigned place holds a session")
     }
@@ -170,7 +170,7 @@ impl Table {
     }
 
     /// Adds a session as the most recently used one.
-    pub(super) fn insert(&mut self, session: Session) -> Place {
+    pub(super) fn insert(&mut self, session: Session) -> SessionIndex {
         let place = self.free.pop().unwrap_or(self.next_place);
         self.next_place = self.next_place.max(place + 1);
         self.uses += 1;
@@ -181,7 +181,7 @@ impl Table {
         place
     }
 
-    fn remove(&mut self, place: Place, steps: &mut Vec<Step>) {
+    fn remove(&mut self, place: SessionIndex, steps: &mut Vec<Step>) {
         let session = core::mem::take(self.sessions.get_mut(place));
         self.places.remove(&session.id);
         self.by_use.remove(&session.used);
@@ -191,7 +191,7 @@ impl Table {
     }
 
     /// The place of a session that is still in the table. It may have expired.
-    fn place_of(&self, id: SessionId) -> Option<Place> {
+    fn index_of(&self, id: SessionId) -> Option<SessionIndex> {
         match self.recent {
             Some((recent, place)) if recent == id => Some(place),
             _ => self.places.get(&id).copied(),
@@ -202,7 +202,7 @@ impl Table {
     pub(super) fn open(&mut self, ttl_ms: u64, stamp_ms: u64, steps: &mut Vec<Step>) {
         if self.clock_ms == 0 {
             self.clock_ms = stamp_ms.clamp(1, MAX_CLOCK_MS);
-            self.opening = Pace::new(stamp_ms, self.clock_ms);
+            self.opening = ClockOffset::new(stamp_ms, self.clock_ms);
         }
         self.clock_ms = self.opening.advance(stamp_ms, self.clock_ms);
         while let Some(oldest) = self.by_use.first_key_value().map(|(_, place)| *place)
@@ -216,7 +216,7 @@ impl Table {
             id: self.last_id,
             ttl_ms: ttl_ms.clamp(MIN_TTL_MS, self.limits.max_ttl_ms.max(MIN_TTL_MS)),
             used_ms: self.clock_ms,
-            pace: Pace::new(stamp_ms, self.clock_ms),
+            clock_offset: ClockOffset::new(stamp_ms, self.clock_ms),
             acked: 1,
             next: 1,
             ..Session::default()
@@ -225,20 +225,20 @@ impl Table {
     }
 
     pub(super) fn close(&mut self, id: SessionId, stamp_ms: u64, steps: &mut Vec<Step>) {
-        if let Some(place) = self.place_of(id) {
+        if let Some(place) = self.index_of(id) {
             let session = self.sessions.get_mut(place);
-            self.clock_ms = session.pace.advance(stamp_ms, self.clock_ms);
+            self.clock_ms = session.clock_offset.advance(stamp_ms, self.clock_ms);
             self.remove(place, steps);
         }
         steps.push(Step::Answer(Answer::Closed));
     }
 
     pub(super) fn call(&mut self, call: &Call, steps: &mut Vec<Step>) {
-        let Some(place) = self.place_of(call.session) else {
+        let Some(place) = self.index_of(call.session) else {
             return steps.push(Step::Answer(Answer::Expired));
         };
         let session = self.sessions.get_mut(place);
-        self.clock_ms = session.pace.advance(call.stamp_ms, self.clock_ms);
+        self.clock_ms = session.clock_offset.advance(call.stamp_ms, self.clock_ms);
         if session.is_expired(self.clock_ms) {
             self.remove(place, steps);
             return steps.push(Step::Answer(Answer::Expired));

@@ -151,7 +151,7 @@ struct OtherFormat {
 }
 
 /// Classifies a read error as damage or an unsupported format. `None` for an ordinary I/O error.
-pub(super) fn finding(group: GroupId, upto: Slot, error: &io::Error) -> Option<SnapshotError> {
+pub(super) fn classify(group: GroupId, upto: Slot, error: &io::Error) -> Option<SnapshotError> {
     let other = error.get_ref().and_then(|inner| inner.downcast_ref());
     if let Some(OtherFormat { found }) = other {
         return Some(SnapshotError::WrongFormat { group, upto, found: *found, expected: MAGIC[7] });

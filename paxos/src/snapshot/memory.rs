@@ -131,7 +131,7 @@ fn encode(header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<By
 }
 
 fn unreadable(group: GroupId, upto: Slot, error: io::Error) -> SnapshotError {
-    encoding::finding(group, upto, &error)
+    encoding::classify(group, upto, &error)
         .unwrap_or_else(|| SnapshotError::io("reading a snapshot in memory", error))
 }
 

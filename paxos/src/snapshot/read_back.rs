@@ -17,7 +17,7 @@ use crate::state_machine::SnapshotSource;
 const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// The buffer size for copying.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A [`SnapshotSource`] that is read back while it is written.
 ///
@@ -83,12 +83,12 @@ where
         let (reader, copy) = io::pipe()?;
         scope(|scope| {
             let writing = on_deep_stack(scope, move || {
-                let mut writer = BufWriter::with_capacity(PIECE_BYTES, writer);
+                let mut writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
                 Box::new(source).write_to(&mut writer)?;
                 writer.flush()
             })?;
             let checking =
-                on_deep_stack(scope, move || check(&mut BufReader::with_capacity(PIECE_BYTES, reader)))?;
+                on_deep_stack(scope, move || check(&mut BufReader::with_capacity(CHUNK_BYTES, reader)))?;
             // `tee` closes both pipes when it returns, which unblocks both threads.
             let stored = tee(written, to, copy);
             let (wrote, checked) = (joined(writing), joined(checking));
@@ -104,7 +104,7 @@ where
 /// Copies `from` to both `to` and `copy`. Errors from `copy` are ignored, since its reader may stop early.
 fn tee(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<()> {
     let mut copy = Some(copy);
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; CHUNK_BYTES];
     loop {
         let length = from.read(&mut piece)?;
         if length == 0 {

@@ -62,7 +62,7 @@ impl Member {
 
     /// Whether `storage` is the member's admitted disk, or none is recorded yet.
     pub fn admits(&self, storage: StorageId) -> bool {
-        self.storage.is_none_or(|admitted| admitted == storage) || planted::is("visitor_counts")
+        self.storage.is_none_or(|admitted| admitted == storage) || planted::is("unadmitted_disk_counts")
     }
 }
 

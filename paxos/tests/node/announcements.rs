@@ -23,9 +23,9 @@ async fn peers_know_a_nodes_announcement_until_it_stops() {
     let peer = &cluster.nodes[&1].peers()[0];
     assert!(peer.wall_clock.unwrap() > Duration::from_hours(24 * 365 * 50), "{:?}", peer.wall_clock);
 
-    cluster.nodes[&2].announce("short of room").unwrap();
+    cluster.nodes[&2].announce("low on space").unwrap();
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(announced(&cluster)[0].as_deref(), Some("short of room"));
+    assert_eq!(announced(&cluster)[0].as_deref(), Some("low on space"));
     let refused = cluster.nodes[&2].announce(vec![0; Announcement::MAX_METADATA_BYTES + 1]).unwrap_err();
     assert!(refused.to_string().contains("keep it below"), "{refused}");
 

@@ -210,8 +210,8 @@ impl Table {
     }
 
     fn insert(&mut self, key: Value, value: Value, strings: &Strings) {
-        let room = if self.index.is_empty() { SCANNED } else { self.index.len() / 2 };
-        if self.entries.len() >= room {
+        let capacity = if self.index.is_empty() { SCANNED } else { self.index.len() / 2 };
+        if self.entries.len() >= capacity {
             self.entries.retain(|entry| !entry.1.is_nil());
             self.entries.push((key, value));
             self.build_index(strings);

@@ -77,7 +77,7 @@ impl Leader {
             peer.probe(round, now);
             peer.sent_commit_index = chosen;
             receivers.push(peer.node);
-            let is_silent = peer.contact.is_overdue(base) && !planted::is("members_told_once");
+            let is_silent = peer.contact.is_overdue(base) && !planted::is("membership_sent_once");
             if !peer.contact.is_heard || is_silent {
                 silent.push(peer.node);
             }

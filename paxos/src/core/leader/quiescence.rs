@@ -52,7 +52,7 @@ impl Leader {
         self.peers.iter().all(|peer| {
             let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
             base.nodes.is_down(peer.node) || in_step
-        }) || planted::is("rests_before_its_peers_know")
+        }) || planted::is("quiesces_without_confirmation")
     }
 
     /// Sends the periodic heartbeat, or asks the peers to quiesce if the group has been idle for long enough.
@@ -79,7 +79,7 @@ impl Leader {
         let Some(asked_in) = self.quiescence.asked_in else { return };
         let mut awake = self.peers.iter().filter(|peer| peer.contact.quiesced_in < asked_in);
         let all_quiesced = awake.all(|peer| base.nodes.is_down(peer.node));
-        if self.is_idle(base) && (all_quiesced || planted::is("rests_before_its_peers_know")) {
+        if self.is_idle(base) && (all_quiesced || planted::is("quiesces_without_confirmation")) {
             self.quiescence.is_quiesced = true;
         }
     }

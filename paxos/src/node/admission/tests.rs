@@ -50,7 +50,7 @@ fn a_batch_of_reads_is_admitted_entirely_or_not_at_all() {
 #[test]
 fn a_request_that_would_miss_its_deadline_is_rejected_unless_nothing_is_open() {
     let admission = admission(1_000, 1_000);
-    admission.follow(1_000, Duration::from_millis(10), Duration::from_millis(300));
+    admission.set_limit(1_000, Duration::from_millis(10), Duration::from_millis(300));
     let in_time = |millis| admission.admit(&requests(&[0]), Some(Duration::from_millis(millis)));
     assert_eq!(in_time(1), (1, None));
     assert_eq!(in_time(1), (0, Some(Refusal::Deadline)));

@@ -52,7 +52,7 @@ impl Driver {
             }
             Event::SaveSnapshot(reply) => self.want_snapshot(now, reply),
             Event::PauseTrimming(paused) => self.step(now, Input::PauseTrimming(paused)),
-            Event::HurryTo(nodes) => self.step(now, Input::HurryTo(nodes)),
+            Event::NotifyPromptly(nodes) => self.step(now, Input::HurryTo(nodes)),
             Event::ChangeMembership { expected, changes, force, reply, deadline } => {
                 let token = self.waiting.add(Waiter::Change(reply), Some(deadline));
                 self.step(now, Input::ChangeMembership { token, expected, changes, force });

@@ -33,7 +33,7 @@ const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// The log bytes required between a snapshot of this size and the next. Half its size limits snapshot writes
 /// to twice the volume of user writes.
-const fn gap_behind(bytes: u64) -> u64 {
+const fn gap_after(bytes: u64) -> u64 {
     if bytes > SMALL_SNAPSHOT_BYTES { bytes / 2 } else { 0 }
 }
 
@@ -201,7 +201,7 @@ impl Driver {
         self.shared.metrics.snapshot_save_duration.record(took);
         log!(info, self, %upto, bytes, millis = took.as_millis() as u64, "snapshot saved");
         if !self.snapshots.uses_checkpoints {
-            self.step(now, Input::SnapshotGap(gap_behind(bytes)));
+            self.step(now, Input::SnapshotGap(gap_after(bytes)));
         }
         self.step(now, Input::SnapshotTaken { upto });
         self.note_saved(now, upto);
@@ -219,7 +219,7 @@ impl Driver {
             Err(error) => return self.save_failed(now, upto, &error),
         };
         log!(info, self, %upto, bytes, millis = began.elapsed().as_millis() as u64, "checkpoint saved");
-        self.step(now, Input::SnapshotGap(gap_behind(bytes)));
+        self.step(now, Input::SnapshotGap(gap_after(bytes)));
         self.replica.checkpoint_taken(now, upto);
         self.note_saved(now, upto);
     }

@@ -466,7 +466,7 @@ impl GroupFiles {
 
     /// Classifies a read error as damage, an unsupported format or an I/O error.
     fn unreadable(&self, path: &Path, upto: Slot, error: io::Error) -> SnapshotError {
-        encoding::finding(self.group, upto, &error).unwrap_or_else(|| failed("reading", path)(error))
+        encoding::classify(self.group, upto, &error).unwrap_or_else(|| failed("reading", path)(error))
     }
 }
 

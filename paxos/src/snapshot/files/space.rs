@@ -14,12 +14,12 @@ use crate::{
 };
 
 /// The disk space that snapshots leave free, so that the log can continue when they cannot.
-const MAX_LEFT_BYTES: u64 = 64 << 20;
-/// On a small disk, the reserve is `1 / LEFT_PART` of its size instead.
-const LEFT_PART: u64 = 16;
+const MAX_RESERVE_BYTES: u64 = 64 << 20;
+/// On a small disk, the reserve is `1 / RESERVE_FRACTION` of its size instead.
+const RESERVE_FRACTION: u64 = 16;
 
 fn reserved_for_log(space: DiskSpace) -> u64 {
-    MAX_LEFT_BYTES.min(space.total / LEFT_PART)
+    MAX_RESERVE_BYTES.min(space.total / RESERVE_FRACTION)
 }
 
 impl FileSnapshots {

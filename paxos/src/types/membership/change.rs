@@ -219,7 +219,7 @@ impl Membership {
         let address = valid(node, address)?;
         if member.address != address {
             member.address = address;
-            if !planted::is("rounds_go_on_elsewhere") {
+            if !planted::is("rounds_reused_after_move") {
                 member.first_round = first_round;
             }
         }
