@@ -249,7 +249,7 @@ impl<M: StateMachine> Sessions<M> {
         }
         for step in &mut self.steps {
             match *step {
-                Step::Execute { place, sequence, acked } => *step = Step::Repeat { place, sequence, acked },
+                Step::Execute { index, sequence, acked } => *step = Step::Repeat { index, sequence, acked },
                 Step::Bare => *step = Step::Answer(Answer::ReplyDropped),
                 _ => {}
             }
@@ -293,19 +293,19 @@ impl<M: StateMachine> Sessions<M> {
         let mut next = || inner.next().unwrap_or_default();
         for step in &self.steps {
             replies.push(match *step {
-                Step::Execute { place, sequence, acked } => {
+                Step::Execute { index, sequence, acked } => {
                     let reply = self.answers.wrap(&next());
-                    self.replies.keep(place, sequence, acked, reply.clone());
+                    self.replies.keep(index, sequence, acked, reply.clone());
                     reply
                 }
-                Step::Repeat { place, sequence, acked } => {
-                    let cached = self.replies.get(place, sequence, acked);
+                Step::Repeat { index, sequence, acked } => {
+                    let cached = self.replies.get(index, sequence, acked);
                     cached.unwrap_or_else(|| Answer::ReplyDropped.encode())
                 }
                 Step::Bare => self.answers.wrap(&next()),
                 Step::Answer(ref answer) => answer.encode(),
-                Step::Forget(place) => {
-                    self.replies.forget(place);
+                Step::Forget(index) => {
+                    self.replies.forget(index);
                     continue;
                 }
             });

@@ -20,18 +20,18 @@ impl<T: Clone + Default> Pages<T> {
     }
 
     /// `None` if nothing was ever written to the place's page.
-    pub(super) fn get(&self, place: SessionIndex) -> Option<&T> {
-        let place = place as usize;
-        self.0.get(place / PAGE_PLACES)?.get(place % PAGE_PLACES)
+    pub(super) fn get(&self, index: SessionIndex) -> Option<&T> {
+        let index = index as usize;
+        self.0.get(index / PAGE_PLACES)?.get(index % PAGE_PLACES)
     }
 
-    pub(super) fn get_mut(&mut self, place: SessionIndex) -> &mut T {
-        let place = place as usize;
-        let page = place / PAGE_PLACES;
+    pub(super) fn get_mut(&mut self, index: SessionIndex) -> &mut T {
+        let index = index as usize;
+        let page = index / PAGE_PLACES;
         if self.0.len() <= page {
             self.grow(page + 1);
         }
-        &mut Arc::make_mut(&mut self.0[page])[place % PAGE_PLACES]
+        &mut Arc::make_mut(&mut self.0[page])[index % PAGE_PLACES]
     }
 
     #[cold]

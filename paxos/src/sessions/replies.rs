@@ -98,22 +98,22 @@ impl Replies {
     }
 
     /// Releases the session's replies below `acked`, and looks up the one for `sequence`.
-    pub(super) fn get(&mut self, place: SessionIndex, sequence: u64, acked: u64) -> Option<Bytes> {
-        let session = self.change(place, |session| session.release(acked));
+    pub(super) fn get(&mut self, index: SessionIndex, sequence: u64, acked: u64) -> Option<Bytes> {
+        let session = self.change(index, |session| session.release(acked));
         session.cached.get(session.index_of(sequence)?).map(|cached| cached.reply.clone())
     }
 
     /// Drops the replies of a session that has ended.
-    pub(super) fn forget(&mut self, place: SessionIndex) {
-        self.change(place, |session| *session = SessionReplies::default());
+    pub(super) fn forget(&mut self, index: SessionIndex) {
+        self.change(index, |session| *session = SessionReplies::default());
     }
 
     /// Releases the session's replies below `acked`, and caches the one for `sequence`.
-    pub(super) fn keep(&mut self, place: SessionIndex, sequence: u64, acked: u64, reply: Bytes) {
+    pub(super) fn keep(&mut self, index: SessionIndex, sequence: u64, acked: u64, reply: Bytes) {
         let Limits { max_session_reply_bytes, max_reply_bytes, .. } = self.limits;
         self.ages += 1;
         let age = self.ages;
-        self.change(place, |session| {
+        self.change(index, |session| {
             session.release(acked);
             if cost(&reply) > max_session_reply_bytes.min(max_reply_bytes) {
                 return;
@@ -128,8 +128,8 @@ impl Replies {
         }
     }
 
-    fn change(&mut self, place: SessionIndex, change: impl FnOnce(&mut SessionReplies)) -> &SessionReplies {
-        let session = self.sessions.get_mut(place);
+    fn change(&mut self, index: SessionIndex, change: impl FnOnce(&mut SessionReplies)) -> &SessionReplies {
+        let session = self.sessions.get_mut(index);
         let before = session.bytes;
         change(session);
         self.bytes = self.bytes - before + session.bytes;
@@ -138,25 +138,25 @@ impl Replies {
 
     /// Evicts the oldest replies of all sessions until at most `most` bytes remain.
     fn drop_oldest(&mut self, most: usize) {
-        let cached = self.sessions.iter().flat_map(|(place, session)| {
+        let cached = self.sessions.iter().flat_map(|(index, session)| {
             let cached = session.cached.iter();
-            cached.map(move |cached| (cached.age, place, cached.sequence))
+            cached.map(move |cached| (cached.age, index, cached.sequence))
         });
         let mut all: Vec<_> = cached.collect();
         all.sort_unstable();
-        for (_, place, sequence) in all {
+        for (_, index, sequence) in all {
             if self.bytes <= most {
                 return;
             }
-            self.change(place, |session| session.remove(sequence));
+            self.change(index, |session| session.remove(sequence));
         }
     }
 
     /// Loads the replies from a snapshot. Returns `false` if they exceed the limits.
     pub(super) fn restore(&mut self, all: Vec<(SessionIndex, CachedReply)>) -> bool {
-        for (place, cached) in all {
+        for (index, cached) in all {
             self.ages = self.ages.max(cached.age);
-            let session = self.change(place, |session| session.insert(cached));
+            let session = self.change(index, |session| session.insert(cached));
             if session.bytes > self.limits.max_session_reply_bytes {
                 return false;
             }

@@ -81,7 +81,7 @@ impl Frozen {
         {
             varint::put(number, &mut bytes);
         }
-        for (place, session) in sessions {
+        for (index, session) in sessions {
             for number in [
                 session.id.0,
                 session.ttl_ms,
@@ -97,7 +97,7 @@ impl Frozen {
                 varint::put(*sequence, &mut bytes);
             }
             let none = SessionReplies::default();
-            let cached = &self.replies.get(place).unwrap_or(&none).cached;
+            let cached = &self.replies.get(index).unwrap_or(&none).cached;
             varint::put(cached.len() as u64, &mut bytes);
             for CachedReply { sequence, age, reply } in cached {
                 // Strip the `Answer::REPLY` tag.
@@ -211,14 +211,14 @@ impl Tables {
             )?;
             used_ms = session.used_ms;
             let (next, ahead) = (session.next, session.ahead.clone());
-            let place = table.insert(session);
+            let index = table.insert(session);
             for reply in read_replies(from)? {
                 let executed = reply.sequence < next || ahead.contains(&reply.sequence);
                 ensure(
                     executed && (low..high).contains(&reply.sequence),
                     "a reply to a command that was not executed",
                 )?;
-                cached.push((place, reply));
+                cached.push((index, reply));
             }
         }
         ensure(from.is_empty(), "bytes after the last session")?;

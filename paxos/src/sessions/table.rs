@@ -105,9 +105,9 @@ impl Session {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Answer with the machine's next reply, and cache it.
-    Execute { place: SessionIndex, sequence: u64, acked: u64 },
+    Execute { index: SessionIndex, sequence: u64, acked: u64 },
     /// Answer a duplicate from the cache. It was executed earlier, possibly in this run.
-    Repeat { place: SessionIndex, sequence: u64, acked: u64 },
+    Repeat { index: SessionIndex, sequence: u64, acked: u64 },
     /// Answer with the machine's next reply, without caching it.
     Bare,
     /// Answer without involving the machine.
@@ -127,12 +127,12 @@ pub(super) struct Table {
     pub(super) last_id: SessionId,
     /// The LRU counter.
     uses: u64,
-    places: HashMap<SessionId, SessionIndex>,
+    indexes: HashMap<SessionId, SessionIndex>,
     /// Free places have the id zero, which is never assigned.
     pub(super) sessions: Pages<Session>,
     free: Vec<SessionIndex>,
     /// The lowest place that has never been used.
-    next_place: SessionIndex,
+    next_index: SessionIndex,
     /// The open sessions, least recently used first.
     by_use: BTreeMap<u64, SessionIndex>,
     /// The most recently used session, cached because it is usually used next.
@@ -147,10 +147,10 @@ impl Table {
             opening: ClockOffset::default(),
             last_id: SessionId(0),
             uses: 0,
-            places: HashMap::new(),
+            indexes: HashMap::new(),
             sessions: Pages::new(),
             free: Vec::new(),
-            next_place: 0,
+            next_index: 0,
             by_use: BTreeMap::new(),
             recent: None,
         }
@@ -160,41 +160,41 @@ impl Table {
         self.by_use.len()
     }
 
-    fn session(&self, place: SessionIndex) -> &Session {
-        let session = self.sessions.get(place);
+    fn session(&self, index: SessionIndex) -> &Session {
+        let session = self.sessions.get(index);
         session.expect("every assigned place holds a session")
     }
 
     pub(super) fn contains(&self, id: SessionId) -> bool {
-        self.places.contains_key(&id)
+        self.indexes.contains_key(&id)
     }
 
     /// Adds a session as the most recently used one.
     pub(super) fn insert(&mut self, session: Session) -> SessionIndex {
-        let place = self.free.pop().unwrap_or(self.next_place);
-        self.next_place = self.next_place.max(place + 1);
+        let index = self.free.pop().unwrap_or(self.next_index);
+        self.next_index = self.next_index.max(index + 1);
         self.uses += 1;
-        self.places.insert(session.id, place);
-        self.recent = Some((session.id, place));
-        self.by_use.insert(self.uses, place);
-        *self.sessions.get_mut(place) = Session { used: self.uses, ..session };
-        place
+        self.indexes.insert(session.id, index);
+        self.recent = Some((session.id, index));
+        self.by_use.insert(self.uses, index);
+        *self.sessions.get_mut(index) = Session { used: self.uses, ..session };
+        index
     }
 
-    fn remove(&mut self, place: SessionIndex, steps: &mut Vec<Step>) {
-        let session = core::mem::take(self.sessions.get_mut(place));
-        self.places.remove(&session.id);
+    fn remove(&mut self, index: SessionIndex, steps: &mut Vec<Step>) {
+        let session = core::mem::take(self.sessions.get_mut(index));
+        self.indexes.remove(&session.id);
         self.by_use.remove(&session.used);
-        self.free.push(place);
+        self.free.push(index);
         self.recent = None;
-        steps.push(Step::Forget(place));
+        steps.push(Step::Forget(index));
     }
 
     /// The place of a session that is still in the table. It may have expired.
     fn index_of(&self, id: SessionId) -> Option<SessionIndex> {
         match self.recent {
-            Some((recent, place)) if recent == id => Some(place),
-            _ => self.places.get(&id).copied(),
+            Some((recent, index)) if recent == id => Some(index),
+            _ => self.indexes.get(&id).copied(),
         }
     }
 
@@ -205,7 +205,7 @@ impl Table {
             self.opening = ClockOffset::new(stamp_ms, self.clock_ms);
         }
         self.clock_ms = self.opening.advance(stamp_ms, self.clock_ms);
-        while let Some(oldest) = self.by_use.first_key_value().map(|(_, place)| *place)
+        while let Some(oldest) = self.by_use.first_key_value().map(|(_, index)| *index)
             && (self.len() >= self.limits.max_sessions || self.session(oldest).is_expired(self.clock_ms))
         {
             self.remove(oldest, steps);
@@ -225,22 +225,22 @@ impl Table {
     }
 
     pub(super) fn close(&mut self, id: SessionId, stamp_ms: u64, steps: &mut Vec<Step>) {
-        if let Some(place) = self.index_of(id) {
-            let session = self.sessions.get_mut(place);
+        if let Some(index) = self.index_of(id) {
+            let session = self.sessions.get_mut(index);
             self.clock_ms = session.clock_offset.advance(stamp_ms, self.clock_ms);
-            self.remove(place, steps);
+            self.remove(index, steps);
         }
         steps.push(Step::Answer(Answer::Closed));
     }
 
     pub(super) fn call(&mut self, call: &Call, steps: &mut Vec<Step>) {
-        let Some(place) = self.index_of(call.session) else {
+        let Some(index) = self.index_of(call.session) else {
             return steps.push(Step::Answer(Answer::Expired));
         };
-        let session = self.sessions.get_mut(place);
+        let session = self.sessions.get_mut(index);
         self.clock_ms = session.clock_offset.advance(call.stamp_ms, self.clock_ms);
         if session.is_expired(self.clock_ms) {
-            self.remove(place, steps);
+            self.remove(index, steps);
             return steps.push(Step::Answer(Answer::Expired));
         }
         session.used_ms = self.clock_ms;
@@ -248,9 +248,9 @@ impl Table {
             self.by_use.remove(&session.used);
             self.uses += 1;
             session.used = self.uses;
-            self.by_use.insert(self.uses, place);
+            self.by_use.insert(self.uses, index);
         }
-        self.recent = Some((call.session, place));
+        self.recent = Some((call.session, index));
         let (sequence, acked) = (call.sequence, session.acked.max(call.acked));
         if sequence < acked {
             return steps.push(Step::Answer(Answer::Stale));
@@ -261,10 +261,10 @@ impl Table {
         }
         session.ack(acked);
         steps.push(if session.is_executed(sequence) {
-            Step::Repeat { place, sequence, acked }
+            Step::Repeat { index, sequence, acked }
         } else {
             session.execute(sequence);
-            Step::Execute { place, sequence, acked }
+            Step::Execute { index, sequence, acked }
         });
     }
 }
