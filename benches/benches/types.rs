@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use kvstore::machine::{Level, Machine, codec, operations as op};
+use kvstore::engine::{ClusterVersion, Machine, codec, op};
 use paxos::{ApplyCommand, Ballot, Chosen, ProposalId, SnapshotSource, StateMachine};
 
 const MEMBERS: u64 = 1_000_000;
@@ -48,8 +48,8 @@ fn apply(machine: &mut Machine, command: Bytes) {
 /// Returns a state machine filled with `MEMBERS` members.
 fn filled(member: fn(u64) -> Vec<String>) -> Machine {
     let mut machine = Machine::default();
-    let level = Level::NEWEST.0.to_string();
-    apply(&mut machine, codec::encoded(0, op::RAISE.code, [level.as_bytes(), b"1"]).freeze());
+    let level = ClusterVersion::NEWEST.0.to_string();
+    apply(&mut machine, codec::encoded(0, op::UPGRADE.code, [level.as_bytes(), b"1"]).freeze());
     (0..MEMBERS).for_each(|number| apply(&mut machine, encoded(&member(number))));
     machine
 }

@@ -5,19 +5,18 @@
 //! | [`cli`] | the command line: flags, subcommands and the load generator |
 //! | [`node`] | one node, which another program can embed: configuration, data directory, startup and shutdown |
 //! | [`server`] | connections, pipelines, routing to groups, [the table of all commands](server::commands) |
-//! | [`machine`] | the replicated state, [the commands that it carries out](machine::operations), and their form on the log |
-//! | [`commands`] | what a command is to clients |
+//! | [`engine`] | the replicated state machine: data types, commands, their log encoding, and hash slots |
 //! | [`resp`] | the Redis protocol |
 //! | [`lua`] | the language of scripts |
 //! | [`backup`] | all keys in a file, and a new cluster made of it |
 //! | [`rdb`] | the snapshots of Redis, and what collections are made of |
-//! | [`shards`] | which group serves which key |
 //! | [`docs`] | the manual: [operating](docs::operating), [recovery](docs::recovery), [Redis' clients](docs::redis), [speed](docs::performance) |
 //! | [`net`] | addresses, listeners, TLS and a Redis client |
 //! | [`http`] | health checks, metrics and the web page |
 //! | [`output`] | standard output and error, which nobody waits for |
 
 #![forbid(unsafe_code)]
+#![allow(deprecated, reason = "the server still uses the former paths of the engine")]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
 
 #[cfg(not(any(feature = "wal", feature = "leveldb", feature = "sqlite", feature = "memory")))]
@@ -27,33 +26,20 @@ compile_error!(
 
 pub mod backup;
 pub mod cli;
-pub mod commands;
 mod compat;
 pub mod docs;
 pub mod http;
 mod input;
-pub mod machine;
 pub mod net;
 pub mod node;
 pub mod output;
 pub mod server;
-pub mod shards;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "these are the paths of earlier releases")]
-pub use compat::{bench, client, tls};
+pub use compat::{bench, client, command, commands, machine, shards, tls};
 
 #[deprecated = "the page is `docs::performance`"]
 pub use docs::performance;
 #[doc(inline)]
-pub use {kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};
-
-/// Former paths.
-#[deprecated = "see `commands`, `machine::codec` and `server::commands`"]
-pub mod command {
-    pub use crate::{
-        commands::{Command, Keys},
-        machine::codec,
-        server::commands as table,
-    };
-}
+pub use {kvstore_engine as engine, kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};

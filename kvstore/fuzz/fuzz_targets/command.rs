@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use kvstore::machine::Machine;
+use kvstore::engine::Machine;
 use libfuzzer_sys::fuzz_target;
 use paxos::{ApplyCommand, Ballot, Chosen, NodeId, ProposalId, Slot, StateMachine};
 

@@ -2,7 +2,7 @@
 //! checksum.
 #![no_main]
 
-use kvstore::machine::Machine;
+use kvstore::engine::Machine;
 use libfuzzer_sys::fuzz_target;
 use paxos::{Slot, StateMachine};
 

@@ -284,7 +284,7 @@ impl<R: Read> Reader<R> {
             }
         }
         let mut rest = self.block.get(self.next..).unwrap_or_default();
-        if let Some(kind) = rest.first().filter(|kind| Kind::of(**kind & !IS_MORE).is_none()) {
+        if let Some(kind) = rest.first().filter(|kind| Kind::from_number(**kind & !IS_MORE).is_none()) {
             return Err(FileError::Newer(format!("a value of type {kind}")));
         }
         let Some(record) = take_record(&mut rest) else {
@@ -354,7 +354,7 @@ fn take_record<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
     let (revision, deadline) = numbers.split_first_chunk()?;
     let deadline = u64::from_le_bytes(*deadline.first_chunk()?);
     Some(Record {
-        kind: Kind::of(kind & !IS_MORE)?,
+        kind: Kind::from_number(kind & !IS_MORE)?,
         is_more: kind & IS_MORE != 0,
         database: *database,
         revision: u64::from_le_bytes(*revision),

@@ -13,7 +13,8 @@ use paxos::{
 
 use super::format::{FileError, GroupHeader, Header, Reader, Record, Writer};
 use crate::{
-    machine::{Copied, Kept, Keyspace, Kind, Machine, State, session_limits},
+    engine::{BackupRecord, Kind, Machine, Store, parts, restore_record, session_limits},
+    machine::Copied,
     rdb::part,
     shards::Shards,
 };
@@ -22,21 +23,21 @@ use crate::{
 const FIRST_SLOT: Slot = Slot(1);
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
-pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<State>, FileError> {
+pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
     // Keys keep their revisions, and keys from several groups may end up in one.
     let revision = groups.iter().map(|group| group.revision).max().unwrap_or_default();
-    let mut states: Vec<State> =
-        (0..shards.groups()).map(|_| State::beginning(shards, clock, revision)).collect();
+    let mut states: Vec<Store> =
+        (0..shards.groups()).map(|_| Store::for_restore(shards, clock, revision)).collect();
     if let Some(first) = states.first_mut() {
-        first.put_users_back(backup.header().users.clone());
+        first.restore_users(backup.header().users.clone());
     }
     while let Some(record) = backup.record()? {
         let state = &mut states[shards.group_of(record.key)];
         let Record { kind, database, revision, deadline, key, value, .. } = record;
-        let kept = Kept { kind, database, revision, deadline, key, value };
-        state.put_back(&kept).map_err(FileError::Newer)?;
+        let record = BackupRecord { kind, database, revision, expires_at: deadline, key, value };
+        restore_record(state, &record).map_err(FileError::Newer)?;
     }
     Ok(states)
 }
@@ -45,7 +46,7 @@ pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<
 pub fn save_initial_snapshots(
     store: &dyn SnapshotStore,
     voter: &Member,
-    states: Vec<State>,
+    states: Vec<Store>,
 ) -> Result<(), SnapshotError> {
     for (group, state) in (0..).map(GroupId).zip(states) {
         store.remove_group(group)?;
@@ -55,7 +56,7 @@ pub fn save_initial_snapshots(
             membership: ChosenMembership::first(Membership::new([voter.clone()])),
             ..SnapshotHeader::default()
         };
-        let machine = Sessions::with_limits(Machine::holding(state, FIRST_SLOT), session_limits());
+        let machine = Sessions::with_limits(Machine::with_store(state, FIRST_SLOT), session_limits());
         let source = machine.snapshot().map_err(|error| SnapshotError::Source(error.to_string()))?;
         drop(machine);
         store.save(&header, source)?;
@@ -66,13 +67,13 @@ pub fn save_initial_snapshots(
 /// Fills in the groups and users of `header`.
 pub(crate) fn describe(header: &mut Header, groups: &[Copied]) {
     let of = |(group, Copied { applied, state }): (usize, &Copied)| {
-        let (keys, bytes) = state.keys_and_bytes();
-        let Keyspace { revision, clock, .. } = state.space;
+        let (keys, bytes) = state.live_keys_and_bytes();
+        let (revision, clock) = (state.revision(), state.clock());
         GroupHeader { group: group as u32, slot: applied.0, revision, clock, keys, bytes }
     };
     header.groups = groups.iter().enumerate().map(of).collect();
     // Users are stored in the first group.
-    header.users = groups.first().map(|first| first.state.user_texts()).unwrap_or_default();
+    header.users = groups.first().map(|first| first.state.users().to_map()).unwrap_or_default();
 }
 
 /// Writes a complete backup of `groups`, in order.
@@ -85,7 +86,7 @@ pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<Copied>) -> io:
     file.end()
 }
 
-fn write_state(file: &mut Writer<impl Write>, state: &State) -> io::Result<()> {
+fn write_state(file: &mut Writer<impl Write>, state: &Store) -> io::Result<()> {
     let mut commands = BytesMut::new();
     for (database, stored) in state.records() {
         let record = Record {
@@ -93,7 +94,7 @@ fn write_state(file: &mut Writer<impl Write>, state: &State) -> io::Result<()> {
             is_more: false,
             database,
             revision: stored.revision(),
-            deadline: stored.deadline(),
+            deadline: stored.expires_at(),
             key: stored.key(),
             value: stored.value(),
         };
@@ -101,7 +102,7 @@ fn write_state(file: &mut Writer<impl Write>, state: &State) -> io::Result<()> {
             file.record(&record)?;
             continue;
         }
-        for (number, part) in stored.parts().enumerate() {
+        for (number, part) in parts(stored).enumerate() {
             commands.clear();
             part::encode([&part], record.key, &mut commands);
             file.record(&Record { is_more: number > 0, value: &commands, ..record })?;

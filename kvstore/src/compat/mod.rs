@@ -8,4 +8,13 @@ pub(crate) mod backup;
 pub mod bench;
 pub(crate) mod cli;
 pub mod client;
+#[deprecated = "use `kvstore::engine`"]
+pub mod command;
+#[deprecated = "use `kvstore::engine`"]
+pub mod commands;
+mod facade;
+#[deprecated = "use `kvstore::engine`"]
+pub mod machine;
+#[deprecated = "use `kvstore::engine`"]
+pub mod shards;
 pub mod tls;

@@ -161,7 +161,7 @@ impl Shared {
 
 /// Sends a client elsewhere with commands for this key.
 fn moved(key: &[u8], to: &NodeAddresses) -> String {
-    let (host, port) = to.for_clients();
+    let (host, port) = to.host_and_port();
     format!("MOVED {} {host}:{port}", hash_slot(key))
 }
 

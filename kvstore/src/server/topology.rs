@@ -244,7 +244,7 @@ impl Topology {
     }
 
     fn address(&self, node: NodeId) -> (&str, &str) {
-        self.addresses.get(&node).map_or(NodeAddresses::UNKNOWN, NodeAddresses::for_clients)
+        self.addresses.get(&node).map_or(NodeAddresses::UNKNOWN, NodeAddresses::host_and_port)
     }
 
     /// Name, address, flags, whom it follows, pings, epoch, link, slots.

@@ -3,7 +3,7 @@
 use allocation_counter::measure;
 use bytes::BytesMut;
 use kvstore::{
-    machine::Machine,
+    engine::Machine,
     resp::{Limits, Parser, Value},
 };
 use paxos::{Slot, StateMachine};

@@ -8,7 +8,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use allocation_counter::measure;
 use kvstore::{
-    machine::{Machine, NodeAddresses},
+    engine::{Machine, NodeAddresses},
     resp::Limits,
     server::{self, Route, Settings, Shared, Shutdown, session_limits},
 };

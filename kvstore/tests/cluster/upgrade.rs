@@ -331,7 +331,7 @@ fn types_in_both_releases(storage: &str) {
         cluster.replace(node, new, &[]);
     }
     eventually("the cluster version is raised", || match cluster.status(1)? {
-        status if status["level"] == kvstore::machine::Level::NEWEST.0 => Ok(()),
+        status if status["level"] == kvstore::engine::ClusterVersion::NEWEST.0 => Ok(()),
         status => Err(status.to_string()),
     });
     end(&cluster, load);

@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
-use kvstore::{backup::Reader, machine::Kind};
+use kvstore::{backup::Reader, engine::Kind};
 use kvstore_testkit::{Cluster, eventually, run};
 
 /// The value and expiry time of each string, by database and key.

@@ -1,23 +1,23 @@
 //! Key expiration in the state machine.
 
 use bytes::{Bytes, BytesMut};
-use kvstore::machine::{
-    Machine,
-    codec::{self, Facts},
-    operations::{self as op, Operation},
+use kvstore::engine::{
+    Machine, Operation,
+    codec::{self, Header},
+    op,
 };
 use paxos::{ApplyCommand, Ballot, Chosen, ProposalId, StateMachine};
 
 fn machine() -> Machine {
     let mut machine = Machine::default();
-    assert_eq!(at(&mut machine, 0, op::RAISE, &["2"]), "+OK\r\n");
+    assert_eq!(at(&mut machine, 0, op::UPGRADE, &["2"]), "+OK\r\n");
     machine
 }
 
 /// Applies a command with the timestamp `time`, or without a timestamp if `time` is 0.
 fn at(machine: &mut Machine, time: u64, operation: Operation, args: &[&str]) -> String {
     let mut payload = BytesMut::new();
-    let facts = Facts { time: Some(time).filter(|time| *time > 0), ..Facts::default() };
+    let facts = Header { time: Some(time).filter(|time| *time > 0), ..Header::default() };
     codec::encode_with(facts, &mut payload, operation.code, args.iter().map(|arg| arg.as_bytes()));
     let slot = machine.applied().next();
     let command =
@@ -92,7 +92,7 @@ fn restored_replicas_remove_expired_keys_in_the_same_order() {
         assert_eq!(machine.digest(), other.digest());
     }
     assert_eq!(at(&mut machine, 0, op::DBSIZE, &[]), ":1\r\n");
-    assert_eq!(at(&mut machine, 0, op::DUE, &[]), "*3\r\n:101000\r\n:2000\r\n:1\r\n");
+    assert_eq!(at(&mut machine, 0, op::NEXT_EXPIRY, &[]), "*3\r\n:101000\r\n:2000\r\n:1\r\n");
 }
 
 #[test]
@@ -117,11 +117,11 @@ fn field_expiry_spans_several_ticks_and_precedes_keys_that_expire_later() {
     for (removed, keys) in [(1_000, 301), (1_000, 101), (100, 1), (0, 1)] {
         assert_eq!(at(&mut machine, 2_000, op::TICK, &[]), format!(":{removed}\r\n"));
         assert_eq!(at(&mut other, 2_000, op::TICK, &[]), format!(":{removed}\r\n"));
-        assert_eq!(machine.state().space.len(), keys);
+        assert_eq!(machine.store().totals().keys, keys);
         assert_eq!(machine.digest(), other.digest());
         other = restored(&other);
     }
-    assert_eq!(at(&mut machine, 0, op::DUE, &[]), "*3\r\n:0\r\n:2000\r\n:0\r\n");
+    assert_eq!(at(&mut machine, 0, op::NEXT_EXPIRY, &[]), "*3\r\n:0\r\n:2000\r\n:0\r\n");
 }
 
 /// Applies a command at time 1000 and asserts that it succeeds.

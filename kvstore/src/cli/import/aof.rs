@@ -16,7 +16,7 @@ use super::{
     sink::{Sink, read_snapshot, skip_dangling_pending, unix_millis},
 };
 use crate::{
-    machine::{Refused, Replay},
+    engine::Replay,
     rdb::{self, Key, Snapshot},
     resp::{Value, is, number},
 };
@@ -113,7 +113,7 @@ impl Aof {
             skip_dangling_pending(&key.name, parts, &mut sink.report);
         }
         let loaded = self.dataset.load(database, &key);
-        loaded.map_err(|Refused(error)| anyhow!("cannot load key {}: {error}", printable(&key.name)))
+        loaded.map_err(|error| anyhow!("cannot load key {}: {error}", printable(&key.name)))
     }
 
     /// Any failure is fatal: Redis only logs commands that succeeded, and later ones depend on their effects.
@@ -212,7 +212,7 @@ impl Aof {
     }
 
     fn execute(&mut self, name: &[u8], args: &[&[u8]]) -> Result<&[u8]> {
-        self.dataset.execute(self.database, name, args).map_err(|Refused(error)| anyhow!(error))
+        self.dataset.execute(self.database, name, args).map_err(|error| anyhow!(error))
     }
 }
 

@@ -149,7 +149,8 @@ enum Step {
 fn key_specs(name: &str, command: &Command) -> Vec<(KeyFlags, Step, Step)> {
     use Step::{Index, KeyNum, Keyword, Range, Unknown};
     let (name, subcommand) = name.split_once('|').unwrap_or((name, ""));
-    let KeySpecs { first, others } = KeySpecs::of(name, subcommand.as_bytes(), command.flags);
+    let KeySpecs { first, others } =
+        kvstore_engine::acl::key_specs(name, subcommand.as_bytes(), command.flags);
     let keys = command.keys;
     let one = Range { last: 0, step: 1, limit: 0 };
     let from = |flags, start: usize| {
@@ -260,7 +261,7 @@ fn get_keys(args: Args<'_>, row: Option<&Row>, with_flags: bool, reply: &mut Byt
     if !command.takes(inner.len()) {
         return Err("ERR Invalid number of arguments specified for command".into());
     }
-    let mut keys: Vec<_> = command.call(inner).keys().collect();
+    let mut keys: Vec<_> = kvstore_engine::acl::call(&command, inner).keys().collect();
     keys.sort_unstable_by_key(|(position, _)| *position);
     write::array(reply, keys.len());
     for (position, flags) in keys {

@@ -50,7 +50,7 @@ fn settings(shared: &Shared) -> Vec<(&'static str, String, Option<&Tuned>)> {
         ("cluster-enabled", text(if shared.is_cluster() { "yes" } else { "no" })),
         ("databases", DATABASES.to_string()),
         ("maxmemory-policy", text("noeviction")),
-        ("port", text(shared.settings.addresses.for_clients().1)),
+        ("port", text(shared.settings.addresses.host_and_port().1)),
         ("proto-max-bulk-len", shared.settings.limits.max_command_bytes.to_string()),
         ("replica-read-only", text("no")),
         ("requirepass", text(if shared.users.are_open() { "" } else { "(set)" })),

@@ -210,7 +210,7 @@ fn role(cx: &mut Context<'_>) -> Told {
     };
     let link = if leader.is_some() { "connected" } else { "connect" };
     let leader = leader.unwrap_or_default();
-    let (host, port) = leader.for_clients();
+    let (host, port) = leader.host_and_port();
     write::array(reply, 5);
     texts(reply, &["slave", host]);
     write::integer(reply, port.parse().unwrap_or(0));

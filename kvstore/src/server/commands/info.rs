@@ -223,7 +223,7 @@ async fn keyspace(shared: &Shared, door: Door) -> Vec<(&'static str, String)> {
 
 fn tcp_port(shared: &Shared, session: &Session) -> String {
     let sentinel = shared.sentinel_address.get().filter(|_| session.port == Port::Sentinel);
-    sentinel.unwrap_or(&shared.settings.addresses).for_clients().1.to_owned()
+    sentinel.unwrap_or(&shared.settings.addresses).host_and_port().1.to_owned()
 }
 
 fn sentinel(shared: &Shared, session: &Session) -> Vec<(&'static str, String)> {
@@ -249,7 +249,7 @@ fn replication(shared: &Shared, session: &Session) -> Vec<(&'static str, String)
     if let Role::Replica(master) = role {
         let link = if master.is_some() { "up" } else { "down" };
         let master = master.unwrap_or_default();
-        let (host, port) = master.for_clients();
+        let (host, port) = master.host_and_port();
         facts.push(("master_host", host.to_owned()));
         facts.push(("master_port", port.to_owned()));
         facts.push(("master_link_status", link.to_owned()));

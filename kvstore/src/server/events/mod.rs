@@ -7,7 +7,6 @@ mod watches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use paxos::node::Read;
 
 pub use self::setting::KeyspaceEvents;
 pub(super) use self::watches::{Interest, Watch, Watches};
@@ -33,7 +32,7 @@ pub(super) async fn watch(shared: &Shared) {
 
 /// From now on what a group tells is new: until here this node was only catching up.
 async fn begin(shared: &Shared, group: usize) {
-    while shared.groups[group].query(Read::Linearizable, Feed::begin()).await.is_err() {
+    while crate::machine::events::mark_caught_up(&shared.groups[group]).await.is_err() {
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -75,7 +74,7 @@ impl Shared {
 
     fn hear(&self, Heard { event, is_new }: &Heard) {
         match event {
-            Event::Any => self.watches.wake_all(),
+            Event::Reset => self.watches.wake_all(),
             Event::Published { is_sharded, channel, message } if *is_new => {
                 self.pubsub.deliver_of_script(*is_sharded, channel, message);
             }

@@ -56,7 +56,7 @@ impl KeyspaceEvents {
     }
 
     pub(super) const fn tells_of(self, class: Classes) -> bool {
-        self.wanted().meets(class)
+        self.wanted().intersects(class)
     }
 
     /// To a channel for each key.
@@ -114,6 +114,6 @@ mod tests {
         assert!("KEq".parse::<KeyspaceEvents>().is_err());
         let wanted = |letters: &str| letters.parse::<KeyspaceEvents>().unwrap().wanted();
         assert_eq!(wanted("A"), Classes::NONE, "without K or E nobody is told");
-        assert!(wanted("Kx").meets(Classes::EXPIRED) && !wanted("Kx").meets(Classes::GENERIC));
+        assert!(wanted("Kx").intersects(Classes::EXPIRED) && !wanted("Kx").intersects(Classes::GENERIC));
     }
 }

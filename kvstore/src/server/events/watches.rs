@@ -239,7 +239,7 @@ impl Watches {
         if self.are_there()
             && let Some(queues) = self.lock().get(&(database, key.clone()))
         {
-            queues.iter().filter(|queue| queue.interest.classes().meets(class)).for_each(Queue::call);
+            queues.iter().filter(|queue| queue.interest.classes().intersects(class)).for_each(Queue::call);
         }
     }
 

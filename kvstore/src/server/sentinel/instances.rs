@@ -26,7 +26,7 @@ pub(in crate::server) struct Instance {
 
 impl Instance {
     pub(in crate::server) fn new(node: NodeId, addresses: &NodeAddresses, is_down: bool) -> Self {
-        let (host, port) = addresses.for_clients();
+        let (host, port) = addresses.host_and_port();
         Self { node, host: host.to_owned(), port: port.to_owned(), is_down }
     }
 

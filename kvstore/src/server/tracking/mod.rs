@@ -18,14 +18,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{metrics::Counter, node::Read};
+use paxos::metrics::Counter;
 use tokio::time::{sleep, timeout};
 
 use self::{choice::Choice, message::Message, table::Table};
 use super::{Session, Shared, clients::Clients};
 use crate::{
     commands::{Command, Flags, Keys},
-    machine::events::{Classes, Event, Feed, Heard},
+    machine::events::{Classes, Event, Heard},
     resp::Args,
 };
 
@@ -106,14 +106,14 @@ impl Shared {
             return;
         }
         let mut table = self.tracking.table();
-        if heard.iter().any(|heard| heard.event == Event::Any) {
+        if heard.iter().any(|heard| heard.event == Event::Reset) {
             return self.tracking.tell_of_all(&mut table, &self.clients);
         }
         // Whoever reads a key now sees all of these writes, so it need not be told twice.
         let mut changed: BTreeMap<&Bytes, Option<u64>> = BTreeMap::new();
         for Heard { event, .. } in heard {
             if let Event::Key { class, key, client, .. } = event
-                && class.meets(Classes::CHANGES)
+                && class.intersects(Classes::CHANGES)
             {
                 let by = changed.entry(key).or_insert(*client);
                 *by = by.filter(|_| by == client);
@@ -184,7 +184,7 @@ pub(super) async fn watch(shared: &Shared, group: usize) {
             continue;
         }
         was_left = is_left;
-        let answer = shared.groups[group].query(Read::Linearizable, Feed::begin());
+        let answer = crate::machine::events::mark_caught_up(&shared.groups[group]);
         if !matches!(timeout(PATIENCE, answer).await, Ok(Ok(_))) {
             shared.tracking.tell_of_all(&mut shared.tracking.table(), &shared.clients);
         }

@@ -9,10 +9,7 @@ use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
 
 use bytes::BytesMut;
 use kvstore::{
-    machine::{
-        Machine, codec,
-        operations::{self as op, Operation},
-    },
+    engine::{Machine, Operation, codec, op},
     resp::Value,
     server::session_limits,
 };

@@ -93,7 +93,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
         // Any node other than the group's leader would redirect.
         let key = (0..100_000)
             .map(|number| format!("key{number}"))
-            .find(|key| (first..=last).contains(&kvstore::shards::hash_slot(key.as_bytes())))
+            .find(|key| (first..=last).contains(&kvstore::engine::hash_slot(key.as_bytes())))
             .unwrap();
         let asked = format!("SET {key} 1\r\nQUIT\r\n");
         assert_eq!(raw(port, asked.as_bytes(), ""), "+OK\r\n+OK\r\n", "{key} at {port}");

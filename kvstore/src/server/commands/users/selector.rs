@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, fmt};
 use super::{categories, unsupported};
 use crate::{
     commands::{Command, Flags, key_specs::Permission},
-    machine::{Denied, Patterns, operations::scripts::is_callable},
+    engine::acl::is_callable_from_scripts as is_callable,
+    machine::{Denied, Patterns},
     resp::{Args, is},
     server::commands::{COMMANDS, Row, find},
 };
@@ -179,7 +180,7 @@ impl Selector {
             return Err(Denied::Command);
         }
         let row = &COMMANDS[index];
-        self.patterns.check(&row.resolved(args).call(args))
+        self.patterns.check(&kvstore_engine::acl::call(&row.resolved(args), args))
     }
 
     /// Whether it allows all commands on all keys.

@@ -1,0 +1,233 @@
+//! Commands on single bits and on ranges of bits.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::integer,
+    exec::{Classes, Context, cost, operations, reads, writes},
+    spec::{CommandError, Keys, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key},
+    store::Record,
+    types::string::{count_ones, first_bit, is_set, mask},
+};
+
+operations! {
+    group = "bitmap";
+
+    /// Counts the set bits in a string, or in a range of it.
+    BITCOUNT = reads(302, bitcount).named("bitcount", -2, Keys::ONE);
+    /// Stores the bitwise AND, OR, XOR or NOT of strings.
+    BITOP = writes(303, bitop).named("bitop", -4, Keys::between(2, -1, 1)).deny_oom()
+        .access_first_and_rest(key::OVERWRITE, key::READ);
+    /// Returns the offset of the first set or clear bit.
+    BITPOS = reads(304, bitpos).named("bitpos", -3, Keys::ONE);
+    /// Returns the bit at an offset.
+    GETBIT = reads(305, getbit).named("getbit", 3, Keys::ONE).fast();
+    /// Sets or clears a bit and returns its previous value.
+    SETBIT = writes(306, setbit).named("setbit", 4, Keys::ONE).deny_oom();
+}
+
+/// The maximum total size of the sources of `BITOP`.
+const MAX_READ_BYTES: usize = 256 << 20;
+
+/// Parses a bit offset, which must lie within a string of the maximum size.
+pub(super) fn offset(text: &[u8]) -> Result<usize, CommandError> {
+    let offset = number::integer(text).and_then(|offset| usize::try_from(offset).ok());
+    offset.filter(|offset| offset / 8 < MAX_VALUE_BYTES).ok_or_else(out_of_range)
+}
+
+pub(super) fn out_of_range() -> CommandError {
+    CommandError::invalid("bit offset is not an integer or out of range")
+}
+
+fn getbit(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, offset) = (operands.required()?, offset(operands.required()?)?);
+    let value = ctx.string(key)?.unwrap_or_default();
+    write::integer(reply, is_set(value, offset).into());
+    Ok(())
+}
+
+fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let offset = offset(operands.required()?)?;
+    let bit = match operands.required()? {
+        b"0" => false,
+        b"1" => true,
+        _ => return Err(CommandError::invalid("bit is not an integer or out of range")),
+    };
+    let value = ctx.string(key)?.unwrap_or_default();
+    let (byte, was) = (value.get(offset / 8).copied(), is_set(value, offset));
+    // An unchanged value keeps its revision.
+    if byte.is_none() || was != bit {
+        let byte = byte.unwrap_or_default();
+        let byte = if bit { byte | mask(offset) } else { byte & !mask(offset) };
+        ctx.charge(cost::STRING_BYTES, offset / 8);
+        ctx.keyspace_mut().overwrite(key, offset / 8, &[byte]);
+        ctx.notify(Classes::STRING, "setbit", key);
+    }
+    write::integer(reply, was.into());
+    Ok(())
+}
+
+/// The unit of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unit {
+    Byte,
+    Bit,
+}
+
+impl Unit {
+    fn parse(option: Option<&[u8]>) -> Result<Self, CommandError> {
+        match option {
+            None => Ok(Self::Byte),
+            Some(option) if is(option, "BYTE") => Ok(Self::Byte),
+            Some(option) if is(option, "BIT") => Ok(Self::Bit),
+            Some(_) => Err(CommandError::Syntax),
+        }
+    }
+
+    /// The bit offsets of the inclusive range `first..=last`, clamped to the string. Negative positions count
+    /// from the end.
+    fn bits(self, bytes: usize, first: i64, last: i64) -> Range<usize> {
+        let unit_bits = if self == Self::Byte { 8 } else { 1 };
+        let len = (bytes * 8 / unit_bits) as i64;
+        let from_start =
+            |position: i64| if position < 0 { position.saturating_add(len).max(0) } else { position };
+        let (first, end) = (from_start(first).min(len), from_start(last).min(len - 1) + 1);
+        first as usize * unit_bits..end.max(first) as usize * unit_bits
+    }
+}
+
+fn bitcount(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let value = ctx.string(operands.required()?)?.unwrap_or_default();
+    let bits = match operands.clone().count() {
+        0 => 0..value.len() * 8,
+        2 | 3 => {
+            let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+            let unit = Unit::parse(operands.next())?;
+            // Redis checks this before it clamps the range.
+            if first < 0 && last < 0 && first > last { 0..0 } else { unit.bits(value.len(), first, last) }
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    write::count(reply, count_ones(value, &bits).into());
+    Ok(())
+}
+
+fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let wanted = match integer(operands.required()?)? {
+        0 => false,
+        1 => true,
+        _ => return Err(CommandError::invalid("The bit argument must be 1 or 0.")),
+    };
+    if operands.clone().count() > 3 {
+        return Err(CommandError::Syntax);
+    }
+    let first = operands.next().map(integer).transpose()?;
+    let last = operands.next();
+    let unit = Unit::parse(operands.next())?;
+    let last = last.map(integer).transpose()?;
+    let Some(value) = ctx.string(key)? else {
+        // A missing key counts as all zeros.
+        write::integer(reply, if wanted { -1 } else { 0 });
+        return Ok(());
+    };
+    let bits = unit.bits(value.len(), first.unwrap_or(0), last.unwrap_or(-1));
+    let found = first_bit(value, &bits, wanted).map(|offset| offset as i64);
+    // Without an explicit end, the string counts as padded with zeros.
+    let zeros_follow = !wanted && last.is_none() && !bits.is_empty();
+    write::integer(reply, found.unwrap_or(if zeros_follow { bits.end as i64 } else { -1 }));
+    Ok(())
+}
+
+fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (name, destination) = (operands.required()?, operands.required()?);
+    let (is_not, is_and) = (is(name, "NOT"), is(name, "AND"));
+    let combine: fn(&mut u8, u8) = if is_and {
+        |byte, other| *byte &= other
+    } else if is(name, "OR") {
+        |byte, other| *byte |= other
+    } else if is(name, "XOR") || is_not {
+        |byte, other| *byte ^= other
+    } else {
+        return Err(CommandError::Syntax);
+    };
+    if is_not && operands.clone().count() > 1 {
+        return Err(CommandError::invalid("BITOP NOT must be called with a single source key."));
+    }
+    for key in operands.clone() {
+        ctx.string(key)?;
+    }
+    let value = |key: &[u8]| ctx.get(key).map_or(&[][..], Record::value);
+    let lengths = || operands.clone().map(|key| value(key).len());
+    let read_bytes: usize = lengths().sum();
+    if read_bytes > MAX_READ_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the values have {read_bytes} bytes, BITOP may read {MAX_READ_BYTES}; name fewer keys at once"
+        )));
+    }
+    ctx.charge(cost::BITOP_BYTES, read_bytes);
+    let longest = lengths().max().unwrap_or_default();
+    let mut result = value(operands.required()?).to_vec();
+    for key in operands {
+        // Pad only at the end, so that many short sources next to a long one stay cheap.
+        let value = value(key);
+        let length = if is_and { result.len().min(value.len()) } else { result.len().max(value.len()) };
+        result.resize(length, 0);
+        result.iter_mut().zip(value).for_each(|(byte, other)| combine(byte, *other));
+    }
+    result.resize(longest, 0);
+    if is_not {
+        result.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    if !result.is_empty() {
+        ctx.set(destination, &result);
+        ctx.notify(Classes::STRING, "set", destination);
+    } else if ctx.remove(destination).is_some() {
+        ctx.notify(Classes::GENERIC, "del", destination);
+    }
+    write::count(reply, result.len() as u64);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        codec,
+        op::EXEC,
+        testing::{context, execute, new_store, run},
+    };
+
+    #[test]
+    fn shorter_sources_count_as_padded_with_zeros() {
+        let mut store = new_store();
+        store.space.set(b"long", b"\xf0\xff\x0f");
+        store.space.set(b"short", b"\xff");
+        let mut result = |name: &str, keys: &[&str]| {
+            run(&mut store, BITOP, &[&[name, "to"], keys].concat());
+            store.space.get(b"to").unwrap().value().to_vec()
+        };
+        assert_eq!(result("AND", &["long", "short", "long"]), b"\xf0\0\0");
+        assert_eq!(result("OR", &["short", "missing", "long"]), b"\xff\xff\x0f");
+        assert_eq!(result("XOR", &["short", "long", "missing"]), b"\x0f\xff\x0f");
+        assert_eq!(result("AND", &["missing", "long"]), b"\0\0\0");
+        assert_eq!(result("NOT", &["long"]), b"\x0f\0\xf0");
+    }
+
+    #[test]
+    fn a_short_transaction_cannot_fill_the_memory() {
+        let mut store = new_store();
+        let set = |key: u8| codec::encoded(0, SETBIT.code, [&[key][..], b"134217727", b"1"]);
+        let commands: Vec<_> = (0..100).map(set).collect();
+        let operands = [&b"0"[..]].into_iter().chain(commands.iter().map(|command| &command[..]));
+        let mut ctx = context(&mut store);
+        ctx.charge(cost::SCRIPT_STEP, cost::BUDGET as usize / 10 * 9);
+        let error = execute(&mut ctx, EXEC, &operands.collect::<Vec<_>>()).unwrap_err().to_string();
+        assert!(error.contains("takes too long; nothing of it has happened"), "{error}");
+        assert!(store.space.is_empty());
+    }
+}

@@ -1,0 +1,146 @@
+//! Parsing of arguments that several command families share.
+
+use kvstore_resp::{is, number};
+
+use crate::{
+    exec::Context,
+    spec::{CommandError, DATABASES, Operands},
+    types::long_double::LongDouble,
+};
+
+pub(crate) fn integer(text: &[u8]) -> Result<i64, CommandError> {
+    number::integer(text).ok_or(CommandError::NotAnInteger)
+}
+
+/// Parses an integer of at least `min`, or fails with `message`.
+pub(crate) fn at_least(min: usize, text: &[u8], message: &'static str) -> Result<usize, CommandError> {
+    let number = number::integer(text).and_then(|number| usize::try_from(number).ok());
+    number.filter(|number| *number >= min).ok_or_else(|| CommandError::invalid(message))
+}
+
+/// Parses an integer whose negation does not overflow.
+pub(crate) fn negatable(text: &[u8]) -> Result<i64, CommandError> {
+    let count = integer(text)?;
+    if count == i64::MIN {
+        return Err(CommandError::invalid(format!(
+            "value is out of range, value must between {} and {}",
+            -i64::MAX,
+            i64::MAX
+        )));
+    }
+    Ok(count)
+}
+
+/// Parses the number of a database, as `SELECT` takes it.
+pub fn database_index(operand: &[u8]) -> Result<u8, CommandError> {
+    let number = i32::try_from(integer(operand)?);
+    existing_database(number.map_err(|_| {
+        CommandError::invalid("value is out of range, value must between -2147483648 and 2147483647")
+    })?)
+}
+
+pub(crate) fn existing_database(number: i32) -> Result<u8, CommandError> {
+    let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
+    number.ok_or_else(|| CommandError::invalid("DB index is out of range"))
+}
+
+/// Consumes leading operands that are among the `known` options, and returns them without duplicates.
+pub(crate) fn take_options(operands: &mut Operands<'_>, known: &[&'static str]) -> Vec<&'static str> {
+    let mut found = Vec::new();
+    while let Some(next) = operands.clone().next()
+        && let Some(option) = known.iter().find(|option| is(next, option))
+    {
+        operands.next();
+        if !found.contains(option) {
+            found.push(*option);
+        }
+    }
+    found
+}
+
+/// Looks up a subcommand and checks its arity. An arity includes the subcommand; a negative one is a minimum.
+pub(crate) fn subcommand(
+    command: &str,
+    known: &[(&'static str, isize)],
+    operands: &Operands<'_>,
+) -> Result<&'static str, CommandError> {
+    let (name, count) = (operands.clone().required()?, operands.clone().count());
+    let Some((found, arity)) = known.iter().find(|(known, _)| is(name, known)) else {
+        let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
+        return Err(CommandError::invalid(format!(
+            "unknown subcommand '{name}'. Try {} HELP.",
+            command.to_uppercase()
+        )));
+    };
+    if count == arity.unsigned_abs() || *arity < 0 && count > arity.unsigned_abs() {
+        return Ok(found);
+    }
+    Err(CommandError::WrongArity(format!("{command}|{found}")))
+}
+
+/// The error for a known subcommand with invalid operands.
+pub(crate) fn wrong_operands(command: &str, subcommand: &str) -> CommandError {
+    CommandError::invalid(format!(
+        "unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
+    ))
+}
+
+/// Converts a timeout in seconds to milliseconds. 0 means no timeout.
+pub(crate) fn parse_timeout(seconds: &[u8], now: u64) -> Result<u64, CommandError> {
+    let error = |reason: &str| CommandError::invalid(format!("timeout is {reason}"));
+    let seconds = LongDouble::parse(seconds).ok_or_else(|| error("not a float or out of range"))?;
+    let millis = u64::try_from(seconds.thousandths())
+        .map_err(|_| error(if seconds.thousandths() < 0 { "negative" } else { "out of range" }))?;
+    // Redis requires the end time to fit an `i64`.
+    if millis > (i64::MAX as u64).saturating_sub(now) {
+        return Err(error("out of range"));
+    }
+    Ok(millis)
+}
+
+/// Validates the timeout of a blocking command, although nothing blocks here.
+pub(crate) fn check_timeout(ctx: &Context<'_>, seconds: &[u8]) -> Result<(), CommandError> {
+    parse_timeout(seconds, ctx.clock()).map(drop)
+}
+
+/// Parses the arguments of `LMPOP` and `ZMPOP`: the keys, the end to pop from, and the count.
+pub(crate) fn multi_pop<E>(
+    mut operands: Operands<'_>,
+    parse_end: fn(&[u8]) -> Result<E, CommandError>,
+) -> Result<(Vec<&[u8]>, E, usize), CommandError> {
+    let keys = at_least(1, operands.required()?, "numkeys should be greater than 0")?;
+    let keys = operands.by_ref().take(keys).collect();
+    let end = parse_end(operands.next().ok_or(CommandError::Syntax)?)?;
+    let mut count = None;
+    while let Some(option) = operands.next() {
+        let argument = operands.next().filter(|_| count.is_none() && is(option, "COUNT"));
+        count = Some(at_least(1, argument.ok_or(CommandError::Syntax)?, "count should be greater than 0")?);
+    }
+    Ok((keys, end, count.unwrap_or(1)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_as_redis_reads_them() {
+        for (text, expected) in [
+            ("0", Ok(0)),
+            ("-0.0001", Ok(0)),
+            ("1", Ok(1_000)),
+            ("0.0001", Ok(1)),
+            ("1.5", Ok(1_500)),
+            ("0x10", Ok(16_000)),
+            ("-1", Err("ERR timeout is negative")),
+            ("-inf", Err("ERR timeout is negative")),
+            ("inf", Err("ERR timeout is out of range")),
+            ("9223372036854775.807", Err("ERR timeout is out of range")),
+            ("nan", Err("ERR timeout is not a float or out of range")),
+            ("", Err("ERR timeout is not a float or out of range")),
+        ] {
+            let found = parse_timeout(text.as_bytes(), 7).map_err(|error| error.to_string());
+            assert_eq!(found, expected.map_err(String::from), "{text}");
+        }
+    }
+}

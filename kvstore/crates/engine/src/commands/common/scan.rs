@@ -1,0 +1,127 @@
+//! Cursor iteration over the members of a collection, and the limits that `SCAN` shares with it.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use super::{args::integer, reply::write_strings};
+use crate::{
+    exec::{Context, cost},
+    spec::{CommandError, Operands, Outcome, glob},
+};
+
+/// The `COUNT` of a scan without that option.
+pub(crate) const DEFAULT_SCAN_COUNT: u64 = 10;
+
+/// The maximum effective `COUNT`, which bounds the latency of a page.
+pub(crate) const MAX_SCAN_COUNT: u64 = 4096;
+
+/// A page ends once its items reach this size.
+pub(crate) const MAX_PAGE_BYTES: usize = 1 << 20;
+
+/// Matches a key or member against a glob pattern. Fails if that exceeds the budget.
+pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> Result<bool, CommandError> {
+    // In Redis, an empty key matches only these patterns.
+    if key.is_empty() {
+        return Ok(matches!(pattern, b"" | b"*"));
+    }
+    let max = ctx.budget() * cost::GLOB_STEPS.per as u64;
+    let mut left = max;
+    let found = glob::matches_within(pattern, key, &mut left);
+    ctx.charge(cost::GLOB_STEPS, ((max - left) as usize).next_multiple_of(cost::GLOB_STEPS.per));
+    found.ok_or_else(|| {
+        CommandError::invalid("the pattern takes too long; name fewer keys with it, or use fewer stars")
+    })
+}
+
+/// The next cursor, and the names and values of a page.
+type MemberPage<'a, V> = (u64, Vec<(&'a [u8], V)>);
+
+/// The cursor and options of `HSCAN`, `SSCAN` or `ZSCAN`.
+pub(crate) struct MemberScan<'a> {
+    from: u64,
+    pattern: Option<&'a [u8]>,
+    count: u64,
+    /// `NOVALUES`
+    pub(crate) without_values: bool,
+}
+
+impl<'a> MemberScan<'a> {
+    /// Parses the cursor. As in Redis, the options are only parsed once the key is known to exist.
+    pub(crate) fn from(cursor: &[u8]) -> Result<Self, CommandError> {
+        let from = match cursor {
+            b"" => Some(0),
+            cursor => number::integer(cursor).and_then(|from| u64::try_from(from).ok()),
+        };
+        let from = from.ok_or(CommandError::InvalidCursor)?;
+        Ok(Self { from, pattern: None, count: DEFAULT_SCAN_COUNT, without_values: false })
+    }
+
+    pub(crate) fn with(mut self, mut options: Operands<'a>, has_values: bool) -> Result<Self, CommandError> {
+        while let Some(option) = options.next() {
+            if is(option, "NOVALUES") {
+                if !has_values {
+                    return Err(CommandError::invalid("NOVALUES option can only be used in HSCAN"));
+                }
+                self.without_values = true;
+                continue;
+            }
+            let is_count = is(option, "COUNT");
+            let argument =
+                options.next().filter(|_| is_count || is(option, "MATCH")).ok_or(CommandError::Syntax)?;
+            if is_count {
+                let count = integer(argument)?;
+                let count =
+                    u64::try_from(count).ok().filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
+                self.count = count.min(MAX_SCAN_COUNT);
+            } else {
+                self.pattern = Some(argument);
+            }
+        }
+        Ok(self)
+    }
+
+    pub(crate) const fn position(&self) -> u64 {
+        self.from
+    }
+
+    /// Takes one page from `members`, which yields scan positions with names and values. The next cursor is 0
+    /// after the last page.
+    ///
+    /// A member that exists throughout the scan is returned, regardless of concurrent writes.
+    pub(crate) fn page<'m, V>(
+        &self,
+        ctx: &Context<'_>,
+        members: impl Iterator<Item = (u64, (&'m [u8], V))>,
+        value_bytes: impl Fn(&V) -> usize,
+    ) -> Result<MemberPage<'m, V>, CommandError> {
+        let (mut next, mut seen, mut bytes, mut found) = (self.from, 0, 0, Vec::new());
+        for (position, (name, value)) in members {
+            // Members with the same position must be on the same page.
+            if position > next {
+                next = position;
+                if seen >= self.count || bytes >= MAX_PAGE_BYTES {
+                    return Ok((next, found));
+                }
+            }
+            seen += 1;
+            ctx.charge(cost::MEMBER_VISIT, 1);
+            if self.pattern.map_or(Ok(true), |pattern| matches_pattern(ctx, pattern, name))? {
+                bytes += name.len() + value_bytes(&value);
+                found.push((name, value));
+            }
+        }
+        Ok((0, found))
+    }
+}
+
+/// Writes the next cursor and the items of a page.
+pub(crate) fn write_page<'a>(
+    ctx: &Context<'_>,
+    reply: &mut BytesMut,
+    next: u64,
+    strings: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Outcome {
+    write::array(reply, 2);
+    number::digits(next as i64, |digits| write::bulk(reply, digits));
+    write_strings(ctx, reply, write::array, strings)
+}

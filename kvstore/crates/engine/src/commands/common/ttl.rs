@@ -1,0 +1,114 @@
+//! Parsing and reporting of expiry times.
+
+use kvstore_resp::is;
+
+use super::args::integer;
+use crate::{
+    exec::{Classes, Context},
+    spec::{ClusterVersion, CommandError, Operands},
+};
+
+/// The unit and origin of a time argument.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeUnit {
+    Seconds,
+    Millis,
+    UnixSeconds,
+    UnixMillis,
+}
+
+impl TimeUnit {
+    fn parse(option: &[u8]) -> Option<Self> {
+        let units = [
+            ("EX", Self::Seconds),
+            ("PX", Self::Millis),
+            ("EXAT", Self::UnixSeconds),
+            ("PXAT", Self::UnixMillis),
+        ];
+        units.into_iter().find(|(name, _)| is(option, name)).map(|(_, unit)| unit)
+    }
+
+    /// Converts `amount` to Unix milliseconds, which may be negative. Returns `None` on overflow.
+    pub(crate) fn unix_millis(self, ctx: &Context<'_>, amount: i64) -> Result<Option<i64>, CommandError> {
+        let millis = match self {
+            Self::Seconds | Self::UnixSeconds => amount.checked_mul(1_000),
+            Self::Millis | Self::UnixMillis => Some(amount),
+        };
+        let from = match self {
+            Self::Seconds | Self::Millis => i64::try_from(ctx.time()?).unwrap_or(i64::MAX),
+            Self::UnixSeconds | Self::UnixMillis => 0,
+        };
+        Ok(millis.and_then(|millis| millis.checked_add(from)))
+    }
+
+    /// Parses the expiry time of `SET` and similar commands, for which `amount` must be positive.
+    pub(crate) fn expires_at(
+        self,
+        ctx: &Context<'_>,
+        amount: &[u8],
+        command: &str,
+    ) -> Result<u64, CommandError> {
+        let amount = integer(amount)?;
+        let unix_millis = if amount > 0 { self.unix_millis(ctx, amount)? } else { None };
+        unix_millis
+            .and_then(|unix_millis| u64::try_from(unix_millis).ok())
+            .ok_or_else(|| invalid_expire_time(command))
+    }
+}
+
+pub(crate) fn invalid_expire_time(command: &str) -> CommandError {
+    CommandError::invalid(format!("invalid expire time in '{command}' command"))
+}
+
+/// What a write does to the TTL of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TtlOption<'a> {
+    Clear,
+    /// `KEEPTTL`
+    Keep,
+    /// `EX`, `PX`, `EXAT` or `PXAT`, with its argument.
+    Set(TimeUnit, &'a [u8]),
+}
+
+impl<'a> TtlOption<'a> {
+    /// Applies another option. Fails if it is not a TTL option or conflicts with an earlier one.
+    pub(crate) fn with(
+        self,
+        ctx: &Context<'_>,
+        option: &[u8],
+        operands: &mut Operands<'a>,
+    ) -> Result<Self, CommandError> {
+        let unit = TimeUnit::parse(option);
+        let is_kept = is(option, "KEEPTTL");
+        if ctx.version() == ClusterVersion::FIRST && (is_kept || unit.is_some()) {
+            return Err(CommandError::invalid("keys that expire are not supported by this version"));
+        }
+        if is_kept && !matches!(self, Self::Set(..)) {
+            return Ok(Self::Keep);
+        }
+        let unit = unit.ok_or(CommandError::Syntax)?;
+        let is_compatible = match self {
+            Self::Clear => true,
+            Self::Keep => false,
+            Self::Set(other, _) => other == unit,
+        };
+        let amount = operands.next().filter(|_| is_compatible).ok_or(CommandError::Syntax)?;
+        Ok(Self::Set(unit, amount))
+    }
+}
+
+/// The TTL in milliseconds of something that still exists, which is at least 1.
+pub(crate) fn remaining_ttl(ctx: &Context<'_>, expires_at: u64) -> u64 {
+    expires_at.saturating_sub(ctx.now()).max(1)
+}
+
+/// Sets the expiry time of a key, or deletes the key if that time has passed.
+pub(crate) fn expire_at(ctx: &mut Context<'_>, key: &[u8], expires_at: u64) {
+    if expires_at > ctx.now() {
+        ctx.set_expiry(key, Some(expires_at));
+        ctx.notify(Classes::GENERIC, "expire", key);
+    } else {
+        ctx.remove(key);
+        ctx.notify(Classes::GENERIC, "del", key);
+    }
+}

@@ -1,0 +1,246 @@
+//! `DUMP` and `RESTORE`, whose payloads are interchangeable with Redis'.
+//!
+//! A payload is a value in the [RDB format](kvstore_rdb), a 2-byte format version and an 8-byte checksum.
+
+use bytes::{BufMut, BytesMut};
+use kvstore_rdb::{
+    Dialect, RdbError, Snapshot, Value,
+    packed::crc64,
+    part::Part,
+    write::{string_value, value},
+};
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::ok,
+    exec::{Classes, Context, Dispatch, cost, operations, reads, writes_nested},
+    spec::{CommandError, Keys, MAX_REPLY_BYTES, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key},
+    store::{Kind, Previous},
+    types::parts::parts,
+};
+
+operations! {
+    group = "generic";
+
+    /// Serializes a value for RESTORE, here or in Redis.
+    DUMP = reads(316, dump).named("dump", 2, Keys::ONE);
+    /// Creates a key from the result of DUMP, here or in Redis.
+    RESTORE = writes_nested(317, restore).named("restore", -4, Keys::ONE).deny_oom().timed()
+        .access(key::OVERWRITE);
+}
+
+/// The maximum memory that decoding a payload may allocate.
+const MAX_UNPACKED_BYTES: usize = 128 << 20;
+
+/// The last RDB value type that nodes of cluster version 2 can read.
+const LAST_TYPE_OF_VERSION_2: u8 = 26;
+
+fn dialect(ctx: &Context<'_>) -> Dialect {
+    if ctx.is_metered() { Dialect::Redis } else { Dialect::Shortest }
+}
+
+fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let Some(record) = ctx.get(operands.required()?) else {
+        write::null(reply);
+        return Ok(());
+    };
+    if record.value_bytes() > MAX_REPLY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the value has more than the {MAX_REPLY_BYTES} bytes that one reply may have"
+        )));
+    }
+    ctx.charge(cost::STRING_BYTES, record.value_bytes());
+    let (mut payload, version) = if record.kind() == Kind::String {
+        string_value(record.value())
+    } else {
+        let parts =
+            parts(record).map(|part| ctx.try_charge(cost::MEMBER_BYTES, part.bytes(&[])).map(|()| part));
+        value(parts.collect::<Result<_, _>>()?, dialect(ctx))
+    };
+    payload.put_u16_le(version);
+    let checksum = crc64(0, &payload);
+    payload.put_u64_le(checksum);
+    write::bulk(reply, &payload);
+    Ok(())
+}
+
+fn restore(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    let (key, ttl, payload) = (operands.required()?, operands.required()?, operands.required()?);
+    let (mut replaces, mut is_absolute) = (false, false);
+    // `IDLETIME` and `FREQ` exclude each other. They are validated and then ignored.
+    let (mut idle, mut frequency) = (None, None);
+    while let Some(option) = operands.next() {
+        if is(option, "REPLACE") {
+            replaces = true;
+        } else if is(option, "ABSTTL") {
+            is_absolute = true;
+        } else if is(option, "IDLETIME") && frequency.is_none() {
+            idle = Some(bounded_integer(operands.next(), i64::MAX, "Invalid IDLETIME value, must be >= 0")?);
+        } else if is(option, "FREQ") && idle.is_none() {
+            frequency =
+                Some(bounded_integer(operands.next(), 255, "Invalid FREQ value, must be >= 0 and <= 255")?);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    if !replaces && ctx.get(key).is_some() {
+        return Err(CommandError::KeyExists);
+    }
+    let ttl = bounded_integer(Some(ttl), i64::MAX, "Invalid TTL value, must be >= 0")?;
+    let value = decode_payload(ctx, payload)?;
+    let expires_at = match ttl {
+        0 => None,
+        unix_millis if is_absolute => Some(unix_millis),
+        millis => Some(millis.saturating_add(ctx.time()?)),
+    };
+    if expires_at.is_some_and(|expires_at| expires_at <= ctx.now()) {
+        if ctx.remove(key).is_some() {
+            ctx.notify(Classes::GENERIC, "del", key);
+        }
+        return ok(reply);
+    }
+    match value {
+        Value::String(string) => {
+            ctx.charge(cost::STRING_BYTES, string.len());
+            ctx.set_with_expiry(key, &string, expires_at);
+        }
+        Value::Parts(parts) => {
+            rebuild(dispatch, ctx, key, &parts)?;
+            ctx.set_expiry(key, expires_at);
+        }
+        Value::Other(_) => return ok(reply),
+    }
+    // As in Redis, emit `new` even if a key was replaced.
+    ctx.keyspace_mut().previous = Previous::Missing;
+    ctx.notify(Classes::GENERIC, "restore", key);
+    ok(reply)
+}
+
+/// Parses an integer from 0 to `max`.
+fn bounded_integer(operand: Option<&[u8]>, max: i64, message: &str) -> Result<u64, CommandError> {
+    let number = number::integer(operand.ok_or(CommandError::Syntax)?).ok_or(CommandError::NotAnInteger)?;
+    let number = u64::try_from(number).ok().filter(|_| number <= max);
+    number.ok_or_else(|| CommandError::invalid(format!("{message}")))
+}
+
+/// Decodes a payload, ignoring its format version.
+fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Result<Value, CommandError> {
+    let corrupt = || CommandError::invalid("DUMP payload version or checksum are wrong");
+    let (checked, checksum) = payload.split_last_chunk().ok_or_else(corrupt)?;
+    if crc64(0, checked) != u64::from_le_bytes(*checksum) {
+        return Err(corrupt());
+    }
+    let (value, [_, _]) = checked.split_last_chunk().ok_or_else(corrupt)?;
+    let bad = || CommandError::invalid("Bad data format");
+    let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
+    let mut reader = Snapshot::within(&mut rest, dialect(ctx));
+    if ctx.is_metered() {
+        reader.limit(MAX_VALUE_BYTES, MAX_UNPACKED_BYTES);
+    } else if *kind > LAST_TYPE_OF_VERSION_2 {
+        return Err(bad());
+    }
+    let value = reader.value(*kind);
+    ctx.charge(cost::MEMBER_BYTES, MAX_UNPACKED_BYTES.saturating_sub(reader.memory_budget()));
+    let value = value.map_err(|error| match error {
+        RdbError::TooLarge => CommandError::invalid(
+            "the value is too large for one command; 'kvstore import' takes larger ones",
+        ),
+        _ => bad(),
+    })?;
+    match value {
+        Value::String(string) if string.len() > MAX_VALUE_BYTES => Err(CommandError::ValueTooLong),
+        Value::Other(what) => {
+            Err(CommandError::invalid(format!("the payload holds a {what}, which cannot be restored")))
+        }
+        value if rest.is_empty() => Ok(value),
+        _ => Err(bad()),
+    }
+}
+
+/// Replaces the value at `key` with the collection that `parts` describe, or changes nothing if that fails.
+/// Emits no events.
+pub(crate) fn rebuild(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, key: &[u8], parts: &[Part]) -> Outcome {
+    ctx.try_charge(cost::MEMBER_BYTES, parts.iter().map(|part| part.bytes(key)).sum())?;
+    ctx.without_events(|ctx| {
+        ctx.atomically(|ctx| {
+            ctx.remove(key);
+            let mut commands = parts.iter().flat_map(|part| part.commands(key));
+            commands.try_for_each(|args| {
+                dispatch.call(ctx, &mut args.iter().map(Vec::as_slice), &mut BytesMut::new())
+            })
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn decode_payload(payload: &[u8]) -> Result<Value, CommandError> {
+        super::decode_payload(&crate::testing::context(&mut crate::testing::new_store()), payload)
+    }
+
+    #[test]
+    fn a_payload_that_decompresses_to_too_much_is_rejected() {
+        // A list whose element claims to decompress to 17 MiB.
+        let list = b"\x01\x01\xc3\x02\x80\x01\x10\0\0\0a".to_vec();
+        // An empty stream with a group whose name of 1 MiB is repeated for each of 200 consumers.
+        let (name, consumers) = (vec![b'g'; 1 << 20], b"\x01c\0\0\0\0\0\0\0\0\0".repeat(200));
+        let stream = [&b"\x0f\0\0\0\0\x01\x80\0\x10\0\0"[..], &name, b"\0\0\0\x40\xc8", &consumers].concat();
+        for value in [list, stream] {
+            let error = decode_payload(&payload(&value)).map(drop).unwrap_err().to_string();
+            assert!(error.contains("too large for one command"), "{error}");
+        }
+    }
+
+    /// Appends the version and the checksum.
+    fn payload(value: &[u8]) -> Vec<u8> {
+        let mut payload = [value, &9_u16.to_le_bytes()].concat();
+        payload.put_u64_le(crc64(0, &payload));
+        payload
+    }
+
+    #[test]
+    fn every_string_encoding_is_decoded() {
+        for (form, expected) in [
+            (&b"\0\x03abc"[..], &b"abc"[..]),
+            (b"\0\x40\x03abc", b"abc"),
+            (b"\0\x80\0\0\0\x03abc", b"abc"),
+            (b"\0\x81\0\0\0\0\0\0\0\x03abc", b"abc"),
+            (b"\0\xc0\x85", b"-123"),
+            (b"\0\xc1\x39\x30", b"12345"),
+            (b"\0\xc2\x15\xcd\x5b\x07", b"123456789"),
+            // One literal byte, then 25 repetitions of it.
+            (b"\0\xc3\x05\x1a\x00a\xe0\x10\x00", b"aaaaaaaaaaaaaaaaaaaaaaaaaa"),
+        ] {
+            assert_eq!(decode_payload(&payload(form)), Ok(Value::String(expected.into())), "{form:?}");
+        }
+        for (form, why) in [
+            (&b""[..], "Bad data format"),
+            (b"\0", "Bad data format"),
+            (b"\0\x04abc", "Bad data format"),
+            (b"\0\xc3\x05\x1b\x00a\xe0\x10\x00", "Bad data format"),
+            (b"\0\xc3\x05\x84\0\0\0\0", "Bad data format"),
+            (b"\0\xc3\x05\x80\x7f\xff\xff\xff\x00a\xe0\x10\x00", "Bad data format"),
+            (b"\x07\0\0", "a module's value"),
+        ] {
+            let error = decode_payload(&payload(form)).unwrap_err().to_string();
+            assert!(error.contains(why), "{form:?}: {error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+            let _ = decode_payload(&payload(&bytes));
+            let _ = decode_payload(&payload(&[b"\0\xc3", &bytes[..]].concat()));
+            let _ = decode_payload(&bytes);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Commands that iterate over keys.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::{
+        DEFAULT_SCAN_COUNT, MAX_PAGE_BYTES, MAX_SCAN_COUNT, integer, matches_pattern, write_optional,
+    },
+    exec::{Context, cost, operations, reads},
+    spec::{CommandError, HASH_SLOTS, Keys, MAX_REPLY_BYTES, Operands, Outcome},
+    store::{Cursor, POSITION_BITS, Record, mix},
+};
+
+operations! {
+    group = "generic";
+
+    /// Returns the keys that match a pattern.
+    KEYS = reads(312, keys).named("keys", 2, Keys::NONE);
+    /// Returns a random key.
+    RANDOMKEY = reads(313, randomkey).named("randomkey", 1, Keys::NONE);
+    /// Returns a page of the keys in a range of hash slots: `cursor end-slot option*`.
+    SCAN = reads(134, scan);
+    /// Iterates over the keys.
+    SCAN_ALL = reads(314, scan_all).named("scan", -2, Keys::NONE);
+}
+
+/// The options of `SCAN`.
+pub(crate) struct ScanOptions<'a> {
+    pattern: Option<&'a [u8]>,
+    count: u64,
+    kind: Option<&'a [u8]>,
+}
+
+impl<'a> ScanOptions<'a> {
+    pub(crate) fn parse(mut operands: Operands<'a>) -> Result<Self, CommandError> {
+        let mut found = Self { pattern: None, count: DEFAULT_SCAN_COUNT, kind: None };
+        while let Some(option) = operands.next() {
+            let argument = operands.next().ok_or(CommandError::Syntax)?;
+            if is(option, "MATCH") {
+                found.pattern = Some(argument);
+            } else if is(option, "COUNT") {
+                let count = integer(argument)?;
+                let count =
+                    u64::try_from(count).ok().filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
+                found.count = count.min(MAX_SCAN_COUNT);
+            } else if is(option, "TYPE") {
+                found.kind = Some(argument);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        Ok(found)
+    }
+
+    fn accepts(&self, ctx: &Context<'_>, record: &Record) -> Result<bool, CommandError> {
+        let is_other = self.kind.is_some_and(|kind| !is(kind, record.kind().name()));
+        match self.pattern {
+            _ if is_other || record.is_expired(ctx.clock()) => Ok(false),
+            Some(pattern) => matches_pattern(ctx, pattern, record.key()),
+            None => Ok(true),
+        }
+    }
+}
+
+/// The next cursor and the keys of one page. After the last page, the cursor is at the slot `end`.
+///
+/// A key that exists throughout the scan is returned exactly once, regardless of concurrent writes and of
+/// which replica answers, because its position depends only on its name.
+pub(crate) fn scan_page<'a>(
+    ctx: &'a Context<'_>,
+    mut next: Cursor,
+    end: u16,
+    options: &ScanOptions<'_>,
+) -> Result<(Cursor, Vec<&'a [u8]>), CommandError> {
+    let (mut seen, mut bytes, mut found) = (0, 0, Vec::new());
+    'scan_page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
+        for record in ctx.keyspace().walk(next.slot, next.position) {
+            // Records with the same position must be on the same page.
+            if record.position() > next.position {
+                next.position = record.position();
+                if seen >= options.count || bytes >= MAX_PAGE_BYTES {
+                    break 'scan_page;
+                }
+            }
+            seen += 1;
+            if options.accepts(ctx, record)? {
+                bytes += record.key().len();
+                found.push(record.key());
+            }
+        }
+        next = Cursor::at(next.slot + 1);
+    }
+    ctx.charge(cost::SLOT_SWEEP, 1);
+    ctx.charge(cost::KEY_VISIT, seen as usize);
+    // Skip empty hash slots, so that scanning few keys takes few pages.
+    while next.slot < end && ctx.keyspace().is_empty_slot(next.slot) {
+        next = Cursor::at(next.slot + 1);
+    }
+    if bytes > MAX_REPLY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the keys at one place have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}"
+        )));
+    }
+    Ok((next, found))
+}
+
+fn write_keys(reply: &mut BytesMut, keys: &[&[u8]]) {
+    write::array(reply, keys.len());
+    for key in keys {
+        write::bulk(reply, key);
+    }
+}
+
+fn scan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let first = Cursor::parse(operands.required()?).ok_or(CommandError::InvalidCursor)?;
+    let end = number::integer(operands.required()?)
+        .and_then(|slot| u16::try_from(slot).ok())
+        .filter(|slot| *slot <= HASH_SLOTS)
+        .ok_or(CommandError::InvalidCursor)?;
+    let (next, found) = scan_page(ctx, first, end, &ScanOptions::parse(operands)?)?;
+    write::array(reply, 2);
+    write::count(reply, next.number());
+    write_keys(reply, &found);
+    Ok(())
+}
+
+/// `SCAN` as clients know it: the cursor is a string, and 0 after the last page.
+fn scan_all(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let first = match operands.required()? {
+        b"" => Cursor::at(0),
+        given => Cursor::parse(given).ok_or(CommandError::InvalidCursor)?,
+    };
+    let (next, found) = scan_page(ctx, first, HASH_SLOTS, &ScanOptions::parse(operands)?)?;
+    let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.number() };
+    write::array(reply, 2);
+    number::digits(next as i64, |digits| write::bulk(reply, digits));
+    write_keys(reply, &found);
+    Ok(())
+}
+
+/// The most keys that `KEYS` visits in a transaction or a script.
+const MAX_KEYS_VISITED: u64 = 1 << 19;
+
+fn keys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let pattern = operands.required()?;
+    ctx.charge(cost::SLOT_SWEEP, 1);
+    ctx.charge(cost::KEY_VISIT, ctx.keyspace().len() as usize);
+    if ctx.keyspace().len() > MAX_KEYS_VISITED {
+        return Err(CommandError::invalid(format!(
+            "there are more than {MAX_KEYS_VISITED} keys; use SCAN, or KEYS outside of transactions and scripts"
+        )));
+    }
+    let mut found = Vec::new();
+    for record in ctx.keyspace().iter().filter(|record| !record.is_expired(ctx.clock())) {
+        if matches_pattern(ctx, pattern, record.key())? {
+            found.push(record.key());
+        }
+    }
+    let bytes: usize = found.iter().map(|key| key.len()).sum();
+    if bytes > MAX_REPLY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the keys that match have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; use SCAN"
+        )));
+    }
+    write_keys(reply, &found);
+    Ok(())
+}
+
+/// `RANDOMKEY` chooses among this many consecutive keys, so that a key after a large gap is not favored.
+const CANDIDATES: usize = 16;
+
+/// The most keys that `RANDOMKEY` visits in search of unexpired ones.
+const MAX_KEYS_TRIED: usize = 1_000;
+
+/// The seed is the optional operand, or else the revision, so that all replicas choose the same key.
+fn randomkey(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let number = match operands.next() {
+        Some(number) => integer(number)? as u64,
+        None => ctx.store().revision(),
+    };
+    write_optional(reply, random_key(ctx, number));
+    Ok(())
+}
+
+/// A key that is selected by `seed`.
+pub(crate) fn random_key<'a>(ctx: &'a Context<'_>, seed: u64) -> Option<&'a [u8]> {
+    ctx.charge(cost::SLOT_SWEEP, 1);
+    let (first, choice) = (mix(seed), mix(!seed) as usize);
+    let (slot, position) = ((first % u64::from(HASH_SLOTS)) as u16, first >> (64 - POSITION_BITS));
+    let after = (slot + 1..HASH_SLOTS).chain(0..=slot).flat_map(|slot| ctx.keyspace().walk(slot, 0));
+    let keys = ctx
+        .keyspace()
+        .walk(slot, position)
+        .chain(after)
+        .take(MAX_KEYS_TRIED.min(ctx.keyspace().len() as usize));
+    let live = keys.filter(|record| !record.is_expired(ctx.clock()));
+    let live: Vec<&Record> = live.take(CANDIDATES).collect();
+    live.get(choice % live.len().max(1)).map(|record| record.key())
+}

@@ -1,0 +1,279 @@
+//! `SORT` and `SORT_RO`.
+
+use std::{cmp::Ordering, ops::Range};
+
+use bytes::BytesMut;
+use kvstore_resp::{is, write};
+
+use crate::{
+    commands::common::{check_reply_size, integer, write_optional},
+    exec::{Context, cost, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key, tagged_slot},
+    store::{Kind, Record},
+    types::{
+        float,
+        hash::Hash,
+        list::{self, List},
+        set::Set,
+        zset::SortedSet,
+    },
+};
+
+operations! {
+    group = "generic";
+
+    /// Sorts the elements of a list, set or sorted set, and optionally stores the result.
+    SORT = writes(319, sort).named("sort", -2, Keys::ONE.and_stored(2)).or_reads(&SORT_RO).movable_keys()
+        .access_first_and_rest(key::READ, key::OVERWRITE);
+    /// Returns the sorted elements of a list, set or sorted set.
+    SORT_RO = reads(320, sort_ro).named("sort_ro", -2, Keys::ONE).movable_keys();
+}
+
+/// The argument of `BY` or `GET`, which maps a member to a string.
+#[derive(Clone, Copy, Debug)]
+enum Pattern<'a> {
+    /// The member itself: `#`.
+    Member,
+    /// A string or hash field whose key has the member in place of the `*`: `price_*`, `user_*->name`.
+    Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
+    /// A pattern without `*`, which yields no string.
+    Nothing,
+}
+
+impl<'a> Pattern<'a> {
+    /// Parses a pattern. The keys that it can form must belong to the same group as `key`.
+    fn parse(ctx: &Context<'_>, key: &[u8], option: &str, text: &'a [u8]) -> Result<Self, CommandError> {
+        if text == b"#" {
+            return Ok(Self::Member);
+        }
+        let Some(star) = text.iter().position(|byte| *byte == b'*') else {
+            return Ok(Self::Nothing);
+        };
+        let (prefix, suffix) = (&text[..star], &text[star + 1..]);
+        let shards = ctx.store().shards;
+        let group = tagged_slot(prefix).map(|slot| shards.group_of_slot(slot));
+        if shards.groups() > 1 && group != Some(shards.group_of(key)) {
+            return Err(CommandError::invalid(format!(
+                "{option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots."
+            )));
+        }
+        let arrow = suffix.windows(2).position(|two| two == b"->").filter(|at| at + 2 < suffix.len());
+        let (suffix, field) = arrow.map_or((suffix, None), |at| (&suffix[..at], Some(&suffix[at + 2..])));
+        Ok(Self::Key { prefix, suffix, field })
+    }
+
+    fn find(self, ctx: &'a Context<'_>, member: &'a [u8]) -> Result<Option<&'a [u8]>, CommandError> {
+        let Self::Key { prefix, suffix, field } = self else {
+            return Ok(matches!(self, Self::Member).then_some(member));
+        };
+        let key = [prefix, member, suffix].concat();
+        ctx.try_charge(cost::MEMBER_LOOKUP, 1)?;
+        ctx.try_charge(cost::COMPARED_BYTES, key.len())?;
+        let record = ctx.get(&key);
+        Ok(record.and_then(|record| match (record.kind(), field) {
+            (Kind::String, None) => Some(record.value()),
+            (Kind::Hash, Some(field)) => {
+                Hash::of(record.tables(), ctx.clock()).get(field).map(|field| field.value)
+            }
+            _ => None,
+        }))
+    }
+}
+
+/// The options of `SORT`.
+struct Request<'a> {
+    /// The sort key, or `None` to keep the stored order.
+    by: Option<Pattern<'a>>,
+    is_alpha: bool,
+    is_descending: bool,
+    /// The offset of `LIMIT`.
+    offset: usize,
+    count: usize,
+    /// The `GET` patterns. Without any, the members themselves are returned.
+    gets: Vec<Pattern<'a>>,
+    destination: Option<&'a [u8]>,
+}
+
+impl<'a> Request<'a> {
+    fn parse(
+        ctx: &Context<'_>,
+        key: &[u8],
+        mut options: Operands<'a>,
+        may_store: bool,
+    ) -> Result<Self, CommandError> {
+        let mut found = Self {
+            by: Some(Pattern::Member),
+            is_alpha: false,
+            is_descending: false,
+            offset: 0,
+            count: usize::MAX,
+            gets: Vec::new(),
+            destination: None,
+        };
+        while let Some(option) = options.next() {
+            if is(option, "ASC") || is(option, "DESC") {
+                found.is_descending = is(option, "DESC");
+                continue;
+            }
+            if is(option, "ALPHA") {
+                found.is_alpha = true;
+                continue;
+            }
+            let argument = options.next().ok_or(CommandError::Syntax)?;
+            if is(option, "LIMIT") {
+                let count = options.next().ok_or(CommandError::Syntax)?;
+                let number = |text| integer(text);
+                found.offset = usize::try_from(number(argument)?).unwrap_or_default();
+                found.count = usize::try_from(number(count)?).unwrap_or(usize::MAX);
+            } else if is(option, "BY") {
+                let pattern = Pattern::parse(ctx, key, "BY", argument)?;
+                found.by = Some(pattern).filter(|pattern| matches!(pattern, Pattern::Key { .. }));
+            } else if is(option, "GET") {
+                found.gets.push(Pattern::parse(ctx, key, "GET", argument)?);
+            } else if is(option, "STORE") && may_store {
+                found.destination = Some(argument);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The members within `LIMIT`, sorted.
+    fn members(&self, ctx: &'a Context<'_>, key: &[u8]) -> Result<Vec<&'a [u8]>, CommandError> {
+        let Some(record) = ctx.get(key) else {
+            return Ok(Vec::new());
+        };
+        let length = match record.kind() {
+            Kind::List | Kind::Set | Kind::Zset => record.element_count(),
+            _ => return Err(CommandError::WrongType),
+        };
+        let start = self.offset.min(length);
+        let wanted = start..start + self.count.min(length - start);
+        match self.by {
+            Some(by) if self.is_alpha => self.by_text(ctx, record, by, wanted),
+            Some(by) => self.by_number(ctx, record, by, wanted),
+            // A set has no stored order.
+            None if record.kind() == Kind::Set => self.by_text(ctx, record, Pattern::Member, wanted),
+            None if self.is_descending => {
+                let mut members = members(ctx, record, length - wanted.end..length - wanted.start)?;
+                members.reverse();
+                Ok(members)
+            }
+            None => members(ctx, record, wanted),
+        }
+    }
+
+    fn by_text(
+        &self,
+        ctx: &'a Context<'_>,
+        record: &'a Record,
+        by: Pattern<'a>,
+        wanted: Range<usize>,
+    ) -> Result<Vec<&'a [u8]>, CommandError> {
+        let mut weighed = weighed(ctx, record, by)?;
+        weighed.sort_by(|one, other| self.directed(one.0.cmp(&other.0)));
+        Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
+    }
+
+    fn by_number(
+        &self,
+        ctx: &'a Context<'_>,
+        record: &'a Record,
+        by: Pattern<'a>,
+        wanted: Range<usize>,
+    ) -> Result<Vec<&'a [u8]>, CommandError> {
+        let weigh = |(weight, member): Weighed<'a>| {
+            let weight = weight.map_or(Some(0.0), float::parse_weight)?;
+            // Normalize negative zero.
+            Some((weight + 0.0, member))
+        };
+        let weighed: Option<Vec<(f64, &[u8])>> = weighed(ctx, record, by)?.into_iter().map(weigh).collect();
+        let mut weighed = weighed
+            .ok_or_else(|| CommandError::invalid("One or more scores can't be converted into double"))?;
+        weighed
+            .sort_by(|one, other| self.directed(one.0.total_cmp(&other.0).then_with(|| one.1.cmp(other.1))));
+        Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
+    }
+
+    const fn directed(&self, order: Ordering) -> Ordering {
+        if self.is_descending { order.reverse() } else { order }
+    }
+
+    /// Applies the `GET` patterns.
+    fn strings(
+        &self,
+        ctx: &'a Context<'_>,
+        members: Vec<&'a [u8]>,
+    ) -> Result<Vec<Option<&'a [u8]>>, CommandError> {
+        if self.gets.is_empty() {
+            return Ok(members.into_iter().map(Some).collect());
+        }
+        ctx.try_charge(cost::MEMBER_VISIT, members.len().saturating_mul(self.gets.len()))?;
+        let of_each = |member| self.gets.iter().map(move |get| get.find(ctx, member));
+        members.into_iter().flat_map(of_each).collect()
+    }
+}
+
+/// The members in a range of positions.
+fn members<'a>(
+    ctx: &Context<'_>,
+    record: &'a Record,
+    positions: Range<usize>,
+) -> Result<Vec<&'a [u8]>, CommandError> {
+    ctx.try_charge(cost::MEMBER_VISIT, positions.len())?;
+    let value = record.tables();
+    Ok(match record.kind() {
+        Kind::List => List::of(value).range(positions).collect(),
+        Kind::Zset => SortedSet::of(value).range(positions).map(|(member, _)| member).collect(),
+        _ => Set::of(value).iter().skip(positions.start).take(positions.len()).collect(),
+    })
+}
+
+/// A member's sort key, if it has one, and the member.
+type Weighed<'a> = (Option<&'a [u8]>, &'a [u8]);
+
+/// All members with their sort keys.
+fn weighed<'a>(
+    ctx: &'a Context<'_>,
+    record: &'a Record,
+    by: Pattern<'a>,
+) -> Result<Vec<Weighed<'a>>, CommandError> {
+    let all = members(ctx, record, 0..record.element_count())?;
+    ctx.try_charge(cost::SORT_ELEMENT, all.len())?;
+    let weigh = |member| {
+        let weight = by.find(ctx, member)?;
+        ctx.try_charge(cost::COMPARED_BYTES, weight.map_or(0, <[u8]>::len))?;
+        Ok((weight, member))
+    };
+    all.into_iter().map(weigh).collect()
+}
+
+fn sort(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let request = Request::parse(ctx, key, operands, true)?;
+    let Some(destination) = request.destination else {
+        return reply_sorted(ctx, key, &request, reply);
+    };
+    let strings = request.strings(ctx, request.members(ctx, key)?)?;
+    let strings = strings.iter().copied().map(Option::unwrap_or_default);
+    // The result can be much larger than the data, because `GET` may repeat a string.
+    let count = check_reply_size(ctx, strings.clone())?;
+    ctx.try_charge(cost::MEMBER_BYTES, strings.clone().map(<[u8]>::len).sum())?;
+    let list = list::build(strings);
+    ctx.replace(destination, Kind::List, list, "sortstore");
+    write::count(reply, count as u64);
+    Ok(())
+}
+
+fn sort_ro(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    reply_sorted(ctx, key, &Request::parse(ctx, key, operands, false)?, reply)
+}
+
+fn reply_sorted(ctx: &Context<'_>, key: &[u8], request: &Request<'_>, reply: &mut BytesMut) -> Outcome {
+    let strings = request.strings(ctx, request.members(ctx, key)?)?;
+    write::array(reply, check_reply_size(ctx, strings.iter().copied().map(Option::unwrap_or_default))?);
+    strings.into_iter().for_each(|string| write_optional(reply, string));
+    Ok(())
+}

@@ -1,0 +1,249 @@
+//! Commands that read and write fields.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::{
+        MemberScan, check_reply_size, integer, negatable, ok, sample_positions, write_optional, write_page,
+        write_strings,
+    },
+    exec::{Classes, Context, cost, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    store::Kind,
+    types::{
+        hash::{Field, Hash},
+        long_double::LongDouble,
+    },
+};
+
+operations! {
+    group = "hash";
+
+    /// Deletes fields.
+    HDEL = writes(370, hdel).named("hdel", -3, Keys::ONE).fast().access(key::DELETE);
+    /// Returns whether a field exists.
+    HEXISTS = reads(371, hexists).named("hexists", 3, Keys::ONE).fast().access(key::METADATA);
+    /// Returns the value of a field.
+    HGET = reads(372, hget).named("hget", 3, Keys::ONE).fast();
+    /// Returns all fields and their values.
+    HGETALL = reads(373, hgetall).named("hgetall", 2, Keys::ONE);
+    /// Increments the integer value of a field.
+    HINCRBY = writes(374, hincrby).named("hincrby", 4, Keys::ONE).deny_oom().fast();
+    /// Increments the floating-point value of a field.
+    HINCRBYFLOAT = writes(375, hincrbyfloat).named("hincrbyfloat", 4, Keys::ONE).deny_oom().fast();
+    /// Returns all fields.
+    HKEYS = reads(376, hkeys).named("hkeys", 2, Keys::ONE);
+    /// Returns the number of fields.
+    HLEN = reads(377, hlen).named("hlen", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Returns the values of fields.
+    HMGET = reads(378, hmget).named("hmget", -3, Keys::ONE).fast();
+    /// Sets fields. The predecessor of HSET.
+    HMSET = writes(379, hmset).named("hmset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    /// Returns random fields.
+    HRANDFIELD = reads(380, hrandfield).named("hrandfield", -2, Keys::ONE);
+    /// Iterates over fields and their values.
+    HSCAN = reads(381, hscan).named("hscan", -3, Keys::ONE);
+    /// Sets fields and returns how many are new.
+    HSET = writes(382, hset).named("hset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    /// Sets a field if it does not exist.
+    HSETNX = writes(383, hsetnx).named("hsetnx", 4, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    /// Returns the length of the value of a field.
+    HSTRLEN = reads(384, hstrlen).named("hstrlen", 3, Keys::ONE).fast().access(key::METADATA);
+    /// Returns all values.
+    HVALS = reads(385, hvals).named("hvals", 2, Keys::ONE);
+}
+
+/// Sets fields and returns how many are new.
+fn set_all(ctx: &mut Context<'_>, mut operands: Operands<'_>, command: &str) -> Result<u64, CommandError> {
+    let key = operands.required()?;
+    let words = operands.clone().count();
+    if words % 2 == 1 {
+        return Err(CommandError::WrongArity(command.into()));
+    }
+    ctx.try_charge(cost::MEMBER_WRITE, words / 2)?;
+
+    let added = ctx.update_hash(key, |hash| {
+        let mut added = 0;
+        while let (Some(name), Some(value)) = (operands.next(), operands.next()) {
+            added += u64::from(hash.insert(Field { name, value, expires_at: None }));
+        }
+        added
+    })?;
+    ctx.notify(Classes::HASH, "hset", key);
+    Ok(added)
+}
+
+fn hset(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let added = set_all(ctx, operands, "hset")?;
+    write::count(reply, added);
+    Ok(())
+}
+
+fn hmset(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    set_all(ctx, operands, "hmset")?;
+    ok(reply)
+}
+
+/// Sets a field, keeping its TTL.
+fn update(ctx: &mut Context<'_>, key: &[u8], name: &[u8], value: &[u8], event: &'static str) -> Outcome {
+    ctx.charge(cost::MEMBER_WRITE, 1);
+
+    let expires_at = ctx.hash(key)?.get(name).and_then(|field| field.expires_at);
+    ctx.update_hash(key, |hash| hash.insert(Field { name, value, expires_at }))?;
+    ctx.notify(Classes::HASH, event, key);
+    Ok(())
+}
+
+fn hsetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, field, value) = (operands.required()?, operands.required()?, operands.required()?);
+    let is_free = ctx.hash(key)?.get(field).is_none();
+    if is_free {
+        update(ctx, key, field, value, "hset")?;
+    }
+    write::integer(reply, is_free.into());
+    Ok(())
+}
+
+fn hincrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, field) = (operands.required()?, operands.required()?);
+    let amount = integer(operands.required()?)?;
+    let present = match ctx.hash(key)?.get(field) {
+        Some(present) => number::integer(present.value)
+            .ok_or_else(|| CommandError::invalid("hash value is not an integer"))?,
+        None => 0,
+    };
+    let sum = present.checked_add(amount);
+    let sum = sum.ok_or(CommandError::Overflow)?;
+    number::digits(sum, |text| update(ctx, key, field, text, "hincrby"))?;
+    write::integer(reply, sum);
+    Ok(())
+}
+
+fn hincrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, field) = (operands.required()?, operands.required()?);
+    let amount = LongDouble::parse(operands.required()?);
+    let amount = amount.ok_or(CommandError::NotAFloat)?;
+    // Adding zero fails only if `amount` is not finite.
+    if amount.plus(LongDouble::default()).is_none() {
+        return Err(CommandError::invalid("value is NaN or Infinity"));
+    }
+    let present = match ctx.hash(key)?.get(field) {
+        Some(present) => LongDouble::parse(present.value)
+            .ok_or_else(|| CommandError::invalid("hash value is not a float"))?,
+        None => LongDouble::default(),
+    };
+    let sum = present.plus(amount);
+    let sum =
+        sum.ok_or_else(|| CommandError::invalid("increment would produce NaN or Infinity"))?.to_string();
+    update(ctx, key, field, sum.as_bytes(), "hincrbyfloat")?;
+    write::bulk(reply, sum.as_bytes());
+    Ok(())
+}
+
+fn hdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    ctx.try_charge(cost::MEMBER_WRITE, operands.clone().count())?;
+
+    let removed = ctx.update_hash(key, |hash| operands.filter(|name| hash.remove(name)).count())?;
+    if removed > 0 {
+        ctx.notify(Classes::HASH, "hdel", key);
+        ctx.notify_if_deleted(key);
+    }
+    write::count(reply, removed as u64);
+    Ok(())
+}
+
+fn hget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    write_optional(reply, fields.get(operands.required()?).map(|field| field.value));
+    Ok(())
+}
+
+fn hmget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    ctx.try_charge(cost::MEMBER_LOOKUP, operands.clone().count())?;
+    let values = operands.map(|name| fields.get(name).map(|field| field.value));
+    check_reply_size(ctx, values.clone().map(Option::unwrap_or_default))?;
+    write::array(reply, values.clone().count());
+    values.for_each(|value| write_optional(reply, value));
+    Ok(())
+}
+
+fn hexists(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    write::integer(reply, fields.get(operands.required()?).is_some().into());
+    Ok(())
+}
+
+fn hstrlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    let length = fields.get(operands.required()?).map_or(0, |field| field.value.len());
+    write::count(reply, length as u64);
+    Ok(())
+}
+
+fn hlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.hash(operands.required()?)?.len() as u64);
+    Ok(())
+}
+
+fn hgetall(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    let strings = fields.iter().flat_map(|field| [field.name, field.value]);
+    write_strings(ctx, reply, |reply, strings| write::map(reply, strings / 2), strings)
+}
+
+fn hkeys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    write_strings(ctx, reply, write::array, fields.iter().map(|field| field.name))
+}
+
+fn hvals(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let fields = ctx.hash(operands.required()?)?;
+    write_strings(ctx, reply, write::array, fields.iter().map(|field| field.value))
+}
+
+fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let scan = MemberScan::from(operands.required()?)?;
+    let Some(record) = ctx.find(key, Kind::Hash)? else {
+        return write_page(ctx, reply, 0, [].into_iter());
+    };
+    let scan = scan.with(operands, true)?;
+    let fields = Hash::of(record.tables(), ctx.clock()).walk(scan.position());
+    let fields = fields.map(|(position, field)| (position, (field.name, field.value)));
+    let (next, found) = scan.page(ctx, fields, |value| value.len())?;
+    let values = !scan.without_values;
+    let strings = found.iter().flat_map(|(name, value)| [Some(*name), values.then_some(*value)]);
+    write_page(ctx, reply, next, strings.flatten())
+}
+
+fn hrandfield(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let Some(wanted) = operands.next() else {
+        let fields = ctx.hash(key)?;
+        let chosen = fields.at(&[ctx.random_below(fields.len())]);
+        write_optional(reply, chosen.first().map(|field| field.name));
+        return Ok(());
+    };
+    let wanted = negatable(wanted)?;
+    let with_values = operands.next();
+    if with_values.is_some_and(|option| !is(option, "WITHVALUES")) || operands.next().is_some() {
+        return Err(CommandError::Syntax);
+    }
+    if with_values.is_some() && wanted.unsigned_abs() > i64::MAX as u64 / 2 {
+        return Err(CommandError::invalid("value is out of range"));
+    }
+    let fields = ctx.hash(key)?;
+    if fields.expired() > 0 {
+        ctx.charge(cost::HASH_FIELD_SKIP, fields.len());
+    }
+    let chosen = fields.at(&sample_positions(ctx, fields.len(), wanted)?);
+    let chosen = chosen.iter();
+    if with_values.is_none() {
+        return write_strings(ctx, reply, write::array, chosen.map(|field| field.name));
+    }
+    let strings = chosen.flat_map(|field| [field.name, field.value]);
+    write_strings(ctx, reply, |reply, strings| write::pairs(reply, strings / 2), strings)
+}

@@ -1,0 +1,179 @@
+//! Operations that nodes use to manage a group. Clients cannot call them.
+
+use bytes::BytesMut;
+use kvstore_resp::{number, write};
+
+use super::common::ok;
+use crate::{
+    exec::{Classes, Context, operations, reads, writes},
+    spec::{ClusterVersion, CommandError, MAX_EXPIRED_PER_TICK, Operands, Outcome, Shards},
+    store::{NodeAddresses, Tables, Totals},
+    types::hash::HashMut,
+};
+
+operations! {
+    group = "";
+
+    /// Stores the addresses of a node: `node resp http`.
+    ANNOUNCE = writes(12, announce);
+    /// Stores users, or removes those with empty rules: `revision (name rules)+`. Replies with 1, or with 0
+    /// if the users no longer have that revision.
+    CHANGE_USERS = writes(280, change_users);
+    /// Describes each non-empty database: `(number keys expiring-keys average-ttl)*`.
+    DATABASES = reads(279, databases).timed();
+    /// Returns the bytes of memory that a key and its value use.
+    MEMORY_USAGE = reads(282, memory_usage);
+    /// Returns the earliest expiry time or 0, the clock, and the number of keys with a TTL.
+    NEXT_EXPIRY = reads(275, next_expiry);
+    /// Returns the addresses of all nodes: `(node resp http)*`.
+    NODES = reads(137, nodes);
+    /// Returns the number of keys, their size, the revision, and the number of keys with a TTL.
+    SIZES = reads(138, sizes);
+    /// Removes expired keys and hash fields, earliest first, and replies with their number. The leader
+    /// proposes it when the earliest expiry time has come.
+    TICK = writes(274, tick).timed();
+    /// Raises the cluster version: `version groups`. A node that does not know the version halts.
+    UPGRADE = writes(13, upgrade);
+    /// Returns the users as `revision (name rules)*`, or a null if they have the given revision.
+    USERS = reads(281, users);
+    /// Returns the cluster version.
+    VERSION = reads(139, version);
+}
+
+fn write_counts(reply: &mut BytesMut, counts: &[u64]) {
+    write::array(reply, counts.len());
+    counts.iter().for_each(|count| write::count(reply, *count));
+}
+
+fn announce(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let node = number::integer(operands.required()?)
+        .and_then(|node| u64::try_from(node).ok())
+        .ok_or(CommandError::NotAnInteger)?;
+    let mut text = || {
+        let text = operands.required()?;
+        String::from_utf8(text.to_vec()).map_err(|_| CommandError::invalid("an address must be UTF-8"))
+    };
+    let addresses = NodeAddresses { resp: text()?, http: text()? };
+    ctx.store_mut().nodes.insert(node, addresses);
+    ok(reply)
+}
+
+fn upgrade(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let level = number::integer(operands.required()?).and_then(|level| u16::try_from(level).ok());
+    let version = ClusterVersion(level.ok_or(CommandError::NotAnInteger)?);
+    let groups = operands.next().and_then(number::integer).and_then(|groups| u16::try_from(groups).ok());
+    ctx.store_mut().upgrade(version, groups.map(Shards::new));
+    ok(reply)
+}
+
+fn nodes(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::array(reply, ctx.store().nodes().len() * 3);
+    for (node, addresses) in ctx.store().nodes() {
+        write::count(reply, *node);
+        write::bulk(reply, addresses.resp.as_bytes());
+        write::bulk(reply, addresses.http.as_bytes());
+    }
+    Ok(())
+}
+
+fn sizes(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let Totals { keys, bytes, expiring_keys } = ctx.store().totals();
+    write_counts(reply, &[keys, bytes, ctx.store().revision(), expiring_keys]);
+    Ok(())
+}
+
+fn version(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.version().0.into());
+    Ok(())
+}
+
+fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (clock, mut removed, mut hashes) = (ctx.clock(), 0, Vec::new());
+    let databases: Vec<u8> = ctx.store().databases().map(|(number, _)| number).collect();
+    for database in databases {
+        ctx.in_database(database, |ctx| {
+            let remove_fields = |tables: &mut Tables, limit| HashMut { tables, clock }.remove_expired(limit);
+            let expired = ctx.keyspace_mut().remove_expired(MAX_EXPIRED_PER_TICK - removed, remove_fields);
+            removed += expired.count;
+            expired.keys.iter().for_each(|key| ctx.notify_expired(key));
+            hashes.extend(expired.hashes.into_iter().map(|key| (database, key)));
+        });
+    }
+    for (database, key) in hashes {
+        ctx.in_database(database, |ctx| {
+            ctx.notify(Classes::HASH, "hexpired", &key);
+            ctx.notify_if_deleted(&key);
+        });
+    }
+    write::count(reply, removed as u64);
+    Ok(())
+}
+
+fn next_expiry(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let store = ctx.store();
+    write_counts(
+        reply,
+        &[store.next_expiry().unwrap_or_default(), store.clock(), store.totals().expiring_keys],
+    );
+    Ok(())
+}
+
+fn revision(operand: &[u8]) -> Result<u64, CommandError> {
+    number::integer(operand)
+        .and_then(|revision| u64::try_from(revision).ok())
+        .ok_or(CommandError::NotAnInteger)
+}
+
+fn change_users(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let is_present = revision(operands.required()?)? == ctx.store().users().revision();
+    let mut changes = Vec::new();
+    while let Some(name) = operands.next() {
+        let text = |bytes: &[u8]| {
+            String::from_utf8(bytes.to_vec())
+                .map_err(|_| CommandError::invalid("a user's name and rules must be UTF-8"))
+        };
+        changes.push((text(name)?, text(operands.required()?)?));
+    }
+    if is_present && !ctx.store_mut().users.change(changes) {
+        return Err(CommandError::invalid(
+            "the users take too much room; remove some, or give them shorter rules",
+        ));
+    }
+    write::integer(reply, i64::from(is_present));
+    Ok(())
+}
+
+fn users(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    if operands.next().is_some_and(|known| revision(known) == Ok(ctx.store().users().revision())) {
+        write::null(reply);
+        return Ok(());
+    }
+    write::array(reply, 1 + 2 * ctx.store().users().len());
+    write::count(reply, ctx.store().users().revision());
+    for (name, rules) in ctx.store().users().iter() {
+        write::bulk(reply, name.as_bytes());
+        write::bulk(reply, rules.as_bytes());
+    }
+    Ok(())
+}
+
+fn memory_usage(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    match ctx.get(operands.required()?) {
+        Some(record) => write::count(reply, record.memory_bytes() as u64),
+        None => write::null(reply),
+    }
+    Ok(())
+}
+
+fn databases(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let used: Vec<_> = ctx.store().databases().filter(|(_, space)| !space.is_empty()).collect();
+
+    write::array(reply, used.len() * 4);
+    for (number, space) in used {
+        write::count(reply, number.into());
+        write::count(reply, space.len());
+        write::count(reply, space.expiring_keys());
+        write::count(reply, space.average_ttl(ctx.now()));
+    }
+    Ok(())
+}

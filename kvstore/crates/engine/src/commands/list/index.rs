@@ -1,0 +1,194 @@
+//! Commands that address elements by position or by value.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use kvstore_resp::{is, write};
+
+use super::shared::{charge_search, remove_elements, write_elements};
+use crate::{
+    commands::common::{at_least, integer, negatable, ok, write_optional},
+    exec::{Classes, Context, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    types::list::{End, List},
+};
+
+operations! {
+    group = "list";
+
+    /// Returns the element at an index.
+    LINDEX = reads(420, lindex).named("lindex", 3, Keys::ONE);
+    /// Inserts an element before or after another one.
+    LINSERT = writes(421, linsert).named("linsert", 5, Keys::ONE).deny_oom().access(key::INSERT);
+    /// Returns the length of a list.
+    LLEN = reads(422, llen).named("llen", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Returns the indexes of matching elements.
+    LPOS = reads(426, lpos).named("lpos", -3, Keys::ONE);
+    /// Returns a range of elements.
+    LRANGE = reads(429, lrange).named("lrange", 4, Keys::ONE);
+    /// Removes matching elements.
+    LREM = writes(430, lrem).named("lrem", 4, Keys::ONE).access(key::DELETE);
+    /// Replaces the element at an index.
+    LSET = writes(431, lset).named("lset", 4, Keys::ONE).deny_oom().access(key::UPDATE);
+    /// Removes the elements outside a range.
+    LTRIM = writes(432, ltrim).named("ltrim", 4, Keys::ONE).access(key::DELETE);
+}
+
+/// Resolves an index, which counts from the end if it is negative.
+fn resolved(position: i64, length: usize) -> Option<usize> {
+    let position = if position < 0 { position + length as i64 } else { position };
+    usize::try_from(position).ok().filter(|position| *position < length)
+}
+
+/// Resolves the inclusive range `first..=last`, clamped to the list.
+fn resolved_range(first: i64, last: i64, length: usize) -> Range<usize> {
+    let counted = |position: i64| if position < 0 { position + length as i64 } else { position };
+    let first = counted(first).clamp(0, length as i64) as usize;
+    let end = counted(last).saturating_add(1).clamp(0, length as i64) as usize;
+    first..end.max(first)
+}
+
+fn llen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.list(operands.required()?)?.len() as u64);
+    Ok(())
+}
+
+fn lindex(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (list, position) = (ctx.list(operands.required()?)?, operands.required()?);
+    let resolved = if list.is_empty() { None } else { resolved(integer(position)?, list.len()) };
+    write_optional(reply, resolved.and_then(|resolved| list.at(resolved)));
+    Ok(())
+}
+
+fn lrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+    let list = ctx.list(key)?;
+    write_elements(ctx, reply, list, resolved_range(first, last, list.len()), End::Left)
+}
+
+fn lset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, position, element) = (operands.required()?, operands.required()?, operands.required()?);
+    let length = ctx.list(key)?.len();
+    if length == 0 {
+        return Err(CommandError::NoSuchKey);
+    }
+    let resolved =
+        resolved(integer(position)?, length).ok_or_else(|| CommandError::invalid("index out of range"))?;
+    ctx.update_list(key, |list| list.replace(resolved, element))?;
+    ctx.notify(Classes::LIST, "lset", key);
+    ok(reply)
+}
+
+fn linsert(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, side) = (operands.required()?, operands.required()?);
+    let (pivot, element) = (operands.required()?, operands.required()?);
+    let offset = match side {
+        _ if is(side, "AFTER") => 1,
+        _ if is(side, "BEFORE") => 0,
+        _ => return Err(CommandError::Syntax),
+    };
+    let list = ctx.list(key)?;
+    let found = list.iter().position(|element| element == pivot);
+    charge_search(ctx, found.unwrap_or(list.len()), pivot.len());
+    let Some(resolved) = found else {
+        write::integer(reply, if list.is_empty() { 0 } else { -1 });
+        return Ok(());
+    };
+    let length = list.len() + 1;
+    ctx.update_list(key, |list| list.insert(resolved + offset, element))?;
+    ctx.notify(Classes::LIST, "linsert", key);
+    write::count(reply, length as u64);
+    Ok(())
+}
+
+/// The positions of matching elements, searching from one end: skips `skipped` matches, returns at most
+/// `wanted`, and visits at most `max` elements.
+fn find(
+    ctx: &Context<'_>,
+    list: List<'_>,
+    element: &[u8],
+    from: End,
+    (skipped, wanted, max): (usize, usize, usize),
+) -> Vec<usize> {
+    let mut walked = 0;
+    let is_equal = |candidate: &[u8]| {
+        walked += 1;
+        (candidate == element).then_some(walked - 1)
+    };
+    let found = match from {
+        End::Left => list.iter().take(max).filter_map(is_equal).skip(skipped).take(wanted).collect(),
+        End::Right => {
+            let found = list.back_from(list.len()).take(max).filter_map(is_equal).skip(skipped).take(wanted);
+            found.map(|distance| list.len() - 1 - distance).collect()
+        }
+    };
+    charge_search(ctx, walked, element.len());
+    found
+}
+
+fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, element) = (operands.required()?, operands.required()?);
+    let (mut rank, mut count, mut max) = (1, None, 0);
+    while let Some(option) = operands.next() {
+        let argument = operands.next().ok_or(CommandError::Syntax)?;
+        if is(option, "RANK") {
+            rank = negatable(argument)?;
+            if rank == 0 {
+                return Err(CommandError::invalid(
+                    "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative \
+                     to start from the end of the list",
+                ));
+            }
+        } else if is(option, "COUNT") {
+            count = Some(at_least(0, argument, "COUNT can't be negative")?);
+        } else if is(option, "MAXLEN") {
+            max = at_least(0, argument, "MAXLEN can't be negative")?;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let or_unlimited = |limit: usize| if limit == 0 { usize::MAX } else { limit };
+    let from = if rank < 0 { End::Right } else { End::Left };
+    let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
+    let limits = (skipped, count.map_or(1, or_unlimited), or_unlimited(max));
+    let found = find(ctx, ctx.list(key)?, element, from, limits);
+    if count.is_some() {
+        write::array(reply, found.len());
+        found.iter().for_each(|resolved| write::count(reply, *resolved as u64));
+    } else {
+        match found.first() {
+            Some(resolved) => write::count(reply, *resolved as u64),
+            None => write::null(reply),
+        }
+    }
+    Ok(())
+}
+
+fn lrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (count, element) = (negatable(operands.required()?)?, operands.required()?);
+    let from = if count < 0 { End::Right } else { End::Left };
+    let wanted =
+        if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    let mut found = find(ctx, ctx.list(key)?, element, from, (0, wanted, usize::MAX));
+    write::count(reply, found.len() as u64);
+    if found.is_empty() {
+        return Ok(());
+    }
+    found.sort_unstable();
+    let runs: Vec<Range<usize>> =
+        found.chunk_by(|one, next| one + 1 == *next).map(|run| run[0]..run[0] + run.len()).collect();
+    remove_elements(ctx, key, &runs, "lrem")
+}
+
+fn ltrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+    let length = ctx.list(key)?.len();
+    if length > 0 {
+        let kept = resolved_range(first, last, length);
+        remove_elements(ctx, key, &[0..kept.start, kept.end..length], "ltrim")?;
+    }
+    ok(reply)
+}

@@ -1,0 +1,7 @@
+//! List commands.
+
+pub(crate) mod index;
+pub(crate) mod push_pop;
+mod shared;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,68 @@
+//! What the list commands share.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use kvstore_resp::write;
+
+use crate::{
+    exec::{Classes, Context, cost},
+    spec::{CommandError, MAX_REPLY_BYTES, Outcome},
+    types::list::{End, List, Work},
+};
+
+/// The estimated RESP overhead of an element.
+const FRAME_BYTES: usize = 6;
+
+/// Charges for visiting `elements` and comparing up to `bytes` of each.
+pub(super) fn charge_search(ctx: &Context<'_>, elements: usize, bytes: usize) {
+    ctx.charge(cost::LIST_VISITS, elements);
+    ctx.charge(cost::LIST_COMPARED_BYTES.times(elements), bytes);
+}
+
+/// Writes a range of elements as an array, starting at the end `from`.
+pub(super) fn write_elements(
+    ctx: &Context<'_>,
+    reply: &mut BytesMut,
+    list: List<'_>,
+    positions: Range<usize>,
+    from: End,
+) -> Outcome {
+    let bytes: usize = list.range(positions.clone()).map(|element| element.len() + FRAME_BYTES).sum();
+    charge_search(ctx, positions.len(), 0);
+    if bytes > MAX_REPLY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the elements have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer at once"
+        )));
+    }
+    write::array(reply, positions.len());
+    let mut write = |element| write::bulk(reply, element);
+    match from {
+        End::Left => list.range(positions).for_each(&mut write),
+        End::Right => list.back_from(positions.end).take(positions.len()).for_each(&mut write),
+    }
+    Ok(())
+}
+
+/// Removes sorted ranges of elements and emits `event`. Deletes the key with its last element.
+pub(super) fn remove_elements(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    positions: &[Range<usize>],
+    event: &'static str,
+) -> Outcome {
+    let (work, is_empty) = ctx.update_list(key, |list| (list.remove(positions), list.view().is_empty()))?;
+    charge_work(ctx, work);
+    ctx.notify(Classes::LIST, event, key);
+    if is_empty {
+        ctx.notify(Classes::GENERIC, "del", key);
+    }
+    Ok(())
+}
+
+pub(super) fn charge_work(ctx: &Context<'_>, work: Work) {
+    match work {
+        Work::Edited(changes) => ctx.charge(cost::LIST_WRITE, changes),
+        Work::Rebuilt(elements) => ctx.charge(cost::LIST_BUILD_ELEMENT, elements),
+    }
+}

@@ -1,0 +1,63 @@
+//! Commands on whole databases.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use super::common::{existing_database, ok};
+use crate::{
+    exec::{Context, cost, operations, reads, writes},
+    spec::{CommandError, DATABASES, Keys, Operands, Outcome},
+};
+
+operations! {
+    group = "server";
+
+    /// Returns the number of keys.
+    DBSIZE = reads(135, dbsize).named("dbsize", 1, Keys::NONE).fast();
+    /// Deletes all keys of all databases.
+    FLUSHALL = writes(276, flushall).named("flushall", -1, Keys::NONE);
+    /// Deletes all keys of the selected database.
+    FLUSHDB = writes(11, flushdb).named("flushdb", -1, Keys::NONE);
+    /// Swaps two databases.
+    SWAPDB = writes(278, swapdb).named("swapdb", 3, Keys::NONE).fast();
+}
+
+fn dbsize(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.keyspace().len());
+    Ok(())
+}
+
+/// Accepts `ASYNC` or `SYNC`, which are equivalent here.
+fn check_mode(mut operands: Operands<'_>) -> Outcome {
+    let mode = operands.next();
+    let is_known = mode.is_none_or(|mode| is(mode, "ASYNC") || is(mode, "SYNC"));
+    if is_known && operands.next().is_none() { Ok(()) } else { Err(CommandError::Syntax) }
+}
+
+fn flushdb(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    check_mode(operands)?;
+    ctx.charge(cost::SLOT_SWEEP, 1);
+    ctx.keyspace_mut().clear();
+    ctx.notify_reset();
+    ok(reply)
+}
+
+fn flushall(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    check_mode(operands)?;
+    ctx.charge(cost::SLOT_SWEEP, DATABASES.into());
+    ctx.store_mut().clear();
+    ctx.notify_reset();
+    ok(reply)
+}
+
+fn swapdb(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let number = |operand: &[u8], which: &str| {
+        let number = number::integer(operand).and_then(|number| i32::try_from(number).ok());
+        number.ok_or_else(|| CommandError::invalid(format!("invalid {which} DB index")))
+    };
+    let (one, other) = (number(operands.required()?, "first")?, number(operands.required()?, "second")?);
+    let (one, other) = (existing_database(one)?, existing_database(other)?);
+    ctx.store_mut().swap(one, other)?;
+    ctx.notify_reset();
+    ok(reply)
+}

@@ -1,0 +1,323 @@
+//! Set commands.
+
+use std::collections::HashSet;
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use super::common::{
+    MemberScan, at_least, distinct_positions, negatable, sample_positions, write_optional, write_page,
+    write_strings,
+};
+use crate::{
+    exec::{Classes, Context, Price, cost, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    store::Kind,
+    types::set::{self, Set, fits_intset},
+};
+
+operations! {
+    group = "set";
+
+    /// Adds members and returns how many are new.
+    SADD = writes(400, sadd).named("sadd", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    /// Returns the number of members.
+    SCARD = reads(401, scard).named("scard", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Returns the difference between the first set and the others.
+    SDIFF = reads(402, sdiff).named("sdiff", -2, Keys::ALL);
+    /// Stores the difference of sets.
+    SDIFFSTORE = writes(403, sdiffstore).named("sdiffstore", -3, Keys::ALL).deny_oom()
+        .access_first_and_rest(key::OVERWRITE, key::READ);
+    /// Returns the intersection of sets.
+    SINTER = reads(404, sinter).named("sinter", -2, Keys::ALL);
+    /// Returns the size of the intersection of sets.
+    SINTERCARD = reads(405, sintercard).named("sintercard", -3, Keys::counted(1)).movable_keys();
+    /// Stores the intersection of sets.
+    SINTERSTORE = writes(406, sinterstore).named("sinterstore", -3, Keys::ALL).deny_oom()
+        .access_first_and_rest(key::OVERWRITE, key::READ);
+    /// Returns whether a set contains a member.
+    SISMEMBER = reads(407, sismember).named("sismember", 3, Keys::ONE).fast().access(key::METADATA);
+    /// Returns all members.
+    SMEMBERS = reads(408, smembers).named("smembers", 2, Keys::ONE);
+    /// Returns for each member whether a set contains it.
+    SMISMEMBER = reads(409, smismember).named("smismember", -3, Keys::ONE).fast();
+    /// Moves a member from one set to another.
+    SMOVE = writes(410, smove).named("smove", 4, Keys::TWO).fast()
+        .access_first_and_rest(key::READ_AND_DELETE, key::INSERT);
+    /// Removes and returns random members.
+    SPOP = writes(411, spop).named("spop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE);
+    /// Returns random members.
+    SRANDMEMBER = reads(412, srandmember).named("srandmember", -2, Keys::ONE);
+    /// Removes members.
+    SREM = writes(413, srem).named("srem", -3, Keys::ONE).fast().access(key::DELETE);
+    /// Iterates over the members.
+    SSCAN = reads(414, sscan).named("sscan", -3, Keys::ONE);
+    /// Returns the union of sets.
+    SUNION = reads(415, sunion).named("sunion", -2, Keys::ALL);
+    /// Stores the union of sets.
+    SUNIONSTORE = writes(416, sunionstore).named("sunionstore", -3, Keys::ALL).deny_oom()
+        .access_first_and_rest(key::OVERWRITE, key::READ);
+}
+
+fn sadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let added = ctx.update_set(key, |set| operands.filter(|name| set.insert(name)).count())?;
+    if added > 0 {
+        ctx.notify(Classes::SET, "sadd", key);
+    }
+    write::count(reply, added as u64);
+    Ok(())
+}
+
+/// Removes members and returns how many existed.
+fn remove<'a>(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    names: impl Iterator<Item = &'a [u8]>,
+) -> Result<usize, CommandError> {
+    let removed = ctx.update_set(key, |set| names.filter(|name| set.remove(name)).count())?;
+    if removed > 0 {
+        ctx.notify(Classes::SET, "srem", key);
+        ctx.notify_if_deleted(key);
+    }
+    Ok(removed)
+}
+
+fn srem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    ctx.try_charge(cost::MEMBER_WRITE, operands.clone().count())?;
+    let removed = remove(ctx, key, operands)?;
+    write::count(reply, removed as u64);
+    Ok(())
+}
+
+fn smove(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (from, to, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let is_member = ctx.set_members(from)?.contains(name);
+    // Redis checks the type of the destination only if the source exists.
+    if ctx.get(from).is_some() {
+        ctx.set_members(to)?;
+    }
+    if is_member && from != to {
+        ctx.charge(cost::MEMBER_WRITE, 2);
+        remove(ctx, from, [name].into_iter())?;
+        if ctx.update_set(to, |set| set.insert(name))? {
+            ctx.notify(Classes::SET, "sadd", to);
+        }
+    }
+    write::integer(reply, is_member.into());
+    Ok(())
+}
+
+fn scard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.set_members(operands.required()?)?.len() as u64);
+    Ok(())
+}
+
+fn sismember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let members = ctx.set_members(operands.required()?)?;
+    write::integer(reply, members.contains(operands.required()?).into());
+    Ok(())
+}
+
+fn smismember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let members = ctx.set_members(operands.required()?)?;
+    let count = operands.clone().count();
+    ctx.try_charge(cost::MEMBER_LOOKUP, count)?;
+    write::array(reply, count);
+    operands.for_each(|name| write::integer(reply, members.contains(name).into()));
+    Ok(())
+}
+
+/// Writes distinct members, in ascending order if Redis would store them as an `intset`.
+fn write_set(ctx: &Context<'_>, reply: &mut BytesMut, mut names: Vec<&[u8]>) -> Outcome {
+    if fits_intset(names.len(), names.iter().copied()) {
+        names.sort_by_key(|name| number::integer(name));
+    }
+    write_strings(ctx, reply, write::set, names.into_iter())
+}
+
+fn smembers(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let members = ctx.set_members(operands.required()?)?;
+    ctx.try_charge(cost::MEMBER_VISIT, members.len())?;
+    write_set(ctx, reply, members.iter().collect())
+}
+
+fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let scan = MemberScan::from(operands.required()?)?;
+    let Some(record) = ctx.find(key, Kind::Set)? else {
+        return write_page(ctx, reply, 0, [].into_iter());
+    };
+    let scan = scan.with(operands, false)?;
+    let (next, found) = scan.page(
+        ctx,
+        Set::of(record.tables()).walk(scan.position()).map(|(position, name)| (position, (name, ()))),
+        |()| 0,
+    )?;
+    write_page(ctx, reply, next, found.iter().map(|(name, ())| *name))
+}
+
+fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let wanted = operands.next();
+    if operands.next().is_some() {
+        return Err(CommandError::Syntax);
+    }
+    let count = match wanted {
+        Some(wanted) => at_least(0, wanted, "value is out of range, must be positive")?,
+        None => 1,
+    };
+    let members = ctx.set_members(key)?;
+    let count = count.min(members.len());
+    // Removing many members rebuilds the set from the rest, so charge for the cheaper way.
+    let alternatives = [(cost::MEMBER_WRITE, count), (cost::SET_BUILD_MEMBER, members.len())];
+    let [one_by_one, rebuilding] = alternatives.map(|(price, items)| ctx.cost(price, items));
+    let (price, items) = alternatives[usize::from(rebuilding < one_by_one)];
+    ctx.try_charge(price, items)?;
+    let chosen = distinct_positions(ctx, members.len(), count);
+    let popped: Vec<_> = chosen.iter().filter_map(|at| members.at(*at)).collect();
+    match (wanted, popped.first()) {
+        (Some(_), _) => write_set(ctx, reply, popped)?,
+        (None, name) => write_optional(reply, name.copied()),
+    }
+    if count > 0 {
+        ctx.update_set(key, |set| set.remove_at(&chosen))?;
+        ctx.notify(Classes::SET, "spop", key);
+        ctx.notify_if_deleted(key);
+    }
+    Ok(())
+}
+
+fn srandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let wanted = operands.next();
+    if operands.next().is_some() {
+        return Err(CommandError::Syntax);
+    }
+    let Some(wanted) = wanted else {
+        let members = ctx.set_members(key)?;
+        write_optional(reply, members.at(ctx.random_below(members.len())));
+        return Ok(());
+    };
+    let wanted = negatable(wanted)?;
+    let members = ctx.set_members(key)?;
+    let chosen = sample_positions(ctx, members.len(), wanted)?;
+    let chosen: Vec<_> = chosen.into_iter().filter_map(|at| members.at(at)).collect();
+    write_strings(ctx, reply, write::array, chosen.into_iter())
+}
+
+/// Charges for `passes` over all members of a set.
+fn charge_members(ctx: &Context<'_>, set: Set<'_>, price: Price, passes: usize) -> Outcome {
+    ctx.try_charge(price.times(passes), set.len())?;
+    ctx.try_charge(cost::COMPARED_BYTES.times(passes), set.bytes())
+}
+
+/// A set operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SetOperation {
+    Union,
+    Difference,
+    /// With the maximum number of members.
+    Intersection(usize),
+}
+
+impl SetOperation {
+    /// The distinct members of the result.
+    fn of<'a, 'k>(
+        self,
+        ctx: &'a Context<'_>,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<Vec<&'a [u8]>, CommandError> {
+        let mut sets = keys.map(|key| ctx.set_members(key)).collect::<Result<Vec<_>, _>>()?;
+        match self {
+            Self::Union => {
+                sets.iter().try_for_each(|set| charge_members(ctx, *set, cost::SET_UNION_MEMBER, 1))?;
+                let mut found = HashSet::new();
+                return Ok(sets.into_iter().flat_map(Set::iter).filter(|name| found.insert(*name)).collect());
+            }
+            Self::Difference => {}
+            // Look up the members of the smallest set in the others.
+            Self::Intersection(_) => sets.sort_by_key(|set| set.len()),
+        }
+        let Some((first, others)) = sets.split_first() else {
+            return Ok(Vec::new());
+        };
+        charge_members(ctx, *first, cost::MEMBER_LOOKUP, others.len().max(1))?;
+        let all = first.iter();
+        Ok(match self {
+            Self::Intersection(max) => {
+                all.filter(|name| others.iter().all(|set| set.contains(name))).take(max).collect()
+            }
+            _ => all.filter(|name| !others.iter().any(|set| set.contains(name))).collect(),
+        })
+    }
+
+    fn reply_with(self, ctx: &Context<'_>, keys: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+        write_set(ctx, reply, self.of(ctx, keys)?)
+    }
+
+    fn store(
+        self,
+        ctx: &mut Context<'_>,
+        mut operands: Operands<'_>,
+        reply: &mut BytesMut,
+        event: &'static str,
+    ) -> Outcome {
+        let destination = operands.required()?;
+        let found = self.of(ctx, operands)?;
+        ctx.try_charge(cost::SET_BUILD_MEMBER, found.len())?;
+        let count = found.len();
+        let set = set::build(found);
+        ctx.replace(destination, Kind::Set, set, event);
+        write::count(reply, count as u64);
+        Ok(())
+    }
+}
+
+fn sunion(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Union.reply_with(ctx, operands, reply)
+}
+
+fn sdiff(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Difference.reply_with(ctx, operands, reply)
+}
+
+fn sinter(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Intersection(usize::MAX).reply_with(ctx, operands, reply)
+}
+
+fn sunionstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Union.store(ctx, operands, reply, "sunionstore")
+}
+
+fn sdiffstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Difference.store(ctx, operands, reply, "sdiffstore")
+}
+
+fn sinterstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    SetOperation::Intersection(usize::MAX).store(ctx, operands, reply, "sinterstore")
+}
+
+fn sintercard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let too_few = "numkeys should be greater than 0";
+    let count = at_least(0, operands.required()?, too_few)?;
+    if count == 0 {
+        return Err(CommandError::invalid(too_few));
+    }
+    let mut options = operands.clone();
+    if options.by_ref().take(count).count() < count {
+        return Err(CommandError::invalid("Number of keys can't be greater than number of args"));
+    }
+    let mut max = usize::MAX;
+    while let Some(option) = options.next() {
+        let limit = options.next().filter(|_| is(option, "LIMIT")).ok_or(CommandError::Syntax)?;
+        // 0 means no limit.
+        max = Some(at_least(0, limit, "LIMIT can't be negative")?)
+            .filter(|limit| *limit > 0)
+            .unwrap_or(usize::MAX);
+    }
+    let found = SetOperation::Intersection(max).of(ctx, operands.take(count))?;
+    write::count(reply, found.len() as u64);
+    Ok(())
+}

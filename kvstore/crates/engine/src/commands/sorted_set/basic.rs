@@ -1,0 +1,187 @@
+//! Commands that add, remove and look up members.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use super::reply::write_members;
+use crate::{
+    commands::common::{
+        MemberScan, negatable, sample_positions, set_scores, take_options, write_optional, write_page,
+        write_score,
+    },
+    exec::{Classes, Context, cost, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    store::Kind,
+    types::{
+        float,
+        zset::{SCORE_BYTES, SortedSet},
+    },
+};
+
+operations! {
+    group = "sorted-set";
+
+    /// Adds members or updates their scores.
+    ZADD = writes(450, zadd).named("zadd", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    /// Returns the number of members.
+    ZCARD = reads(451, zcard).named("zcard", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Increments the score of a member.
+    ZINCRBY = writes(452, zincrby).named("zincrby", 4, Keys::ONE).deny_oom().fast();
+    /// Returns the scores of members.
+    ZMSCORE = reads(454, zmscore).named("zmscore", -3, Keys::ONE).fast();
+    /// Returns random members.
+    ZRANDMEMBER = reads(457, zrandmember).named("zrandmember", -2, Keys::ONE);
+    /// Returns the rank of a member, by ascending score.
+    ZRANK = reads(458, zrank).named("zrank", -3, Keys::ONE).fast();
+    /// Removes members.
+    ZREM = writes(459, zrem).named("zrem", -3, Keys::ONE).fast().access(key::DELETE);
+    /// Returns the rank of a member, by descending score.
+    ZREVRANK = reads(460, zrevrank).named("zrevrank", -3, Keys::ONE).fast();
+    /// Iterates over members and their scores.
+    ZSCAN = reads(461, zscan).named("zscan", -3, Keys::ONE);
+    /// Returns the score of a member.
+    ZSCORE = reads(462, zscore).named("zscore", 3, Keys::ONE).fast();
+}
+
+fn zadd(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    add(ctx, operands, Vec::new(), reply)
+}
+
+fn zincrby(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    add(ctx, operands, vec!["INCR"], reply)
+}
+
+/// Parses a key, further options, and pairs of score and member, and executes `ZADD`.
+fn add(
+    ctx: &mut Context<'_>,
+    mut operands: Operands<'_>,
+    mut options: Vec<&'static str>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    let key = operands.required()?;
+    options.extend(take_options(&mut operands, &["NX", "XX", "GT", "LT", "CH", "INCR"]));
+    let has = |option| options.contains(&option);
+    let count = operands.clone().count();
+    if count == 0 || count % 2 == 1 {
+        return Err(CommandError::Syntax);
+    }
+    if has("NX") && has("XX") {
+        return Err(CommandError::invalid("XX and NX options at the same time are not compatible"));
+    }
+    if ["GT", "LT", "NX"].into_iter().filter(|option| has(option)).count() > 1 {
+        return Err(CommandError::invalid("GT, LT, and/or NX options at the same time are not compatible"));
+    }
+    if has("INCR") && count > 2 {
+        return Err(CommandError::invalid("INCR option supports a single increment-element pair"));
+    }
+    let mut members = Vec::new();
+    while let (Some(score), Some(member)) = (operands.next(), operands.next()) {
+        members.push((member, float::required(score)?));
+    }
+    set_scores(ctx, key, &members, &options, reply)
+}
+
+fn zrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    ctx.try_charge(cost::ZSET_WRITE, operands.clone().count())?;
+    let removed = ctx.update_zset(key, |zset| operands.filter(|member| zset.remove(member)).count())?;
+    if removed > 0 {
+        ctx.notify(Classes::ZSET, "zrem", key);
+        ctx.notify_if_deleted(key);
+    }
+    write::count(reply, removed as u64);
+    Ok(())
+}
+
+fn zcard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::count(reply, ctx.zset(operands.required()?)?.len() as u64);
+    Ok(())
+}
+
+fn zscore(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let zset = ctx.zset(operands.required()?)?;
+    write_score(reply, zset.score(operands.required()?));
+    Ok(())
+}
+
+fn zmscore(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let zset = ctx.zset(operands.required()?)?;
+    let count = operands.clone().count();
+    ctx.try_charge(cost::MEMBER_LOOKUP, count)?;
+    write::array(reply, count);
+    operands.for_each(|member| write_score(reply, zset.score(member)));
+    Ok(())
+}
+
+fn zrank(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    reply_rank(ctx, operands, reply, "zrank", |rank, _| rank)
+}
+
+fn zrevrank(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    reply_rank(ctx, operands, reply, "zrevrank", |rank, members| members - 1 - rank)
+}
+
+fn reply_rank(
+    ctx: &Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+    command: &str,
+    convert: fn(usize, usize) -> usize,
+) -> Outcome {
+    let (key, member, option) = (operands.required()?, operands.required()?, operands.next());
+    if operands.next().is_some() {
+        return Err(CommandError::WrongArity(command.into()));
+    }
+    if option.is_some_and(|option| !is(option, "WITHSCORE")) {
+        return Err(CommandError::Syntax);
+    }
+    let zset = ctx.zset(key)?;
+    match (zset.rank(member), option) {
+        (None, None) => write::null(reply),
+        (None, Some(_)) => write::null_array(reply),
+        (Some((rank, score)), option) => {
+            if option.is_some() {
+                write::array(reply, 2);
+            }
+            write::count(reply, convert(rank, zset.len()) as u64);
+            if option.is_some() {
+                write::double(reply, score);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let scan = MemberScan::from(operands.required()?)?;
+    let Some(record) = ctx.find(key, Kind::Zset)? else {
+        return write_page(ctx, reply, 0, [].into_iter());
+    };
+    let scan = scan.with(operands, false)?;
+    let (next, found) =
+        scan.page(ctx, SortedSet::of(record.tables()).walk(scan.position()), |_| SCORE_BYTES)?;
+    let convert = |(member, score)| (member, number::decimal(score));
+    let found: Vec<_> = found.into_iter().map(convert).collect();
+    write_page(ctx, reply, next, found.iter().flat_map(|(member, score)| [*member, score.as_bytes()]))
+}
+
+fn zrandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, wanted, option) = (operands.required()?, operands.next(), operands.next());
+    let Some(wanted) = wanted else {
+        let zset = ctx.zset(key)?;
+        write_optional(reply, zset.at(ctx.random_below(zset.len())).map(|(member, _)| member));
+        return Ok(());
+    };
+    let wanted = negatable(wanted)?;
+    if operands.next().is_some() || option.is_some_and(|option| !is(option, "WITHSCORES")) {
+        return Err(CommandError::Syntax);
+    }
+    if option.is_some() && wanted.unsigned_abs() > i64::MAX as u64 / 2 {
+        return Err(CommandError::invalid("value is out of range"));
+    }
+    let zset = ctx.zset(key)?;
+    let chosen = sample_positions(ctx, zset.len(), wanted)?;
+    let chosen: Vec<_> = chosen.into_iter().filter_map(|rank| zset.at(rank)).collect();
+    write_members(ctx, reply, chosen.into_iter(), option.is_some())
+}

@@ -1,0 +1,219 @@
+//! Commands that transfer pending entries to another consumer.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use super::shared::{
+    charge_entries, exact_id, find_group, find_or_create_consumer, first_id, write_entry, write_id,
+};
+use crate::{
+    exec::{Classes, Context, cost, operations, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    types::stream::{Consumer, Delivery, Id, Pending},
+};
+
+operations! {
+    group = "stream";
+
+    /// Transfers idle pending entries to a consumer.
+    XAUTOCLAIM = writes(511, xautoclaim).named("xautoclaim", -6, Keys::ONE).fast().timed()
+        .access(key::DELETE);
+    /// Transfers the given pending entries to a consumer, if they are idle.
+    XCLAIM = writes(512, xclaim).named("xclaim", -6, Keys::ONE).fast().timed().access(key::UPDATE);
+}
+
+/// Parses `min-idle-time`.
+fn min_idle(text: &[u8], command: &str) -> Result<u64, CommandError> {
+    let idle = number::integer(text);
+    let idle =
+        idle.ok_or_else(|| CommandError::invalid(format!("Invalid min-idle-time argument for {command}")))?;
+    Ok(u64::try_from(idle).unwrap_or_default())
+}
+
+/// The options of `XCLAIM`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Claim {
+    min_idle: u64,
+    /// `FORCE`: also claim entries that are not pending.
+    is_forced: bool,
+    just_ids: bool,
+    /// The delivery time to record.
+    at: u64,
+    /// `RETRYCOUNT`
+    count: Option<u64>,
+    /// `LASTID`
+    last: Id,
+}
+
+impl Claim {
+    fn parse<'a>(
+        options: impl Iterator<Item = &'a [u8]>,
+        min_idle: u64,
+        now: u64,
+    ) -> Result<Self, CommandError> {
+        let mut found = Self { min_idle, at: now, ..Self::default() };
+        let mut options = options.peekable();
+        while let Some(option) = options.next() {
+            let known = ["IDLE", "TIME", "RETRYCOUNT", "LASTID"].into_iter().find(|known| is(option, known));
+            if is(option, "FORCE") {
+                found.is_forced = true;
+            } else if is(option, "JUSTID") {
+                found.just_ids = true;
+            } else if let Some(known) = known
+                && let Some(argument) = options.next()
+            {
+                if known == "LASTID" {
+                    found.last = exact_id(argument, 0)?;
+                    continue;
+                }
+                let number = number::integer(argument).ok_or_else(|| {
+                    CommandError::invalid(format!("Invalid {known} option argument for XCLAIM"))
+                })?;
+                // A time in the future comes from a client whose clock is ahead.
+                let past = |time: i64| u64::try_from(time).ok().filter(|time| *time <= now).unwrap_or(now);
+                match known {
+                    "IDLE" => found.at = past((now as i64).saturating_sub(number)),
+                    "TIME" => found.at = past(number),
+                    _ => found.count = u64::try_from(number).ok(),
+                }
+            } else {
+                let option = String::from_utf8_lossy(option);
+                return Err(CommandError::invalid(format!("Unrecognized XCLAIM option '{option}'")));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The new delivery state of an entry, or `None` if `consumer` may not claim it.
+    fn of(&self, before: Option<Delivery>, consumer: &Consumer, now: u64) -> Option<Delivery> {
+        let count = match before {
+            Some(before) if now.saturating_sub(before.at) < self.min_idle => return None,
+            Some(before) => before.count,
+            None if self.is_forced => 1,
+            None => return None,
+        };
+        let count = self.count.unwrap_or(count.wrapping_add(u64::from(!self.just_ids)));
+        Some(Delivery { consumer: consumer.owner, at: self.at, count })
+    }
+}
+
+fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, group_name, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let (stream, mut group) = find_group(ctx, key, group_name, "")?;
+    let idle = min_idle(operands.required()?, "XCLAIM")?;
+    let now = ctx.time()?;
+    let ids: Vec<_> = operands.clone().map_while(|id| Id::parse(id, 0)).collect();
+    let claim = Claim::parse(operands.skip(ids.len()), idle, now)?;
+    ctx.try_charge(cost::STREAM_CLAIM, ids.len())?;
+    if !claim.just_ids {
+        charge_entries(ctx, ids.iter().filter_map(|id| stream.entry(*id)))?;
+    }
+    let mut entries = BytesMut::new();
+    let (is_new, count) = ctx.update_stream(key, |writer| {
+        let (mut consumer, is_new) = find_or_create_consumer(writer, &group, name, now)?;
+        if claim.last > group.last {
+            group.last = claim.last;
+            writer.set_group(group_name, &group);
+        }
+        let mut count = 0;
+        for id in ids {
+            let stream = writer.view();
+            let Some(entry) = stream.entry(id) else {
+                writer.acknowledge(&group, id);
+                continue;
+            };
+            let Some(delivery) = claim.of(stream.delivery(&group, id), &consumer, now) else { continue };
+            if claim.just_ids {
+                write_id(&mut entries, id);
+            } else {
+                write_entry(&mut entries, entry);
+            }
+            writer.deliver(&group, id, &delivery);
+            consumer.active = Some(now);
+            count += 1;
+        }
+        writer.set_consumer(&group, name, &consumer);
+        Ok::<_, CommandError>((is_new, count))
+    })??;
+    if is_new {
+        ctx.notify(Classes::STREAM, "xgroup-createconsumer", key);
+    }
+    write::array(reply, count);
+    reply.unsplit(entries);
+    Ok(())
+}
+
+/// The `COUNT` of `XAUTOCLAIM` without that option.
+const DEFAULT_COUNT: usize = 100;
+
+/// `XAUTOCLAIM` visits at most this many times `COUNT` pending entries.
+const ATTEMPTS_FACTOR: usize = 10;
+
+fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, group_name, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let min_idle = min_idle(operands.required()?, "XAUTOCLAIM")?;
+    let first = first_id(operands.required()?)?;
+    let (mut max, mut just_ids) = (DEFAULT_COUNT, false);
+    while let Some(option) = operands.next() {
+        if is(option, "JUSTID") {
+            just_ids = true;
+        } else if is(option, "COUNT")
+            && let Some(count) = operands.next()
+        {
+            let count = number::integer(count).filter(|count| (1..=i64::MAX / 16).contains(count));
+            max = count.ok_or_else(|| CommandError::invalid("COUNT must be > 0"))? as usize;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let (stream, group) = find_group(ctx, key, group_name, "")?;
+    let now = ctx.time()?;
+    let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+    let mut pending = stream.pending(group.owner, first, Id::MAX);
+    let mut left = max.saturating_mul(ATTEMPTS_FACTOR);
+    while left > 0
+        && claimed.len() + deleted.len() < max
+        && let Some(item) = pending.next()
+    {
+        left -= 1;
+        ctx.try_charge(cost::STREAM_PENDING_READ, 1)?;
+        let (id, delivery) = (item.id(), item.delivery());
+        match stream.entry(id) {
+            None => deleted.push(id),
+            Some(entry) if now.saturating_sub(delivery.at) >= min_idle => claimed.push((entry, delivery)),
+            Some(_) => {}
+        }
+    }
+    let next = pending.next().map(Pending::id).unwrap_or_default();
+    drop(pending);
+    ctx.try_charge(cost::STREAM_PENDING_WRITE, claimed.len() + deleted.len())?;
+    write::array(reply, 3);
+    write_id(reply, next);
+    write::array(reply, claimed.len());
+    if just_ids {
+        claimed.iter().for_each(|(entry, _)| write_id(reply, entry.id()));
+    } else {
+        charge_entries(ctx, claimed.iter().map(|(entry, _)| *entry))?;
+        claimed.iter().for_each(|(entry, _)| write_entry(reply, *entry));
+    }
+    write::array(reply, deleted.len());
+    deleted.iter().for_each(|id| write_id(reply, *id));
+    let claimed: Vec<_> = claimed.into_iter().map(|(entry, delivery)| (entry.id(), delivery.count)).collect();
+    let is_new = ctx.update_stream(key, |writer| {
+        let (mut consumer, is_new) = find_or_create_consumer(writer, &group, name, now)?;
+        if !claimed.is_empty() {
+            consumer.active = Some(now);
+        }
+        writer.set_consumer(&group, name, &consumer);
+        for (id, count) in claimed {
+            let count = count.wrapping_add(u64::from(!just_ids));
+            writer.deliver(&group, id, &Delivery { consumer: consumer.owner, at: now, count });
+        }
+        deleted.iter().for_each(|id| writer.acknowledge(&group, *id));
+        Ok::<_, CommandError>(is_new)
+    })??;
+    if is_new {
+        ctx.notify(Classes::STREAM, "xgroup-createconsumer", key);
+    }
+    Ok(())
+}

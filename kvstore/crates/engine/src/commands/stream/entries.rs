@@ -1,0 +1,392 @@
+//! Commands that add, remove and read entries.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, write};
+
+use super::shared::{
+    ReadRequest, charge_entries, exact_id, first_id, invalid_id, last_id, write_entry, write_id,
+};
+use crate::{
+    commands::common::{integer, ok},
+    exec::{Classes, Context, Timeout, cost, operations, reads, writes},
+    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
+    store::Kind,
+    types::stream::{Id, Stream, encode_fields, unsigned},
+};
+
+operations! {
+    group = "stream";
+
+    /// Appends an entry to a stream and returns its ID.
+    XADD = writes(500, xadd).named("xadd", -5, Keys::ONE).deny_oom().fast().timed().access(key::UPDATE);
+    /// Deletes entries and returns how many existed.
+    XDEL = writes(501, xdel).named("xdel", -3, Keys::ONE).fast().access(key::DELETE);
+    /// Returns the last ID of each stream, for which `$` stands while an `XREAD` blocks.
+    XLAST = reads(509, xlast);
+    /// Returns the number of entries of a stream.
+    XLEN = reads(502, xlen).named("xlen", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Returns the entries in a range of IDs.
+    XRANGE = reads(503, xrange).named("xrange", -4, Keys::ONE);
+    /// Returns the entries after an ID from each of several streams. With BLOCK, waits for one.
+    XREAD = reads(504, xread).named("xread", -4, Keys::STREAMS).movable_keys()
+        .blocks(Kind::Stream, Timeout::BlockOption);
+    /// Returns the entries in a range of IDs, in reverse order.
+    XREVRANGE = reads(505, xrevrange).named("xrevrange", -4, Keys::ONE);
+    /// Sets the last ID of a stream.
+    XSETID = writes(506, xsetid).named("xsetid", -3, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    /// Deletes the oldest entries and returns their number.
+    XTRIM = writes(507, xtrim).named("xtrim", -4, Keys::ONE).access(key::DELETE);
+}
+
+/// Scripts can create larger entries than clients can send, but an entry must fit a reply and a backup block.
+const MAX_ENTRY_BYTES: usize = 32 << 20;
+
+/// The ID argument of `XADD`.
+#[derive(Clone, Copy, Debug)]
+enum NewId {
+    /// `*`
+    Next,
+    /// `millis-*`
+    NextOf(u64),
+    Is(Id),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<Self, CommandError> {
+        match text {
+            b"*" => Ok(Self::Next),
+            [millis @ .., b'-', b'*'] => unsigned(millis).map(Self::NextOf).ok_or_else(invalid_id),
+            _ => exact_id(text, 0).map(Self::Is),
+        }
+    }
+
+    /// The resulting ID, or `None` if it would not be greater than `last`.
+    fn after(
+        self,
+        last: Id,
+        now: impl FnOnce() -> Result<u64, CommandError>,
+    ) -> Result<Option<Id>, CommandError> {
+        let next = last.next();
+        let id = match self {
+            Self::Next => Some(Id::new(now()?, 0)).max(next),
+            Self::NextOf(millis) if millis == last.millis() => next.filter(|next| next.millis() == millis),
+            Self::NextOf(millis) => Some(Id::new(millis, 0)),
+            Self::Is(id) => Some(id),
+        };
+        Ok(id.filter(|id| *id > last))
+    }
+}
+
+/// Which entries trimming keeps.
+#[derive(Clone, Copy, Debug)]
+enum Threshold {
+    /// `MAXLEN`
+    Length(usize),
+    /// `MINID`
+    Id(Id),
+}
+
+/// With `~`, entries are trimmed in multiples of this.
+const BLOCK_ENTRIES: usize = 100;
+
+/// The `LIMIT` of approximate trimming without that option.
+const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES;
+
+/// The options of `XADD` and `XTRIM`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
+    threshold: Option<Threshold>,
+    /// `~`
+    is_approximate: bool,
+    limit: Option<usize>,
+    no_mkstream: bool,
+}
+
+impl Options {
+    /// Parses the options and, for `XADD`, the ID that follows them.
+    fn parse(operands: &mut Operands<'_>, adds: bool) -> Result<(Self, Option<NewId>), CommandError> {
+        let (mut found, mut id) = (Self::default(), None);
+        while let Some(option) = operands.next() {
+            let has_argument = operands.clone().next().is_some();
+            if has_argument && (is(option, "MAXLEN") || is(option, "MINID")) {
+                found.threshold = Some(found.parse_threshold(is(option, "MAXLEN"), operands)?);
+            } else if has_argument && is(option, "LIMIT") {
+                let limit = usize::try_from(integer(operands.required()?)?);
+                found.limit =
+                    Some(limit.map_err(|_| CommandError::invalid("The LIMIT argument must be >= 0."))?);
+            } else if adds && is(option, "NOMKSTREAM") {
+                found.no_mkstream = true;
+            } else if adds {
+                id = Some(NewId::parse(option)?);
+                break;
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        let fail = |message| Err(CommandError::invalid(message));
+        match found.threshold {
+            None if found.limit.unwrap_or_default() > 0 => {
+                fail("syntax error, LIMIT cannot be used without specifying a trimming strategy")
+            }
+            None if !adds => fail("syntax error, XTRIM must be called with a trimming strategy"),
+            _ if found.limit.is_some() && !found.is_approximate => {
+                fail("syntax error, LIMIT cannot be used without the special ~ option")
+            }
+            _ => Ok((found, id)),
+        }
+    }
+
+    fn parse_threshold(
+        &mut self,
+        is_length: bool,
+        operands: &mut Operands<'_>,
+    ) -> Result<Threshold, CommandError> {
+        if self.threshold.is_some() {
+            return Err(CommandError::invalid(
+                "syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        let mut threshold = operands.required()?;
+        self.is_approximate = false;
+        if matches!(threshold, b"~" | b"=")
+            && let Some(next) = operands.clone().next()
+        {
+            self.is_approximate = threshold == b"~";
+            operands.next();
+            threshold = next;
+        }
+        if !is_length {
+            return exact_id(threshold, 0).map(Threshold::Id);
+        }
+        let length = usize::try_from(integer(threshold)?);
+        length.map(Threshold::Length).map_err(|_| CommandError::invalid("The MAXLEN argument must be >= 0."))
+    }
+
+    /// The number of entries to trim.
+    fn removed(&self, stream: Stream<'_>) -> usize {
+        let entries = stream.entries().len();
+        let old = match self.threshold {
+            None => 0,
+            Some(Threshold::Length(length)) => entries.saturating_sub(length),
+            Some(Threshold::Id(id)) => stream.before(id),
+        };
+        let limit = match self.limit.unwrap_or(DEFAULT_LIMIT) {
+            0 => usize::MAX,
+            limit => limit,
+        };
+        if !self.is_approximate || old == entries && old <= limit {
+            return old;
+        }
+        old.min(limit) / BLOCK_ENTRIES * BLOCK_ENTRIES
+    }
+}
+
+fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (options, id) = Options::parse(&mut operands, true)?;
+    let fields = operands.clone().count();
+    let Some(new) = id.filter(|_| fields > 0 && fields.is_multiple_of(2)) else {
+        return Err(CommandError::WrongArity("xadd".into()));
+    };
+    if matches!(new, NewId::Is(Id::MIN)) {
+        return Err(CommandError::invalid("The ID specified in XADD must be greater than 0-0"));
+    }
+    let stream = ctx.stream(key)?;
+    if stream.is_none() && options.no_mkstream {
+        write::null(reply);
+        return Ok(());
+    }
+    let last = stream.unwrap_or_default().metadata().last;
+    if last == Id::MAX {
+        return Err(CommandError::invalid(
+            "The stream has exhausted the last possible ID, unable to add more items",
+        ));
+    }
+    let id = new.after(last, || ctx.time())?.ok_or_else(|| {
+        CommandError::invalid("The ID specified in XADD is equal or smaller than the target stream top item")
+    })?;
+    let entry = encode_fields(operands);
+    if ctx.is_metered() && entry.len() > MAX_ENTRY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "an entry of a stream has at most {MAX_ENTRY_BYTES} bytes"
+        )));
+    }
+    let removed = ctx.update_stream(key, |writer| {
+        writer.add_entry(id, &entry);
+        let removed = options.removed(writer.view());
+        writer.trim(removed);
+        removed
+    })?;
+    ctx.notify(Classes::STREAM, "xadd", key);
+    if removed > 0 {
+        ctx.notify(Classes::STREAM, "xtrim", key);
+    }
+    write_id(reply, id);
+    Ok(())
+}
+
+fn xtrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (options, _) = Options::parse(&mut operands, false)?;
+    let removed = ctx.stream(key)?.map_or(0, |stream| options.removed(stream));
+    if removed > 0 {
+        ctx.update_stream(key, |writer| writer.trim(removed))?;
+        ctx.notify(Classes::STREAM, "xtrim", key);
+    }
+    write::count(reply, removed as u64);
+    Ok(())
+}
+
+fn xdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let Some(stream) = ctx.stream(key)? else {
+        write::integer(reply, 0);
+        return Ok(());
+    };
+    let ids = operands.map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let mut ids: Vec<_> = ids.into_iter().filter(|id| stream.entry(*id).is_some()).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    if let Some(greatest) = ids.last() {
+        ctx.try_charge(cost::STREAM_WRITE, ids.len())?;
+        ctx.update_stream(key, |writer| {
+            ids.iter().for_each(|id| writer.remove_entry(*id));
+            let mut metadata = writer.view().metadata();
+            metadata.deleted = metadata.deleted.max(*greatest);
+            writer.set_metadata(&metadata);
+        })?;
+        ctx.notify(Classes::STREAM, "xdel", key);
+    }
+    write::count(reply, ids.len() as u64);
+    Ok(())
+}
+
+fn xlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let stream = ctx.stream(operands.required()?)?.unwrap_or_default();
+    write::count(reply, stream.entries().len() as u64);
+    Ok(())
+}
+
+fn xlast(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::array(reply, operands.clone().count());
+    for key in operands {
+        write_id(reply, ctx.stream(key)?.unwrap_or_default().metadata().last);
+    }
+    Ok(())
+}
+
+fn xrange(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    range(ctx, operands, false, reply)
+}
+
+fn xrevrange(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    range(ctx, operands, true, reply)
+}
+
+fn range(ctx: &Context<'_>, mut operands: Operands<'_>, is_reversed: bool, reply: &mut BytesMut) -> Outcome {
+    let (key, one, other) = (operands.required()?, operands.required()?, operands.required()?);
+    let (first, last) = if is_reversed { (other, one) } else { (one, other) };
+    let (first, last) = (first_id(first)?, last_id(last)?);
+    let mut max = usize::MAX;
+    while let Some(option) = operands.next() {
+        let count = operands.next().filter(|_| is(option, "COUNT")).ok_or(CommandError::Syntax)?;
+        max = usize::try_from(integer(count)?).unwrap_or_default();
+    }
+    let Some(stream) = ctx.stream(key)? else {
+        write::array(reply, 0);
+        return Ok(());
+    };
+    if max == 0 {
+        write::null_array(reply);
+        return Ok(());
+    }
+    let (from, upto) = (stream.before(first), stream.up_to(last));
+    let count = upto.saturating_sub(from).min(max);
+    let from = if is_reversed { upto - count } else { from };
+    let entries = stream.entries().from(from).take(count);
+    charge_entries(ctx, entries.clone())?;
+    write::array(reply, count);
+    if is_reversed {
+        stream.entries().back_from(upto).take(count).for_each(|entry| write_entry(reply, entry));
+    } else {
+        entries.for_each(|entry| write_entry(reply, entry));
+    }
+    Ok(())
+}
+
+fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let request = ReadRequest::parse(ctx, operands, false)?;
+    let mut found = Vec::new();
+    for (key, id) in request.streams {
+        let stream = ctx.stream(key)?.unwrap_or_default();
+        let after = match id {
+            b"$" => stream.metadata().last,
+            // `+` includes the last entry.
+            b"+" => stream.last_id().previous().unwrap_or_default(),
+            b">" => {
+                return Err(CommandError::invalid(
+                    "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ));
+            }
+            _ => exact_id(id, 0)?,
+        };
+        let (from, end) = (stream.up_to(after), stream.entries().len());
+        if from < end {
+            found.push((key, stream.entries().from(from).take(request.max)));
+        }
+    }
+    charge_entries(ctx, found.iter().flat_map(|(_, entries)| entries.clone()))?;
+    if found.is_empty() {
+        write::null_array(reply);
+        return Ok(());
+    }
+    write::lists(reply, found.len());
+    for (key, entries) in found {
+        write::bulk(reply, key);
+        write::array(reply, entries.clone().count());
+        entries.for_each(|entry| write_entry(reply, entry));
+    }
+    Ok(())
+}
+
+fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, last) = (operands.required()?, exact_id(operands.required()?, 0)?);
+    let (mut added, mut deleted) = (None, Id::MIN);
+    let fail = |message| Err(CommandError::invalid(message));
+    while let Some(option) = operands.next() {
+        let argument = operands.next().ok_or(CommandError::Syntax)?;
+        if is(option, "ENTRIESADDED") {
+            added = Some(u64::try_from(integer(argument)?));
+            if added.is_some_and(|added| added.is_err()) {
+                return fail("entries_added must be positive");
+            }
+        } else if is(option, "MAXDELETEDID") {
+            deleted = exact_id(argument, 0)?;
+            if last < deleted {
+                return fail("The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+            }
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let added = added.and_then(Result::ok);
+    let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
+    let (mut metadata, entries) = (stream.metadata(), stream.entries().len() as u64);
+    if last < metadata.deleted {
+        return fail("The ID specified in XSETID is smaller than current max_deleted_entry_id");
+    }
+    if last < stream.last_id() {
+        return fail("The ID specified in XSETID is smaller than the target stream top item");
+    }
+    if added.is_some_and(|added| added < entries) {
+        return fail("The entries_added specified in XSETID is smaller than the target stream length");
+    }
+    metadata.last = last;
+    metadata.added = added.unwrap_or(metadata.added);
+    if deleted > Id::MIN {
+        metadata.deleted = deleted;
+    }
+    ctx.update_stream(key, |writer| writer.set_metadata(&metadata))?;
+    ctx.notify(Classes::STREAM, "xsetid", key);
+    ok(reply)
+}

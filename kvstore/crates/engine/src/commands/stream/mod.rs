@@ -1,0 +1,12 @@
+//! Stream commands.
+
+pub(crate) mod claim;
+pub(crate) mod entries;
+pub(crate) mod groups;
+pub(crate) mod info;
+mod shared;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::{groups::undelivered, shared::ReadRequest};

@@ -1,0 +1,191 @@
+//! What the stream commands share: IDs, entries in replies, and looking up groups.
+
+use bytes::BytesMut;
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::integer,
+    exec::{Context, cost},
+    spec::{CommandError, MAX_REPLY_BYTES, Operands, Outcome},
+    types::stream::{Consumer, Entry, Group, Id, Stream, StreamMut},
+};
+
+/// Fails if the reply already exceeds the size limit.
+pub(super) fn check_length(reply: &BytesMut) -> Outcome {
+    if reply.len() <= MAX_REPLY_BYTES {
+        return Ok(());
+    }
+    Err(CommandError::invalid(format!("one reply may have {MAX_REPLY_BYTES} bytes; ask for less at once")))
+}
+
+pub(super) fn invalid_id() -> CommandError {
+    CommandError::invalid("Invalid stream ID specified as stream command argument")
+}
+
+/// Parses an ID. `default_sequence` applies if it has no sequence number.
+pub(super) fn exact_id(text: &[u8], default_sequence: u64) -> Result<Id, CommandError> {
+    Id::parse(text, default_sequence).ok_or_else(invalid_id)
+}
+
+/// Like [`exact_id`], but also accepts `-` and `+`.
+pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Result<Id, CommandError> {
+    match text {
+        b"-" => Ok(Id::MIN),
+        b"+" => Ok(Id::MAX),
+        _ => exact_id(text, default_sequence),
+    }
+}
+
+/// Parses the start of a range, which is exclusive after `(`.
+pub(super) fn first_id(text: &[u8]) -> Result<Id, CommandError> {
+    match text {
+        [b'(', id @ ..] if !id.is_empty() => {
+            exact_id(id, 0)?.next().ok_or_else(|| CommandError::invalid("invalid start ID for the interval"))
+        }
+        _ => any_id(text, 0),
+    }
+}
+
+/// Parses the end of a range, which is exclusive after `(`.
+pub(super) fn last_id(text: &[u8]) -> Result<Id, CommandError> {
+    match text {
+        [b'(', id @ ..] if !id.is_empty() => {
+            let id = exact_id(id, u64::MAX)?.previous();
+            id.ok_or_else(|| CommandError::invalid("invalid end ID for the interval"))
+        }
+        _ => any_id(text, u64::MAX),
+    }
+}
+
+pub(super) fn write_id(reply: &mut BytesMut, id: Id) {
+    write::bulk(reply, id.to_string().as_bytes());
+}
+
+/// Writes the ID of an entry, and its fields and values.
+pub(super) fn write_entry(reply: &mut BytesMut, entry: Entry<'_>) {
+    write::array(reply, 2);
+    write_id(reply, entry.id());
+    let (count, fields) = entry.fields();
+    write::array(reply, count);
+    fields.for_each(|field| write::bulk(reply, field));
+}
+
+/// Charges for replying with these entries. Fails if they exceed the size limit or the budget.
+pub(super) fn charge_entries<'a>(ctx: &Context<'_>, entries: impl Iterator<Item = Entry<'a>>) -> Outcome {
+    let (mut count, mut bytes) = (0, 0);
+    for entry in entries {
+        (count, bytes) = (count + 1, bytes + entry.bytes());
+        if bytes > MAX_REPLY_BYTES {
+            return Err(CommandError::invalid(format!(
+                "the entries have more than {MAX_REPLY_BYTES} bytes, the most of one reply; ask for fewer with COUNT"
+            )));
+        }
+    }
+    ctx.try_charge(cost::STREAM_READ, count)?;
+    ctx.try_charge(cost::MEMBER_BYTES, bytes)
+}
+
+/// The arguments of `XREAD` or `XREADGROUP`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadRequest<'a> {
+    /// The maximum number of entries per stream.
+    pub(super) max: usize,
+    /// The names of the group and the consumer.
+    pub(crate) group: Option<(&'a [u8], &'a [u8])>,
+    /// `NOACK`
+    pub(super) no_ack: bool,
+    /// Each key with its unparsed ID.
+    pub(super) streams: Vec<(&'a [u8], &'a [u8])>,
+}
+
+impl<'a> ReadRequest<'a> {
+    /// `BLOCK` is only validated, because blocking is up to the server.
+    pub(crate) fn parse(
+        ctx: &Context<'_>,
+        mut operands: Operands<'a>,
+        in_group: bool,
+    ) -> Result<Self, CommandError> {
+        let name = if in_group { "XREADGROUP" } else { "XREAD" };
+        let mut found = Self { max: usize::MAX, ..Self::default() };
+        while let Some(option) = operands.next() {
+            let arguments = operands.clone().take(2).count();
+            if is(option, "BLOCK") && arguments > 0 {
+                check_block(ctx, operands.required()?)?;
+            } else if is(option, "COUNT") && arguments > 0 {
+                let count = integer(operands.required()?)?;
+                found.max = usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
+            } else if is(option, "STREAMS") && arguments > 0 {
+                let all: Vec<_> = operands.collect();
+                let (keys, ids) = all.split_at(all.len() / 2);
+                if keys.len() != ids.len() {
+                    return Err(CommandError::invalid(format!(
+                        "Unbalanced '{}' list of streams: for each stream key an ID or '{}' must be specified.",
+                        name.to_lowercase(),
+                        if in_group { '>' } else { '$' }
+                    )));
+                }
+                found.streams = keys.iter().copied().zip(ids.iter().copied()).collect();
+                return if in_group && found.group.is_none() {
+                    Err(CommandError::invalid("Missing GROUP option for XREADGROUP"))
+                } else {
+                    Ok(found)
+                };
+            } else if is(option, "GROUP") && arguments > 1 && in_group {
+                found.group = Some((operands.required()?, operands.required()?));
+            } else if is(option, "NOACK") && in_group {
+                found.no_ack = true;
+            } else if is(option, "GROUP") && arguments > 1 || is(option, "NOACK") {
+                return Err(CommandError::invalid(format!(
+                    "The {} option is only supported by XREADGROUP. You called XREAD instead.",
+                    option.to_ascii_uppercase().escape_ascii()
+                )));
+            } else {
+                break;
+            }
+        }
+        Err(CommandError::Syntax)
+    }
+}
+
+/// Validates the argument of `BLOCK`.
+fn check_block(ctx: &Context<'_>, millis: &[u8]) -> Outcome {
+    let fail = |message| Err(CommandError::invalid(message));
+    match number::integer(millis) {
+        None => fail("timeout is not an integer or out of range"),
+        Some(..0) => fail("timeout is negative"),
+        Some(millis) if u64::MAX / 2 - ctx.now() < millis as u64 => fail("timeout is out of range"),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Looks up a stream and its group, or fails with `NOGROUP` and `suffix`.
+pub(super) fn find_group<'a>(
+    ctx: &'a Context<'_>,
+    key: &[u8],
+    name: &[u8],
+    suffix: &str,
+) -> Result<(Stream<'a>, Group), CommandError> {
+    let found = ctx.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)));
+    found.ok_or_else(|| {
+        let [key, name] = [key, name].map(String::from_utf8_lossy);
+        CommandError::NoGroup(format!("No such key '{key}' or consumer group '{name}'{suffix}"))
+    })
+}
+
+/// Looks up or creates a consumer. Returns it and whether it is new.
+pub(super) fn find_or_create_consumer(
+    writer: &mut StreamMut<'_>,
+    group: &Group,
+    name: &[u8],
+    now: u64,
+) -> Result<(Consumer, bool), CommandError> {
+    match writer.view().consumer(group, name) {
+        Some(consumer) => Ok((Consumer { seen: now, ..consumer }, false)),
+        None => Ok((writer.add_consumer(group, name, now)?, true)),
+    }
+}
+
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+    let [key, group] = [key, group].map(String::from_utf8_lossy);
+    CommandError::NoGroup(format!("No such consumer group '{group}' for key name '{key}'"))
+}

@@ -1,0 +1,337 @@
+//! Commands that read and write whole strings, ranges and counters.
+
+use bytes::{BufMut, BytesMut};
+use kvstore_resp::{is, number, write};
+
+use crate::{
+    commands::common::{TimeUnit, TtlOption, expire_at, integer, ok, write_optional},
+    exec::{Classes, Context, cost, operations, reads, writes},
+    spec::{
+        CommandError, KeyFlags, Keys, MAX_REPLY_BYTES, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key,
+    },
+    store::{Kind, Record},
+    types::{long_double::LongDouble, string::substring},
+};
+
+operations! {
+    group = "string";
+
+    /// Appends to the value of a key.
+    APPEND = writes(4, append).named("append", 3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    /// Sets a key if it has an expected value, and returns whether it did.
+    CAS = writes(10, cas).named("cas", 4, Keys::ONE).deny_oom().fast();
+    /// Decrements an integer by one.
+    DECR = writes(6, decr).named("decr", 2, Keys::ONE).deny_oom().fast();
+    /// Decrements an integer.
+    DECRBY = writes(8, decrby).named("decrby", 3, Keys::ONE).deny_oom().fast();
+    /// Returns the value of a key.
+    GET = reads(128, get).named("get", 2, Keys::ONE).fast();
+    /// Returns the value of a key and deletes the key.
+    GETDEL = writes(256, getdel).named("getdel", 2, Keys::ONE).fast().access(key::READ_AND_DELETE);
+    /// Returns the value of a key and changes its TTL.
+    GETEX = writes(269, getex).named("getex", -2, Keys::ONE).fast().timed();
+    /// Returns a substring of a value.
+    GETRANGE = reads(259, getrange).named("getrange", 4, Keys::ONE);
+    /// Sets a key and returns its old value.
+    GETSET = writes(257, getset).named("getset", 3, Keys::ONE).deny_oom().fast();
+    /// Increments an integer by one.
+    INCR = writes(5, incr).named("incr", 2, Keys::ONE).deny_oom().fast();
+    /// Increments an integer.
+    INCRBY = writes(7, incrby).named("incrby", 3, Keys::ONE).deny_oom().fast();
+    /// Increments a floating-point number.
+    INCRBYFLOAT = writes(300, incrbyfloat).named("incrbyfloat", 3, Keys::ONE).deny_oom().fast();
+    /// Returns the values of keys.
+    MGET = reads(129, mget).named("mget", -2, Keys::ALL).fast();
+    /// Sets several keys atomically.
+    MSET = writes(3, mset).named("mset", -3, Keys::PAIRS).deny_oom().access(key::OVERWRITE);
+    /// Sets several keys atomically if none of them exists.
+    MSETNX = writes(318, msetnx).named("msetnx", -3, Keys::PAIRS).deny_oom().access(key::CREATE);
+    /// Sets a key with a TTL in milliseconds.
+    PSETEX = writes(268, psetex).named("psetex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
+    /// Sets the value of a key, optionally with a condition and a TTL.
+    SET = writes(1, set).named("set", -3, Keys::ONE).deny_oom().timed_from(3)
+        .access_by_options(set_key_flags);
+    /// Sets a key with a TTL in seconds.
+    SETEX = writes(267, setex).named("setex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
+    /// Sets a key if it does not exist.
+    SETNX = writes(2, setnx).named("setnx", 3, Keys::ONE).deny_oom().fast().access(key::CREATE);
+    /// Overwrites part of a value, starting at an offset.
+    SETRANGE = writes(258, setrange).named("setrange", 4, Keys::ONE).deny_oom().access(key::UPDATE);
+    /// Returns the length of a value.
+    STRLEN = reads(130, strlen).named("strlen", 2, Keys::ONE).fast().access(key::METADATA);
+    /// Returns a substring of a value. The former name of GETRANGE.
+    SUBSTR = GETRANGE.alias("substr");
+}
+
+fn get(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write_optional(reply, ctx.string(operands.required()?)?);
+    Ok(())
+}
+
+fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let values = operands.clone().filter_map(|key| ctx.get(key));
+    let bytes: usize = values.map(|record| record.value().len()).sum();
+    if bytes > MAX_REPLY_BYTES {
+        return Err(CommandError::invalid(format!(
+            "the values have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer keys at once"
+        )));
+    }
+    write::array(reply, operands.clone().count());
+    for key in operands {
+        // As in Redis, a value of another type yields a null.
+        write_optional(reply, ctx.string(key).ok().flatten());
+    }
+    Ok(())
+}
+
+fn strlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let string = ctx.string(operands.required()?)?;
+    write::count(reply, string.map_or(0, |string| string.len() as u64));
+    Ok(())
+}
+
+fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, new) = (operands.required()?, operands.required()?);
+    let (mut if_exists, mut get, mut ttl) = (None, false, TtlOption::Clear);
+    while let Some(option) = operands.next() {
+        if is(option, "NX") && if_exists != Some(true) {
+            if_exists = Some(false);
+        } else if is(option, "XX") && if_exists != Some(false) {
+            if_exists = Some(true);
+        } else if is(option, "GET") {
+            get = true;
+        } else {
+            ttl = ttl.with(ctx, option, &mut operands)?;
+        }
+    }
+    let expires_at = match ttl {
+        TtlOption::Clear => None,
+        TtlOption::Keep => ctx.get(key).and_then(Record::expires_at),
+        TtlOption::Set(unit, amount) => Some(unit.expires_at(ctx, amount, "set")?),
+    };
+    if get {
+        write_optional(reply, ctx.string(key)?);
+    }
+    let allowed = if_exists.is_none_or(|wanted| ctx.get(key).is_some() == wanted);
+    if allowed {
+        ctx.set_with_expiry(key, new, expires_at);
+        ctx.notify(Classes::STRING, "set", key);
+        if matches!(ttl, TtlOption::Set(..)) {
+            ctx.notify(Classes::GENERIC, "expire", key);
+        }
+    }
+    if !get {
+        reply.put_slice(if allowed { write::OK } else { write::NULL });
+    }
+    Ok(())
+}
+
+fn setnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, value) = (operands.required()?, operands.required()?);
+    let free = ctx.get(key).is_none();
+    if free {
+        ctx.set(key, value);
+        ctx.notify(Classes::STRING, "set", key);
+    }
+    write::integer(reply, i64::from(free));
+    Ok(())
+}
+
+/// Checks that every key has a value.
+fn check_pairs(command: &str, operands: &Operands<'_>) -> Outcome {
+    if operands.clone().count() % 2 == 1 {
+        return Err(CommandError::WrongArity(command.into()));
+    }
+    Ok(())
+}
+
+fn mset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    check_pairs("mset", &operands)?;
+    while let (Some(key), Some(value)) = (operands.next(), operands.next()) {
+        ctx.set(key, value);
+        ctx.notify(Classes::STRING, "set", key);
+    }
+    ok(reply)
+}
+
+fn msetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    check_pairs("msetnx", &operands)?;
+    let are_free = operands.clone().step_by(2).all(|key| ctx.get(key).is_none());
+    while are_free && let (Some(key), Some(value)) = (operands.next(), operands.next()) {
+        ctx.set(key, value);
+        ctx.notify(Classes::STRING, "set", key);
+    }
+    write::integer(reply, are_free.into());
+    Ok(())
+}
+
+fn append(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, suffix) = (operands.required()?, operands.required()?);
+    let present = ctx.string(key)?.map_or(0, <[u8]>::len);
+    if present + suffix.len() > MAX_VALUE_BYTES {
+        return Err(CommandError::ValueTooLong);
+    }
+    let len = ctx.keyspace_mut().append(key, suffix);
+    ctx.notify(Classes::STRING, "append", key);
+    write::count(reply, len as u64);
+    Ok(())
+}
+
+fn incr(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    add(ctx, operands.required()?, 1, reply)
+}
+
+fn decr(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    add(ctx, operands.required()?, -1, reply)
+}
+
+fn incrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let amount = integer(operands.required()?)?;
+    add(ctx, key, amount, reply)
+}
+
+fn decrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let amount = integer(operands.required()?)?;
+    let amount = amount.checked_neg().ok_or_else(|| CommandError::invalid("decrement would overflow"))?;
+    add(ctx, key, amount, reply)
+}
+
+fn add(ctx: &mut Context<'_>, key: &[u8], amount: i64, reply: &mut BytesMut) -> Outcome {
+    let present = match ctx.string(key)? {
+        Some(string) => integer(string)?,
+        None => 0,
+    };
+    let sum = present.checked_add(amount).ok_or(CommandError::Overflow)?;
+    number::digits(sum, |text| ctx.set_keeping_expiry(key, text));
+    ctx.notify(Classes::STRING, "incrby", key);
+    write::integer(reply, sum);
+    Ok(())
+}
+
+fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, old, new) = (operands.required()?, operands.required()?, operands.required()?);
+    let equal = ctx.string(key)? == Some(old);
+    if equal {
+        ctx.set_keeping_expiry(key, new);
+        ctx.notify(Classes::STRING, "set", key);
+    }
+    write::integer(reply, i64::from(equal));
+    Ok(())
+}
+
+fn getdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    write_optional(reply, ctx.string(key)?);
+    if ctx.remove(key).is_some() {
+        ctx.notify(Classes::GENERIC, "del", key);
+    }
+    Ok(())
+}
+
+fn getset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, value) = (operands.required()?, operands.required()?);
+    write_optional(reply, ctx.string(key)?);
+    ctx.set(key, value);
+    ctx.notify(Classes::STRING, "set", key);
+    Ok(())
+}
+
+fn incrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let (key, amount) = (operands.required()?, operands.required()?);
+    let number = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotAFloat);
+    let present = number(ctx.string(key)?.unwrap_or(b"0"))?;
+    let sum = present.plus(number(amount)?);
+    let sum =
+        sum.ok_or_else(|| CommandError::invalid("increment would produce NaN or Infinity"))?.to_string();
+    ctx.set_keeping_expiry(key, sum.as_bytes());
+    ctx.notify(Classes::STRING, "incrbyfloat", key);
+    write::bulk(reply, sum.as_bytes());
+    Ok(())
+}
+
+fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let offset = integer(operands.required()?)?;
+    let part = operands.required()?;
+    let offset = usize::try_from(offset).map_err(|_| CommandError::invalid("offset is out of range"))?;
+    let present = ctx.string(key)?.map_or(0, <[u8]>::len);
+    let len = if part.is_empty() {
+        // An empty write neither creates the key nor pads its value.
+        present
+    } else if offset.saturating_add(part.len()) > MAX_VALUE_BYTES {
+        return Err(CommandError::ValueTooLong);
+    } else {
+        ctx.charge(cost::STRING_BYTES, offset);
+        let len = ctx.keyspace_mut().overwrite(key, offset, part);
+        ctx.notify(Classes::STRING, "setrange", key);
+        len
+    };
+    write::count(reply, len as u64);
+    Ok(())
+}
+
+fn getrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let mut bound = || integer(operands.required()?);
+    let (first, last) = (bound()?, bound()?);
+    let value = ctx.string(key)?.unwrap_or_default();
+    write::bulk(reply, substring(value, first, last));
+    Ok(())
+}
+
+fn set_expiring(
+    unit: TimeUnit,
+    command: &str,
+    ctx: &mut Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    let (key, amount, value) = (operands.required()?, operands.required()?, operands.required()?);
+    let expires_at = unit.expires_at(ctx, amount, command)?;
+    ctx.set_with_expiry(key, value, Some(expires_at));
+    ctx.notify(Classes::STRING, "set", key);
+    ctx.notify(Classes::GENERIC, "expire", key);
+    ok(reply)
+}
+
+fn setex(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    set_expiring(TimeUnit::Seconds, "setex", ctx, operands, reply)
+}
+
+fn psetex(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    set_expiring(TimeUnit::Millis, "psetex", ctx, operands, reply)
+}
+
+fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (mut ttl, mut persist) = (TtlOption::Clear, false);
+    while let Some(option) = operands.next() {
+        if is(option, "PERSIST") && ttl == TtlOption::Clear {
+            persist = true;
+        } else if persist || is(option, "KEEPTTL") {
+            return Err(CommandError::Syntax);
+        } else {
+            ttl = ttl.with(ctx, option, &mut operands)?;
+        }
+    }
+    let Some(record) = ctx.find(key, Kind::String)?.cloned() else {
+        write::null(reply);
+        return Ok(());
+    };
+    if let TtlOption::Set(unit, amount) = ttl {
+        let expires_at = unit.expires_at(ctx, amount, "getex")?;
+        expire_at(ctx, key, expires_at);
+    } else if persist && record.expires_at().is_some() {
+        ctx.set_expiry(key, None);
+        ctx.notify(Classes::GENERIC, "persist", key);
+    }
+    write_optional(reply, Some(record.value()));
+    Ok(())
+}
+
+/// `SET` reads the key only with the `GET` option.
+fn set_key_flags(args: &mut dyn Iterator<Item = &[u8]>) -> KeyFlags {
+    if args.skip(3).any(|option| is(option, "GET")) { key::READ_AND_UPDATE } else { key::OVERWRITE }
+}

@@ -1,0 +1,4 @@
+//! String commands.
+
+pub(crate) mod basic;
+pub(crate) mod lcs;

@@ -1,0 +1,101 @@
+//! The one path by which operations run, whether they come from the log, a query, a transaction or a script.
+
+use bytes::BytesMut;
+
+use super::registry;
+use crate::{
+    exec::{Context, Dispatch, EventBuffer, Handler, Operation, cost},
+    spec::{ClusterVersion, CommandError, Opcode, Operands, Outcome, codec, finish_reply},
+    store::Store,
+};
+
+pub(crate) struct Dispatcher;
+
+impl Dispatch for Dispatcher {
+    fn by_opcode(&self, code: Opcode) -> Option<&'static Operation> {
+        registry::by_opcode(code)
+    }
+
+    fn by_name(&self, name: &[u8]) -> Option<&'static Operation> {
+        registry::named(name)
+    }
+
+    #[inline]
+    fn execute(
+        &self,
+        ctx: &mut Context<'_>,
+        operation: &Operation,
+        operands: Operands<'_>,
+        reply: &mut BytesMut,
+    ) -> Outcome {
+        if operation.is_write() && ctx.is_read_only() {
+            return Err(CommandError::WriteInQuery);
+        }
+        // Servers do not propose such an operation. If one did, all replicas would reject it alike.
+        if operation.since > ctx.version() {
+            return Err(CommandError::NotEnabled { required: operation.since, current: ctx.version() });
+        }
+        match operation.handler {
+            Handler::Read(run) => run(ctx, operands, reply),
+            Handler::Write(run) => run(ctx, operands, reply),
+            Handler::Nested(run) if operation.is_write() => run(self, ctx, operands, reply),
+            Handler::Nested(run) => ctx.read_only(|ctx| run(self, ctx, operands, reply)),
+        }
+    }
+}
+
+/// Applies one log entry and writes its reply to the empty buffer `reply`. Returns the cost units used.
+///
+/// An entry that only a newer release understands is an error, which halts the replica: skipping it would
+/// diverge from the replicas that execute it. Garbage is garbage to every release, so it gets an error reply.
+#[inline]
+pub(crate) fn apply_entry(
+    store: &mut Store,
+    events: &mut EventBuffer,
+    entry: &[u8],
+    reply: &mut BytesMut,
+) -> Result<u64, String> {
+    let Ok((header, code, operands)) = codec::decode_with_header(entry) else {
+        if codec::is_newer(entry) {
+            let format = entry.first().copied().unwrap_or_default();
+            return Err(format!(
+                "a log entry has format {format}; this node runs an older version: upgrade it"
+            ));
+        }
+        store.advance(None);
+        finish_reply(Err(CommandError::Malformed), reply);
+        return Ok(0);
+    };
+    let operation = registry::by_opcode(code).ok_or_else(|| unknown_opcode(code))?;
+    store.advance(header.time);
+    let mut ctx = Context::for_write(store, Some(events), header);
+    ctx.charge(cost::COMMAND, 1);
+    let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
+    if ctx.version() > ClusterVersion::NEWEST {
+        return Err(ctx.version().unsupported());
+    }
+    finish_reply(outcome, reply);
+    Ok(cost::BUDGET - ctx.budget())
+}
+
+/// Answers a query in the empty buffer `reply`. Returns the cost units used. `seed` drives random choices,
+/// which need not match between replicas.
+#[inline]
+pub(crate) fn answer_query(store: &Store, query: &[u8], seed: u64, reply: &mut BytesMut) -> u64 {
+    let mut used = 0;
+    let outcome =
+        codec::decode_with_header(query).map_err(CommandError::from).and_then(|(header, code, operands)| {
+            let operation =
+                registry::by_opcode(code).ok_or_else(|| CommandError::invalid(unknown_opcode(code)))?;
+            let mut ctx = Context::for_query(store, header, seed);
+            let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
+            used = cost::BUDGET - ctx.budget();
+            outcome
+        });
+    finish_reply(outcome, reply);
+    used
+}
+
+fn unknown_opcode(code: Opcode) -> String {
+    format!("unknown operation {code}; this node runs an older version: upgrade it")
+}

@@ -1,0 +1,18 @@
+//! The registry, the dispatcher, and the operations that execute other operations.
+
+#![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
+
+pub(crate) mod acl;
+pub(crate) mod dispatcher;
+pub(crate) mod probe;
+pub(crate) mod registry;
+pub(crate) mod script;
+pub(crate) mod transaction;
+
+pub(crate) use self::{
+    dispatcher::{Dispatcher, answer_query, apply_entry},
+    probe::{Ready, probe},
+    registry::named,
+    script::eval::{EVAL, EVALSHA},
+    transaction::EXEC,
+};

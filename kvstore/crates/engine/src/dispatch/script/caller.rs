@@ -1,0 +1,179 @@
+//! `redis.call`: the checks and costs of the commands that a script calls.
+
+use std::borrow::Cow;
+
+use bytes::BytesMut;
+use kvstore_lua::{Host, Version};
+use kvstore_resp::is;
+
+use super::{grant::Grant, local};
+use crate::{
+    exec::{Context, Dispatch, KeyAccess, Operation, cost},
+    spec::{Command, CommandError, Flags, MAX_VALUE_BYTES, Outcome, codec, finish_reply, normalize_nulls},
+};
+
+/// Commands that Redis has and forbids in scripts. Other commands without an operation count as unknown.
+const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
+    monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
+    sunsubscribe unsubscribe unwatch wait watch";
+
+/// Executes the calls of one script.
+pub(super) struct Caller<'a, 's> {
+    dispatch: &'a dyn Dispatch,
+    ctx: &'a mut Context<'s>,
+    /// The group that serves the script's first key.
+    group: usize,
+    /// The user's permissions, if they are restricted.
+    grant: Option<&'a Grant<'a>>,
+    /// Whether to reject commands that add data. Cleared by the first write, as in Redis.
+    is_out_of_memory: bool,
+    /// The cost units that the commands have charged to the context.
+    charged: u64,
+    /// The current command, encoded as in the log.
+    command: BytesMut,
+}
+
+impl<'a, 's> Caller<'a, 's> {
+    pub(super) fn new(
+        dispatch: &'a dyn Dispatch,
+        ctx: &'a mut Context<'s>,
+        keys: &[&[u8]],
+        grant: Option<&'a Grant<'a>>,
+        is_out_of_memory: bool,
+    ) -> Self {
+        let group = ctx.store().shards.group_of(keys.first().copied().unwrap_or_default());
+        Self { dispatch, ctx, group, grant, is_out_of_memory, charged: 0, command: BytesMut::new() }
+    }
+
+    /// Charges the rest of the `steps` that the interpreter has counted, which include the commands' costs.
+    pub(super) fn finish(&self, steps: u64) {
+        self.ctx.charge(cost::SCRIPT_STEP, steps.saturating_sub(self.charged) as usize);
+    }
+
+    /// Executes a call. Returns the number of bytes that it touched, excluding its reply.
+    fn execute(&mut self, arguments: &[&[u8]], reply: &mut BytesMut) -> Result<usize, CommandError> {
+        let (name, operands) = arguments.split_first().ok_or(UNKNOWN_COMMAND)?;
+        // Clients cannot send anything longer, and snapshots rely on that.
+        if arguments.iter().any(|argument| argument.len() > MAX_VALUE_BYTES) {
+            return Err(CommandError::ValueTooLong);
+        }
+        let Some(operation) =
+            self.dispatch.by_name(name).filter(|operation| operation.since <= self.ctx.version())
+        else {
+            return self.execute_local(name, arguments, reply).map(|()| 0);
+        };
+        self.check_command(&operation.command, operation.key_access, arguments)?;
+        let keys = operation.command.keys.positions(arguments.len(), |at| arguments[at]);
+        let keys: Vec<&[u8]> = keys.map(|at| arguments[at]).collect();
+        self.check_data_access(operation, &keys)?;
+        let before = self.string_bytes(&keys);
+        self.command.clear();
+        codec::encode(&mut self.command, operation.code, operands.iter().copied());
+        let (_, operands) = codec::decode(&self.command)?;
+        self.is_out_of_memory &= !operation.is_write();
+        self.dispatch.execute(self.ctx, operation, operands, reply)?;
+        Ok(before + self.command.len() + if operation.is_write() { self.string_bytes(&keys) } else { 0 })
+    }
+
+    fn execute_local(&self, name: &[u8], arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome {
+        let Some((command, handler)) = local::find(name) else {
+            let is_forbidden = FORBIDDEN.split(' ').any(|forbidden| is(name, forbidden));
+            return Err(if is_forbidden { NOT_ALLOWED } else { UNKNOWN_COMMAND });
+        };
+        self.check_command(&command, KeyAccess::Implied, arguments)?;
+        handler(self.ctx, &arguments[1..], reply)
+    }
+
+    /// The order of the checks, here and in `check_data_access`, is that of Redis.
+    fn check_command(&self, command: &Command, access: KeyAccess, arguments: &[&[u8]]) -> Outcome {
+        if !command.takes(arguments.len()) {
+            return Err(CommandError::invalid("Wrong number of args calling Redis command from script"));
+        }
+        if command.flags.has(Flags::NOSCRIPT) {
+            return Err(NOT_ALLOWED);
+        }
+        self.grant.map_or(Ok(()), |grant| grant.check(command, access, arguments))
+    }
+
+    fn check_data_access(&self, operation: &Operation, keys: &[&[u8]]) -> Outcome {
+        let Command { name, flags, .. } = operation.command;
+        if operation.is_write() && self.ctx.is_read_only() {
+            return Err(CommandError::invalid("Write commands are not allowed from read-only scripts."));
+        }
+        if flags.has(Flags::DENYOOM) && self.is_out_of_memory {
+            return Err(CommandError::OutOfMemory);
+        }
+        let shards = self.ctx.store().shards;
+        if operation.command.keys.is_none() && !flags.has(Flags::PUBSUB) && shards.groups() > 1 {
+            return Err(CommandError::invalid(format!(
+                "'{name}' is about all keys, and a script of this cluster sees those of one group; call it \
+                 outside of scripts"
+            )));
+        }
+        let Some(key) = keys.iter().find(|key| shards.group_of(key) != self.group) else { return Ok(()) };
+        let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
+        Err(CommandError::invalid(format!(
+            "Script attempted to access the key '{key}', which another group serves than the first key in \
+             KEYS; give keys that belong together one hash tag, as in {{tag}}{key}, and name one of them in \
+             KEYS"
+        )))
+    }
+
+    /// The size of the strings stored at these keys.
+    fn string_bytes(&self, keys: &[&[u8]]) -> usize {
+        keys.iter().filter_map(|key| self.ctx.get(key)).map(|record| record.value().len()).sum()
+    }
+}
+
+const UNKNOWN_COMMAND: CommandError =
+    CommandError::Invalid(Cow::Borrowed("Unknown Redis command called from script"));
+const NOT_ALLOWED: CommandError =
+    CommandError::Invalid(Cow::Borrowed("This Redis command is not allowed from script"));
+
+impl Host for Caller<'_, '_> {
+    fn call(&mut self, arguments: &[&[u8]], _: Version, reply: &mut BytesMut) -> u64 {
+        let before = self.ctx.budget();
+        let outcome = self.execute(arguments, reply);
+        let charged = before - self.ctx.budget();
+        self.charged += charged;
+        let touched = *outcome.as_ref().unwrap_or(&0);
+        finish_reply(outcome.map(drop), reply);
+        normalize_nulls(reply);
+        charged
+            + self.ctx.cost(cost::SCRIPT_CALL, 1)
+            + self.ctx.cost(cost::SCRIPT_CALL_BYTES, touched + reply.len())
+    }
+
+    fn log(&mut self, level: u8, message: &[u8]) {
+        let message = String::from_utf8_lossy(message);
+        match level {
+            3 => tracing::warn!(%message, "redis.log"),
+            2 => tracing::info!(%message, "redis.log"),
+            _ => tracing::debug!(%message, "redis.log"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        dispatch::dispatcher::Dispatcher,
+        testing::{context, new_store},
+    };
+
+    /// Replicas with different costs would stop a long script at different points.
+    #[test]
+    fn a_call_costs_the_same_in_every_release() {
+        let mut store = new_store();
+        let members = ["missing"; 1_000].map(str::as_bytes);
+        let positions = [&[&b"GEOPOS"[..], b"key"], &members[..]].concat();
+        for (call, steps) in [(&positions[..], 10_348), (&[b"GET", b"key"], 4)] {
+            let mut ctx = context(&mut store);
+            let mut caller = Caller::new(&Dispatcher, &mut ctx, &[b"key"], None, false);
+            let mut reply = BytesMut::new();
+            let counted = caller.call(call, Version::Two, &mut reply);
+            assert_eq!(counted, steps, "{}", String::from_utf8_lossy(&reply));
+        }
+    }
+}

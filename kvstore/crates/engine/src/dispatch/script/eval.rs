@@ -1,0 +1,151 @@
+//! `EVAL` and the script cache.
+//!
+//! The log carries the script, not its effects, and every replica runs it. [`kvstore_lua`] makes the language
+//! deterministic and bounds whatever a script does.
+
+use std::cell::RefCell;
+
+use bytes::BytesMut;
+use kvstore_lua::{Interpreter, Invocation, Limits, Script, sha1};
+use kvstore_resp::{number, write};
+
+use super::{caller::Caller, grant::Grant};
+use crate::{
+    commands::common::{integer, ok},
+    exec::{Context, Dispatch, cost, operations, reads, reads_nested, writes, writes_nested},
+    spec::{CommandError, Opcode, Operands, Outcome},
+};
+
+operations! {
+    group = "scripting";
+
+    /// Runs a Lua script.
+    EVAL = writes_nested(350, eval::<350>).script("eval");
+    /// Runs a script for a restricted user: `grant opcode operand*`, with the opcode of the actual operation.
+    EVAL_AS = writes_nested(359, eval_as).timed();
+    /// Like EVAL, while memory or disk is full: commands that add data fail.
+    EVAL_OOM = writes_nested(357, eval::<357>).script("");
+    /// Runs a read-only Lua script.
+    EVAL_RO = reads_nested(352, eval::<352>).script("eval_ro");
+    /// Runs a read-only script for a restricted user: `grant opcode operand*`.
+    EVAL_RO_AS = reads_nested(360, eval_as).timed();
+    /// Runs a cached script by its SHA-1.
+    EVALSHA = writes_nested(351, eval::<351>).script("evalsha");
+    /// Like EVALSHA, while memory or disk is full.
+    EVALSHA_OOM = writes_nested(358, eval::<358>).script("");
+    /// Runs a cached read-only script by its SHA-1.
+    EVALSHA_RO = reads_nested(353, eval::<353>).script("evalsha_ro");
+    /// Replies with 1 or 0 for each SHA-1, depending on whether the script is cached.
+    SCRIPT_EXISTS = reads(355, script_exists);
+    /// Empties the script cache.
+    SCRIPT_FLUSH = writes(356, script_flush);
+    /// Caches a script and replies with its SHA-1.
+    SCRIPT_LOAD = writes(354, script_load);
+}
+
+thread_local! {
+    /// Keeps no state between scripts, so all groups on a thread can share it.
+    static INTERPRETER: RefCell<Interpreter> = RefCell::default();
+}
+
+fn eval<const CODE: Opcode>(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    run(dispatch, ctx, CODE, None, operands, reply)
+}
+
+fn eval_as(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    let grant = Grant::parse(operands.required()?, ctx.version())?;
+    let code = number::integer(operands.required()?).and_then(|code| Opcode::try_from(code).ok());
+    let operation = code.and_then(|code| dispatch.by_opcode(code));
+    let operation =
+        operation.filter(|operation| operation.is_script() && operation.is_write() != ctx.is_read_only());
+    let operation = operation.ok_or_else(|| CommandError::invalid("this operation runs no script"))?;
+    run(dispatch, ctx, operation.code, Some(&grant), operands, reply)
+}
+
+/// Runs the member of the `EVAL` family that has the opcode `code`.
+fn run(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    code: Opcode,
+    grant: Option<&Grant<'_>>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    let source = operands.required()?;
+    let count = usize::try_from(integer(operands.required()?)?);
+    let count = count.map_err(|_| CommandError::invalid("Number of keys can't be negative"))?;
+    let operands: Vec<_> = operands.collect();
+    let (keys, arguments) = operands
+        .split_at_checked(count)
+        .ok_or_else(|| CommandError::invalid("Number of keys can't be greater than number of args"))?;
+    let script = if [EVAL.code, EVAL_OOM.code, EVAL_RO.code].contains(&code) {
+        load(ctx, source)?
+    } else {
+        cached(ctx, source).ok_or(CommandError::NoScript)??
+    };
+    let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code) && !script.flags().allow_oom;
+    let mut interpret = |ctx: &mut Context<'_>| {
+        let limits = Limits::default();
+        let limits = Limits { steps: limits.steps.min(ctx.budget()), ..limits };
+        let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };
+        let mut caller = Caller::new(dispatch, ctx, keys, grant, is_out_of_memory);
+        INTERPRETER.with_borrow_mut(|interpreter| {
+            let outcome = interpreter.run(&script, &invocation, &mut caller, reply);
+            caller.finish(limits.steps - interpreter.steps_left());
+            outcome.map_err(|exhausted| CommandError::Verbatim(exhausted.to_string()))
+        })
+    };
+    // Only exhausting a limit rolls the script back. Other errors are replies and keep earlier writes, as in
+    // Redis.
+    if script.flags().no_writes { ctx.read_only(interpret) } else { ctx.atomically(|ctx| interpret(ctx)) }
+}
+
+/// The cached script with this SHA-1. Unless the context is read-only, marks it as recently used.
+fn cached(ctx: &mut Context<'_>, sha: &[u8]) -> Option<Result<Script, CommandError>> {
+    if !ctx.is_read_only() {
+        let revision = ctx.store().revision();
+        ctx.store_mut().scripts.touch(sha, revision);
+    }
+    ctx.store().scripts.get(sha)
+}
+
+/// The script with this source. Unless the context is read-only, caches it.
+fn load(ctx: &mut Context<'_>, source: &[u8]) -> Result<Script, CommandError> {
+    if let Some(script) = cached(ctx, sha1::hex(source).as_bytes()) {
+        return script;
+    }
+    ctx.try_charge(cost::SCRIPT_COMPILATION, 1)?;
+    ctx.try_charge(cost::SCRIPT_SOURCE_BYTE, source.len())?;
+    let script = Script::compile(source).map_err(|error| CommandError::Verbatim(error.to_string()))?;
+    if !ctx.is_read_only() {
+        let revision = ctx.store().revision();
+        ctx.store_mut().scripts.add(source, revision, Some(&script));
+    }
+    Ok(script)
+}
+
+fn script_load(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::bulk(reply, load(ctx, operands.required()?)?.sha().as_bytes());
+    Ok(())
+}
+
+fn script_exists(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write::array(reply, operands.clone().count());
+    operands.for_each(|sha| write::integer(reply, ctx.store().has_script(sha).into()));
+    Ok(())
+}
+
+fn script_flush(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    ctx.store_mut().scripts.clear();
+    ok(reply)
+}

@@ -1,0 +1,6 @@
+//! Lua scripts.
+
+mod caller;
+pub(crate) mod eval;
+mod grant;
+pub(crate) mod local;

@@ -1,0 +1,140 @@
+//! `MULTI`/`EXEC`: commands that execute atomically, provided that no watched key has changed.
+//!
+//! The operands are the number of watched keys, then the database, name and revision of each, and then the
+//! commands, each encoded as in the log. The reply is an array of the commands' replies, or a null if a watched
+//! key has changed. As in Redis, a command's error rolls nothing back. A transaction that exceeds its limits
+//! is rolled back as a whole, at the same point on every replica.
+
+use bytes::BytesMut;
+use kvstore_resp::write;
+
+use crate::{
+    commands::common::integer,
+    exec::{Context, Dispatch, Operation, cost, operations, reads_nested, writes_nested},
+    spec::{CommandError, MAX_REPLY_BYTES, Operands, Outcome, codec, finish_reply, normalize_nulls},
+    store::Record,
+};
+
+operations! {
+    group = "";
+
+    /// Executes a transaction: `watched (database key revision)* command*`.
+    EXEC = writes_nested(260, exec).deny_oom().timed();
+    /// Executes a transaction whose commands only read.
+    EXEC_READ = reads_nested(261, exec).timed();
+}
+
+/// The most bytes of operands, stored strings and replies that a transaction may touch.
+const MAX_TOUCHED_BYTES: usize = 256 << 20;
+/// Each command counts as this many bytes in addition to those.
+const COMMAND_BYTES: usize = 64;
+
+struct Queued<'a> {
+    operation: &'static Operation,
+    database: u8,
+    operands: Operands<'a>,
+}
+
+fn exec(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+) -> Outcome {
+    if !are_unchanged(ctx, &mut operands)? {
+        write::null(reply);
+        return Ok(());
+    }
+    let commands = operands.map(|command| decode(dispatch, command)).collect::<Result<Vec<_>, _>>()?;
+    write::array(reply, commands.len());
+    let mut touched = 0;
+    ctx.atomically(|ctx| {
+        for Queued { operation, database, operands } in commands {
+            let mut own = reply.split_off(reply.len());
+            ctx.in_database(database, |ctx| {
+                touched += touched_bytes(ctx, operands.clone());
+                ctx.charge(cost::COMMAND, 1);
+                finish_reply(dispatch.execute(ctx, operation, operands, &mut own), &mut own);
+            });
+            if !ctx.is_read_only() {
+                normalize_nulls(&mut own);
+            }
+            touched += own.len();
+            reply.unsplit(own);
+            if touched > MAX_TOUCHED_BYTES || reply.len() > MAX_REPLY_BYTES {
+                return Err(too_large(&format!(
+                    "touches more than {MAX_TOUCHED_BYTES} bytes, or answers more than {MAX_REPLY_BYTES}"
+                )));
+            }
+            if ctx.budget() == 0 {
+                return Err(too_large("takes too long"));
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Consumes the watched keys and checks their revisions.
+fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Result<bool, CommandError> {
+    for _ in 0..integer(operands.required()?)? {
+        let database =
+            u8::try_from(integer(operands.required()?)?).map_err(|_| CommandError::NotAnInteger)?;
+        let (key, revision) = (operands.required()?, operands.required()?);
+        let current = ctx.store().database(database).get(key).map_or(0, Record::revision);
+        if u64::try_from(integer(revision)?) != Ok(current) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn decode<'a>(dispatch: &dyn Dispatch, command: &'a [u8]) -> Result<Queued<'a>, CommandError> {
+    let (header, code, operands) = codec::decode_with_header(command)?;
+    if [EXEC.code, EXEC_READ.code].contains(&code) {
+        return Err(CommandError::invalid("a transaction cannot be part of another one"));
+    }
+    let operation = dispatch
+        .by_opcode(code)
+        .ok_or_else(|| CommandError::invalid("unknown operation in a transaction"))?;
+    Ok(Queued { operation, database: header.database, operands })
+}
+
+/// The size of a command's operands, and of the strings stored under those that are keys.
+fn touched_bytes(ctx: &Context<'_>, operands: Operands<'_>) -> usize {
+    let bytes = |operand: &[u8]| operand.len() + ctx.get(operand).map_or(0, |record| record.value().len());
+    COMMAND_BYTES + operands.map(bytes).sum::<usize>()
+}
+
+fn too_large(reason: &str) -> CommandError {
+    CommandError::invalid(format!("the transaction {reason}; nothing of it has happened, divide it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        op::{GEOPOS, GET, SETRANGE},
+        testing::{context, encoded, execute, new_store},
+    };
+
+    #[test]
+    fn a_null_array_becomes_a_null_only_in_a_transaction_that_is_logged() {
+        let geopos = encoded(GEOPOS, &["k", "a"]);
+        for (operation, expected) in [(EXEC_READ, "*1\r\n^1\r\n*-1\r\n"), (EXEC, "*1\r\n*1\r\n_\r\n")] {
+            assert_eq!(
+                execute(&mut context(&mut new_store()), operation, &[&b"0"[..], &geopos]).unwrap(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_transaction_whose_reply_is_too_large_is_rolled_back() {
+        let mut store = new_store();
+        let (grow, get) = (encoded(SETRANGE, &["k", "15000000", "x"]), encoded(GET, &["k"]));
+        let operands = [&b"0"[..], &grow, &get, &get, &get, &get, &get];
+        let error = execute(&mut context(&mut store), EXEC, &operands).unwrap_err().to_string();
+        assert!(error.contains("nothing of it has happened"), "{error}");
+        assert_eq!(store.totals().keys, 0);
+    }
+}

@@ -1,0 +1,417 @@
+//! What a command works with: the store, and the state that lasts only for that command.
+
+use std::{borrow::Cow, cell::Cell, mem};
+
+use bytes::Bytes;
+
+use super::{
+    cost::{self, Meter, Price},
+    events::{Classes, Event, EventBuffer},
+};
+use crate::{
+    spec::{ClusterVersion, CommandError, Header, Outcome},
+    store::{Keyspace, Kind, Previous, Record, Store, Tables, TablesRef, mix},
+    types::{
+        hash::{Hash, HashMut},
+        list::{List, ListMut},
+        set::{Set, SetMut},
+        stream::{Stream, StreamMut},
+        zset::{SortedSet, SortedSetMut},
+    },
+};
+
+/// The store, as a command may use it.
+#[allow(clippy::large_enum_variant, reason = "lives on the stack for the duration of one command")]
+enum Access<'a> {
+    Exclusive(&'a mut Store),
+    /// Only a [dry run](Context::dry_run) can write through this, which makes a private copy.
+    Shared(Cow<'a, Store>),
+}
+
+/// The environment of one command or query, which the commands inside a script or transaction share.
+///
+/// Commands that only read receive `&Context`.
+pub(crate) struct Context<'a> {
+    access: Access<'a>,
+    is_read_only: bool,
+    events: Option<&'a mut EventBuffer>,
+    /// The selected database, the timestamp and the client.
+    header: Header,
+    meter: Meter,
+    /// The PRNG state. For a log entry it derives from the revision, so all replicas choose alike.
+    random: Cell<u64>,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn for_write(
+        store: &'a mut Store,
+        events: Option<&'a mut EventBuffer>,
+        header: Header,
+    ) -> Self {
+        let random = Cell::new(mix(store.revision()));
+        Self {
+            access: Access::Exclusive(store),
+            is_read_only: false,
+            events,
+            header,
+            meter: Meter::new(cost::BUDGET),
+            random,
+        }
+    }
+
+    pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
+        let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
+        Self { access, is_read_only: true, events: None, header, meter: Meter::new(cost::BUDGET), random }
+    }
+
+    // Scopes
+
+    /// Runs `work` in a context that rejects write commands and shares this one's budget and PRNG.
+    pub(crate) fn read_only<T>(&self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        let mut inner = Context {
+            meter: self.meter.clone(),
+            random: self.random.clone(),
+            ..Context::for_query(self.store(), self.header, 0)
+        };
+        let result = work(&mut inner);
+        self.meter.set_remaining(inner.budget());
+        self.random.set(inner.random.get());
+        result
+    }
+
+    /// Runs `work`, which may write, and discards its changes.
+    pub(crate) fn dry_run<T>(&self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        work(&mut Context { is_read_only: false, ..Context::for_query(self.store(), self.header, 0) })
+    }
+
+    /// Runs `work`. If it fails, rolls back its writes to keys and drops its events.
+    pub(crate) fn atomically(&mut self, work: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
+        if self.is_read_only {
+            return work(self);
+        }
+        let (savepoint, recorded) =
+            (self.store_mut().begin(), self.events.as_ref().map_or(0, |events| events.len()));
+        let outcome = work(self);
+        if outcome.is_ok() {
+            self.store_mut().commit(savepoint);
+        } else {
+            self.store_mut().rollback(savepoint);
+            self.events.iter_mut().for_each(|events| events.truncate(recorded));
+        }
+        outcome
+    }
+
+    pub(crate) fn in_database<T>(&mut self, database: u8, work: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = mem::replace(&mut self.header.database, database);
+        let result = work(self);
+        self.header.database = selected;
+        result
+    }
+
+    pub(crate) fn without_events<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let events = self.events.take();
+        let result = work(self);
+        self.events = events;
+        result
+    }
+
+    // Environment
+
+    pub(crate) const fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        match &self.access {
+            Access::Exclusive(store) => store,
+            Access::Shared(store) => store,
+        }
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        match &mut self.access {
+            Access::Exclusive(store) => store,
+            Access::Shared(store) => store.to_mut(),
+        }
+    }
+
+    /// The number of the selected database.
+    pub(crate) const fn database(&self) -> u8 {
+        self.header.database
+    }
+
+    pub(crate) fn keyspace(&self) -> &Keyspace {
+        self.store().database(self.database())
+    }
+
+    pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        let database = self.database();
+        self.store_mut().database_mut(database)
+    }
+
+    pub(crate) fn version(&self) -> ClusterVersion {
+        self.store().version()
+    }
+
+    /// Whether the group has reached [`ClusterVersion::METERED`].
+    pub(crate) fn is_metered(&self) -> bool {
+        self.version() >= ClusterVersion::METERED
+    }
+
+    /// The time at which keys and fields count as expired.
+    pub(crate) fn clock(&self) -> u64 {
+        self.store().clock()
+    }
+
+    /// The current millisecond, as far as it is known.
+    pub(crate) fn now(&self) -> u64 {
+        self.store().now().max(self.header.time.unwrap_or_default())
+    }
+
+    /// The current millisecond, for computing an expiry time or an ID. Fails without a timestamp, because
+    /// the group's clock may have stood still for hours.
+    pub(crate) fn time(&self) -> Result<u64, CommandError> {
+        self.header.time.map(|_| self.now()).ok_or(CommandError::ClockNotSet)
+    }
+
+    /// A pseudorandom number below `end`.
+    pub(crate) fn random_below(&self, end: usize) -> usize {
+        self.random.set(self.random.get().wrapping_add(1));
+        ((u128::from(mix(self.random.get())) * end as u128) >> 64) as usize
+    }
+
+    // Costs
+
+    /// The cost units that are left.
+    pub(crate) fn budget(&self) -> u64 {
+        self.meter.remaining()
+    }
+
+    /// Removes the cost limit. Only for a store that no client waits for.
+    pub(crate) fn lift_cost_limit(&self) {
+        // Commands multiply the remaining budget, so it stays far below `u64::MAX`.
+        self.meter.set_remaining(1 << 48);
+    }
+
+    pub(crate) fn cost(&self, price: Price, items: usize) -> u64 {
+        price.total(items, self.version())
+    }
+
+    /// Charges for work that is done regardless. An exhausted budget stops the enclosing script or
+    /// transaction.
+    #[inline]
+    pub(crate) fn charge(&self, price: Price, items: usize) {
+        let _ = self.meter.charge(price, items, self.version());
+    }
+
+    /// Charges for work in advance, and fails if the budget does not cover it.
+    #[inline]
+    pub(crate) fn try_charge(&self, price: Price, items: usize) -> Outcome {
+        self.meter.charge(price, items, self.version()).map_err(CommandError::TooExpensive)
+    }
+
+    // Keys of any type
+
+    /// The record of a key, unless it is missing or expired.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
+        self.keyspace().get(key)
+    }
+
+    /// Like [`get`](Self::get), but fails if the value has another type.
+    pub(crate) fn find(&self, key: &[u8], kind: Kind) -> Result<Option<&Record>, CommandError> {
+        match self.get(key) {
+            Some(record) if record.kind() != kind => Err(CommandError::WrongType),
+            found => Ok(found),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
+        self.keyspace_mut().remove(key)
+    }
+
+    /// Stores the value of `record` at `key`.
+    pub(crate) fn copy_value(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
+        self.charge(cost::MEMBER_BYTES, record.packed_bytes());
+        self.keyspace_mut().put_value_of(record, key, expires_at);
+    }
+
+    /// Sets or clears the expiry time of a key, if it exists.
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at: Option<u64>) {
+        if let Some(record) = self.get(key).cloned() {
+            self.copy_value(&record, key, expires_at);
+        }
+    }
+
+    // Strings
+
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>, CommandError> {
+        Ok(self.find(key, Kind::String)?.map(Record::value))
+    }
+
+    pub(crate) fn set(&mut self, key: &[u8], value: &[u8]) {
+        self.keyspace_mut().set(key, value);
+    }
+
+    pub(crate) fn set_with_expiry(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) {
+        self.keyspace_mut().set_with_expiry(key, value, expires_at);
+    }
+
+    pub(crate) fn set_keeping_expiry(&mut self, key: &[u8], value: &[u8]) {
+        self.keyspace_mut().update(key, value);
+    }
+
+    // Collections. A missing key reads as an empty collection, and a collection that becomes empty is deleted,
+    // except for streams.
+
+    fn tables(&self, key: &[u8], kind: Kind) -> Result<TablesRef<'_>, CommandError> {
+        Ok(self.find(key, kind)?.map(Record::tables).unwrap_or_default())
+    }
+
+    pub(crate) fn list(&self, key: &[u8]) -> Result<List<'_>, CommandError> {
+        self.tables(key, Kind::List).map(List::of)
+    }
+
+    pub(crate) fn set_members(&self, key: &[u8]) -> Result<Set<'_>, CommandError> {
+        self.tables(key, Kind::Set).map(Set::of)
+    }
+
+    pub(crate) fn hash(&self, key: &[u8]) -> Result<Hash<'_>, CommandError> {
+        Ok(Hash::of(self.tables(key, Kind::Hash)?, self.clock()))
+    }
+
+    pub(crate) fn zset(&self, key: &[u8]) -> Result<SortedSet<'_>, CommandError> {
+        self.tables(key, Kind::Zset).map(SortedSet::of)
+    }
+
+    pub(crate) fn stream(&self, key: &[u8]) -> Result<Option<Stream<'_>>, CommandError> {
+        Ok(self.find(key, Kind::Stream)?.map(|record| Stream::of(record.tables())))
+    }
+
+    /// Modifies a collection and keeps its TTL.
+    fn update<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        work: impl FnOnce(&mut Tables) -> T,
+    ) -> Result<T, CommandError> {
+        // Until the cluster version enables metering, a command must cost the same as on older releases.
+        let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
+        self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
+        Ok(self.keyspace_mut().modify(key, kind, work))
+    }
+
+    pub(crate) fn update_list<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut ListMut<'_>) -> T,
+    ) -> Result<T, CommandError> {
+        self.update(key, Kind::List, |tables| work(&mut ListMut(tables)))
+    }
+
+    pub(crate) fn update_set<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut SetMut<'_>) -> T,
+    ) -> Result<T, CommandError> {
+        self.update(key, Kind::Set, |tables| work(&mut SetMut(tables)))
+    }
+
+    pub(crate) fn update_hash<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut HashMut<'_>) -> T,
+    ) -> Result<T, CommandError> {
+        let clock = self.clock();
+        self.update(key, Kind::Hash, |tables| work(&mut HashMut { tables, clock }))
+    }
+
+    pub(crate) fn update_zset<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut SortedSetMut<'_>) -> T,
+    ) -> Result<T, CommandError> {
+        self.update(key, Kind::Zset, |tables| work(&mut SortedSetMut(tables)))
+    }
+
+    pub(crate) fn update_stream<T>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut StreamMut<'_>) -> T,
+    ) -> Result<T, CommandError> {
+        self.update(key, Kind::Stream, |tables| work(&mut StreamMut(tables)))
+    }
+
+    /// Replaces the value at `key` with a collection that has no TTL, and emits `event`. If the collection
+    /// is empty, deletes the key instead.
+    pub(crate) fn replace(&mut self, key: &[u8], kind: Kind, tables: Tables, event: &'static str) {
+        if !tables.is_void(kind) {
+            let revision = self.store().revision();
+            self.keyspace_mut().put_tables(key, kind, tables, revision, None);
+            self.notify(Classes::of(kind), event, key);
+        } else if self.remove(key).is_some() {
+            self.notify(Classes::GENERIC, "del", key);
+        }
+    }
+
+    // Events
+
+    fn has_subscribers(&self) -> bool {
+        self.events.as_ref().is_some_and(|events| events.classes != Classes::NONE)
+    }
+
+    /// Emits the keyspace event that Redis calls `name`. Call this directly after the write.
+    #[inline]
+    pub(crate) fn notify(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        if self.has_subscribers() {
+            self.notify_if_new(key);
+            self.record(class, name, key);
+        }
+    }
+
+    /// Emits `new` if the last write created `key`. [`notify`](Self::notify) does this itself; this method is
+    /// for commands whose first event concerns another key.
+    pub(crate) fn notify_if_new(&mut self, key: &[u8]) {
+        let previous = mem::take(&mut self.keyspace_mut().previous);
+        if previous == Previous::Expired {
+            self.notify_expired(key);
+        }
+        if previous != Previous::Present {
+            self.record(Classes::NEW, "new", key);
+        }
+    }
+
+    /// Emits `del` if the key was deleted with its last member.
+    pub(crate) fn notify_if_deleted(&mut self, key: &[u8]) {
+        if self.get(key).is_none() {
+            self.notify(Classes::GENERIC, "del", key);
+        }
+    }
+
+    pub(crate) fn notify_expired(&mut self, key: &[u8]) {
+        self.record(Classes::EXPIRED, "expired", key);
+    }
+
+    /// Reports that any key may have changed.
+    pub(crate) fn notify_reset(&mut self) {
+        if self.has_subscribers() {
+            self.events.iter_mut().for_each(|events| events.push(Event::Reset));
+        }
+    }
+
+    pub(crate) fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
+        if let Some(events) = &mut self.events {
+            let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
+            events.push(Event::Published { is_sharded, channel, message });
+        }
+    }
+
+    #[cold]
+    fn record(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        if let Some(events) = self.events.as_mut().filter(|events| events.classes.intersects(class)) {
+            // Expiry is not caused by the client whose command happens to notice it.
+            let client = self.header.client.filter(|_| class != Classes::EXPIRED);
+            let (database, key) = (self.header.database, Bytes::copy_from_slice(key));
+            events.push(Event::Key { class, name, database, key, client });
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The cost table and the meter.
+//!
+//! A cost unit is roughly 30 ns of work. Every replica, and every restart, repeats the work of a command, so
+//! each command has a budget, which a script or transaction shares with the commands in it. Costs decide
+//! which commands fail, so they are replicated behavior: a price may only change with a new cluster version,
+//! in [`Price::total`].
+
+use std::cell::Cell;
+
+use crate::spec::{ClusterVersion, Overrun};
+
+/// The budget of one command or query.
+pub(crate) const BUDGET: u64 = 4_000_000;
+
+/// A command of the log or of a transaction.
+pub(crate) const COMMAND: Price = each(5);
+/// Iterating over all hash slots, even if they are empty.
+pub(crate) const SLOT_SWEEP: Price = each(4_000);
+pub(crate) const KEY_VISIT: Price = each(4);
+pub(crate) const GLOB_STEPS: Price = one_per(16);
+
+/// Creating or serializing a string that is much longer than the command.
+pub(crate) const STRING_BYTES: Price = one_per(64);
+pub(crate) const BITOP_BYTES: Price = one_per(256);
+pub(crate) const BITFIELD_OPERATION: Price = each(2);
+pub(crate) const LCS_COMPARISONS: Price = one_per(10);
+pub(crate) const HYPERLOGLOG_KEY: Price = each(400).reports(Overrun::Entries);
+
+/// Copying a packed collection in order to change it.
+pub(crate) const PACKED_BYTES: Price = one_per(256);
+/// Copying or hashing members.
+pub(crate) const MEMBER_BYTES: Price =
+    Price { since: ClusterVersion::METERED, ..one_per(64).reports(Overrun::Bytes) };
+/// Hashing or comparing the members of sets, and the weights of `SORT`.
+pub(crate) const COMPARED_BYTES: Price = one_per(32);
+pub(crate) const MEMBER_VISIT: Price = each(2);
+pub(crate) const MEMBER_LOOKUP: Price = each(10);
+/// Adding, changing or removing a set member or hash field.
+pub(crate) const MEMBER_WRITE: Price = each(40);
+/// Checking a hash field for expiry while sampling.
+pub(crate) const HASH_FIELD_SKIP: Price = each(1);
+pub(crate) const SORT_ELEMENT: Price = each(10);
+
+pub(crate) const LIST_VISITS: Price = one_per(4);
+pub(crate) const LIST_COMPARED_BYTES: Price = one_per(256);
+pub(crate) const LIST_WRITE: Price = each(40);
+pub(crate) const LIST_BUILD_ELEMENT: Price = each(2);
+
+pub(crate) const SET_UNION_MEMBER: Price = each(4);
+pub(crate) const SET_BUILD_MEMBER: Price = each(8);
+
+pub(crate) const ZSET_WRITE: Price = each(100);
+pub(crate) const ZSET_UNION_MEMBER: Price = each(10);
+pub(crate) const ZSET_BUILD_MEMBER: Price = each(20);
+/// Computing the distance of a member from the center of a search.
+pub(crate) const GEO_CANDIDATE: Price = each(8);
+
+pub(crate) const STREAM_READ: Price = each(4).reports(Overrun::Entries);
+pub(crate) const STREAM_PENDING_READ: Price = each(8).reports(Overrun::Entries);
+/// Describing a group, a consumer or a pending entry.
+pub(crate) const STREAM_INFO_ITEM: Price = each(16).reports(Overrun::Entries);
+pub(crate) const STREAM_WRITE: Price = each(80).reports(Overrun::Entries);
+/// Delivering or acknowledging an entry, which changes the lists of both the group and the consumer.
+pub(crate) const STREAM_PENDING_WRITE: Price = each(160).reports(Overrun::Entries);
+pub(crate) const STREAM_CLAIM: Price = each(240).reports(Overrun::Entries);
+
+pub(crate) const SCRIPT_COMPILATION: Price = each(1_000).reports(Overrun::Script);
+pub(crate) const SCRIPT_SOURCE_BYTE: Price = each(1).reports(Overrun::Script);
+/// A step of the Lua interpreter.
+pub(crate) const SCRIPT_STEP: Price = each(1);
+/// A `redis.call`, in addition to what the command itself is charged.
+pub(crate) const SCRIPT_CALL: Price = each(4);
+/// The arguments, stored strings and reply of a `redis.call`.
+pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(32);
+
+/// An entry of the cost table: `units` for every `per` items, rounded down.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Price {
+    units: u64,
+    pub(crate) per: usize,
+    /// At earlier cluster versions the work is free.
+    since: ClusterVersion,
+    overrun: Overrun,
+}
+
+const fn each(units: u64) -> Price {
+    Price { units, per: 1, since: ClusterVersion::FIRST, overrun: Overrun::Members }
+}
+
+const fn one_per(items: usize) -> Price {
+    Price { per: items, ..each(1) }
+}
+
+impl Price {
+    const fn reports(self, overrun: Overrun) -> Self {
+        Self { overrun, ..self }
+    }
+
+    /// The price of doing the same work `passes` times.
+    pub(crate) const fn times(self, passes: usize) -> Self {
+        Self { units: self.units.saturating_mul(passes as u64), ..self }
+    }
+
+    /// The cost of `items` at a cluster version.
+    #[inline]
+    pub(crate) fn total(self, items: usize, version: ClusterVersion) -> u64 {
+        if version < self.since { 0 } else { self.units.saturating_mul((items / self.per) as u64) }
+    }
+}
+
+/// The remaining budget of a command.
+#[derive(Clone, Debug)]
+pub(crate) struct Meter(Cell<u64>);
+
+impl Meter {
+    pub(crate) const fn new(budget: u64) -> Self {
+        Self(Cell::new(budget))
+    }
+
+    pub(crate) fn remaining(&self) -> u64 {
+        self.0.get()
+    }
+
+    pub(crate) fn set_remaining(&self, units: u64) {
+        self.0.set(units);
+    }
+
+    /// Deducts the cost of `items`, down to zero. Fails if the budget did not cover it.
+    #[inline]
+    pub(crate) fn charge(&self, price: Price, items: usize, version: ClusterVersion) -> Result<(), Overrun> {
+        let (cost, before) = (price.total(items, version), self.remaining());
+        self.set_remaining(before.saturating_sub(cost));
+        // These differences have no deeper reason, but they are replicated behavior.
+        let is_covered = match price.overrun {
+            Overrun::Bytes => cost < before || version < price.since,
+            _ => cost <= before,
+        };
+        if !is_covered && price.overrun == Overrun::Entries {
+            self.set_remaining(before);
+        }
+        if is_covered { Ok(()) } else { Err(price.overrun) }
+    }
+}

@@ -1,0 +1,93 @@
+//! Typed reads, for a server that combines the results of several groups or acts on them.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::{
+    commands::generic::{ScanOptions, random_key, scan_page},
+    dispatch::{Dispatcher, Ready, probe},
+    exec::{Context, Dispatch, Operation},
+    spec::{CommandError, HASH_SLOTS, Header, codec},
+    store::{Cursor, Record, Store},
+};
+
+/// Read access to one database of a group. See [`Machine::database`](crate::Machine::database).
+#[derive(Clone, Copy, Debug)]
+pub struct Database<'a> {
+    pub(super) store: &'a Store,
+    pub(super) header: Header,
+}
+
+/// One page of a scan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// Where the next page starts. After the last page, this is the start of the end slot.
+    pub next: Cursor,
+    /// The keys that match.
+    pub keys: Vec<Bytes>,
+}
+
+impl Database<'_> {
+    fn context(&self) -> Context<'_> {
+        Context::for_query(self.store, self.header, fastrand::u64(..))
+    }
+
+    /// The number of keys, including those that have expired but are still stored.
+    pub fn key_count(&self) -> u64 {
+        self.context().keyspace().len()
+    }
+
+    /// The revision of the last write to `key`, or 0 if it does not exist.
+    pub fn revision(&self, key: &[u8]) -> u64 {
+        self.context().get(key).map_or(0, Record::revision)
+    }
+
+    /// The bytes of memory that a key and its value use.
+    pub fn memory_usage(&self, key: &[u8]) -> Option<usize> {
+        self.context().get(key).map(Record::memory_bytes)
+    }
+
+    /// A random key.
+    pub fn random_key(&self) -> Option<Bytes> {
+        random_key(&self.context(), fastrand::u64(..)).map(Bytes::copy_from_slice)
+    }
+
+    /// The next page of the keys in the hash slots below `end_slot`. `options` are those of `SCAN`.
+    pub fn scan<'o>(
+        &self,
+        from: Cursor,
+        end_slot: u16,
+        options: impl IntoIterator<Item = &'o [u8]>,
+    ) -> Result<Page, CommandError> {
+        let ctx = self.context();
+        let (next, keys) = codec::with_operands(options, |options| {
+            scan_page(&ctx, from, end_slot.min(HASH_SLOTS), &ScanOptions::parse(options)?)
+        })?;
+        Ok(Page { next, keys: keys.into_iter().map(Bytes::copy_from_slice).collect() })
+    }
+
+    /// The ID that `$` stands for in `XREAD`.
+    pub fn last_stream_id(&self, key: &[u8]) -> Result<String, CommandError> {
+        Ok(self.context().stream(key)?.unwrap_or_default().metadata().last.to_string())
+    }
+
+    /// Executes an operation that only reads, and returns its reply in RESP3.
+    pub fn query<'o>(
+        &self,
+        operation: &Operation,
+        operands: impl IntoIterator<Item = &'o [u8]>,
+    ) -> Result<Bytes, CommandError> {
+        let mut reply = BytesMut::new();
+        codec::with_operands(operands, |operands| {
+            Dispatcher.execute(&mut self.context(), operation, operands, &mut reply)
+        })?;
+        Ok(reply.freeze())
+    }
+
+    /// The keys from which a blocking write command could take something now, or the error with which it
+    /// would fail. `args` starts with the command's name. An empty result means that it would block.
+    pub fn probe(&self, args: &[impl AsRef<[u8]>]) -> Result<Vec<Ready>, CommandError> {
+        codec::with_operands(args.iter().map(AsRef::as_ref), |args| {
+            probe(&Dispatcher, &self.context(), args, &mut BytesMut::new())
+        })
+    }
+}

@@ -1,0 +1,81 @@
+//! The channel from a node's state machines to its subscribers.
+
+use std::{
+    mem,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+};
+
+use tokio::sync::Notify;
+
+use crate::exec::{Classes, Event, EventBuffer};
+
+/// Collects the events of all groups of a node. Clones share one queue.
+#[derive(Clone, Debug, Default)]
+pub struct Feed(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    classes: AtomicU32,
+    queue: Mutex<Queue>,
+    filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    events: EventBuffer,
+    /// [`Notification::is_new`] for each event.
+    are_new: Vec<bool>,
+}
+
+/// An event, as a node receives it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notification {
+    /// The event.
+    pub event: Event,
+    /// Whether the group had [caught up](crate::Machine::mark_caught_up) before the event. If not, it comes
+    /// from replaying old log entries, and other nodes may have published it long ago.
+    pub is_new: bool,
+}
+
+impl Feed {
+    /// Sets the classes of keyspace events that the machines record, from their next batch on.
+    pub fn subscribe(&self, classes: Classes) {
+        self.0.classes.store(classes.bits(), Relaxed);
+    }
+
+    /// Waits for events and returns all that have occurred since the previous call.
+    pub async fn next(&self) -> Vec<Notification> {
+        loop {
+            let notifications = self.take();
+            if !notifications.is_empty() {
+                return notifications;
+            }
+            self.0.filled.notified().await;
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<Notification> {
+        let Queue { mut events, are_new } = mem::take(&mut *self.lock());
+        events.take().into_iter().zip(are_new).map(|(event, is_new)| Notification { event, is_new }).collect()
+    }
+
+    pub(super) fn classes(&self) -> Classes {
+        Classes::from_bits(self.0.classes.load(Relaxed))
+    }
+
+    pub(super) fn send(&self, events: impl IntoIterator<Item = Event>, is_new: bool) {
+        let mut queue = self.lock();
+        events.into_iter().for_each(|event| queue.events.push(event));
+        let len = queue.events.len();
+        queue.are_new.resize(len, is_new);
+        drop(queue);
+        self.0.filled.notify_one();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,10 @@
+//! The state machine, its snapshots, and the ways to read or build a store outside the log.
+
+pub(crate) mod database;
+pub(crate) mod feed;
+pub(crate) mod replay;
+pub(crate) mod restore;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+//! A private, unreplicated dataset on which `kvstore import` replays an append-only file.
+
+use bytes::BytesMut;
+use kvstore_rdb::{Key, Value};
+use kvstore_resp::is;
+
+use crate::{
+    commands::generic::rebuild,
+    dispatch::{Dispatcher, named},
+    exec::{Context, Dispatch},
+    spec::{CommandError, Header, Reply, Shards, codec},
+    store::{Kind, Store},
+    types::parts::parts,
+};
+
+/// Executes commands as Redis does while it loads an append-only file: nothing expires, because the file has
+/// a `DEL` wherever a key expired, and a later command may extend a TTL that has passed by now.
+#[derive(Debug)]
+pub struct Replay {
+    /// Its clock stays at 0.
+    store: Store,
+    /// The time that relative TTLs count from, in Unix milliseconds.
+    now: u64,
+    reply: BytesMut,
+}
+
+impl Replay {
+    /// An empty dataset in which relative TTLs count from `now`, in Unix milliseconds.
+    pub fn new(now: u64) -> Self {
+        Self { store: Store::for_restore(Shards::default(), 0, 0), now, reply: BytesMut::new() }
+    }
+
+    /// Stores a key of a snapshot.
+    pub fn load(&mut self, database: u8, key: &Key) -> Result<(), CommandError> {
+        let mut ctx = next_context(&mut self.store, database, self.now);
+        match &key.value {
+            Value::String(value) => ctx.set_with_expiry(&key.name, value, key.deadline),
+            Value::Parts(parts) => {
+                rebuild(&Dispatcher, &mut ctx, &key.name, parts)?;
+                ctx.set_expiry(&key.name, key.deadline);
+            }
+            Value::Other(what) => return Err(CommandError::Verbatim(format!("unsupported type: {what}"))),
+        }
+        Ok(())
+    }
+
+    /// Executes a command and returns its reply.
+    pub fn execute(&mut self, database: u8, name: &[u8], args: &[&[u8]]) -> Result<&[u8], CommandError> {
+        let operation = named(name).ok_or_else(|| CommandError::Verbatim("unsupported command".into()))?;
+        if !operation.command.takes(1 + args.len()) {
+            return Err(CommandError::Verbatim("wrong number of arguments".into()));
+        }
+        let now = if has_absolute_expiry(name, args) { 0 } else { self.now };
+        let mut ctx = next_context(&mut self.store, database, now);
+        self.reply.clear();
+        codec::with_operands(args.iter().copied(), |operands| {
+            Dispatcher.execute(&mut ctx, operation, operands, &mut self.reply)
+        })?;
+        // A script's error is a reply.
+        match Reply::of(&self.reply) {
+            Reply::Error(error) => Err(error),
+            _ => Ok(&self.reply),
+        }
+    }
+
+    /// All keys, including those whose expiry time has passed.
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        self.store.records().map(|(database, record)| Key {
+            database: database.into(),
+            name: record.key().to_vec(),
+            deadline: record.expires_at(),
+            value: match record.kind() {
+                Kind::String => Value::String(record.value().to_vec()),
+                _ => Value::Parts(parts(record).collect()),
+            },
+        })
+    }
+}
+
+fn next_context(store: &mut Store, database: u8, now: u64) -> Context<'_> {
+    store.advance(None);
+    let ctx = Context::for_write(store, None, Header { time: Some(now), database, client: None });
+    ctx.lift_cost_limit();
+    ctx
+}
+
+/// Whether the command would delete a key or field at once if its expiry time has passed. It runs at time 0.
+fn has_absolute_expiry(name: &[u8], args: &[&[u8]]) -> bool {
+    name.to_ascii_uppercase().ends_with(b"EXPIREAT")
+        || is(name, "RESTORE") && args.iter().skip(3).any(|option| is(option, "ABSTTL"))
+}

@@ -1,0 +1,62 @@
+//! Building a store from a backup.
+
+use bytes::BytesMut;
+use kvstore_resp::Parser;
+
+use crate::{
+    dispatch::Dispatcher,
+    exec::{Context, Dispatch},
+    spec::{CommandError, DATABASES, Header, Outcome},
+    store::{Kind, Store},
+};
+
+/// A key in a backup, or a continuation of a large collection.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupRecord<'a> {
+    /// The type of the value.
+    pub kind: Kind,
+    /// The number of the database.
+    pub database: u8,
+    /// The revision of the last write to the key.
+    pub revision: u64,
+    /// The expiry time in Unix milliseconds.
+    pub expires_at: Option<u64>,
+    /// The key.
+    pub key: &'a [u8],
+    /// For a string, its value. For a collection, the RESP commands that build or extend it.
+    pub value: &'a [u8],
+}
+
+/// Adds a record to a store from [`Store::for_restore`], keeping its revision and expiry time. The error is a
+/// noun phrase that names what this release does not support.
+pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<(), String> {
+    let BackupRecord { kind, database, revision, expires_at, key, value } = *record;
+    let (clock, current_revision) = (store.clock(), store.revision());
+    if database >= DATABASES {
+        return Err(format!("a database {database}"));
+    }
+    // The clock of the record's original group may have been behind.
+    if expires_at.is_some_and(|time| time <= clock) {
+        return Ok(());
+    }
+    if kind == Kind::String {
+        store.database_mut(database).insert_with_expiry(key, value, revision, expires_at);
+        return Ok(());
+    }
+    store.set_clock_and_revision(clock, revision);
+    let mut ctx = Context::for_write(store, None, Header { time: Some(0), database, client: None });
+    let outcome = execute_all(&mut ctx, value);
+    if outcome.is_ok() && expires_at.is_some() {
+        ctx.set_expiry(key, expires_at);
+    }
+    store.set_clock_and_revision(clock, current_revision);
+    outcome.map_err(|error| format!("a {} that cannot be rebuilt: {error}", kind.name()))
+}
+
+fn execute_all(ctx: &mut Context<'_>, commands: &[u8]) -> Outcome {
+    let (mut buffer, mut parser) = (commands.to_vec(), Parser::new(kvstore_resp::Limits::NONE));
+    parser.parse(&mut buffer).map_err(|error| CommandError::Verbatim(error.to_string()))?;
+    (0..parser.len()).try_for_each(|index| {
+        Dispatcher.call(ctx, &mut parser.command(index, &buffer).from(0), &mut BytesMut::new())
+    })
+}

@@ -1,0 +1,332 @@
+//! The snapshot format.
+//!
+//! A snapshot is `"KVSTORE"`, a format byte, the content, and a CRC-32C of all that. Numbers are 64-bit
+//! little-endian, and strings are prefixed with their length.
+//!
+//! Format 1 is written at cluster version 1, so that the first release can read it. Its content is the
+//! revision, the number of keys and of nodes, the records (`revision key value`) and the nodes (`id resp
+//! http`).
+//!
+//! Format 2 has the cluster version, the number of groups, the clock and the revision, followed by sections.
+//! Each section starts with its type and its number of entries.
+//!
+//! | Section | Content |
+//! |---|---|
+//! | database | its number, then `revision expiry-time-or-0 key kind value` for each record |
+//! | nodes | as in format 1 |
+//! | scripts | `revision-of-last-use source` for each script |
+//! | users | their revision, then `name rules` for each user |
+//! | end | nothing |
+//!
+//! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
+//! each row.
+
+use std::io::{self, BufWriter, Read, Write};
+
+use paxos::SnapshotSource;
+
+use crate::{
+    spec::{ClusterVersion, Shards},
+    store::{Keyspace, Kind, NodeAddresses, Record, Store, Tables, Users},
+};
+
+const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
+
+const FORMAT: &[u8; 8] = b"KVSTORE\x02";
+
+/// No key, value or row is this long. A row can exceed the maximum value size, as a stream entry with several
+/// fields does.
+const MAX_STRING_BYTES: usize = 1 << 30;
+
+/// A clone of the store that is waiting to be written.
+pub(super) struct Frozen(pub(super) Store);
+
+/// The section types of format 2.
+const END: u64 = 0;
+
+const DATABASE: u64 = 1;
+
+const NODES: u64 = 2;
+
+const SCRIPTS: u64 = 3;
+
+const USERS: u64 = 4;
+
+impl SnapshotSource for Frozen {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
+        let store = &self.0;
+        if store.version() == ClusterVersion::FIRST {
+            out.bytes(FIRST_FORMAT)?;
+            out.number(store.revision())?;
+            out.number(store.database(0).len())?;
+            out.number(store.nodes.len() as u64)?;
+            for record in store.database(0).iter() {
+                out.number(record.revision())?;
+                out.string(record.key())?;
+                out.string(record.value())?;
+            }
+            write_nodes(&mut out, store)?;
+        } else {
+            out.bytes(FORMAT)?;
+            out.number(store.version().0.into())?;
+            out.number(store.shards.groups() as u64)?;
+            out.number(store.clock())?;
+            out.number(store.revision())?;
+            for (number, keyspace) in store.databases().filter(|(_, keyspace)| !keyspace.is_empty()) {
+                out.section(DATABASE, keyspace.len())?;
+                out.number(number.into())?;
+                for record in keyspace.iter() {
+                    out.number(record.revision())?;
+                    out.number(record.expires_at().unwrap_or_default())?;
+                    out.string(record.key())?;
+                    out.number(record.kind().number().into())?;
+                    if record.kind() == Kind::String {
+                        out.string(record.value())?;
+                    } else {
+                        write_tables(&mut out, record)?;
+                    }
+                }
+            }
+            out.section(NODES, store.nodes.len() as u64)?;
+            write_nodes(&mut out, store)?;
+            out.section(SCRIPTS, store.scripts.len() as u64)?;
+            for (used, text) in store.scripts.sources() {
+                out.number(used)?;
+                out.string(text)?;
+            }
+            out.section(USERS, store.users.len() as u64)?;
+            out.number(store.users.revision())?;
+            for (name, rules) in store.users.iter() {
+                out.string(name.as_bytes())?;
+                out.string(rules.as_bytes())?;
+            }
+            out.section(END, 0)?;
+        }
+        let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
+        inner.write_all(&sum.to_le_bytes())?;
+        inner.flush()
+    }
+}
+
+fn write_tables(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
+    let tables = record.kind().tables();
+    out.number(tables as u64)?;
+    for table in 0..tables {
+        let rows = record.tables().table(table);
+        out.number(rows.len() as u64)?;
+        for row in rows.iter() {
+            out.string(row.key)?;
+            out.string(row.value)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
+    for (node, addresses) in &store.nodes {
+        out.number(*node)?;
+        out.string(addresses.resp.as_bytes())?;
+        out.string(addresses.http.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Reads a snapshot. Returns nothing unless its checksum is valid.
+pub(super) fn read(from: &mut dyn Read) -> io::Result<Store> {
+    let mut from = Checksummed::new(io::BufReader::with_capacity(256 << 10, from));
+    let format = from.take(FORMAT.len())?;
+    let store = if format == FIRST_FORMAT {
+        read_first(&mut from)?
+    } else if format == FORMAT {
+        read_sections(&mut from)?
+    } else {
+        return Err(invalid("unknown snapshot format; if a newer release wrote it, upgrade this node"));
+    };
+    let expected = from.sum;
+    let mut sum = [0; 4];
+    from.inner.read_exact(&mut sum)?;
+    if u32::from_le_bytes(sum) != expected {
+        return Err(invalid("the snapshot has a wrong checksum"));
+    }
+    if from.inner.read(&mut [0])? != 0 {
+        return Err(invalid("unexpected bytes after the end of the snapshot"));
+    }
+    Ok(store)
+}
+
+fn read_first(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
+    let mut store = Store::default();
+    let revision = from.take_varint()?;
+    let (keys, nodes) = (from.take_varint()?, from.take_varint()?);
+    for _ in 0..keys {
+        let revision = from.take_varint()?;
+        let (key, value) = (from.take_string()?, from.take_string()?);
+        store.database_mut(0).insert(&key, &value, revision);
+    }
+    read_nodes(from, nodes, &mut store)?;
+    store.set_clock_and_revision(0, revision);
+    Ok(store)
+}
+
+fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
+    let version = ClusterVersion(
+        u16::try_from(from.take_varint()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
+    );
+    if version > ClusterVersion::NEWEST {
+        return Err(invalid(&version.unsupported()));
+    }
+    let mut store = Store::default();
+    store.upgrade(version, None);
+    store.shards = u16::try_from(from.take_varint()?)
+        .map(Shards::new)
+        .map_err(|_| invalid("invalid number of groups in the snapshot"))?;
+    let (clock, revision) = (from.take_varint()?, from.take_varint()?);
+    store.set_clock_and_revision(clock, revision);
+    loop {
+        let (kind, count) = (from.take_varint()?, from.take_varint()?);
+        match kind {
+            END => return Ok(store),
+            DATABASE => {
+                let number = u8::try_from(from.take_varint()?)
+                    .map_err(|_| invalid("invalid database number in the snapshot"))?;
+                read_database(from, count, store.database_mut(number))?;
+            }
+            NODES => read_nodes(from, count, &mut store)?,
+            SCRIPTS => {
+                for _ in 0..count {
+                    let (used, text) = (from.take_varint()?, from.take_string()?);
+                    store.scripts.add(&text, used, None);
+                }
+            }
+            USERS => {
+                let revision = from.take_varint()?;
+                let text = |from: &mut Checksummed<_>| {
+                    String::from_utf8(from.take_string()?).map_err(|_| invalid("a user is not UTF-8"))
+                };
+                let user = |_| Ok((text(from)?, text(from)?));
+                store.users = Users::new(revision, (0..count).map(user).collect::<io::Result<_>>()?);
+            }
+            _ => return Err(invalid("the snapshot has an unknown section: upgrade this node")),
+        }
+    }
+}
+
+fn read_database(from: &mut Checksummed<impl Read>, keys: u64, keyspace: &mut Keyspace) -> io::Result<()> {
+    for _ in 0..keys {
+        let (revision, expires_at) = (from.take_varint()?, from.take_varint()?);
+        let expires_at = Some(expires_at).filter(|expires_at| *expires_at > 0);
+        let (key, kind) = (from.take_string()?, from.take_varint()?);
+        match u8::try_from(kind).ok().and_then(Kind::from_number) {
+            Some(Kind::String) => {
+                keyspace.insert_with_expiry(&key, &from.take_string()?, revision, expires_at);
+            }
+            Some(kind) => {
+                let tables = read_tables(from, kind)?;
+                keyspace.put_tables(&key, kind, tables, revision, expires_at);
+            }
+            None => return Err(invalid("the snapshot has an unknown value type: upgrade this node")),
+        }
+    }
+    Ok(())
+}
+
+fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind) -> io::Result<Tables> {
+    let mut tables = Tables::new(kind);
+    if from.take_varint()? != kind.tables() as u64 {
+        return Err(invalid("a value in the snapshot has an unknown layout: upgrade this node"));
+    }
+    for table in 0..kind.tables() {
+        for _ in 0..from.take_varint()? {
+            let (key, value) = (from.take_string()?, from.take_string()?);
+            tables[table].push(&key, &value);
+        }
+    }
+    Ok(tables)
+}
+
+fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {
+    for _ in 0..nodes {
+        let node = from.take_varint()?;
+        let mut text =
+            || String::from_utf8(from.take_string()?).map_err(|_| invalid("an address is not UTF-8"));
+        let addresses = NodeAddresses { resp: text()?, http: text()? };
+        store.nodes.insert(node, addresses);
+    }
+    Ok(())
+}
+
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// A stream with the checksum of all bytes so far.
+struct Checksummed<T> {
+    inner: T,
+    sum: u32,
+}
+
+impl<T> Checksummed<T> {
+    fn new(inner: T) -> Self {
+        Self { inner, sum: 0 }
+    }
+}
+
+impl<W: Write> Write for Checksummed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.sum = crc32c::crc32c_append(self.sum, bytes);
+        self.inner.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// The checksum is computed after buffering, because it is much faster on large blocks.
+struct Writer<W: Write>(BufWriter<Checksummed<W>>);
+
+impl<W: Write> Writer<W> {
+    fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+
+    /// Writes the header of a section.
+    fn section(&mut self, kind: u64, entries: u64) -> io::Result<()> {
+        self.number(kind)?;
+        self.number(entries)
+    }
+
+    fn number(&mut self, number: u64) -> io::Result<()> {
+        self.bytes(&number.to_le_bytes())
+    }
+
+    fn string(&mut self, string: &[u8]) -> io::Result<()> {
+        self.number(string.len() as u64)?;
+        self.bytes(string)
+    }
+}
+
+impl<R: Read> Checksummed<R> {
+    fn take(&mut self, bytes: usize) -> io::Result<Vec<u8>> {
+        // Allocate only as the bytes arrive, so that a corrupt length cannot reserve memory.
+        let mut taken = Vec::with_capacity(bytes.min(4 << 10));
+        if (&mut self.inner).take(bytes as u64).read_to_end(&mut taken)? < bytes {
+            return Err(invalid("the snapshot is truncated"));
+        }
+        self.sum = crc32c::crc32c_append(self.sum, &taken);
+        Ok(taken)
+    }
+
+    fn take_varint(&mut self) -> io::Result<u64> {
+        let mut number = [0; 8];
+        self.inner.read_exact(&mut number).map_err(|_| invalid("the snapshot is truncated"))?;
+        self.sum = crc32c::crc32c_append(self.sum, &number);
+        Ok(u64::from_le_bytes(number))
+    }
+
+    fn take_string(&mut self) -> io::Result<Vec<u8>> {
+        let bytes = usize::try_from(self.take_varint()?).ok().filter(|bytes| *bytes <= MAX_STRING_BYTES);
+        self.take(bytes.ok_or_else(|| invalid("a string of the snapshot is too long"))?)
+    }
+}

@@ -1,0 +1,149 @@
+//! The store as a [`StateMachine`].
+
+use std::cell::{Cell, RefCell};
+
+use bytes::{Bytes, BytesMut};
+use kvstore_resp::write;
+use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
+
+use super::{database::Database, feed::Feed, snapshot};
+use crate::{
+    dispatch::{EVAL, EVALSHA, EXEC, answer_query, apply_entry},
+    exec::{Event, EventBuffer},
+    spec::{Header, codec},
+    store::{PREFETCH_BATCH, Store},
+};
+
+/// The limits of each group's session table. They must be the same on all nodes and can never change. One
+/// session serves all clients of a process, so it holds the short replies to everything that is in flight.
+pub fn session_limits() -> paxos::sessions::Limits {
+    let max_window = 1 << 18;
+    paxos::sessions::Limits {
+        max_window,
+        max_session_reply_bytes: max_window as usize * 128,
+        ..Default::default()
+    }
+}
+
+/// Replies share allocations of this size.
+const REPLY_CHUNK_BYTES: usize = 16 << 10;
+
+/// The key-value store as a state machine. Commands and queries are [encoded operations](crate::codec), and
+/// replies are RESP3.
+#[derive(Debug, Default)]
+pub struct Machine {
+    store: Store,
+    applied: Slot,
+    /// Replies are written here and then split off.
+    replies: RefCell<BytesMut>,
+    /// The events of the current batch.
+    events: EventBuffer,
+    feed: Feed,
+    has_caught_up: Cell<bool>,
+}
+
+impl Machine {
+    /// An empty machine that sends its events to `feed`.
+    pub fn with_feed(feed: Feed) -> Self {
+        Self { feed, ..Self::default() }
+    }
+
+    /// A machine whose state after the slot `applied` is `store`.
+    pub fn with_store(store: Store, applied: Slot) -> Self {
+        Self { store, applied, ..Self::default() }
+    }
+
+    /// The replicated data.
+    pub const fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Read access to a database. `now` is the current time in Unix milliseconds, for reporting TTLs.
+    pub const fn database(&self, number: u8, now: Option<u64>) -> Database<'_> {
+        Database { store: &self.store, header: Header { time: now, database: number, client: None } }
+    }
+
+    /// Marks all later events as [new](crate::events::Notification::is_new). Call this at a linearizable read.
+    pub fn mark_caught_up(&self) {
+        self.has_caught_up.set(true);
+    }
+}
+
+/// A key that a command will probably use. A wrong guess only costs time.
+fn likely_key(command: &[u8]) -> Option<&[u8]> {
+    let (mut code, mut operands) = codec::decode(command).ok()?;
+    if code == EXEC.code {
+        (code, operands) = codec::decode(operands.last()?).ok()?;
+    }
+    operands.nth(if [EVAL.code, EVALSHA.code].contains(&code) { 2 } else { 0 })
+}
+
+/// Empties the buffer, whatever a failure left in it, and ensures capacity for a few replies.
+fn prepare(buffer: &mut BytesMut) {
+    buffer.clear();
+    if buffer.capacity() < 256 {
+        *buffer = BytesMut::with_capacity(REPLY_CHUNK_BYTES);
+    }
+}
+
+impl StateMachine for Machine {
+    fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        self.events.classes = self.feed.classes();
+        let buffer = self.replies.get_mut();
+        prepare(buffer);
+        for commands in chosen.commands.chunks(PREFETCH_BATCH) {
+            if commands.len() > 1 {
+                self.store
+                    .database(0)
+                    .prefetch(commands.iter().filter_map(|command| likely_key(&command.payload)));
+            }
+            for command in commands {
+                apply_entry(&mut self.store, &mut self.events, &command.payload, buffer)
+                    .map_err(MachineError::new)?;
+                replies.push(if buffer[..] == *write::OK {
+                    // The most common reply needs no memory.
+                    buffer.clear();
+                    Bytes::from_static(write::OK)
+                } else {
+                    buffer.split().freeze()
+                });
+            }
+        }
+        self.applied = chosen.upto;
+        if self.events.len() > 0 {
+            self.feed.send(self.events.take(), self.has_caught_up.get());
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        let reply = &mut *self.replies.borrow_mut();
+        prepare(reply);
+        answer_query(&self.store, &query, fastrand::u64(..), reply);
+        reply.split().freeze()
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(snapshot::Frozen(self.store.clone())))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+        self.store = snapshot::read(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.applied = upto;
+        self.feed.send([Event::Reset], false);
+        Ok(())
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.store.digest())
+    }
+
+    /// The digest is replicated behavior: only a new cluster version may change how it is computed.
+    fn digest_is_stable(&self) -> bool {
+        true
+    }
+}

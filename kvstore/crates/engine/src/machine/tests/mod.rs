@@ -1,0 +1,11 @@
+//! Tests of the whole state machine.
+
+mod budgets;
+mod databases;
+mod events;
+mod golden;
+mod kinds;
+mod log;
+mod scans;
+mod typed;
+mod workload;

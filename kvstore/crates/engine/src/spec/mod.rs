@@ -1,0 +1,30 @@
+//! The vocabulary of the other layers: command metadata, the log codec, cluster versions, hash slots and errors.
+
+pub mod codec;
+pub(crate) mod command;
+pub(crate) mod error;
+pub(crate) mod flags;
+pub mod glob;
+pub(crate) mod key_specs;
+pub(crate) mod keys;
+pub(crate) mod limits;
+pub(crate) mod patterns;
+pub(crate) mod reply;
+pub(crate) mod slots;
+pub(crate) mod varint;
+pub(crate) mod version;
+
+pub(crate) use self::{
+    codec::{Header, Malformed, Opcode, Operands},
+    command::{Command, Names},
+    error::{CommandError, Overrun},
+    flags::Flags,
+    key_specs::{Call, KeyFlags, KeySpecs, Permission},
+    keys::Keys,
+    limits::{DATABASES, MAX_EXPIRED_PER_TICK, MAX_REPLY_BYTES, MAX_VALUE_BYTES},
+    patterns::{Denied, Patterns},
+    reply::{Outcome, Reply, finish_reply, normalize_nulls},
+    slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},
+    varint::{put_varint, take_varint},
+    version::ClusterVersion,
+};

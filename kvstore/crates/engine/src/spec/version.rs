@@ -1,0 +1,47 @@
+//! The cluster version of a group: which operations its log may contain, and how they behave.
+//!
+//! Each release knows all versions up to its newest. A group stays at its version until every member knows
+//! the next one, so that two releases can work together during a rolling upgrade. A log entry then raises the
+//! version. A node of an older release halts at that entry, because it could not execute what follows.
+
+use std::fmt;
+
+/// A cluster version. The version of a group never decreases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterVersion(pub u16);
+
+impl ClusterVersion {
+    /// The version of the first release, at which every group starts.
+    pub const FIRST: Self = Self(1);
+    /// Adds expiry, transactions, scripts and collections.
+    pub(crate) const V2: Self = Self(2);
+    /// Commands also pay for the bytes of the members that they copy, hash or unpack.
+    pub(crate) const METERED: Self = Self(3);
+    /// As in Redis, a key survives the millisecond of its expiry time. Earlier versions expire it at the
+    /// start of that millisecond, which can be before its TTL has passed.
+    ///
+    /// ACL checks in scripts apply per key spec and per subcommand, and new users have an ID.
+    pub const V4: Self = Self(4);
+    /// The newest version that this release knows.
+    pub const NEWEST: Self = Self::V4;
+
+    /// The message with which a node halts if its group has this version and it does not know it.
+    pub(crate) fn unsupported(self) -> String {
+        format!(
+            "the group is at cluster version {self}, but this node knows versions up to {}: upgrade it",
+            Self::NEWEST
+        )
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,571 @@
+//! The keys and values of one database, organized by hash slot.
+
+use triomphe::Arc;
+
+use super::{
+    expiry::ExpiryIndex,
+    kind::Kind,
+    prefetch::{PREFETCH_BATCH, prefetch_records},
+    record::{Contribution, HashedKey, POSITION_BITS, Record},
+    slot::HashSlot,
+    tables::Tables,
+};
+use crate::spec::{HASH_SLOTS, hash_slot};
+
+/// Number of hash slots per page.
+const PAGE_SLOTS: usize = 128;
+
+/// A group of consecutive hash slots.
+type Page = [HashSlot; PAGE_SLOTS];
+
+/// All records, ordered by hash slot and then by key hash, so that iteration order is the same on every
+/// replica.
+///
+/// Cloning takes a snapshot in microseconds, because pages and their hash slots are copy-on-write.
+#[derive(Clone, Debug)]
+pub struct Keyspace {
+    pages: Vec<Arc<Page>>,
+    keys: u64,
+    bytes: u64,
+    digest: u64,
+    expiring_keys: u64,
+    /// The sum of all expiry times, for computing the average TTL.
+    expiry_sum: u128,
+    expiry_index: ExpiryIndex,
+    /// The group's replicated clock, in Unix milliseconds. It is advanced by commands that carry a timestamp.
+    /// Once it reaches a key's expiry time, the key is invisible to every reader.
+    pub clock: u64,
+    /// The revision of the last applied command. It counts all commands ever applied and is the same on every
+    /// replica.
+    pub revision: u64,
+    /// The state of the key before the most recent write.
+    pub(crate) previous: Previous,
+    /// The undo log. `Some` while writes may have to be rolled back.
+    undo_log: Option<Vec<UndoEntry>>,
+    /// A reusable buffer for assembling records. Empty between writes.
+    scratch: Vec<u8>,
+}
+
+/// The state of a key before a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Previous {
+    /// The key did not exist.
+    Missing,
+    /// The key had expired but had not been removed yet.
+    Expired,
+    /// The key existed, or its previous state is irrelevant.
+    #[default]
+    Present,
+}
+
+/// A smaller keyspace usually fits in the CPU cache, so prefetching would cost more than it saves.
+const MIN_PREFETCH_KEYS: u64 = 4_096;
+
+/// A keyspace with more keys than this is slow to free, so it is dropped on a background thread.
+const MAX_KEYS_DROPPED_INLINE: u64 = 10_000;
+
+/// Maximum capacity that the scratch buffer retains between writes.
+const MAX_IDLE_SCRATCH_BYTES: usize = 64 << 10;
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        let empty = HashSlot::default();
+        let empty: Arc<Page> = Arc::new(std::array::from_fn(|_| empty.clone()));
+        Self {
+            pages: vec![empty; usize::from(HASH_SLOTS).div_ceil(PAGE_SLOTS)],
+            keys: 0,
+            bytes: 0,
+            digest: 0,
+            expiring_keys: 0,
+            expiry_sum: 0,
+            expiry_index: ExpiryIndex::default(),
+            clock: 0,
+            revision: 0,
+            previous: Previous::default(),
+            undo_log: None,
+            scratch: Vec::new(),
+        }
+    }
+}
+
+impl Keyspace {
+    /// The number of keys.
+    pub fn len(&self) -> u64 {
+        self.keys
+    }
+
+    /// Whether there are no keys.
+    pub fn is_empty(&self) -> bool {
+        self.keys == 0
+    }
+
+    /// The total size of all keys and values in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The sum of the digests of all records, which is independent of write order.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The number of keys with a TTL.
+    pub fn expiring_keys(&self) -> u64 {
+        self.expiring_keys
+    }
+
+    /// The average remaining TTL at time `now` of the keys that have one, in milliseconds.
+    pub fn average_ttl(&self, now: u64) -> u64 {
+        let average = self.expiry_sum.checked_div(self.expiring_keys.into()).unwrap_or_default();
+        u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(now)
+    }
+
+    /// The record of a key, unless it is missing or expired.
+    pub fn get(&self, key: &[u8]) -> Option<&Record> {
+        self.stored(key).filter(|record| !record.is_expired(self.clock))
+    }
+
+    /// The record of a key, even if it has expired.
+    pub(crate) fn stored(&self, key: &[u8]) -> Option<&Record> {
+        let name = HashedKey::of(key);
+        self.slot(hash_slot(key)).get(&name)
+    }
+
+    fn slot(&self, slot: u16) -> &HashSlot {
+        let slot = usize::from(slot % HASH_SLOTS);
+        &self.pages[slot / PAGE_SLOTS][slot % PAGE_SLOTS]
+    }
+
+    /// Whether a hash slot holds no keys.
+    pub(crate) fn is_empty_slot(&self, slot: u16) -> bool {
+        self.slot(slot).is_empty()
+    }
+
+    /// Iterates over the records of a hash slot in order, starting at the scan position `position`.
+    pub(crate) fn walk(&self, slot: u16, position: u64) -> impl Iterator<Item = &Record> {
+        self.slot(slot).walk(position << (64 - POSITION_BITS))
+    }
+
+    /// Prefetches the first [`PREFETCH_BATCH`] keys into the CPU cache. Sequential lookups would each
+    /// stall on several cache misses; interleaved, the whole batch takes about as long as a few. Has no
+    /// observable effect.
+    pub(crate) fn prefetch<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
+        if self.keys < MIN_PREFETCH_KEYS {
+            return;
+        }
+        prefetch_records(keys.into_iter().map(|key| (self.slot(hash_slot(key)), HashedKey::of(key).hash)));
+    }
+
+    /// Stores a string at the current revision, without a TTL.
+    pub fn set(&mut self, key: &[u8], value: &[u8]) {
+        self.set_with_expiry(key, value, None);
+    }
+
+    /// Stores a string at the current revision, with an optional expiry time.
+    pub fn set_with_expiry(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) {
+        self.put(key, [value], self.revision, expires_at);
+    }
+
+    /// Replaces the value of a key at the current revision, keeping its TTL.
+    pub fn update(&mut self, key: &[u8], value: &[u8]) {
+        let expires_at = self.get(key).and_then(Record::expires_at);
+        self.set_with_expiry(key, value, expires_at);
+    }
+
+    /// Stores a string with an explicit revision.
+    pub fn insert(&mut self, key: &[u8], value: &[u8], revision: u64) {
+        self.insert_with_expiry(key, value, revision, None);
+    }
+
+    /// Stores a string with an explicit revision and expiry time.
+    pub fn insert_with_expiry(&mut self, key: &[u8], value: &[u8], revision: u64, expires_at: Option<u64>) {
+        self.put(key, [value], revision, expires_at);
+    }
+
+    /// Appends to a string, treating a missing key as empty. Returns the new length in bytes.
+    pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> usize {
+        let before = self.get(key).cloned();
+        let value = before.as_ref().map_or(&[][..], Record::value);
+        let expires_at = before.as_ref().and_then(Record::expires_at);
+        self.put(key, [value, suffix], self.revision, expires_at);
+        value.len() + suffix.len()
+    }
+
+    /// Overwrites part of a string at `offset`, padding with zero bytes if the string is shorter. Returns the
+    /// new length in bytes.
+    pub fn overwrite(&mut self, key: &[u8], offset: usize, part: &[u8]) -> usize {
+        let before = self.get(key).cloned();
+        let value = before.as_ref().map_or(&[][..], Record::value);
+        let (head, rest) = value.split_at(offset.min(value.len()));
+        let gap = vec![0; offset - head.len()];
+        let tail = rest.get(part.len()..).unwrap_or_default();
+        let expires_at = before.as_ref().and_then(Record::expires_at);
+        self.put(key, [head, &gap, part, tail], self.revision, expires_at);
+        offset + part.len() + tail.len()
+    }
+
+    fn put<const PARTS: usize>(
+        &mut self,
+        key: &[u8],
+        value: [&[u8]; PARTS],
+        revision: u64,
+        expires_at: Option<u64>,
+    ) {
+        self.save(key);
+        let slot = slot_mut(&mut self.pages, key);
+        let (contribution, before) =
+            slot.put(&mut self.scratch, &HashedKey::of(key), value, revision, expires_at);
+        self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
+        self.count(key, contribution, before);
+    }
+
+    /// Updates the totals and the expiry index after a write. `before` describes the replaced record, if any.
+    fn count(&mut self, key: &[u8], contribution: Contribution, before: Option<Contribution>) {
+        self.keys += u64::from(before.is_none());
+        self.previous = match &before {
+            None => Previous::Missing,
+            Some(before) if before.expiring_keys > 0 && before.expiry_time <= self.clock => Previous::Expired,
+            Some(_) => Previous::Present,
+        };
+        let before = before.unwrap_or_default();
+        self.digest = self.digest.wrapping_add(contribution.digest).wrapping_sub(before.digest);
+        self.bytes = self.bytes + contribution.bytes - before.bytes;
+        self.expiring_keys = self.expiring_keys + contribution.expiring_keys - before.expiring_keys;
+        self.expiry_sum =
+            self.expiry_sum + u128::from(contribution.expiry_time) - u128::from(before.expiry_time);
+        self.expiry_index.update(key, before.next_expiry, contribution.next_expiry);
+    }
+
+    /// Stores a complete record, such as one restored from the undo log or built from another key's value.
+    fn put_record(&mut self, key: &[u8], record: Record) {
+        self.save(key);
+        let contribution = record.contribution();
+        let before = slot_mut(&mut self.pages, key).replace(record).map(|before| before.contribution());
+        self.count(key, contribution, before);
+    }
+
+    /// Stores a collection.
+    pub(crate) fn put_tables(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        tables: Tables,
+        revision: u64,
+        expires_at: Option<u64>,
+    ) {
+        let record =
+            Record::of_tables(&mut self.scratch, &HashedKey::of(key), kind, tables, revision, expires_at);
+        self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
+        self.put_record(key, record);
+    }
+
+    /// Copies the value of `record` to `key` at the current revision.
+    pub(crate) fn put_value_of(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
+        match record.kind() {
+            Kind::String => self.set_with_expiry(key, record.value(), expires_at),
+            kind => self.put_tables(key, kind, record.to_tables(), self.revision, expires_at),
+        }
+    }
+
+    /// Modifies a collection at the current revision, starting from an empty one if the key is missing. A
+    /// collection that becomes empty is removed.
+    pub(crate) fn modify<T>(&mut self, key: &[u8], kind: Kind, work: impl FnOnce(&mut Tables) -> T) -> T {
+        let (name, clock, revision) = (HashedKey::of(key), self.clock, self.revision);
+        self.save(key);
+        let record = slot_mut(&mut self.pages, key).get_mut(&name).filter(|record| !record.is_expired(clock));
+        let Some(record) = record else {
+            let mut tables = Tables::new(kind);
+            let result = work(&mut tables);
+            if tables.is_changed() && !tables.is_void(kind) {
+                self.put_tables(key, kind, tables, revision, None);
+            }
+            return result;
+        };
+        let before = record.contribution();
+        let (result, is_void) =
+            record.change(&mut self.scratch, revision, |tables| (work(tables), tables.is_void(kind)));
+        let contribution = record.contribution();
+        self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
+        self.count(key, contribution, Some(before));
+        if is_void {
+            self.take(key);
+        }
+        result
+    }
+
+    /// The earliest expiry time of any key or hash field.
+    pub(crate) fn next_expiry(&self) -> Option<u64> {
+        self.expiry_index.first()
+    }
+
+    /// Removes up to `limit` expired keys and hash fields, earliest first. `remove_fields` removes at most
+    /// the given number of expired fields from a hash and returns how many it removed.
+    pub(crate) fn remove_expired(
+        &mut self,
+        limit: usize,
+        remove_fields: impl Fn(&mut Tables, usize) -> usize,
+    ) -> Expired {
+        let mut expired = Expired::default();
+        let mut due = self.expiry_index.take(self.clock, limit).into_iter();
+        for at in 0..due.len() {
+            if at % PREFETCH_BATCH == 0 {
+                self.prefetch(due.as_slice().iter().map(|key| &**key));
+            }
+            let (key, left) = (due.next().unwrap_or_default(), limit - expired.count);
+            if left > 0 && self.get(&key).is_none() {
+                self.unlink(&key);
+                expired.count += 1;
+                expired.keys.push(key);
+                continue;
+            }
+            if left > 0 {
+                expired.count += self.modify(&key, Kind::Hash, |tables| remove_fields(tables, left));
+                expired.hashes.push(key.clone());
+            }
+            // Whatever exceeded the limit goes back into the index, for the next tick.
+            let next = self.stored(&key).and_then(Record::next_expiry);
+            self.expiry_index.update(&key, None, next);
+        }
+        expired
+    }
+
+    /// Removes a key and returns its record.
+    pub fn remove(&mut self, key: &[u8]) -> Option<Record> {
+        // Check first, so that a missing key triggers no copy-on-write.
+        self.get(key)?;
+        self.take(key)
+    }
+
+    /// Removes a key, even if it has expired.
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<Record> {
+        let record = self.unlink(key)?;
+        self.expiry_index.update(key, record.next_expiry(), None);
+        Some(record)
+    }
+
+    /// Removes a key without updating the expiry index.
+    pub(crate) fn unlink(&mut self, key: &[u8]) -> Option<Record> {
+        self.save(key);
+        self.previous = Previous::Present;
+        let name = HashedKey::of(key);
+        let record = slot_mut(&mut self.pages, key).take(&name)?;
+        let Contribution { digest, bytes, expiring_keys, expiry_time, .. } = record.contribution();
+        self.expiry_sum -= u128::from(expiry_time);
+        self.expiring_keys -= expiring_keys;
+        self.keys -= 1;
+        self.bytes -= bytes;
+        self.digest = self.digest.wrapping_sub(digest);
+        Some(record)
+    }
+
+    /// Copies the clock and the revision from another database.
+    pub(crate) fn copy_clock_from(&mut self, other: &Self) {
+        (self.clock, self.revision) = (other.clock, other.revision);
+    }
+
+    /// Removes all keys, keeping the revision and the clock.
+    pub fn clear(&mut self) {
+        let mut empty = Self { revision: self.revision, clock: self.clock, ..Self::default() };
+        empty.undo_log = self.undo_log.take();
+        let old = std::mem::replace(self, empty);
+        if let Some(undo_log) = &mut self.undo_log {
+            return undo_log.push(UndoEntry::All(Box::new(old)));
+        }
+        old.discard();
+    }
+
+    /// Drops the keyspace, on a background thread if it is large.
+    fn discard(self) {
+        if self.keys > MAX_KEYS_DROPPED_INLINE {
+            // If spawning fails, the closure and the keyspace are dropped on this thread.
+            let _ = std::thread::Builder::new().name("drop-keyspace".into()).spawn(move || drop(self));
+        }
+    }
+
+    /// Iterates over all records, ordered by hash slot and then by key hash.
+    pub fn iter(&self) -> impl Iterator<Item = &Record> {
+        let slots = self.pages.iter().flat_map(|page| page.iter());
+        slots.flat_map(HashSlot::iter)
+    }
+
+    /// Begins a scope whose writes can be rolled back.
+    pub(crate) fn begin(&mut self) -> Mark {
+        let mark = Mark(self.undo_log.as_ref().map(Vec::len));
+        match &mut self.undo_log {
+            Some(undo_log) => undo_log.push(UndoEntry::Scope),
+            None => self.undo_log = Some(Vec::new()),
+        }
+        mark
+    }
+
+    /// Whether the undo log is active.
+    pub(crate) fn has_undo_log(&self) -> bool {
+        self.undo_log.is_some()
+    }
+
+    /// Saves the current record of `key` if the undo log is active. Once per scope is enough, and every saved
+    /// version forces the next write to copy part of the value.
+    fn save(&mut self, key: &[u8]) {
+        let Some(undo_log) = &self.undo_log else { return };
+        let mut recent = undo_log.iter().rev().take(RECENT_KEYS).map_while(|undo_log| match undo_log {
+            UndoEntry::Record(key, _) => Some(&**key),
+            UndoEntry::All(_) | UndoEntry::Scope => None,
+        });
+        if !recent.any(|saved| saved == key) {
+            let before = self.stored(key).cloned();
+            self.undo_log.get_or_insert_default().push(UndoEntry::Record(key.into(), before));
+        }
+    }
+
+    /// Commits the writes made after `since`.
+    pub(crate) fn commit(&mut self, since: Mark) {
+        if since == Mark::OUTERMOST {
+            for undo_log in self.undo_log.take().into_iter().flatten() {
+                if let UndoEntry::All(before) = undo_log {
+                    before.discard();
+                }
+            }
+        }
+    }
+
+    /// Rolls back the writes made after `since`.
+    pub(crate) fn rollback(&mut self, since: Mark) {
+        let mut undo_log = self.undo_log.take().unwrap_or_default();
+        while undo_log.len() > since.0.unwrap_or_default()
+            && let Some(last) = undo_log.pop()
+        {
+            match last {
+                UndoEntry::Scope => {}
+                UndoEntry::Record(key, None) => _ = self.take(&key),
+                UndoEntry::Record(key, Some(record)) => self.put_record(&key, record),
+                UndoEntry::All(mut before) => {
+                    before.copy_clock_from(self);
+                    *self = *before;
+                }
+            }
+        }
+        self.undo_log = since.0.map(|_| undo_log);
+    }
+}
+
+/// Mutable access to the hash slot of `key`. Copies its page first if a snapshot shares it.
+fn slot_mut<'a>(pages: &'a mut [Arc<Page>], key: &[u8]) -> &'a mut HashSlot {
+    let slot = usize::from(hash_slot(key));
+    &mut Arc::make_mut(&mut pages[slot / PAGE_SLOTS])[slot % PAGE_SLOTS]
+}
+
+/// The result of [`Keyspace::remove_expired`].
+#[derive(Debug, Default)]
+pub(crate) struct Expired {
+    /// The number of keys and fields removed.
+    pub(crate) count: usize,
+    pub(crate) keys: Vec<Box<[u8]>>,
+    /// The hashes that lost fields.
+    pub(crate) hashes: Vec<Box<[u8]>>,
+}
+
+/// An undo log entry.
+#[derive(Clone, Debug)]
+enum UndoEntry {
+    /// The previous record of a key, or `None` if the key did not exist.
+    Record(Box<[u8]>, Option<Record>),
+    /// The whole keyspace before it was cleared.
+    All(Box<Keyspace>),
+    /// Marks the start of a nested scope.
+    Scope,
+}
+
+/// Repeated writes to a key are deduplicated against this many of the scope's latest entries.
+const RECENT_KEYS: usize = 16;
+
+/// A savepoint: the length of the undo log when a scope began, or `None` for the outermost scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Mark(Option<usize>);
+
+impl Mark {
+    pub(super) const OUTERMOST: Self = Self(None);
+    pub(super) const BEGINNING: Self = Self(Some(0));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::digest::{key_hash, record_digest};
+    use proptest::prelude::*;
+
+    #[test]
+    fn a_snapshot_does_not_see_later_writes() {
+        let mut space = Keyspace::default();
+        space.set(b"a", b"1");
+        let frozen = space.clone();
+        space.set(b"a", b"2");
+        space.remove(b"a");
+        space.set(b"b", b"3");
+        assert_eq!(frozen.get(b"a").unwrap().value(), b"1");
+        assert_eq!(frozen.len(), 1);
+        assert!(frozen.get(b"b").is_none());
+    }
+
+    /// Keys with the same hash tag share a hash slot, so a client can make one slot arbitrarily large.
+    #[test]
+    fn the_first_write_after_a_snapshot_copies_little_of_a_large_hash_slot() {
+        let mut space = Keyspace::default();
+        for key in 0..100_000 {
+            space.set(format!("{{tag}}{key}").as_bytes(), b"value");
+        }
+        let frozen = space.clone();
+        let key = b"{tag}5";
+        let copied = allocation_counter::measure(|| {
+            space.set(key, b"changed");
+        });
+        assert!(copied.bytes_total < 64 << 10, "{copied:?}");
+        assert_eq!(frozen.get(key).unwrap().value(), b"value");
+        let absent = allocation_counter::measure(|| {
+            space.remove(key);
+        });
+        assert!(absent.bytes_total < 1 << 10, "{absent:?}");
+        assert_eq!((space.len(), frozen.len()), (99_999, 100_000));
+    }
+
+    /// Measures the overhead beyond a record's contents and its 8-byte reference count.
+    #[test]
+    fn large_hash_slots_add_little_overhead_per_record() {
+        const KEYS: u64 = 10_000;
+        let mut space = Keyspace::default();
+        let taken = allocation_counter::measure(|| {
+            for key in 0..KEYS {
+                space.set(format!("{{{}}}{key}", key % 10).as_bytes(), b"value");
+            }
+        });
+        let records = space.iter().map(|record| record.memory_bytes() as i64).sum::<i64>();
+        let more = (taken.bytes_current - records) / KEYS as i64;
+        assert!((0..8).contains(&more), "{more} bytes for each");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        /// The incrementally maintained count, size and digest equal those computed from all records.
+        #[test]
+        fn running_totals_match_a_full_recount(
+            steps in prop::collection::vec((0_u8..4, "[a-e]", "[a-z]{0,3}"), 0..60)
+        ) {
+            let mut space = Keyspace::default();
+            for (step, key, value) in steps {
+                space.revision += 1;
+                match step {
+                    0 | 1 => { space.set(key.as_bytes(), value.as_bytes()); }
+                    2 => { space.append(key.as_bytes(), value.as_bytes()); }
+                    _ => { space.remove(key.as_bytes()); }
+                }
+            }
+            let bytes = |record: &Record| (record.key().len() + record.value().len()) as u64;
+            let digest = |record: &Record| {
+                record_digest(key_hash(record.key()), record.value(), record.revision())
+            };
+            prop_assert_eq!(space.len(), space.iter().count() as u64);
+            prop_assert_eq!(space.bytes(), space.iter().map(bytes).sum::<u64>());
+            prop_assert_eq!(space.digest(), space.iter().map(digest).fold(0, u64::wrapping_add));
+        }
+    }
+}

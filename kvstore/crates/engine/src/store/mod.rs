@@ -1,0 +1,32 @@
+//! The replicated data, and the only layer that knows where and how a record is stored.
+//!
+//! A `Store` has a `Keyspace` for each database. A keyspace maps keys to `Record`s, each of which holds a string
+//! or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
+
+pub(crate) mod cursor;
+pub(crate) mod digest;
+mod expiry;
+pub(crate) mod keyspace;
+pub(crate) mod kind;
+mod prefetch;
+pub(crate) mod record;
+mod record_tree;
+mod scripts;
+mod slot;
+pub(crate) mod state;
+mod table;
+pub(crate) mod tables;
+pub(crate) mod users;
+
+pub(crate) use self::{
+    cursor::Cursor,
+    digest::{key_hash, mix},
+    keyspace::{Keyspace, Previous},
+    kind::Kind,
+    prefetch::PREFETCH_BATCH,
+    record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
+    state::{NodeAddresses, Store, Totals},
+    table::{Row, Rows, Table},
+    tables::{Tables, TablesRef},
+    users::Users,
+};

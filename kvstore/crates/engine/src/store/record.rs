@@ -1,0 +1,449 @@
+//! A key with its value and metadata.
+
+use std::{cmp::Ordering, fmt};
+
+use triomphe::Arc;
+
+use super::{
+    digest::{key_hash, mix, record_digest},
+    kind::Kind,
+    table::Table,
+    tables::{self, Tables, TablesRef},
+};
+
+/// The table of a hash that indexes its fields by expiry time. Its keys start with that time, big-endian.
+pub(crate) const FIELD_EXPIRY_TABLE: usize = 1;
+
+/// The number of key hash bits in a scan position. With the hash slot, a cursor has 53 bits, so clients that
+/// use doubles for all numbers can represent it exactly.
+pub(crate) const POSITION_BITS: u32 = 39;
+
+/// The hardware prefetcher loads the rest of a longer record.
+const PREFETCHED_LINES: usize = 8;
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Record layout: revision, digest, a word with the value's kind and the key's length, the expiry time if
+/// there is one, the key, and the value.
+const REVISION: usize = 0;
+
+const DIGEST: usize = 8;
+
+const KEY_BYTES: usize = 16;
+
+const HEADER_BYTES: usize = 20;
+
+const EXPIRY_BYTES: usize = 8;
+
+/// Flags are stored in the high bits of the key length, which no key is long enough to need.
+const HAS_EXPIRY: u32 = 1 << 31;
+
+const KIND_AT: u32 = 28;
+
+const LENGTH_BITS: u32 = (1 << KIND_AT) - 1;
+
+/// A key and its value. A string or small collection is stored with its key in a single allocation, which
+/// snapshots share. This keeps the memory touched by an overwrite small, which matters because cache misses
+/// dominate its cost.
+#[derive(Clone)]
+pub struct Record {
+    /// Records are ordered by key hash, so a lookup reads the bytes of only the matching record.
+    pub(super) hash: u64,
+    stored: Stored,
+}
+
+#[derive(Clone)]
+enum Stored {
+    /// The header, key and value in one allocation.
+    Inline(Arc<[u8]>),
+    /// A collection that is too large to copy on every write.
+    Large(Arc<Large>),
+}
+
+const _: () = assert!(size_of::<Record>() == 24, "a hash slot holds many records");
+
+#[derive(Clone)]
+struct Large {
+    /// The header and the key.
+    head: Box<[u8]>,
+    tables: Vec<Table>,
+}
+
+/// A collection with more rows than this is slow to free, so it is dropped on a background thread. Shared
+/// rows are not counted, because every script or transaction that writes to a collection drops its previous
+/// version.
+const MAX_ROWS_DROPPED_INLINE: usize = 50_000;
+
+impl Drop for Large {
+    fn drop(&mut self) {
+        if self.tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_INLINE)) {
+            let tables = std::mem::take(&mut self.tables);
+            // If spawning fails, the closure and the tables are dropped on this thread.
+            let _ = std::thread::Builder::new().name("drop-value".into()).spawn(move || drop(tables));
+        }
+    }
+}
+
+impl Record {
+    /// Builds a string record using `scratch`, which is empty before and after the call.
+    pub(super) fn new<const PARTS: usize>(
+        scratch: &mut Vec<u8>,
+        name: &HashedKey<'_>,
+        value: [&[u8]; PARTS],
+        revision: u64,
+        expires_at: Option<u64>,
+    ) -> Self {
+        begin(scratch, name, Kind::String, expires_at);
+        let value_at = scratch.len();
+        for part in value {
+            scratch.extend_from_slice(part);
+        }
+        seal(scratch, value_at, name.hash, revision, expires_at);
+        let record = Self { hash: name.hash, stored: Stored::Inline(Arc::from(&scratch[..])) };
+        scratch.clear();
+        record
+    }
+
+    /// Builds a collection record.
+    pub(super) fn of_tables(
+        scratch: &mut Vec<u8>,
+        name: &HashedKey<'_>,
+        kind: Kind,
+        tables: Tables,
+        revision: u64,
+        expires_at: Option<u64>,
+    ) -> Self {
+        begin(scratch, name, kind, expires_at);
+        set_head(
+            scratch,
+            revision,
+            tables_digest(key_digest(name.hash, expires_at), kind, &tables, revision),
+        );
+        let stored = if tables.are_small() {
+            tables.pack(scratch);
+            Stored::Inline(Arc::from(&scratch[..]))
+        } else {
+            Stored::Large(Arc::new(Large { head: scratch[..].into(), tables: tables.into_tables() }))
+        };
+        scratch.clear();
+        Self { hash: name.hash, stored }
+    }
+
+    /// A copy of a collection's tables. For a large collection, the copy shares its nodes with the original.
+    pub(super) fn to_tables(&self) -> Tables {
+        match &self.stored {
+            Stored::Inline(_) => Tables::unpack(self.kind(), self.key_and_rest().1),
+            Stored::Large(large) => Tables::of(large.tables.clone()),
+        }
+    }
+
+    /// Passes a collection's tables to `work`. If it modifies them, the record's revision becomes `revision`.
+    pub(super) fn change<T>(
+        &mut self,
+        scratch: &mut Vec<u8>,
+        revision: u64,
+        work: impl FnOnce(&mut Tables) -> T,
+    ) -> T {
+        let (hash, kind, expires_at) = (self.hash, self.kind(), self.expires_at());
+        let mut tables = match &mut self.stored {
+            Stored::Inline(_) => self.to_tables(),
+            // Move the tables out: a second reference would make every write copy its path through the tree.
+            Stored::Large(large) => Tables::of(std::mem::take(&mut Arc::make_mut(large).tables)),
+        };
+        let result = work(&mut tables);
+        let revision = if tables.is_changed() { revision } else { self.revision() };
+        match &mut self.stored {
+            Stored::Large(large) if !tables.are_small() => {
+                let digest = tables_digest(key_digest(hash, expires_at), kind, &tables, revision);
+                let large = Arc::make_mut(large);
+                set_head(&mut large.head, revision, digest);
+                large.tables = tables.into_tables();
+            }
+            _ => {
+                let name = HashedKey { hash, key: self.key() };
+                *self = Self::of_tables(scratch, &name, kind, tables, revision, expires_at);
+            }
+        }
+        result
+    }
+
+    /// Overwrites a string in place, if the record's size is unchanged and no snapshot shares it. Returns
+    /// whether it did.
+    pub(super) fn overwrite(&mut self, value: &[u8], revision: u64, expires_at: Option<u64>) -> bool {
+        let has_same_layout = self.kind() == Kind::String
+            && value.len() == self.value().len()
+            && expires_at.is_some() == self.expires_at().is_some();
+        let Stored::Inline(bytes) = &mut self.stored else {
+            return false;
+        };
+        let Some(bytes) = Arc::get_mut(bytes).filter(|_| has_same_layout) else {
+            return false;
+        };
+        let value_at = bytes.len() - value.len();
+        bytes[value_at..].copy_from_slice(value);
+        if let Some(expires_at) = expires_at {
+            bytes[HEADER_BYTES..HEADER_BYTES + EXPIRY_BYTES].copy_from_slice(&expires_at.to_le_bytes());
+        }
+        seal(bytes, value_at, self.hash, revision, expires_at);
+        true
+    }
+
+    /// The header and the key, followed by the value if it is stored inline.
+    fn bytes(&self) -> &[u8] {
+        match &self.stored {
+            Stored::Inline(bytes) => bytes,
+            Stored::Large(large) => &large.head,
+        }
+    }
+
+    fn number(&self, at: usize) -> u64 {
+        let bytes = self.bytes().get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
+        bytes.map_or(0, u64::from_le_bytes)
+    }
+
+    /// The header word that holds the key length, the value's kind and the `HAS_EXPIRY` flag.
+    fn layout(&self) -> u32 {
+        let bytes = self.bytes().get(KEY_BYTES..HEADER_BYTES);
+        bytes.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes)
+    }
+
+    fn key_and_rest(&self) -> (&[u8], &[u8]) {
+        let layout = self.layout();
+        let key_at = HEADER_BYTES + if layout & HAS_EXPIRY == 0 { 0 } else { EXPIRY_BYTES };
+        let rest = self.bytes().get(key_at..).unwrap_or_default();
+        rest.split_at_checked((layout & LENGTH_BITS) as usize).unwrap_or_default()
+    }
+
+    /// The data type of the value.
+    pub fn kind(&self) -> Kind {
+        Kind::from_number((self.layout() >> KIND_AT & 7) as u8).unwrap_or_default()
+    }
+
+    /// The expiry time in Unix milliseconds on the group's clock, or `None` if the key has no TTL.
+    pub fn expires_at(&self) -> Option<u64> {
+        (self.layout() & HAS_EXPIRY != 0).then(|| self.number(HEADER_BYTES))
+    }
+
+    /// Whether the key has expired at time `clock`.
+    pub fn is_expired(&self, clock: u64) -> bool {
+        self.expires_at().is_some_and(|expires_at| expires_at <= clock)
+    }
+
+    /// The earliest expiry time of the key or, for a hash, of any field.
+    pub(super) fn next_expiry(&self) -> Option<u64> {
+        let index = (self.kind() == Kind::Hash).then(|| self.tables().table(FIELD_EXPIRY_TABLE));
+        let first = index.and_then(|index| index.at(0)?.key.first_chunk().copied());
+        self.expires_at().into_iter().chain(first.map(u64::from_be_bytes)).min()
+    }
+
+    /// The key.
+    pub fn key(&self) -> &[u8] {
+        self.key_and_rest().0
+    }
+
+    /// The value of a string. Empty for a collection.
+    pub fn value(&self) -> &[u8] {
+        if self.kind() == Kind::String { self.key_and_rest().1 } else { &[] }
+    }
+
+    /// The tables of a collection. Empty for a string.
+    pub(crate) fn tables(&self) -> TablesRef<'_> {
+        match &self.stored {
+            Stored::Inline(_) if self.kind() == Kind::String => TablesRef::default(),
+            Stored::Inline(_) => TablesRef::packed(self.key_and_rest().1),
+            Stored::Large(large) => TablesRef::tables(&large.tables),
+        }
+    }
+
+    /// The size of the record in bytes if its value is stored inline, and otherwise 0.
+    pub(crate) fn inline_bytes(&self) -> usize {
+        match &self.stored {
+            Stored::Inline(bytes) => bytes.len(),
+            Stored::Large(_) => 0,
+        }
+    }
+
+    /// The size of a collection that is small enough to pack, which every write copies; otherwise 0. This
+    /// depends only on the content, because a collection that has shrunk may still be a tree on this replica
+    /// but packed on one restored from a snapshot.
+    pub(crate) fn packed_bytes(&self) -> usize {
+        let tables = self.tables();
+        (0..self.kind().tables())
+            .map(|table| tables.table(table).leaf_bytes())
+            .sum::<Option<_>>()
+            .unwrap_or(0)
+    }
+
+    /// The number of elements, members, fields or entries of a collection, including expired fields.
+    pub(crate) fn element_count(&self) -> usize {
+        self.tables().table(0).len()
+    }
+
+    /// The size of the value in bytes.
+    pub(crate) fn value_bytes(&self) -> usize {
+        match &self.stored {
+            Stored::Inline(_) if self.kind() == Kind::String => self.value().len(),
+            Stored::Inline(_) => tables::packed_bytes(self.key_and_rest().1),
+            Stored::Large(large) => tables::sums(&large.tables).0,
+        }
+    }
+
+    /// The memory used by the record, including its entry in the hash slot.
+    pub fn memory_bytes(&self) -> usize {
+        /// The reference count of an [`Arc`].
+        const COUNT_BYTES: usize = 8;
+        size_of::<Self>() + COUNT_BYTES + HEADER_BYTES + self.key().len() + self.value_bytes()
+    }
+
+    /// The revision of the last command that wrote the key.
+    pub fn revision(&self) -> u64 {
+        self.number(REVISION)
+    }
+
+    /// Reads one byte from each of the first cache lines to prefetch them. All are needed, because an
+    /// overwrite usually reuses the record's memory.
+    pub(super) fn first_bytes(&self) -> u8 {
+        let lines = self.bytes().iter().step_by(CACHE_LINE_BYTES);
+        lines.take(PREFETCHED_LINES).fold(0, |sum, byte| sum ^ byte)
+    }
+
+    /// This record's contribution to the keyspace totals.
+    pub(super) fn contribution(&self) -> Contribution {
+        let expires_at = self.expires_at();
+        Contribution {
+            digest: self.number(DIGEST),
+            bytes: (self.key().len() + self.value_bytes()) as u64,
+            expiring_keys: u64::from(expires_at.is_some()),
+            expiry_time: expires_at.unwrap_or_default(),
+            next_expiry: self.next_expiry(),
+        }
+    }
+
+    /// The record's scan position within its hash slot. Collisions are possible but rare.
+    pub(crate) const fn position(&self) -> u64 {
+        self.hash >> (64 - POSITION_BITS)
+    }
+}
+
+/// Writes the header and the key.
+fn begin(scratch: &mut Vec<u8>, name: &HashedKey<'_>, kind: Kind, expires_at: Option<u64>) {
+    scratch.extend_from_slice(&[0; HEADER_BYTES]);
+    if let Some(expires_at) = expires_at {
+        scratch.extend_from_slice(&expires_at.to_le_bytes());
+    }
+    scratch.extend_from_slice(name.key);
+    // The key length fits in 28 bits, because commands are far smaller than 256 MiB.
+    let layout = name.key.len() as u32
+        | u32::from(kind.number()) << KIND_AT
+        | if expires_at.is_some() { HAS_EXPIRY } else { 0 };
+    scratch[KEY_BYTES..HEADER_BYTES].copy_from_slice(&layout.to_le_bytes());
+}
+
+/// Writes the revision and digest of a string record whose value starts at `value_at`.
+fn seal(bytes: &mut [u8], value_at: usize, key_hash: u64, revision: u64, expires_at: Option<u64>) {
+    let digest = record_digest(key_digest(key_hash, expires_at), &bytes[value_at..], revision);
+    set_head(bytes, revision, digest);
+}
+
+/// The digest of a collection record.
+fn tables_digest(key_digest: u64, kind: Kind, tables: &Tables, revision: u64) -> u64 {
+    let (_, content) = tables.sums();
+    record_digest(key_digest ^ mix(kind.number().into()), &content.to_le_bytes(), revision)
+}
+
+/// The contribution of the key and its expiry time to a digest.
+fn key_digest(key_hash: u64, expires_at: Option<u64>) -> u64 {
+    expires_at.map_or(key_hash, |expires_at| key_hash ^ mix(!expires_at))
+}
+
+fn set_head(bytes: &mut [u8], revision: u64, digest: u64) {
+    bytes[REVISION..DIGEST].copy_from_slice(&revision.to_le_bytes());
+    bytes[DIGEST..KEY_BYTES].copy_from_slice(&digest.to_le_bytes());
+}
+
+/// A record's contribution to the keyspace totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Contribution {
+    pub(super) digest: u64,
+    /// The combined size of the key and the value.
+    pub(super) bytes: u64,
+    /// 1 if the key has a TTL, and otherwise 0.
+    pub(super) expiring_keys: u64,
+    /// The expiry time, or 0 if the key has no TTL.
+    pub(super) expiry_time: u64,
+    /// The earliest expiry time of the key or any of its hash fields.
+    pub(super) next_expiry: Option<u64>,
+}
+
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Record")
+            .field("key", &self.key().escape_ascii().to_string())
+            .field("value", &self.value().escape_ascii().to_string())
+            .field("revision", &self.revision())
+            .finish()
+    }
+}
+
+/// The sort key of a record: its key hash, then its key.
+pub(super) trait SortKey {
+    fn hash(&self) -> u64;
+    fn key(&self) -> &[u8];
+}
+
+impl SortKey for Record {
+    fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    fn key(&self) -> &[u8] {
+        self.key()
+    }
+}
+
+/// A lookup key and its hash.
+#[derive(Clone, Copy)]
+pub(super) struct HashedKey<'a> {
+    pub(super) hash: u64,
+    pub(super) key: &'a [u8],
+}
+
+impl<'a> HashedKey<'a> {
+    pub(super) fn of(key: &'a [u8]) -> Self {
+        Self { hash: key_hash(key), key }
+    }
+}
+
+impl SortKey for HashedKey<'_> {
+    fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    fn key(&self) -> &[u8] {
+        self.key
+    }
+}
+
+pub(super) fn compare(one: &impl SortKey, other: &impl SortKey) -> Ordering {
+    one.hash().cmp(&other.hash()).then_with(|| one.key().cmp(other.key()))
+}
+
+impl Ord for Record {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(self, other)
+    }
+}
+
+impl PartialOrd for Record {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other) == Ordering::Equal
+    }
+}
+
+impl Eq for Record {}

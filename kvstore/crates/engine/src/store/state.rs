@@ -1,0 +1,266 @@
+//! All replicated data of a group.
+
+use std::{collections::BTreeMap, iter, mem, sync::LazyLock};
+
+use super::{
+    digest::{key_hash, mix, record_digest},
+    keyspace::{Keyspace, Mark},
+    record::Record,
+    scripts::Scripts,
+    users::Users,
+};
+use crate::spec::{ClusterVersion, CommandError, Outcome, Shards};
+
+/// The addresses that a node has announced.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeAddresses {
+    /// The address for Redis clients.
+    pub resp: String,
+    /// The HTTP address.
+    pub http: String,
+}
+
+impl NodeAddresses {
+    /// The host and port reported for a node that has not announced its addresses yet.
+    pub const UNKNOWN: (&str, &str) = ("unknown", "0");
+
+    /// The host and port for Redis clients. As in Redis, an IPv6 host has no brackets.
+    pub fn host_and_port(&self) -> (&str, &str) {
+        let (host, port) = self.resp.rsplit_once(':').unwrap_or(Self::UNKNOWN);
+        (host.trim_start_matches('[').trim_end_matches(']'), port)
+    }
+}
+
+/// Totals over all databases, including keys that have expired but are still stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of all keys and values.
+    pub bytes: u64,
+    /// The number of keys with a TTL.
+    pub expiring_keys: u64,
+}
+
+/// All replicated data of a group: what a snapshot contains and the digest covers.
+///
+/// A clone takes microseconds, because it shares all records until one side overwrites them. It is meant for
+/// reading, and has no expiry index.
+#[derive(Clone, Debug, Default)]
+pub struct Store {
+    // The public fields and their names are part of the API of release 0.2.0.
+    /// Database 0. Every database has a copy of its clock and revision.
+    #[doc(hidden)]
+    pub space: Keyspace,
+    #[doc(hidden)]
+    pub nodes: BTreeMap<u64, NodeAddresses>,
+    #[doc(hidden)]
+    pub level: ClusterVersion,
+    /// The other databases, which are created by their first write.
+    others: BTreeMap<u8, Keyspace>,
+    pub(crate) users: Users,
+    pub(crate) scripts: Scripts,
+    /// How the cluster's keys are divided among its groups.
+    pub(crate) shards: Shards,
+}
+
+impl Store {
+    /// An empty store at the newest cluster version, for a group that is restored from a backup.
+    pub fn for_restore(shards: Shards, clock: u64, revision: u64) -> Self {
+        let mut store = Self { level: ClusterVersion::NEWEST, shards, ..Self::default() };
+        store.set_clock_and_revision(clock, revision);
+        store
+    }
+
+    /// The cluster version of the group.
+    pub const fn version(&self) -> ClusterVersion {
+        self.level
+    }
+
+    /// Raises the cluster version, unless it is already as high.
+    pub(crate) fn upgrade(&mut self, version: ClusterVersion, shards: Option<Shards>) {
+        self.level = self.level.max(version);
+        self.shards = shards.unwrap_or(self.shards);
+    }
+
+    /// The addresses of the cluster's nodes, by node ID.
+    pub const fn nodes(&self) -> &BTreeMap<u64, NodeAddresses> {
+        &self.nodes
+    }
+
+    /// The ACL users. Only the first group stores any.
+    pub const fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// Adds the users of a backup.
+    pub fn restore_users(&mut self, users: BTreeMap<String, String>) {
+        if !users.is_empty() {
+            self.users.change(users);
+        }
+    }
+
+    /// Whether the script with this SHA-1 is cached.
+    pub fn has_script(&self, sha: &[u8]) -> bool {
+        self.scripts.get(sha).is_some()
+    }
+
+    /// The group's clock in Unix milliseconds. Only log entries with a timestamp advance it, so a key expires
+    /// at the same log position on every replica.
+    pub const fn clock(&self) -> u64 {
+        self.space.clock
+    }
+
+    /// The current millisecond according to the clock.
+    pub(crate) fn now(&self) -> u64 {
+        self.clock().saturating_add(self.clock_lag())
+    }
+
+    /// From [`ClusterVersion::V4`] on, the clock shows the last millisecond that has completely passed.
+    fn clock_lag(&self) -> u64 {
+        u64::from(self.level >= ClusterVersion::V4)
+    }
+
+    /// The number of log entries ever applied.
+    pub const fn revision(&self) -> u64 {
+        self.space.revision
+    }
+
+    /// Advances the revision and the clock for the next log entry.
+    pub(crate) fn advance(&mut self, timestamp: Option<u64>) {
+        let time = timestamp.unwrap_or_default().saturating_sub(self.clock_lag());
+        self.set_clock_and_revision(self.clock().max(time), self.revision() + 1);
+    }
+
+    pub(crate) fn set_clock_and_revision(&mut self, clock: u64, revision: u64) {
+        (self.space.clock, self.space.revision) = (clock, revision);
+        self.others.values_mut().for_each(|other| other.copy_clock_from(&self.space));
+    }
+
+    pub(crate) fn database(&self, number: u8) -> &Keyspace {
+        static EMPTY: LazyLock<Keyspace> = LazyLock::new(Keyspace::default);
+        if number == 0 { &self.space } else { self.others.get(&number).unwrap_or_else(|| &EMPTY) }
+    }
+
+    pub(crate) fn database_mut(&mut self, number: u8) -> &mut Keyspace {
+        if number == 0 {
+            return &mut self.space;
+        }
+        self.others.entry(number).or_insert_with(|| {
+            let mut new = Keyspace::default();
+            new.copy_clock_from(&self.space);
+            if self.space.has_undo_log() {
+                new.begin();
+            }
+            new
+        })
+    }
+
+    /// The databases in ascending order. Empty ones may be omitted.
+    pub fn databases(&self) -> impl Iterator<Item = (u8, &Keyspace)> {
+        iter::once((0, &self.space)).chain(self.others.iter().map(|(number, other)| (*number, other)))
+    }
+
+    fn databases_mut(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace)> {
+        iter::once((0, &mut self.space)).chain(self.others.iter_mut().map(|(number, other)| (*number, other)))
+    }
+
+    /// Removes all keys from all databases.
+    pub(crate) fn clear(&mut self) {
+        self.databases_mut().for_each(|(_, keyspace)| keyspace.clear());
+    }
+
+    /// Swaps two databases. The undo log cannot record this, so it fails inside a savepoint.
+    pub(crate) fn swap(&mut self, one: u8, other: u8) -> Outcome {
+        if self.space.has_undo_log() {
+            return Err(CommandError::invalid("SWAPDB cannot be part of a transaction or a script"));
+        }
+        let (low, high) = (one.min(other), one.max(other));
+        if low < high {
+            let moved = mem::take(self.database_mut(high));
+            *self.database_mut(high) = mem::replace(self.database_mut(low), moved);
+        }
+        Ok(())
+    }
+
+    /// All unexpired records, each with the number of its database.
+    pub fn records(&self) -> impl Iterator<Item = (u8, &Record)> {
+        let all = self
+            .databases()
+            .flat_map(|(number, keyspace)| keyspace.iter().map(move |record| (number, record)));
+        all.filter(|(_, record)| !record.is_expired(self.clock()))
+    }
+
+    /// Totals over all databases.
+    pub fn totals(&self) -> Totals {
+        let sum = |of: fn(&Keyspace) -> u64| self.databases().map(|(_, keyspace)| of(keyspace)).sum();
+        Totals {
+            keys: sum(Keyspace::len),
+            bytes: sum(Keyspace::bytes),
+            expiring_keys: sum(Keyspace::expiring_keys),
+        }
+    }
+
+    /// The number and size of the unexpired keys. Visits all records if any key has a TTL.
+    pub fn live_keys_and_bytes(&self) -> (u64, u64) {
+        if let Totals { keys, bytes, expiring_keys: 0 } = self.totals() {
+            return (keys, bytes);
+        }
+        let bytes = |record: &Record| (record.key().len() + record.value().len()) as u64;
+        self.records().fold((0, 0), |sum, (_, record)| (sum.0 + 1, sum.1 + bytes(record)))
+    }
+
+    /// The earliest expiry time of any key or hash field.
+    pub fn next_expiry(&self) -> Option<u64> {
+        self.databases().filter_map(|(_, keyspace)| keyspace.next_expiry()).min()
+    }
+
+    /// Starts recording writes to keys, until [`commit`](Self::commit) or [`rollback`](Self::rollback).
+    /// Savepoints can be nested.
+    pub(crate) fn begin(&mut self) -> Savepoint {
+        Savepoint(self.databases_mut().map(|(number, keyspace)| (number, keyspace.begin())).collect())
+    }
+
+    pub(crate) fn commit(&mut self, savepoint: Savepoint) {
+        self.databases_mut().for_each(|(number, keyspace)| keyspace.commit(savepoint.mark(number)));
+    }
+
+    pub(crate) fn rollback(&mut self, savepoint: Savepoint) {
+        self.databases_mut().for_each(|(number, keyspace)| keyspace.rollback(savepoint.mark(number)));
+    }
+
+    /// A hash of the content, for comparing replicas.
+    pub(crate) fn digest(&self) -> u64 {
+        let nodes = self.nodes.iter().fold(0, |sum: u64, (id, addresses)| {
+            sum.wrapping_add(record_digest(
+                key_hash(addresses.resp.as_bytes()),
+                addresses.http.as_bytes(),
+                *id,
+            ))
+        });
+        let first = mix(self.space.digest().wrapping_add(nodes) ^ mix(self.revision()));
+        // The first release computes exactly this.
+        if self.level == ClusterVersion::FIRST {
+            return first;
+        }
+        let others = self.others.iter().filter(|(_, other)| !other.is_empty());
+        let others = others.fold(0, |sum: u64, (number, other)| {
+            sum.wrapping_add(mix(other.digest() ^ mix((*number).into())))
+        });
+        let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
+        mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
+    }
+}
+
+/// A position in the undo log of each database.
+#[derive(Debug)]
+pub(crate) struct Savepoint(Vec<(u8, Mark)>);
+
+impl Savepoint {
+    fn mark(&self, database: u8) -> Mark {
+        let is_outermost = self.0.iter().any(|(_, mark)| *mark == Mark::OUTERMOST);
+        // A database that was created after the savepoint has no earlier writes.
+        let new = if is_outermost { Mark::OUTERMOST } else { Mark::BEGINNING };
+        self.0.iter().find(|(number, _)| *number == database).map_or(new, |(_, mark)| *mark)
+    }
+}

@@ -1,0 +1,12 @@
+//! The counted, copy-on-write B-tree from which collections are built.
+
+mod node;
+mod rows;
+mod run;
+mod separator;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(crate) use self::{rows::Rows, run::Row, tree::Table};

@@ -1,0 +1,152 @@
+//! An ordered sequence of rows of any size.
+
+use std::ops::Range;
+
+use triomphe::Arc;
+
+use super::{
+    node::{Child, MAX_CHILDREN, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, Target},
+    rows::{Rows, Storage},
+    run::Row,
+    summary::Summary,
+};
+
+/// Rows ordered either by key or only by position. Either all rows of a table have keys, or none does.
+#[derive(Clone, Debug)]
+pub(crate) struct Table {
+    root: Node,
+    summary: Summary,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self { root: Node::Leaf(Arc::default()), summary: Summary::NONE }
+    }
+}
+
+impl Table {
+    /// Creates a single-leaf table from an encoded run.
+    pub(crate) fn of(run: &[u8]) -> Self {
+        let mut table = Self { root: Node::Leaf(Arc::new(run.to_vec())), summary: Summary::NONE };
+        table.summary = table.root.summary();
+        table
+    }
+
+    /// Bulk-loads a table, which is much faster than pushing the rows one at a time.
+    pub(crate) fn of_rows<'a>(rows: impl IntoIterator<Item = Row<'a>>) -> Self {
+        let (mut level, mut run, mut count) = (Vec::new(), Vec::new(), 0);
+        let leaf = |run: &mut Vec<u8>| Child::new(Node::Leaf(Arc::new(std::mem::take(run))));
+        for row in rows {
+            if count == MAX_LEAF_ROWS || count > 0 && run.len() + row.bytes() > MAX_LEAF_BYTES {
+                level.push(leaf(&mut run));
+                count = 0;
+            }
+            row.write_to(&mut run);
+            count += 1;
+        }
+        level.push(leaf(&mut run));
+        while level.len() > 1 {
+            let branches =
+                level.chunks(MAX_CHILDREN).map(|children| Node::Branch(Arc::new(children.to_vec())));
+            level = branches.map(Child::new).collect();
+        }
+        level.pop().map(|Child { node, summary, .. }| Self { root: node, summary }).unwrap_or_default()
+    }
+
+    /// A read-only view of the rows.
+    pub(crate) fn rows(&self) -> Rows<'_> {
+        let storage = match &self.root {
+            Node::Leaf(run) => Storage::Run(run),
+            Node::Branch(children) => Storage::Branch(children),
+        };
+        Rows::new(self.summary.rows, storage)
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.summary.rows
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(crate) const fn summary(&self) -> Summary {
+        self.summary
+    }
+
+    /// Whether more than `max` rows are unshared and would be freed with this table.
+    pub(crate) fn owns_more_rows_than(&self, max: usize) -> bool {
+        self.len() > max && self.root.deduct_own_rows(self.len(), max).is_none()
+    }
+
+    /// The encoded rows, if the table is a single leaf.
+    pub(crate) fn run(&self) -> Option<&[u8]> {
+        match &self.root {
+            Node::Leaf(run) => Some(run),
+            Node::Branch(_) => None,
+        }
+    }
+
+    /// Inserts a row before position `at`, or at the end if there is no row there.
+    pub(crate) fn insert(&mut self, at: usize, key: &[u8], value: &[u8]) {
+        self.put(Target::Before(at), Row { key, value });
+    }
+
+    /// Replaces the row at position `at`, if there is one.
+    pub(crate) fn replace(&mut self, at: usize, key: &[u8], value: &[u8]) {
+        if at < self.len() {
+            self.put(Target::At(at), Row { key, value });
+        }
+    }
+
+    /// Appends a row.
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.insert(self.len(), key, value);
+    }
+
+    /// Removes the rows in a range of positions.
+    pub(crate) fn remove(&mut self, range: Range<usize>) {
+        let range = range.start..range.end.min(self.len());
+        if range.is_empty() {
+            return;
+        }
+        if range.len() == self.len() {
+            *self = Self::default();
+            return;
+        }
+        self.root.remove(range, &mut self.summary);
+        self.collapse_root();
+    }
+
+    /// Collapses root branches that have a single child.
+    fn collapse_root(&mut self) {
+        while let Node::Branch(children) = &mut self.root
+            && children.len() == 1
+            && let Some(only) = Arc::make_mut(children).pop()
+        {
+            self.root = only.node;
+        }
+    }
+
+    /// Inserts or replaces a row in a keyed table. Returns whether the key is new.
+    pub(crate) fn set(&mut self, key: &[u8], value: &[u8]) -> bool {
+        !self.put(Target::Keyed(key), Row { key, value })
+    }
+
+    /// Removes a row from a keyed table. Returns whether it existed.
+    pub(crate) fn unset(&mut self, key: &[u8]) -> bool {
+        let existed = self.root.unset(key, &mut self.summary);
+        self.collapse_root();
+        existed
+    }
+
+    /// Returns whether an existing row was replaced.
+    fn put(&mut self, target: Target<'_>, row: Row<'_>) -> bool {
+        let (at, replaces) = self.root.put(target, row, &mut self.summary);
+        let parts = self.root.split(self.summary, at);
+        if !parts.is_empty() {
+            self.root = Node::Branch(Arc::new(parts));
+        }
+        replaces
+    }
+}

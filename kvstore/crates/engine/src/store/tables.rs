@@ -1,0 +1,163 @@
+//! Value representation. A value is either a string or a collection, which consists of tables.
+//!
+//! | Kind | Tables |
+//! |---|---|
+//! | list | elements |
+//! | set, hash | members or fields; for a hash, also the expiry times of fields |
+//! | sorted set | members by score; for a large set, also scores by member |
+//! | stream | entries, groups, consumers and pending entries |
+//!
+//! Only the module that implements a data type interprets its rows. Records, snapshots, digests, backups and
+//! rollback treat tables as opaque. Anything derived from the rows alone is the same on every replica. The
+//! distribution of rows over tree nodes is not, and must never affect a reply.
+
+use std::ops::{Index, IndexMut};
+
+use super::{
+    digest::mix,
+    kind::Kind,
+    table::{Rows, Table},
+};
+use crate::spec::{put_varint, take_varint};
+
+/// The mutable tables of a collection.
+#[derive(Clone, Debug)]
+pub(crate) struct Tables {
+    tables: Vec<Table>,
+    /// Whether any table has been borrowed mutably.
+    is_changed: bool,
+}
+
+impl Index<usize> for Tables {
+    type Output = Table;
+
+    fn index(&self, table: usize) -> &Table {
+        &self.tables[table]
+    }
+}
+
+impl IndexMut<usize> for Tables {
+    fn index_mut(&mut self, table: usize) -> &mut Table {
+        self.is_changed = true;
+        &mut self.tables[table]
+    }
+}
+
+impl Tables {
+    /// Creates the tables of an empty collection.
+    pub(crate) fn new(kind: Kind) -> Self {
+        Self { tables: vec![Table::default(); kind.tables()], is_changed: false }
+    }
+
+    pub(super) fn of(tables: Vec<Table>) -> Self {
+        Self { tables, is_changed: false }
+    }
+
+    /// Decodes a packed value.
+    pub(super) fn unpack(kind: Kind, packed: &[u8]) -> Self {
+        let tables = Packed(packed).map(|(_, run)| Table::of(run));
+        Self::of(tables.take(kind.tables()).collect())
+    }
+
+    pub(super) const fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// A read-only view.
+    pub(crate) fn view(&self) -> TablesRef<'_> {
+        TablesRef(Content::Tables(&self.tables))
+    }
+
+    pub(super) fn into_tables(self) -> Vec<Table> {
+        self.tables
+    }
+
+    /// Whether a key with these tables must be deleted.
+    pub(crate) fn is_void(&self, kind: Kind) -> bool {
+        !kind.may_be_empty() && self.tables.first().is_none_or(Table::is_empty)
+    }
+
+    pub(crate) fn sums(&self) -> (usize, u64) {
+        sums(&self.tables)
+    }
+
+    /// Whether every table is a single leaf, so that the collection can be packed.
+    pub(super) fn are_small(&self) -> bool {
+        self.tables.iter().all(|table| table.run().is_some())
+    }
+
+    /// Encodes small tables consecutively, each prefixed with its row count and byte length.
+    pub(super) fn pack(&self, to: &mut Vec<u8>) {
+        for table in &self.tables {
+            let run = table.run().unwrap_or_default();
+            put_varint(to, table.len() as u64);
+            put_varint(to, run.len() as u64);
+            to.extend_from_slice(run);
+        }
+    }
+}
+
+/// The total size of `tables` and the digest of their content.
+pub(super) fn sums(tables: &[Table]) -> (usize, u64) {
+    tables.iter().fold((0, 0), |(bytes, digest), table| {
+        let sums = table.summary();
+        (bytes + sums.bytes, mix(digest ^ sums.digest))
+    })
+}
+
+/// The total size of packed tables, counted as in [`sums`].
+pub(super) fn packed_bytes(packed: &[u8]) -> usize {
+    Packed(packed).map(|(_, run)| run.len()).sum()
+}
+
+/// Iterates over packed tables, yielding the row count and the encoded rows of each.
+struct Packed<'a>(&'a [u8]);
+
+impl<'a> Iterator for Packed<'a> {
+    type Item = (usize, &'a [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let mut rest = self.0;
+        let (rows, bytes) = (take_varint(&mut rest)? as usize, take_varint(&mut rest)? as usize);
+        let (run, rest) = rest.split_at_checked(bytes)?;
+        self.0 = rest;
+        Some((rows, run))
+    }
+}
+
+/// A read-only view of the tables of a collection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TablesRef<'a>(Content<'a>);
+
+#[derive(Clone, Copy, Debug)]
+enum Content<'a> {
+    Packed(&'a [u8]),
+    Tables(&'a [Table]),
+}
+
+impl Default for Content<'_> {
+    fn default() -> Self {
+        Self::Packed(&[])
+    }
+}
+
+impl<'a> TablesRef<'a> {
+    pub(super) const fn packed(bytes: &'a [u8]) -> Self {
+        Self(Content::Packed(bytes))
+    }
+
+    pub(super) const fn tables(tables: &'a [Table]) -> Self {
+        Self(Content::Tables(tables))
+    }
+
+    /// The rows of table `number`. Empty if there is no such table.
+    pub(crate) fn table(self, number: usize) -> Rows<'a> {
+        match self.0 {
+            Content::Packed(bytes) => {
+                let found = Packed(bytes).nth(number);
+                found.map(|(rows, run)| Rows::packed(rows, run)).unwrap_or_default()
+            }
+            Content::Tables(tables) => tables.get(number).map(Table::rows).unwrap_or_default(),
+        }
+    }
+}

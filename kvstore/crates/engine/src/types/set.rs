@@ -1,0 +1,79 @@
+//! Sets: dictionaries whose members have no values.
+
+use std::collections::BTreeSet;
+
+use kvstore_resp::number;
+
+use super::dictionary::{Dictionary, DictionaryMut, build_table};
+use crate::store::{Kind, Row, Tables, TablesRef};
+
+/// A read-only view of a set.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Set<'a>(Dictionary<'a>);
+
+impl<'a> Set<'a> {
+    pub(crate) fn of(tables: TablesRef<'a>) -> Self {
+        Self(Dictionary::of(tables))
+    }
+
+    pub(crate) const fn len(self) -> usize {
+        self.0.len()
+    }
+
+    /// The total encoded size of the members.
+    pub(crate) fn bytes(self) -> usize {
+        self.0.bytes()
+    }
+
+    pub(crate) fn contains(self, member: &[u8]) -> bool {
+        self.0.contains(member)
+    }
+
+    pub(crate) fn at(self, position: usize) -> Option<&'a [u8]> {
+        self.0.at(position).map(|row| row.key)
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0.iter().map(|row| row.key)
+    }
+
+    /// See [`Dictionary::walk`].
+    pub(crate) fn walk(self, from: u64) -> impl Iterator<Item = (u64, &'a [u8])> {
+        self.0.walk(from).map(|(position, row)| (position, row.key))
+    }
+
+    pub(crate) fn is_intset(self) -> bool {
+        fits_intset(self.len(), self.iter())
+    }
+}
+
+/// Whether Redis would use the `intset` encoding, which returns members in ascending order.
+pub(crate) fn fits_intset<'a>(count: usize, mut members: impl Iterator<Item = &'a [u8]>) -> bool {
+    count <= 512 && members.all(|member| number::integer(member).is_some())
+}
+
+/// Write access to a set.
+pub(crate) struct SetMut<'a>(pub(crate) &'a mut Tables);
+
+impl SetMut<'_> {
+    /// Adds a member and returns whether it is new. Adding an existing member does not count as a write.
+    pub(crate) fn insert(&mut self, member: &[u8]) -> bool {
+        !Set::of(self.0.view()).contains(member) && DictionaryMut(self.0).insert(member, &[])
+    }
+
+    /// Removes a member and returns whether it existed.
+    pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
+        DictionaryMut(self.0).remove(member)
+    }
+
+    pub(crate) fn remove_at(&mut self, positions: &BTreeSet<usize>) {
+        DictionaryMut(self.0).remove_at(positions);
+    }
+}
+
+/// Builds a set from distinct members.
+pub(crate) fn build(members: Vec<&[u8]>) -> Tables {
+    let mut tables = Tables::new(Kind::Set);
+    tables[0] = build_table(&members.into_iter().map(|key| Row { key, value: &[] }).collect::<Vec<_>>());
+    tables
+}

@@ -1,0 +1,572 @@
+//! Streams: entries ordered by ID, and the consumer groups that read them.
+//!
+//! | Table | Key | Value |
+//! |---|---|---|
+//! | entries | entry ID | the number of fields and values, then each with a length prefix |
+//! | groups | `f` | the stream's [`Metadata`] |
+//! | | `g`, group name | [`Group`] |
+//! | consumers | group, consumer name | [`Consumer`] |
+//! | | consumer | consumer name |
+//! | pending | group, entry ID | [`Delivery`] |
+//! | | consumer, entry ID | |
+//!
+//! Pending entries refer to groups and consumers often, so these are identified by number; see [`Owner`].
+
+use std::{fmt, ops::Range, str};
+
+use crate::{
+    spec::{CommandError, put_varint, take_varint},
+    store::{Row, Rows, Tables, TablesRef},
+};
+
+const ENTRIES: usize = 0;
+
+const GROUPS: usize = 1;
+
+const CONSUMERS: usize = 2;
+
+const PENDING: usize = 3;
+
+/// The key of the metadata row. It sorts before all groups.
+const METADATA: &[u8] = b"f";
+
+/// An entry ID: a time in Unix milliseconds, and a sequence number within that millisecond.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Id(u128);
+
+impl Id {
+    pub(crate) const MIN: Self = Self(0);
+    pub(crate) const MAX: Self = Self(u128::MAX);
+
+    pub(crate) const fn new(millis: u64, number: u64) -> Self {
+        Self((millis as u128) << 64 | number as u128)
+    }
+
+    /// Parses `millis-number`, or `millis` alone with `default_sequence` as the sequence number.
+    pub(crate) fn parse(text: &[u8], default_sequence: u64) -> Option<Self> {
+        let mut parts = text.splitn(2, |byte| *byte == b'-');
+        let millis = unsigned(parts.next()?)?;
+        Some(Self::new(millis, parts.next().map_or(Some(default_sequence), unsigned)?))
+    }
+
+    pub(crate) const fn millis(self) -> u64 {
+        (self.0 >> 64) as u64
+    }
+
+    pub(crate) const fn number(self) -> u64 {
+        self.0 as u64
+    }
+
+    pub(crate) fn next(self) -> Option<Self> {
+        self.0.checked_add(1).map(Self)
+    }
+
+    pub(crate) fn previous(self) -> Option<Self> {
+        self.0.checked_sub(1).map(Self)
+    }
+
+    fn key(self) -> [u8; 16] {
+        self.0.to_be_bytes()
+    }
+
+    /// Decodes the ID at the end of a row's key.
+    fn of(row: Row<'_>) -> Self {
+        row.key.last_chunk().map_or(Self::MIN, |key| Self(u128::from_be_bytes(*key)))
+    }
+
+    const fn numbers(self) -> [u64; 2] {
+        [self.millis(), self.number()]
+    }
+}
+
+/// Parses a number the way Redis does through the C library: leading whitespace, a sign and leading zeros are
+/// allowed.
+pub(crate) fn unsigned(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.millis(), self.number())
+    }
+}
+
+/// Identifies a group or a consumer. The group number is in the high half and the consumer number in the low
+/// half, so all rows of a group are contiguous.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Owner(u64);
+
+impl Owner {
+    const GROUP_BITS: u32 = 32;
+
+    fn key(self, rest: &[u8]) -> Vec<u8> {
+        [&self.0.to_be_bytes(), rest].concat()
+    }
+
+    /// The positions of this owner's rows.
+    fn rows(self, rows: Rows<'_>) -> Range<usize> {
+        insertion_point(rows, &self.key(&[]))..insertion_point(rows, &Self(self.0 + 1).key(&[]))
+    }
+
+    /// The positions of the rows of this group and all its consumers.
+    fn rows_of_all(self, rows: Rows<'_>) -> Range<usize> {
+        insertion_point(rows, &self.key(&[]))
+            ..insertion_point(rows, &Self(self.0 + (1 << Self::GROUP_BITS)).key(&[]))
+    }
+}
+
+/// The position of `key`, or its insertion point.
+fn insertion_point(rows: Rows<'_>, key: &[u8]) -> usize {
+    rows.find(key).unwrap_or_else(|insertion_point| insertion_point)
+}
+
+/// The metadata of a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Metadata {
+    /// The ID of the last entry added. Every later ID must be greater.
+    pub(crate) last: Id,
+    /// The greatest ID that was deleted individually, as opposed to trimmed.
+    pub(crate) deleted: Id,
+    /// The number of entries ever added.
+    pub(crate) added: u64,
+    /// The number of groups and consumers ever created.
+    owners: u64,
+}
+
+impl Metadata {
+    /// Allocates a number for a new group or consumer.
+    fn number(&mut self) -> Result<u64, CommandError> {
+        self.owners += 1;
+        if self.owners >= u64::from(u32::MAX) {
+            return Err(CommandError::invalid("this stream has had too many groups and consumers"));
+        }
+        Ok(self.owners)
+    }
+}
+
+/// A consumer group. Each of its consumers receives different entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Group {
+    pub(crate) owner: Owner,
+    /// The ID of the last entry delivered to the group.
+    pub(crate) last: Id,
+    /// The number of entries ever added up to and including `last`, if known.
+    pub(crate) read: Option<u64>,
+}
+
+/// A member of a consumer group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Consumer {
+    pub(crate) owner: Owner,
+    /// The time of its last request.
+    pub(crate) seen: u64,
+    /// The time at which it last received an entry.
+    pub(crate) active: Option<u64>,
+}
+
+/// A pending entry: delivered to a consumer but not yet acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delivery {
+    pub(crate) consumer: Owner,
+    /// The time of the last delivery.
+    pub(crate) at: u64,
+    /// The number of deliveries.
+    pub(crate) count: u64,
+}
+
+fn encoded<const COUNT: usize>(numbers: [u64; COUNT]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(2 * COUNT);
+    numbers.into_iter().for_each(|number| put_varint(&mut bytes, number));
+    bytes
+}
+
+fn decoded<const COUNT: usize>(mut bytes: &[u8]) -> [u64; COUNT] {
+    [(); COUNT].map(|()| take_varint(&mut bytes).unwrap_or_default())
+}
+
+/// Encodes `None` as 0 and `Some(n)` as `n + 1`.
+fn or_zero(number: Option<u64>) -> u64 {
+    number.map_or(0, |number| number.saturating_add(1))
+}
+
+impl Group {
+    fn decode(bytes: &[u8]) -> Self {
+        let [owner, millis, number, read] = decoded(bytes);
+        Self { owner: Owner(owner), last: Id::new(millis, number), read: read.checked_sub(1) }
+    }
+}
+
+impl Consumer {
+    fn decode(bytes: &[u8]) -> Self {
+        let [owner, seen, active] = decoded(bytes);
+        Self { owner: Owner(owner), seen, active: active.checked_sub(1) }
+    }
+}
+
+impl Delivery {
+    fn decode(bytes: &[u8]) -> Self {
+        let [consumer, at, count] = decoded(bytes);
+        Self { consumer: Owner(consumer), at, count }
+    }
+}
+
+/// Encodes the fields and values of an entry.
+pub(crate) fn encode_fields<'a>(fields: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_varint(&mut bytes, fields.clone().count() as u64);
+    for field in fields {
+        put_varint(&mut bytes, field.len() as u64);
+        bytes.extend_from_slice(field);
+    }
+    bytes
+}
+
+/// An entry of a stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entry<'a>(Row<'a>);
+
+impl<'a> Entry<'a> {
+    pub(crate) fn id(self) -> Id {
+        Id::of(self.0)
+    }
+
+    /// The size of the ID and the encoded fields.
+    pub(crate) const fn bytes(self) -> usize {
+        self.0.key.len() + self.0.value.len()
+    }
+
+    /// The number of items, and an iterator over alternating fields and values.
+    pub(crate) fn fields(self) -> (usize, impl Iterator<Item = &'a [u8]>) {
+        let mut bytes = self.0.value;
+        let count = take_varint(&mut bytes).unwrap_or_default() as usize;
+        let next = move |_| {
+            let length = take_varint(&mut bytes)? as usize;
+            let (field, rest) = bytes.split_at_checked(length)?;
+            bytes = rest;
+            Some(field)
+        };
+        (count, (0..count).map_while(next))
+    }
+}
+
+/// The entries of a stream, addressed by position.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entries<'a>(Rows<'a>);
+
+impl<'a> Entries<'a> {
+    pub(crate) const fn len(self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn at(self, position: usize) -> Option<Entry<'a>> {
+        self.0.at(position).map(Entry)
+    }
+
+    /// Iterates over the entries, starting at `position`.
+    pub(crate) fn from(self, position: usize) -> impl Iterator<Item = Entry<'a>> + Clone {
+        self.0.from(position).map(Entry)
+    }
+
+    /// Iterates backwards over the entries before `position`.
+    pub(crate) fn back_from(self, position: usize) -> impl Iterator<Item = Entry<'a>> {
+        self.0.back_from(position).map(Entry)
+    }
+}
+
+/// An item of the pending entries list of a group or consumer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pending<'a>(Row<'a>);
+
+impl Pending<'_> {
+    pub(crate) fn id(self) -> Id {
+        Id::of(self.0)
+    }
+
+    /// Only the list of a group stores this. For a consumer's list, use [`Stream::delivery`].
+    pub(crate) fn delivery(self) -> Delivery {
+        Delivery::decode(self.0.value)
+    }
+}
+
+/// A read-only view of a stream.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stream<'a>(TablesRef<'a>);
+
+impl<'a> Stream<'a> {
+    pub(crate) const fn of(value: TablesRef<'a>) -> Self {
+        Self(value)
+    }
+
+    /// The entries, ordered by ID.
+    pub(crate) fn entries(self) -> Entries<'a> {
+        Entries(self.0.table(ENTRIES))
+    }
+
+    /// The number of entries with an ID less than `id`.
+    pub(crate) fn before(self, id: Id) -> usize {
+        insertion_point(self.entries().0, &id.key())
+    }
+
+    /// The number of entries with an ID less than or equal to `id`.
+    pub(crate) fn up_to(self, id: Id) -> usize {
+        id.next().map_or(self.entries().len(), |next| self.before(next))
+    }
+
+    pub(crate) fn entry(self, id: Id) -> Option<Entry<'a>> {
+        self.entries().at(self.entries().0.find(&id.key()).ok()?)
+    }
+
+    /// The ID of the first remaining entry.
+    pub(crate) fn first_id(self) -> Id {
+        self.entries().at(0).map(Entry::id).unwrap_or_default()
+    }
+
+    /// The ID of the last remaining entry.
+    pub(crate) fn last_id(self) -> Id {
+        let last = self.entries().len().checked_sub(1);
+        last.and_then(|last| self.entries().at(last)).map(Entry::id).unwrap_or_default()
+    }
+
+    pub(crate) fn metadata(self) -> Metadata {
+        let metadata = self.0.table(GROUPS).get(METADATA).unwrap_or_default();
+        let [millis, number, deleted_millis, deleted_number, added, owners] = decoded(metadata);
+        let (last, deleted) = (Id::new(millis, number), Id::new(deleted_millis, deleted_number));
+        Metadata { last, deleted, added, owners }
+    }
+
+    /// The groups, ordered by name.
+    pub(crate) fn groups(self) -> impl ExactSizeIterator<Item = (&'a [u8], Group)> {
+        // Skip the metadata row.
+        let rows = self.0.table(GROUPS);
+        let mut groups = rows.from(1);
+        (1..rows.len().max(1)).map(move |_| {
+            let row = groups.next().unwrap_or_default();
+            (row.key.get(1..).unwrap_or_default(), Group::decode(row.value))
+        })
+    }
+
+    pub(crate) fn group(self, name: &[u8]) -> Option<Group> {
+        self.0.table(GROUPS).get(&group_key(name)).map(Group::decode)
+    }
+
+    /// The consumers of a group, ordered by name.
+    pub(crate) fn consumers(
+        self,
+        group: &Group,
+    ) -> impl ExactSizeIterator<Item = (&'a [u8], Consumer)> + use<'a> {
+        let rows = self.0.table(CONSUMERS);
+        let positions = group.owner.rows(rows);
+        let mut consumers = rows.from(positions.start);
+        positions.map(move |_| {
+            let row = consumers.next().unwrap_or_default();
+            (row.key.get(size_of::<Owner>()..).unwrap_or_default(), Consumer::decode(row.value))
+        })
+    }
+
+    pub(crate) fn consumer(self, group: &Group, name: &[u8]) -> Option<Consumer> {
+        self.0.table(CONSUMERS).get(&group.owner.key(name)).map(Consumer::decode)
+    }
+
+    /// The name of a consumer.
+    pub(crate) fn name(self, consumer: Owner) -> &'a [u8] {
+        self.0.table(CONSUMERS).get(&consumer.key(&[])).unwrap_or_default()
+    }
+
+    /// The number of pending entries of a group or consumer.
+    pub(crate) fn pending_count(self, owner: Owner) -> usize {
+        owner.rows(self.0.table(PENDING)).len()
+    }
+
+    /// The pending entries of a group or consumer with IDs in `first..=last`.
+    pub(crate) fn pending(
+        self,
+        owner: Owner,
+        first: Id,
+        last: Id,
+    ) -> impl Iterator<Item = Pending<'a>> + Clone {
+        let rows = self.0.table(PENDING);
+        let from = insertion_point(rows, &owner.key(&first.key()));
+        let upto = rows
+            .find(&owner.key(&last.key()))
+            .map_or_else(|insertion_point| insertion_point, |insertion_point| insertion_point + 1);
+        rows.range(from..upto.max(from)).map(Pending)
+    }
+
+    /// The greatest pending ID of a group or consumer.
+    pub(crate) fn last_pending(self, owner: Owner) -> Option<Id> {
+        let rows = self.0.table(PENDING);
+        let last = owner.rows(rows).next_back()?;
+        rows.at(last).map(Id::of)
+    }
+
+    /// The delivery state of an entry, if it is pending in `group`.
+    pub(crate) fn delivery(self, group: &Group, id: Id) -> Option<Delivery> {
+        self.0.table(PENDING).get(&group.owner.key(&id.key())).map(Delivery::decode)
+    }
+}
+
+fn group_key(name: &[u8]) -> Vec<u8> {
+    [b"g", name].concat()
+}
+
+/// Write access to a stream.
+pub(crate) struct StreamMut<'a>(pub(crate) &'a mut Tables);
+
+impl StreamMut<'_> {
+    pub(crate) fn view(&self) -> Stream<'_> {
+        Stream(self.0.view())
+    }
+
+    pub(crate) fn set_metadata(&mut self, metadata: &Metadata) {
+        let ([millis, number], [deleted_millis, deleted_number]) =
+            (metadata.last.numbers(), metadata.deleted.numbers());
+        let metadata = [millis, number, deleted_millis, deleted_number, metadata.added, metadata.owners];
+        self.0[GROUPS].set(METADATA, &encoded(metadata));
+    }
+
+    /// Appends an entry. `id` must be greater than all existing IDs.
+    pub(crate) fn add_entry(&mut self, id: Id, fields: &[u8]) {
+        self.0[ENTRIES].push(&id.key(), fields);
+        let metadata = self.view().metadata();
+        self.set_metadata(&Metadata { last: id, added: metadata.added.wrapping_add(1), ..metadata });
+    }
+
+    pub(crate) fn remove_entry(&mut self, id: Id) {
+        self.0[ENTRIES].unset(&id.key());
+    }
+
+    /// Removes the oldest `entries` entries.
+    pub(crate) fn trim(&mut self, entries: usize) {
+        self.0[ENTRIES].remove(0..entries);
+    }
+
+    /// Adds a group. `name` must not be in use.
+    pub(crate) fn add_group(&mut self, name: &[u8], last: Id, read: Option<u64>) -> Result<(), CommandError> {
+        let mut metadata = self.view().metadata();
+        let owner = Owner(metadata.number()? << Owner::GROUP_BITS);
+        self.set_metadata(&metadata);
+        self.set_group(name, &Group { owner, last, read });
+        Ok(())
+    }
+
+    pub(crate) fn set_group(&mut self, name: &[u8], group: &Group) {
+        let [millis, number] = group.last.numbers();
+        self.0[GROUPS].set(&group_key(name), &encoded([group.owner.0, millis, number, or_zero(group.read)]));
+    }
+
+    /// Removes a group with its consumers and pending entries.
+    pub(crate) fn remove_group(&mut self, name: &[u8], group: &Group) {
+        self.0[GROUPS].unset(&group_key(name));
+        for table in [CONSUMERS, PENDING] {
+            let rows = group.owner.rows_of_all(self.0[table].rows());
+            self.0[table].remove(rows);
+        }
+    }
+
+    /// Adds a consumer. `name` must not be in use in the group.
+    pub(crate) fn add_consumer(
+        &mut self,
+        group: &Group,
+        name: &[u8],
+        seen: u64,
+    ) -> Result<Consumer, CommandError> {
+        let mut metadata = self.view().metadata();
+        let consumer = Consumer { owner: Owner(group.owner.0 | metadata.number()?), seen, active: None };
+        self.set_metadata(&metadata);
+        self.0[CONSUMERS].set(&consumer.owner.key(&[]), name);
+        self.set_consumer(group, name, &consumer);
+        Ok(consumer)
+    }
+
+    pub(crate) fn set_consumer(&mut self, group: &Group, name: &[u8], consumer: &Consumer) {
+        let Consumer { owner, seen, active } = consumer;
+        self.0[CONSUMERS].set(&group.owner.key(name), &encoded([owner.0, *seen, or_zero(*active)]));
+    }
+
+    /// Removes a consumer and its pending entries.
+    pub(crate) fn remove_consumer(&mut self, group: &Group, name: &[u8], consumer: &Consumer) {
+        let ids: Vec<Id> = self.view().pending(consumer.owner, Id::MIN, Id::MAX).map(Pending::id).collect();
+        for id in ids {
+            self.0[PENDING].unset(&group.owner.key(&id.key()));
+        }
+        let rows = consumer.owner.rows(self.0[PENDING].rows());
+        self.0[PENDING].remove(rows);
+        self.0[CONSUMERS].unset(&consumer.owner.key(&[]));
+        self.0[CONSUMERS].unset(&group.owner.key(name));
+    }
+
+    /// Records a delivery, transferring the entry from its previous consumer if necessary.
+    pub(crate) fn deliver(&mut self, group: &Group, id: Id, delivery: &Delivery) {
+        let before = self.view().delivery(group, id).map(|before| before.consumer);
+        if before != Some(delivery.consumer) {
+            if let Some(before) = before {
+                self.0[PENDING].unset(&before.key(&id.key()));
+            }
+            self.0[PENDING].set(&delivery.consumer.key(&id.key()), &[]);
+        }
+        let Delivery { consumer, at, count } = delivery;
+        self.0[PENDING].set(&group.owner.key(&id.key()), &encoded([consumer.0, *at, *count]));
+    }
+
+    /// Removes an entry from the pending lists of its group and consumer.
+    pub(crate) fn acknowledge(&mut self, group: &Group, id: Id) {
+        if let Some(delivery) = self.view().delivery(group, id) {
+            self.0[PENDING].unset(&delivery.consumer.key(&id.key()));
+            self.0[PENDING].unset(&group.owner.key(&id.key()));
+        }
+    }
+}
+
+/// Computes the `entries-read` and `lag` of groups as Redis does. Entries that were deleted from the middle
+/// of a stream leave a gap of unknown size.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadProgress {
+    metadata: Metadata,
+    entries: u64,
+    first: Id,
+}
+
+impl ReadProgress {
+    pub(crate) fn of(stream: Stream<'_>) -> Self {
+        Self { metadata: stream.metadata(), entries: stream.entries().len() as u64, first: stream.first_id() }
+    }
+
+    fn has_gap_from(&self, id: Id) -> bool {
+        self.entries > 0 && self.first <= self.metadata.deleted && id <= self.metadata.deleted
+    }
+
+    /// The number of entries ever added up to and including `id`, if it is known.
+    fn up_to(&self, id: Id) -> Option<u64> {
+        let Self { metadata, entries, first } = self;
+        let removed = metadata.added.wrapping_sub(*entries);
+        if metadata.added == 0 {
+            Some(0)
+        } else if *entries == 0 && id <= metadata.last || id == metadata.last {
+            Some(metadata.added)
+        } else if id > metadata.last
+            || id > *first
+            || metadata.deleted > Id::MIN && metadata.deleted >= *first
+        {
+            None
+        } else {
+            Some(removed + u64::from(id == *first))
+        }
+    }
+
+    /// Records that the next entry, `id`, was delivered to `group`.
+    pub(crate) fn advance(&self, group: &mut Group, id: Id) {
+        match group.read {
+            Some(read) if !self.has_gap_from(id) => group.read = Some(read.wrapping_add(1)),
+            _ if self.metadata.added > 0 => group.read = self.up_to(id),
+            _ => {}
+        }
+        group.last = id;
+    }
+
+    /// The number of entries not yet delivered to `group`, if it is known.
+    pub(crate) fn lag(&self, group: &Group) -> Option<u64> {
+        let read = group.read.filter(|_| self.metadata.added == 0 || !self.has_gap_from(group.last));
+        let read = if self.metadata.added == 0 { Some(0) } else { read.or_else(|| self.up_to(group.last)) };
+        read.map(|read| self.metadata.added.wrapping_sub(read))
+    }
+}
