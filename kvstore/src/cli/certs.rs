@@ -73,13 +73,15 @@ pub(super) fn run(options: &CertsOptions) -> Result<Exit, Failure> {
     );
     for (id, _) in &nodes {
         print_line!(
-            "\nnode {id}, in addition to its other flags:\n  --tls-cert {at}/node-{id}.crt --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt \
-             --tls-peers require --tls-peer-name {NODE} --tls-resp HOST:PORT"
+            "\nnode {id}, in addition to its other flags:\n  --tls-cert {at}/node-{id}.crt \
+             --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt --tls-peers require --tls-peer-name {NODE} \
+             --tls-resp HOST:PORT"
         );
     }
     print_line!(
-        "\nclients:\n  redis-cli --tls --cacert {at}/ca.crt -h HOST -p PORT\n  kvstore get KEY --endpoints rediss://HOST:PORT \
-         --tls-ca {at}/ca.crt\nWith --tls-client-auth, clients also need client.crt and client.key.\n\
+        "\nclients:\n  redis-cli --tls --cacert {at}/ca.crt -h HOST -p PORT\n  \
+         kvstore get KEY --endpoints rediss://HOST:PORT --tls-ca {at}/ca.crt\n\
+         With --tls-client-auth, clients also need client.crt and client.key.\n\
          To enable TLS in a running cluster, first restart each node with --tls-peers prefer."
     );
     Ok(Exit::Ok)

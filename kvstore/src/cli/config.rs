@@ -1,7 +1,8 @@
 //! The configuration of `serve`. Every flag can also be set in a file, under the flag's name.
 //!
-//! From the highest precedence to the lowest: flags, `KVSTORE_<NAME>`, the file, `KVSTORE_DEFAULT_<NAME>`, and
-//! built-in defaults. clap knows only the first two and the last, so the others are passed to it as flags.
+//! From the highest precedence to the lowest: flags, `KVSTORE_<NAME>`, the file, `KVSTORE_DEFAULT_<NAME>`,
+//! and built-in defaults. clap knows only the first two and the last, so the others are passed to it as
+//! flags.
 
 use std::{
     collections::BTreeMap,
@@ -308,8 +309,8 @@ pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result<Exit, Fai
     Ok(Exit::Ok)
 }
 
-/// Parses `serve --config FILE`, and prints the warnings that a node would log. Also returns the sources of the
-/// settings that come from the file or from a default variable.
+/// Parses `serve --config FILE`, and prints the warnings that a node would log. Also returns the sources of
+/// the settings that come from the file or from a default variable.
 fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap<String, String>), Failure> {
     let mut given: Vec<OsString> = vec!["kvstore".into(), "serve".into()];
     given.extend(file.map(|file| format!("--{FLAG}={}", file.display()).into()));

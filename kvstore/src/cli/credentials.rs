@@ -87,7 +87,14 @@ pub struct TlsOptions {
     pub client_auth: bool,
     /// Mutual TLS between nodes, with certificates issued by --tls-ca. To enable it in a running cluster,
     /// restart each node with prefer, then each node with require
-    #[arg(id = "tls-peers", long, env = "KVSTORE_TLS_PEERS", value_enum, default_value_t)]
+    #[arg(
+        id = "tls-peers",
+        long,
+        env = "KVSTORE_TLS_PEERS",
+        value_name = "MODE",
+        value_enum,
+        default_value_t
+    )]
     pub peers: Peers,
     /// A name that every node's certificate must be valid for, so that other certificates from --tls-ca
     /// cannot act as nodes [default: check the host name on outgoing connections only]

@@ -47,7 +47,8 @@ pub(super) struct DemoOptions {
     #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     base_port: u16,
     /// The number of groups that the keys are sharded over
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
+    #[arg(long, default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: u16,
 }
 
@@ -146,7 +147,8 @@ fn check_ports(options: &DemoOptions) -> Result<(), Failure> {
         ] {
             if let Err(error) = TcpListener::bind(&address) {
                 return Err(Failure::error(format!(
-                    "cannot use {address} (node {node}, {what}): {error}; stop what uses it or choose another --base-port"
+                    "cannot use {address} (node {node}, {what}): {error}; stop what uses it or choose \
+                     another --base-port"
                 )));
             }
         }
@@ -333,7 +335,8 @@ impl Demo {
                 Some((round, node)) => {
                     let without = self.leader_seen_at.elapsed().as_millis();
                     print_line!(
-                        "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {without} ms without a leader"
+                        "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {without} ms without \
+                         a leader"
                     );
                 }
                 None => print_line!("{at:7.1} s  there is no leader"),

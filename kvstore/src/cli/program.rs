@@ -251,8 +251,8 @@ mod tests {
             "unexpected argument '--idd' found; tip: a similar argument exists: '--id'"
         );
         assert_eq!(
-            message("kvstore serv"),
-            "unrecognized subcommand 'serv'; tip: a similar subcommand exists: 'serve'"
+            message("kvstore statsu"),
+            "unrecognized subcommand 'statsu'; tip: a similar subcommand exists: 'status'"
         );
         assert_eq!(
             message("kvstore serve --nothing-like-this"),

@@ -57,8 +57,9 @@ pub(super) struct ServeOptions {
     id: u64,
     /// Bootstrap a cluster with these peer addresses: 1=host:port,2=host:port,...
     ///
-    /// Must be the same on all initial members, and is optional after the first start. Passing other addresses
-    /// later moves the whole cluster, which requires --cluster-id. To bring back a removed node, use --join
+    /// Must be the same on all initial members, and is optional after the first start. Passing other
+    /// addresses later moves the whole cluster, which requires --cluster-id. To bring back a removed node,
+    /// use --join
     #[arg(long, env = "KVSTORE_CLUSTER", value_name = "MEMBERS")]
     cluster: Option<String>,
     /// The cluster's name, the same on every node
@@ -110,8 +111,9 @@ pub(super) struct ServeOptions {
     log_format: LogFormat,
     /// The number of threads that run clients and groups
     ///
-    /// Each group runs on one thread at a time, so more threads help only with several groups and spare cores.
-    /// With more than one, clients blocked in BLPOP and similar commands are not served in arrival order
+    /// Each group runs on one thread at a time, so more threads help only with several groups and spare
+    /// cores. With more than one, clients blocked in BLPOP and similar commands are not served in arrival
+    /// order
     #[arg(long, env = "KVSTORE_THREADS", default_value_t = 1, help_heading = "Process")]
     #[arg(value_parser = value_parser!(u16).range(1..=256))]
     threads: u16,
@@ -146,7 +148,8 @@ struct AdvertiseOptions {
 struct ReplicationOptions {
     /// The number of groups (independent logs) that the keys are sharded over. It must be the same on every
     /// node and cannot be changed [default: 1, or the number in the backup]
-    #[arg(long, env = "KVSTORE_GROUPS", value_parser = value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
+    #[arg(long, env = "KVSTORE_GROUPS")]
+    #[arg(value_parser = value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: Option<u16>,
     /// How long a follower waits for a heartbeat before it starts an election
     #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = duration, default_value = "500ms")]
@@ -154,8 +157,8 @@ struct ReplicationOptions {
     /// How often the leader sends heartbeats
     #[arg(long, env = "KVSTORE_HEARTBEAT_INTERVAL", value_parser = duration, default_value = "100ms")]
     heartbeat_interval: Duration,
-    /// After this long without a majority, the node reports no master and disconnects its clients, so that they
-    /// move to another node; 0: never [default: twice --election-timeout plus 2s]
+    /// After this long without a majority, the node reports no master and disconnects its clients, so that
+    /// they move to another node; 0: never [default: twice --election-timeout plus 2s]
     #[arg(long, env = "KVSTORE_QUORUM_LOSS_TIMEOUT", value_parser = duration)]
     quorum_loss_timeout: Option<Duration>,
     /// Let the leader serve reads without a round trip while it holds a lease of --election-timeout
@@ -175,17 +178,17 @@ struct StorageOptions {
     /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
     #[arg(long = "storage", env = "KVSTORE_STORAGE")]
     engine: Option<String>,
-    /// Bootstrap the cluster from this backup; see 'kvstore backup'. Start every node in --cluster with the same
-    /// file: the one with the lowest id loads it, and the others replicate from that node
+    /// Bootstrap the cluster from this backup; see 'kvstore backup'. Start every node in --cluster with the
+    /// same file: the one with the lowest id loads it, and the others replicate from that node
     #[arg(long, env = "KVSTORE_RESTORE", value_name = "FILE", conflicts_with = "join")]
     restore: Option<PathBuf>,
     /// Take a snapshot of a group and trim its log after this many entries; 0: no limit [default: 100000
     /// divided by the number of groups, at least 10000]
     #[arg(long, env = "KVSTORE_SNAPSHOT_ENTRIES")]
     snapshot_entries: Option<u64>,
-    /// Take a snapshot of a group after this many bytes of log; 0: no limit. If the last snapshot exceeds 64 MiB,
-    /// the log must also grow by half its size [default: 256 MiB divided by the number of groups, at least
-    /// 16 MiB]
+    /// Take a snapshot of a group after this many bytes of log; 0: no limit. If the last snapshot exceeds 64
+    /// MiB, the log must also grow by half its size [default: 256 MiB divided by the number of groups, at
+    /// least 16 MiB]
     #[arg(long, env = "KVSTORE_SNAPSHOT_BYTES")]
     snapshot_bytes: Option<u64>,
     /// How many log entries a group retains before its snapshot, for nodes that were briefly down [default:
@@ -193,7 +196,8 @@ struct StorageOptions {
     #[arg(long, env = "KVSTORE_SNAPSHOT_TAIL")]
     snapshot_tail: Option<u64>,
     /// How many snapshots to keep per group
-    #[arg(long, env = "KVSTORE_SNAPSHOT_KEEP", default_value_t = 2, value_parser = value_parser!(u16).range(1..=64))]
+    #[arg(long, env = "KVSTORE_SNAPSHOT_KEEP", default_value_t = 2)]
+    #[arg(value_parser = value_parser!(u16).range(1..=64))]
     snapshot_keep: u16,
     /// The read rate of the background scrub, which finds corrupt log entries and repairs them from other
     /// nodes; 0: no scrub
@@ -213,9 +217,9 @@ struct ClientHandlingOptions {
     /// How to handle commands for a group that another node leads
     #[arg(long, env = "KVSTORE_ROUTE", value_enum, default_value_t)]
     route: Route,
-    /// A dedicated Sentinel listener, such as 0.0.0.0:26379, for clients that need redis_mode:sentinel or check
-    /// the role of replicas; followers then report role:slave. It speaks TLS with --resp off. SENTINEL also
-    /// works on --resp without it
+    /// A dedicated Sentinel listener, such as 0.0.0.0:26379, for clients that need redis_mode:sentinel or
+    /// check the role of replicas; followers then report role:slave. It speaks TLS with --resp off. SENTINEL
+    /// also works on --resp without it
     #[arg(long, env = "KVSTORE_SENTINEL", value_name = "HOST:PORT", default_value = "off")]
     sentinel: String,
     /// Which clients may stop this node with SHUTDOWN

@@ -131,6 +131,9 @@ impl Config {
         if let Some(members) = self.cluster.as_ref().filter(|members| !members.contains_key(&self.id)) {
             return Err(ConfigError::NotAMember(self.id, members.keys().copied().collect()).into());
         }
+        if !self.join.is_empty() && (self.cluster.is_some() || self.restore.is_some()) {
+            return Err(ConfigError::JoinAndBootstrap.into());
+        }
         self.check_addresses()?;
         self.check_ranges()?;
         if !self.storage.is_built_in() {
@@ -163,7 +166,6 @@ impl Config {
     }
 
     fn check_listeners(&self) -> Result<(), ConfigError> {
-        let joins = self.cluster.is_none() && !self.join.is_empty();
         let (flag, needs) = if self.resp.is_none() && self.tls.resp.is_none() {
             ("--resp off", "--tls-resp host:port, or no client could connect")
         } else if self.http.is_none() && self.tls.http.is_none() {
@@ -172,7 +174,7 @@ impl Config {
             ("--advertise-sentinel", "--sentinel host:port, the address to listen on")
         } else if self.advertise_tls_resp.is_some() && (self.resp.is_none() || self.tls.resp.is_none()) {
             ("--advertise-tls-resp", "both --tls-resp and --resp; with only one, use --advertise-resp")
-        } else if joins && self.peer.is_some() && self.advertised_peer().is_none() {
+        } else if !self.join.is_empty() && self.peer.is_some() && self.advertised_peer().is_none() {
             ("a wildcard --peer", "--advertise-peer host:port, the address that other nodes connect to")
         } else {
             let listeners = [

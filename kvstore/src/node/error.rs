@@ -34,7 +34,7 @@ impl From<ConfigError> for Error {
 /// Settings that are invalid by themselves, or for the cluster that the node is to join.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConfigError {
-    #[error("--id {0} is not in --cluster, which has {ids}; use one of those ids or add this one", ids = list(.1))]
+    #[error("--id {} is not in --cluster, which has {}; use one of those ids or add this one", .0, list(.1))]
     NotAMember(u64, Vec<u64>),
     #[error("{0} {1} is not a valid address; write host:port, as in 127.0.0.1:7101")]
     Address(&'static str, String),
@@ -47,6 +47,8 @@ pub(super) enum ConfigError {
          listen on all interfaces with --peer {1}"
     )]
     WildcardMember(u64, String),
+    #[error("--join cannot be combined with --cluster or --restore")]
+    JoinAndBootstrap,
     #[error("{0} needs {1}")]
     Requires(&'static str, &'static str),
     #[error("{0} {1:?} is out of range; it must be {2}")]

@@ -30,13 +30,13 @@ pub struct Addresses {
 
 /// The bound ports of a node, except the peer port.
 pub(super) struct Ports {
-    pub(super) resp: Service,
-    pub(super) sentinel: Service,
-    pub(super) http: Service,
+    pub(super) resp: BoundService,
+    pub(super) sentinel: BoundService,
+    pub(super) http: BoundService,
 }
 
 /// The listeners of one service, and the addresses that they are bound to.
-pub(super) struct Service {
+pub(super) struct BoundService {
     pub(super) listeners: Listeners,
     plain: Option<SocketAddr>,
     tls: Option<SocketAddr>,
@@ -44,7 +44,7 @@ pub(super) struct Service {
 
 type Bound = Option<(TcpListener, SocketAddr)>;
 
-impl Service {
+impl BoundService {
     #[cfg_attr(
         not(feature = "tls"),
         expect(unused_variables, unreachable_code, reason = "there are no certificates")
@@ -65,20 +65,27 @@ impl Service {
 
 impl Ports {
     pub(super) fn bind(config: &Config) -> Result<Self, Cause> {
-        let resp = |plain, tls| Service::new(plain, tls, config.tls.client_auth, RESP_NEEDS_TLS);
+        let resp = |plain, tls| BoundService::new(plain, tls, config.tls.client_auth, RESP_NEEDS_TLS);
+        let (plain, tls) =
+            (bind("--resp", config.resp.as_ref())?, bind("--tls-resp", config.tls.resp.as_ref())?);
         let sentinel = bind("--sentinel", config.sentinel.as_ref())?;
         let (http, tls_http) = (config.http.as_ref(), config.tls.http.as_ref());
         Ok(Self {
-            resp: resp(bind("--resp", config.resp.as_ref())?, bind("--tls-resp", config.tls.resp.as_ref())?),
+            resp: resp(plain, tls),
             // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
             sentinel: if config.resp.is_some() { resp(sentinel, None) } else { resp(None, sentinel) },
-            http: Service::new(bind("--http", http)?, bind("--tls-http", tls_http)?, false, HTTP_NEEDS_TLS),
+            http: BoundService::new(
+                bind("--http", http)?,
+                bind("--tls-http", tls_http)?,
+                false,
+                HTTP_NEEDS_TLS,
+            ),
         })
     }
 
     /// The addresses to advertise, given the advertised `peer` address.
     pub(super) fn addresses(&self, config: &Config, peer: &str) -> Addresses {
-        let main = |service: &Service, advertised: &Option<String>| {
+        let main = |service: &BoundService, advertised: &Option<String>| {
             let derived = service.main_address().map(|bound| reachable(bound, peer));
             advertised.clone().or(derived).unwrap_or_default()
         };

@@ -3,7 +3,9 @@
 mod admin;
 mod backup;
 mod bench;
+mod command_line;
 mod demo;
+mod embedding;
 mod import;
 mod login;
 #[cfg(all(target_os = "linux", feature = "tls"))]

@@ -137,29 +137,18 @@ fn a_stopping_node_reports_it_and_answers_the_commands_it_has_read() {
     assert!(cluster.ends_well(1));
 }
 
-/// Acts like systemd with a `Type=notify` unit.
+/// Acts like systemd with a `Type=notify` unit. The node starts without a majority.
 #[test]
 fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let supervisor = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
     supervisor.set_read_timeout(Some(kvstore_testkit::TIMEOUT)).unwrap();
-    let peer = format!("1=127.0.0.1:{}", kvstore_testkit::free_ports(1)[0]);
-    let data = directory.path().join("data").display().to_string();
-    let listen = "127.0.0.1:0";
-    let mut command = kvstore(&[
-        "serve",
-        "--id",
-        "1",
-        "--cluster",
-        &peer,
-        "--resp",
-        listen,
-        "--http",
-        listen,
-        "--data-dir",
-        &data,
-    ]);
+    let mut cluster = Cluster::start(2, &[]);
+    cluster.kill(1);
+    cluster.kill(2);
+    let mut command = kvstore(&[]);
+    command.args(cluster.arguments(1));
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "300000").stderr(Stdio::null());
     let mut node = command.spawn().unwrap();
     let told = || {
@@ -167,12 +156,21 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
         let length = supervisor.recv(&mut buffer).expect("a notification from the node");
         String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
     };
+    let wait_for = |expected: &str| {
+        let deadline = std::time::Instant::now() + kvstore_testkit::TIMEOUT;
+        while !told().starts_with(expected) {
+            assert!(std::time::Instant::now() < deadline, "no {expected}");
+        }
+    };
     assert_eq!(told(), "READY=1");
-    for expected in ["STATUS=serving", "WATCHDOG=1", "WATCHDOG=1"] {
-        while told() != expected {}
-    }
+    wait_for("STATUS=waiting for a majority");
+    // The signal of the unit's `ExecReload`, which must not stop the node.
+    assert!(include_str!("../../packaging/kvstore.service").contains("ExecReload=/bin/kill -HUP $MAINPID"));
+    signal(node.id(), "-HUP");
+    cluster.start_node(2);
+    ["STATUS=serving", "WATCHDOG=1", "WATCHDOG=1"].into_iter().for_each(wait_for);
     signal(node.id(), "-TERM");
-    while told() != "STOPPING=1" {}
+    wait_for("STOPPING=1");
     assert!(wait_for_end(&mut node).success());
 }
 

@@ -1,8 +1,8 @@
 //! One thread of the load generator: a runtime with a task per connection.
 //!
-//! In a closed loop, a connection sends its next batch when the last one is answered. In an unanswered loop, a
-//! dispatcher assigns batches to connections on a fixed schedule, and latency counts from the scheduled time.
-//! A stalled server therefore cannot hide by slowing the load (Tene: *How NOT to measure latency*). All
+//! In a closed loop, a connection sends its next batch when the last one is answered. In an unanswered loop,
+//! a dispatcher assigns batches to connections on a fixed schedule, and latency counts from the scheduled
+//! time. A stalled server therefore cannot hide by slowing the load (Tene: *How NOT to measure latency*). All
 //! batches that one tick assigns to a connection share one write.
 
 use std::{

@@ -52,8 +52,8 @@ impl Report {
         self.skipped.is_empty() && self.missing.is_empty()
     }
 
-    pub(super) fn print(&self, verb: &str) {
-        print_line!("{verb} {}; {} had expired", keys(self.imported), self.expired);
+    pub(super) fn print(&self, action: &str) {
+        print_line!("{action} {}; {} had expired", keys(self.imported), self.expired);
         for warning in &self.warnings {
             eprint_line!("warning: {warning}");
         }

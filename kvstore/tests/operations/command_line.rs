@@ -1,0 +1,127 @@
+//! `config check`, `status`, help and aliases.
+
+use std::process::Output;
+
+use kvstore_testkit::{Cluster, kvstore, run};
+
+fn stdout(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Runs `kvstore` in a new directory that holds `settings` as `kvstore.toml`.
+fn with_file(settings: &str, args: &[&str]) -> Output {
+    let directory = tempfile::tempdir().expect("a directory");
+    std::fs::write(directory.path().join("kvstore.toml"), settings).expect("a file");
+    let output = kvstore(args).current_dir(&directory).output().expect("the program runs");
+    assert!(!directory.path().join("kvstore-data").exists());
+    output
+}
+
+const NODE: &str = "id = 1\ncluster = '1=127.0.0.1:1'\n";
+
+#[test]
+fn config_check_rejects_what_serve_rejects_with_the_same_message() {
+    for mistake in [
+        "resp = 6379",
+        "resp = 'off'",
+        "election-timeout = 1000",
+        "advertise-resp = '0.0.0.0:6379'",
+        "storage = 'floppy'",
+        "log = 'in[valid'",
+        "tls-peers = 'require'",
+        "tls-ca = 'missing.crt'",
+        "tls-cert = 'kvstore.toml'\ntls-key = 'kvstore.toml'",
+        "password-file = 'missing'",
+    ] {
+        let settings = format!("{NODE}{mistake}");
+        let checked = with_file(&settings, &["config", "check"]);
+        assert_eq!(checked.status.code(), Some(2), "{mistake}");
+        let served = with_file(&settings, &["serve", "--config", "kvstore.toml"]);
+        assert_eq!(stderr(&checked).replacen("kvstore.toml: ", "", 1), stderr(&served), "{mistake}");
+    }
+}
+
+#[test]
+fn config_check_accepts_a_file_that_all_nodes_share() {
+    assert!(with_file(NODE, &["config", "check"]).status.success());
+    let shared = with_file("cluster = '2=127.0.0.1:1,3=127.0.0.1:2'", &["config", "check"]);
+    assert!(shared.status.success() && stderr(&shared).contains("'id' is not set"), "{}", stderr(&shared));
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn config_check_compares_the_file_with_the_data_directory_of_a_running_node() {
+    let cluster = Cluster::start(1, &[]);
+    let node =
+        format!("data-dir = '{}'\nresp = '127.0.0.1:{}'\n", cluster.data_dir(1).display(), cluster.resp[0]);
+    let check = |settings: &str| with_file(settings, &["config", "check"]);
+    assert!(check(&format!("{node}id = 1")).status.success());
+    for (settings, expected) in [
+        (format!("{node}id = 2"), "was created with --id 1, not 2"),
+        (format!("{NODE}restore = 'missing'"), "the backup missing cannot be used"),
+        ("id = 1".to_owned(), "is new: pass --cluster"),
+    ] {
+        let checked = check(&settings);
+        assert!(!checked.status.success() && stderr(&checked).contains(expected), "{}", stderr(&checked));
+    }
+}
+
+#[test]
+fn status_fits_100_columns_and_reports_login_errors() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.kill(3);
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let status = |flags: &[&str], password: &str| {
+        let mut command = kvstore(&["status", "--endpoints", &endpoint]);
+        let text = stdout(&command.args(flags).env("KVSTORE_PASSWORD", password).output().unwrap());
+        assert!(!flags.is_empty() || text.lines().all(|line| line.len() <= 100), "{text}");
+        text
+    };
+    let text = status(&[], "");
+    assert!(text.contains("IN SYNC") && !text.contains("DIGEST"), "{text}");
+    assert!(status(&["--wide"], "").contains("DIGEST"));
+
+    cluster.wait_until_it_reads(1);
+    redis::cmd("CONFIG").arg(&["SET", "requirepass", "right"]).exec(&mut cluster.connect(1)).unwrap();
+    for (password, state) in [("", "password required"), ("wrong", "wrong password")] {
+        let text = status(&[], password);
+        assert!(text.starts_with(state) && !text.contains("reach"), "{text}");
+    }
+    assert!(status(&[], "right").contains("IN SYNC"));
+}
+
+#[test]
+fn set_works_like_put() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    assert_eq!(stdout(&run(&["set", "key", "value", "--endpoints", &endpoint])), "OK\n");
+    assert_eq!(stdout(&run(&["get", "key", "--endpoints", &endpoint])), "value\n");
+}
+
+#[test]
+fn short_help_has_a_dozen_flags_and_long_help_groups_the_rest() {
+    let short = stdout(&run(&["serve", "-h"]));
+    assert_eq!(short.lines().filter(|line| line.starts_with("      --")).count(), 12, "{short}");
+    let long = stdout(&run(&["serve", "--help"]));
+    for heading in ["Advertised addresses", "Replication", "Storage", "TLS", "Clients"] {
+        assert!(long.contains(&format!("\n{heading}:\n")), "{heading}: {long}");
+    }
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn generated_certificates_pass_strict_verification() {
+    if !kvstore_testkit::has_tool("openssl") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    assert!(kvstore(&["certs", "."]).current_dir(&directory).output().unwrap().status.success());
+    let mut openssl = std::process::Command::new("openssl");
+    openssl.args(["verify", "-x509_strict", "-CAfile", "ca.crt", "node-1.crt", "client.crt"]);
+    let verified = openssl.current_dir(&directory).output().unwrap();
+    assert!(verified.status.success(), "{}", stderr(&verified));
+}
