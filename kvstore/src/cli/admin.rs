@@ -6,14 +6,13 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, Result},
     options::{ClientOptions, OutputFormat},
     request,
-    terminal::{Table, print, print_line},
+    terminal::{Table, print, print_json},
 };
 use crate::{
-    net::redact,
-    resp::Value,
+    net::{from_json, redact},
     server::{Outcome, Reason},
 };
 
@@ -25,24 +24,23 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct GroupOptions {
     /// Act only on this group [default: all groups]
     #[arg(long)]
-    group: Option<u32>,
+    pub(super) group: Option<u32>,
     #[command(flatten)]
-    client: ClientOptions,
+    pub(super) client: ClientOptions,
 }
 
 impl GroupOptions {
     /// Executes a command, and retries it within the timeout while a group has no leader or is busy.
-    pub(super) async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
+    pub(super) async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>> {
         let group = self.group.map(|group| group.to_string());
-        let mut args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        if let Some(group) = &group {
-            args.extend([&b"GROUP"[..], group.as_bytes()]);
-        }
+        let words = words.iter().copied().chain(group.iter().flat_map(|group| ["GROUP", group]));
+        let args: Vec<&[u8]> = words.map(str::as_bytes).collect();
         let mut client = self.client.clone();
         let deadline = Instant::now() + client.timeout;
         loop {
             let asked = Instant::now();
-            let outcomes = parse_outcomes(&request::call(&client, &args).await?)?;
+            let outcomes: Vec<Outcome> =
+                from_json(request::call(&client, &args).await?).map_err(Failure::error)?;
             let took = asked.elapsed();
             let is_retryable =
                 |outcome: &Outcome| matches!(outcome.reason, Some(Reason::NoLeader | Reason::Busy));
@@ -58,30 +56,17 @@ impl GroupOptions {
         }
     }
 
-    pub(super) fn show(&self, outcomes: &[Outcome], table: fn(&[Outcome]) -> Table) -> Result<Exit, Failure> {
+    pub(super) fn show(&self, outcomes: &[Outcome], table: fn(&[Outcome]) -> Table) -> Result {
         match self.client.output {
-            OutputFormat::Table => print(format_args!("{}", table(outcomes).render())),
-            OutputFormat::Json => {
-                let text =
-                    serde_json::to_string(outcomes).map_err(|error| Failure::error(error.to_string()))?;
-                print_line!("{text}");
-            }
+            OutputFormat::Table => print(table(outcomes)),
+            OutputFormat::Json => print_json(&outcomes),
         }
         exit_status(outcomes)
     }
 }
 
-/// Parses the per-group outcomes in a reply.
-pub(super) fn parse_outcomes(reply: &Value) -> Result<Vec<Outcome>, Failure> {
-    let Value::Bulk(text) = reply else {
-        return Err(Failure::error(format!("unexpected reply: {reply:?}")));
-    };
-    serde_json::from_slice(text)
-        .map_err(|error| Failure::error(format!("the node runs an incompatible version: {error}")))
-}
-
 /// Success, or a failure that names every group that failed.
-pub(super) fn exit_status(outcomes: &[Outcome]) -> Result<Exit, Failure> {
+pub(super) fn exit_status(outcomes: &[Outcome]) -> Result {
     let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
     if failed.is_empty() {
         return Ok(Exit::Ok);
@@ -94,14 +79,11 @@ pub(super) fn exit_status(outcomes: &[Outcome]) -> Result<Exit, Failure> {
     } else {
         Exit::Error
     };
-    let errors: Vec<String> = failed
-        .iter()
-        .map(|outcome| {
-            let why = outcome.error.as_deref().unwrap_or("it failed");
-            format!("group {}: {why}", outcome.group)
-        })
-        .collect();
-    Err(Failure::new(exit, errors.join("; ")))
+    Err(Failure::new(exit, failed.into_iter().map(describe).collect::<Vec<_>>().join("; ")))
+}
+
+pub(super) fn describe(failed: &Outcome) -> String {
+    format!("group {}: {}", failed.group, failed.error.as_deref().unwrap_or("it failed"))
 }
 
 pub(super) fn or_dash(number: Option<u64>) -> String {
@@ -130,7 +112,7 @@ enum LeaderCommand {
     },
 }
 
-pub(super) async fn leader(leader: &LeaderOptions) -> Result<Exit, Failure> {
+pub(super) async fn leader(leader: &LeaderOptions) -> Result {
     let (options, outcomes) = match &leader.action {
         None => (&leader.options, leader.options.execute(&["KV.LEADER"]).await?),
         Some(LeaderCommand::Transfer { id, options }) => {
@@ -151,40 +133,36 @@ pub(super) async fn leader(leader: &LeaderOptions) -> Result<Exit, Failure> {
 pub(super) enum SnapshotCommand {
     /// Take a snapshot and trim the log on every node in --endpoints
     #[command(mut_arg("timeout", |timeout| timeout.default_value("1h")))]
-    Save {
-        #[command(flatten)]
-        options: GroupOptions,
-    },
+    Save(GroupOptions),
 }
 
-pub(super) async fn snapshot(action: &SnapshotCommand) -> Result<Exit, Failure> {
-    let SnapshotCommand::Save { options } = action;
+pub(super) async fn snapshot(action: &SnapshotCommand) -> Result {
+    let SnapshotCommand::Save(options) = action;
     let mut table = Table::new(&["ENDPOINT", "GROUP", "SNAPSHOT"]);
     let mut list = Vec::new();
     let mut exit = Ok(Exit::Ok);
     for endpoint in &options.client.endpoints {
         let mut here = options.clone();
         here.client.endpoints = vec![endpoint.clone()];
-        let saved = here.execute(&["KV.SNAPSHOT", "SAVE"]).await;
-        let failed = |text: String| Failure::error(format!("{}: {text}", redact(endpoint)));
-        match saved {
+        let endpoint = redact(endpoint);
+        let status = match here.execute(&["KV.SNAPSHOT", "SAVE"]).await {
             Ok(outcomes) => {
                 for outcome in &outcomes {
-                    let cells = [redact(endpoint), outcome.group.to_string(), or_dash(outcome.snapshot)];
-                    table.row(cells);
+                    table.row([endpoint.clone(), outcome.group.to_string(), or_dash(outcome.snapshot)]);
                 }
-                exit = exit.and_then(|_| exit_status(&outcomes).map_err(|failure| failed(failure.text)));
-                list.push(json!({"endpoint": redact(endpoint), "groups": outcomes}));
+                list.push(json!({"endpoint": endpoint, "groups": outcomes}));
+                exit_status(&outcomes)
             }
             Err(failure) => {
-                list.push(json!({"endpoint": redact(endpoint), "error": failure.text}));
-                exit = exit.and(Err(failed(failure.text)));
+                list.push(json!({"endpoint": endpoint, "error": failure.text}));
+                Err(failure)
             }
-        }
+        };
+        exit = exit.and(status.map_err(|failure| Failure::error(format!("{endpoint}: {failure}"))));
     }
     match options.client.output {
-        OutputFormat::Table => print(format_args!("{}", table.render())),
-        OutputFormat::Json => print_line!("{}", serde_json::Value::Array(list)),
+        OutputFormat::Table => print(table),
+        OutputFormat::Json => print_json(&list),
     }
     exit
 }

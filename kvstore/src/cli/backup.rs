@@ -5,19 +5,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::Subcommand;
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{
-    failure::{Exit, Failure, explain, explain_reply},
-    new_file::{NewFile, parent},
+    failure::{Exit, Failure, Result, explain},
+    new_file::{NewFile, is_standard_output, parent},
     options::{ClientOptions, OutputFormat},
     runtime::unless_interrupted,
     terminal::{Table, eprint_line, print, print_line, progress_bar},
 };
 use crate::{
-    backup::{FileError, Header, save_directory},
-    net::{Client, ErrorCode, redact},
+    backup::{FileError, Header, Reader, save_directory},
+    net::{CallError, Client, ErrorCode, from_json, redact},
     node::{backup_source, open_backup},
     resp::Value,
 };
@@ -38,78 +39,62 @@ pub(super) enum BackupCommand {
         client: ClientOptions,
     },
     /// Read a whole backup and check that it is complete and intact
-    Verify {
-        /// The backup
-        file: PathBuf,
-        /// The output format
-        #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
-        output: OutputFormat,
-    },
+    Verify(InspectOptions),
     /// Show a backup's header, without reading the rest
-    Show {
-        /// The backup
-        file: PathBuf,
-        /// The output format
-        #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
-        output: OutputFormat,
-    },
+    Show(InspectOptions),
 }
 
-pub(super) async fn run(action: &BackupCommand) -> Result<Exit, Failure> {
-    match action {
+#[derive(Clone, Debug, Args)]
+pub(super) struct InspectOptions {
+    /// The backup
+    file: PathBuf,
+    /// The output format
+    #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) async fn run(command: &BackupCommand) -> Result {
+    let (header, output, text) = match command {
         BackupCommand::Save { file, data_dir, client } => {
-            unless_interrupted(save(file, data_dir.as_deref(), client)).await
-        }
-        BackupCommand::Verify { file, output } => {
-            let header = verify(file)?;
-            match output {
-                OutputFormat::Table => print_line!("{} is valid: {}", file.display(), summary(&header)),
-                OutputFormat::Json => show_json(&header)?,
+            let header = unless_interrupted(save(file, data_dir.as_deref(), client)).await?;
+            header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
+            if is_standard_output(file) {
+                eprint_line!("saved {}", summary(&header));
+                return Ok(Exit::Ok);
             }
-            Ok(Exit::Ok)
+            (header, client.output, Some(format!("saved {}", file.display())))
         }
-        BackupCommand::Show { file, output } => {
-            let header = open_backup(file)?.header().clone();
-            match output {
-                OutputFormat::Table => show(&header),
-                OutputFormat::Json => show_json(&header)?,
-            }
-            Ok(Exit::Ok)
+        BackupCommand::Verify(InspectOptions { file, output }) => {
+            let header = verify(open_backup(file)?, file).map_err(|error| unreadable(file, &error))?;
+            (header, *output, Some(format!("{} is valid", file.display())))
         }
-    }
-}
-
-async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> Result<Exit, Failure> {
-    let failed = |error: io::Error| Failure::error(format!("cannot write {}: {error}", file.display()));
-    let to = NewFile::create(file).map_err(failed)?;
-    let writer = to.writer().map_err(failed)?;
-    let header = if let Some(data_dir) = data_dir {
-        let copy_in = if to.is_standard_output() { std::env::temp_dir() } else { parent(file).to_owned() };
-        let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
-        let saved = save_directory(&backup_source(data_dir)?, &copy_in, writer).await;
-        saved.map_err(|error| Failure::error(format!("cannot back up {}: {error}", data_dir.display())))?
-    } else {
-        receive(client, writer).await?
+        BackupCommand::Show(options) => (open_backup(&options.file)?.header().clone(), options.output, None),
     };
-    let is_file = !to.is_standard_output();
-    to.finish().map_err(failed)?;
-    for caveat in &header.caveats {
-        eprint_line!("note: {caveat}");
-    }
-    if !is_file {
-        eprint_line!("saved {}", summary(&header));
-        return Ok(Exit::Ok);
-    }
-    match client.output {
-        OutputFormat::Table => print_line!("saved {}: {}", file.display(), summary(&header)),
-        OutputFormat::Json => show_json(&header)?,
+    match (output, text) {
+        (OutputFormat::Json, _) => show_json(&header),
+        (OutputFormat::Table, Some(text)) => print_line!("{text}: {}", summary(&header)),
+        (OutputFormat::Table, None) => show(&header),
     }
     Ok(Exit::Ok)
 }
 
+async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> Result<Header> {
+    let (output, writer) = NewFile::create(file)?;
+    let header = if let Some(data_dir) = data_dir {
+        let copy_in = if is_standard_output(file) { std::env::temp_dir() } else { parent(file).to_owned() };
+        let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
+        let saved = save_directory(&backup_source(data_dir)?, &copy_in, writer).await;
+        saved.with_context(|| format!("cannot back up {}", data_dir.display()))?
+    } else {
+        receive(client, writer).await?
+    };
+    output.finish()?;
+    Ok(header)
+}
+
 /// Downloads a backup from the first endpoint that can provide one, and flushes `to`.
-pub(super) async fn receive(options: &ClientOptions, to: impl Write) -> Result<Header, Failure> {
-    let (mut client, header) = begin(options).await?;
+pub(super) async fn receive(options: &ClientOptions, to: impl Write) -> Result<Header> {
+    let (header, mut client) = begin(options).await?;
     let mut to = progress_bar(header.bytes()).wrap_write(to);
     let failed = |error: io::Error| Failure::error(format!("cannot write the backup: {error}"));
     let interrupted = |why: String| Failure::error(format!("the backup was interrupted: {why}; try again"));
@@ -123,44 +108,31 @@ pub(super) async fn receive(options: &ClientOptions, to: impl Write) -> Result<H
     }
 }
 
-/// Starts a backup, and returns the connection and the header.
-async fn begin(options: &ClientOptions) -> Result<(Client, Header), Failure> {
+/// Starts a backup, and returns its header and the connection.
+async fn begin(options: &ClientOptions) -> Result<(Header, Client)> {
     let (mut exit, mut failures) = (Exit::Error, Vec::new());
     for endpoint in &options.endpoints {
-        let why = match Client::connect(endpoint, options.timeout).await {
-            Ok(mut client) => match client.call(&[b"KV.BACKUP", b"BEGIN"]).await {
-                Ok(Value::Bulk(text)) => match serde_json::from_slice(&text) {
-                    Ok(header) => return Ok((client, header)),
-                    Err(error) => format!("it runs another version: {error}"),
-                },
-                Ok(Value::Error(error)) => {
-                    if ErrorCode::of(&error) == ErrorCode::Unavailable {
-                        exit = Exit::NoQuorum;
-                    }
-                    explain_reply(&error)
-                }
-                Ok(other) => format!("unexpected reply: {other:?}"),
-                Err(error) => explain(&error),
-            },
-            Err(error) => explain(&error),
+        let begun = async {
+            let mut client = Client::connect(endpoint, options.timeout).await?;
+            Ok::<_, CallError>((from_json(client.call(&[b"KV.BACKUP", b"BEGIN"]).await?)?, client))
         };
-        failures.push(format!("{}: {why}", redact(endpoint)));
+        let error = match begun.await {
+            Ok(begun) => return Ok(begun),
+            Err(error) => error,
+        };
+        if matches!(error, CallError::Reply(_)) && error.code() == Some(ErrorCode::Unavailable) {
+            exit = Exit::NoQuorum;
+        }
+        failures.push(format!("{}: {}", redact(endpoint), explain(&error)));
     }
-    Err(Failure::new(
-        exit,
-        format!(
-            "no endpoint can provide a backup ({}); if a majority is permanently lost, back up a surviving \
-             node: kvstore backup save FILE --data-dir DIR",
-            failures.join("; ")
-        ),
-    ))
+    let advice = "if a majority is permanently lost, run: kvstore backup save FILE --data-dir DIR";
+    Err(Failure::new(exit, format!("no endpoint can provide a backup ({}); {advice}", failures.join("; "))))
 }
 
-/// Reads and verifies a whole backup.
-fn verify(file: &Path) -> Result<Header, Failure> {
-    let mut backup = open_backup(file)?;
-    let progress = progress_bar(std::fs::metadata(file).map_or(0, |metadata| metadata.len()));
-    while backup.record().map_err(|error| unreadable(file, &error))?.is_some() {
+/// Reads and verifies the rest of a backup.
+fn verify(mut backup: Reader<impl io::Read>, file: &Path) -> Result<Header, FileError> {
+    let progress = progress_bar(file.metadata()?.len());
+    while backup.record()?.is_some() {
         progress.set_position(backup.read_bytes());
     }
     Ok(backup.header().clone())
@@ -191,17 +163,16 @@ fn show(header: &Header) {
         let cells = [group.group.into(), group.slot, group.revision, group.keys, group.bytes];
         table.row(cells.iter().map(u64::to_string));
     }
-    print(format_args!("{}", table.render()));
+    print(table);
 }
 
-fn show_json(header: &Header) -> Result<(), Failure> {
-    let mut object = serde_json::to_value(header).map_err(|error| Failure::error(error.to_string()))?;
+fn show_json(header: &Header) {
+    let mut object = json!(header);
     // Only the names: the rules contain password hashes.
     object["users"] = json!(header.users.keys().collect::<Vec<_>>());
     object["keys"] = json!(header.keys());
     object["bytes"] = json!(header.bytes());
     print_line!("{object}");
-    Ok(())
 }
 
 /// Formats a Unix time in milliseconds, as in `2026-12-20 03:15:23 UTC`.

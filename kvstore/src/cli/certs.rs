@@ -1,21 +1,24 @@
 //! `kvstore certs`: creates a CA and certificates for testing TLS.
 
 use std::{
-    fs::{DirBuilder, File},
+    collections::BTreeSet,
+    fs::DirBuilder,
     io::Write as _,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
+use anyhow::Context as _;
 use clap::Args;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
+    IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 
 use super::{
-    failure::{Exit, Failure},
+    failure::{Exit, Result},
     terminal::print_line,
 };
 
@@ -35,35 +38,10 @@ pub(super) struct CertsOptions {
 }
 
 /// Creates a CA, a certificate for each node, and one for clients.
-pub(super) fn run(options: &CertsOptions) -> Result<Exit, Failure> {
+pub(super) fn run(options: &CertsOptions) -> Result {
     let CertsOptions { directory, nodes, days } = options;
-    let nodes: Vec<(String, &str)> =
-        nodes.iter().enumerate().map(|(at, node)| node_and_host(at, node)).collect();
-    let failed = |error: rcgen::Error| Failure::error(format!("cannot create the certificates: {error}"));
-    let generate = || {
-        let authority = authority(*days)?;
-        let mut files =
-            vec![("ca.crt".to_owned(), authority.pem()), ("ca.key".into(), authority.key().serialize_pem())];
-        let for_nodes = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        for (id, host) in &nodes {
-            let names = [*host, NODE, "localhost", "127.0.0.1", "::1"];
-            files.extend(pair(&authority, &format!("node-{id}"), &names, &for_nodes, *days)?);
-        }
-        files.extend(pair(&authority, "client", &[], &[ExtendedKeyUsagePurpose::ClientAuth], *days)?);
-        Ok(files)
-    };
-    let files = generate().map_err(failed)?;
-    let write_all = || {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        files.iter().try_for_each(|(name, text)| write(&directory.join(name), text))
-    };
-    write_all().map_err(|error| {
-        Failure::error(format!(
-            "{}: {error}; name a new directory that this user can create",
-            directory.display()
-        ))
-    })?;
-
+    let nodes: Vec<_> = nodes.iter().enumerate().map(|(at, node)| node_and_host(at, node)).collect();
+    generate(directory, &nodes, *days).context("cannot create the certificates")?;
     let at = directory.display();
     print_line!(
         "{at} contains a CA, certificates for {} nodes and one for clients, valid for {days} days.\n\
@@ -93,63 +71,52 @@ fn node_and_host(at: usize, node: &str) -> (String, &str) {
         Some((id, address)) => (id.to_owned(), address),
         None => ((at + 1).to_string(), node.trim()),
     };
-    let is_bare = address.parse::<std::net::Ipv6Addr>().is_ok();
-    let host = if is_bare || address.ends_with(']') {
-        address
-    } else {
-        address.rsplit_once(':').map_or(address, |(host, _)| host)
-    };
+    let has_port = !address.ends_with(']') && address.parse::<std::net::Ipv6Addr>().is_err();
+    let host = if has_port { crate::net::host(address) } else { address };
     (id, host.trim_start_matches('[').trim_end_matches(']'))
 }
 
-fn params(name: &str, names: &[&str], days: u32) -> Result<CertificateParams, rcgen::Error> {
-    let mut unique: Vec<String> = Vec::new();
-    for name in names {
-        if !unique.iter().any(|known| known == name) {
-            unique.push((*name).to_owned());
-        }
+fn generate(directory: &Path, nodes: &[(String, &str)], days: u32) -> anyhow::Result<()> {
+    let advice = || format!("{} must be a new directory that this user can create", directory.display());
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).with_context(advice)?;
+    let write = |name: &str, certificate: String, key: &KeyPair| {
+        [("crt", certificate), ("key", key.serialize_pem())].iter().try_for_each(|(extension, pem)| {
+            let path = directory.join(format!("{name}.{extension}"));
+            paxos::directory::private().write(true).create_new(true).open(path)?.write_all(pem.as_bytes())
+        })
+    };
+    let mut ca = params(&format!("kvstore test CA {:08x}", fastrand::u32(..)), &[], days)?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
+    write("ca", ca.pem(), ca.key()).with_context(advice)?;
+
+    let issue = |name: &str, hosts: &[&str], purposes: &[_]| {
+        let mut params = params(name, hosts, days)?;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = purposes.to_vec();
+        // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject's
+        // only along with the basic constraints.
+        params.use_authority_key_identifier_extension = true;
+        params.is_ca = IsCa::ExplicitNoCa;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        write(name, params.signed_by(&key, &ca)?.pem(), &key).with_context(advice)
+    };
+    for (id, host) in nodes {
+        let hosts = [*host, NODE, "localhost", "127.0.0.1", "::1"];
+        issue(&format!("node-{id}"), &hosts, &[ServerAuth, ClientAuth])?;
     }
-    let mut params = CertificateParams::new(unique)?;
+    issue("client", &[], &[ClientAuth])
+}
+
+fn params(name: &str, hosts: &[&str], days: u32) -> Result<CertificateParams, rcgen::Error> {
+    let hosts: BTreeSet<String> = hosts.iter().map(ToString::to_string).collect();
+    let mut params = CertificateParams::new(Vec::from_iter(hosts))?;
     params.distinguished_name.push(DnType::CommonName, name);
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let day = Duration::from_hours(24);
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     // Backdated, to tolerate clock skew.
-    params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(day);
-    params.not_after = date_time_ymd(1970, 1, 1) + now + day * days;
+    (params.not_before, params.not_after) = ((now - day).into(), (now + day * days).into());
     Ok(params)
-}
-
-fn authority(days: u32) -> Result<CertifiedIssuer<'static, KeyPair>, rcgen::Error> {
-    let mut params = params(&format!("kvstore test CA {:08x}", fastrand::u32(..)), &[], days)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
-}
-
-/// The names and contents of the files for a certificate and its key.
-fn pair(
-    authority: &CertifiedIssuer<'static, KeyPair>,
-    file: &str,
-    names: &[&str],
-    purposes: &[ExtendedKeyUsagePurpose],
-    days: u32,
-) -> Result<[(String, String); 2], rcgen::Error> {
-    let mut params = params(file, names, days)?;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = purposes.to_vec();
-    // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject's only
-    // along with the basic constraints.
-    params.use_authority_key_identifier_extension = true;
-    params.is_ca = IsCa::ExplicitNoCa;
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let certificate = params.signed_by(&key, authority)?;
-    Ok([(format!("{file}.crt"), certificate.pem()), (format!("{file}.key"), key.serialize_pem())])
-}
-
-/// Creates a file that only its owner can read. Never overwrites one.
-fn write(path: &Path, text: &str) -> std::io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())
 }
 
 #[cfg(test)]

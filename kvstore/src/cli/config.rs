@@ -7,17 +7,18 @@
 use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
-    fmt::Write as _,
+    io::Write as _,
     path::{Path, PathBuf},
 };
 
+use anyhow::Context as _;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, Subcommand, parser::ValueSource};
 
 use super::{
     credentials::{CertificateOptions, LoginOptions, PASSWORD_VARIABLE},
-    failure::{self, Exit, Failure},
+    failure::{self, Exit, Failure, Result},
     serve::ServeOptions,
-    terminal::{eprint_line, print, wrap},
+    terminal::{eprint_line, print_line, wrap},
 };
 use crate::{net::decode_text, node};
 
@@ -43,9 +44,8 @@ pub(super) enum ConfigCommand {
     },
 }
 
-/// The flag and the environment variable that name the file.
+/// The flag that names the file.
 const FLAG: &str = "config";
-const VARIABLE: &str = "KVSTORE_CONFIG";
 
 /// The command line, completed from the configuration file and the `KVSTORE_DEFAULT_` variables.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(super) struct Resolved {
 }
 
 /// Completes the command line if it runs `serve`.
-pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolved, Failure> {
+pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolved> {
     let mut resolved = Resolved { arguments: given.clone(), ..Resolved::default() };
     // Global flags may precede the subcommand, and required settings may still be missing.
     let matches = command.clone().ignore_errors(true).try_get_matches_from(&given);
@@ -68,7 +68,7 @@ pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolve
     let command = &built(command);
     report_unknown_variables(command);
     let serve = serve(command);
-    let file = flag(&given, FLAG).or_else(|| std::env::var_os(VARIABLE)).filter(|file| !file.is_empty());
+    let file = flag(&given, FLAG).or_else(|| variable(FLAG)).filter(|file| !file.is_empty());
     let in_file = file.map(|file| read(Path::new(&file), serve)).transpose()?.unwrap_or_default();
     let mut unset = Vec::new();
     for setting in settings(serve) {
@@ -110,9 +110,8 @@ impl Resolved {
     fn warn_of_missing_authentication(&mut self) {
         if std::env::var_os(PASSWORD_VARIABLE).is_some() && !self.is_set("password-file") {
             self.warnings.push(format!(
-                "{} is used to log in to other nodes and does not make this node ask for a password; use \
-                 --password-file for that",
-                PASSWORD_VARIABLE
+                "{PASSWORD_VARIABLE} is used to log in to other nodes and does not make this node ask for a \
+                 password; use --password-file for that"
             ));
         }
         let resp = flag(&self.arguments, "resp").or_else(|| variable("resp"));
@@ -145,7 +144,7 @@ fn default_variable(setting: &Arg) -> String {
 }
 
 /// The value of a default variable as an argument; `None` for a switch that is off.
-fn default_argument(setting: &Arg, value: &OsStr) -> Result<Option<OsString>, Failure> {
+fn default_argument(setting: &Arg, value: &OsStr) -> Result<Option<OsString>> {
     let mut argument = OsString::from(format!("--{}", setting.get_long().unwrap_or_default()));
     if !is_switch(setting) {
         argument.extend([OsStr::new("="), value]);
@@ -173,10 +172,6 @@ fn serve(command: &Command) -> &Command {
     command.find_subcommand("serve").expect("`serve` is a subcommand")
 }
 
-fn argument_named<'a>(serve: &'a Command, name: &str) -> Option<&'a Arg> {
-    settings(serve).find(|argument| argument.get_long() == Some(name))
-}
-
 /// The flags that a file can set.
 fn settings(serve: &Command) -> impl Iterator<Item = &Arg> {
     let is_setting = |argument: &&Arg| {
@@ -201,9 +196,8 @@ fn flag(given: &[OsString], name: &str) -> Option<OsString> {
 }
 
 /// The settings of a file as arguments, by name; `None` for a switch that is off.
-fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString>>, Failure> {
-    let shown = file.display();
-    let wrong = |why: String| Failure::usage(format!("{shown}: {why}"));
+fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString>>> {
+    let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
     let text = decode_text(&bytes).ok_or_else(|| wrong("not valid UTF-8 or UTF-16 text".into()))?;
     let table: toml::Table =
@@ -211,35 +205,28 @@ fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString
     let mut arguments = BTreeMap::new();
     for (key, value) in table {
         let name = key.replace('_', "-");
-        let Some(argument) = argument_named(serve, &name) else {
+        let Some(argument) = settings(serve).find(|setting| setting.get_long() == Some(&name)) else {
             let known = settings(serve).filter_map(Arg::get_long);
             return Err(wrong(format!("there is no setting '{key}'{}", advice(&name, known))));
         };
         if arguments.contains_key(&name) {
             return Err(wrong(format!("'{name}' is set twice, with '-' and with '_'; remove one")));
         }
-        let is_switch = is_switch(argument);
-        let text = match &value {
-            toml::Value::Boolean(is_on) if is_switch => {
-                arguments.insert(name.clone(), is_on.then(|| format!("--{name}").into()));
-                continue;
+        let text = |value: &toml::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let argument = match &value {
+            toml::Value::Boolean(is_on) if is_switch(argument) => is_on.then(|| format!("--{name}")),
+            _ if is_switch(argument) => {
+                return Err(wrong(format!("'{key}' must be true or false, not {value}")));
             }
-            _ if is_switch => return Err(wrong(format!("'{key}' must be true or false, not {value}"))),
-            toml::Value::String(text) => text.clone(),
-            toml::Value::Integer(_) | toml::Value::Float(_) | toml::Value::Boolean(_) => value.to_string(),
             toml::Value::Array(values) => {
-                let texts = values
-                    .iter()
-                    .map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-                texts.collect::<Vec<_>>().join(",")
+                Some(format!("--{name}={}", values.iter().map(text).collect::<Vec<_>>().join(",")))
             }
-            _ => {
-                return Err(wrong(format!(
-                    "'{key}' must be a string, a number or a list of them, as for --{name}"
-                )));
+            toml::Value::Table(_) | toml::Value::Datetime(_) => {
+                return Err(wrong(format!("'{key}' must be a string, a number or a list of them")));
             }
+            _ => Some(format!("--{name}={}", text(&value))),
         };
-        arguments.insert(name.clone(), Some(format!("--{name}={text}").into()));
+        arguments.insert(name, argument.map(OsString::from));
     }
     Ok(arguments)
 }
@@ -252,58 +239,47 @@ fn in_one_line(error: &toml::de::Error, text: &str) -> String {
 
 /// Suggests the most similar known name.
 fn advice<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
-    let near =
-        known.map(|known| (strsim::jaro(name, known), known)).filter(|(similarity, _)| *similarity > 0.8);
-    let nearest = near.max_by(|one, other| one.0.total_cmp(&other.0));
-    nearest.map_or_else(
-        || "; 'kvstore config init' lists all settings".into(),
-        |(_, known)| format!("; did you mean '{known}'?"),
-    )
+    match known.map(|known| (strsim::jaro(name, known), known)).max_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((similarity, known)) if similarity > 0.8 => format!("; did you mean '{known}'?"),
+        _ => "; 'kvstore config init' lists all settings".into(),
+    }
 }
 
 /// Reports `KVSTORE_` variables that nothing reads: they are probably mistyped.
 fn report_unknown_variables(command: &Command) {
-    let all: Vec<&Command> = [command].into_iter().chain(command.get_subcommands()).collect();
-    let inner = all.iter().flat_map(|command| command.get_subcommands());
-    let arguments = all.iter().copied().chain(inner).flat_map(Command::get_arguments);
-    let mut known: Vec<String> =
-        arguments.filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned())).collect();
-    known.extend(settings(serve(command)).map(default_variable));
+    let children = || command.get_subcommands();
+    let all =
+        children().chain(children().flat_map(Command::get_subcommands)).flat_map(Command::get_arguments);
+    let mut known: Vec<String> = all.filter_map(|flag| Some(flag.get_env()?.to_str()?.into())).collect();
+    known.extend(settings(serve(command)).map(default_variable).chain([PASSWORD_VARIABLE.into()]));
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        if name.starts_with("KVSTORE_")
-            && name != PASSWORD_VARIABLE
-            && !known.iter().any(|known| *known == name)
-        {
+        if name.starts_with("KVSTORE_") && !known.iter().any(|known| *known == name) {
             let advice = advice(&name, known.iter().map(String::as_str));
             eprint_line!("kvstore: ignoring the unknown variable {name}{advice}");
         }
     }
 }
 
-pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result<Exit, Failure> {
+pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result {
     match action {
         ConfigCommand::Init { file } => {
-            let failed = |error: std::io::Error| Failure::error(format!("{}: {error}", file.display()));
-            let mut options = std::fs::File::options();
-            let mut written = options.write(true).create_new(true).open(file).map_err(failed)?;
-            std::io::Write::write_all(&mut written, template(serve(&built(command))).as_bytes())
-                .map_err(failed)?;
-            print(format_args!("wrote {}; start a node with: kvstore serve --config {0}\n", file.display()));
+            let text = template(serve(&built(command)));
+            let written = std::fs::File::create_new(file).and_then(|mut new| new.write_all(text.as_bytes()));
+            written.context(file.display().to_string())?;
+            print_line!("wrote {}; start a node with: kvstore serve --config {0}", file.display());
         }
         ConfigCommand::Check { file } => {
             let in_file =
                 |failure: Failure| Failure::new(failure.exit, format!("{}: {failure}", file.display()));
             let (matches, sources) = parse(Some(file), command)?;
             check(&matches, sources.contains_key("id") || variable("id").is_some()).map_err(in_file)?;
-            print(format_args!("{} is valid\n", file.display()));
+            print_line!("{} is valid", file.display());
         }
         ConfigCommand::Show { file } => {
-            let mut text = String::new();
             for (name, value, source) in effective(file.as_deref(), command)? {
-                let _ = writeln!(text, "{name} = {} # {source}", toml::Value::String(value));
+                print_line!("{name} = {} # {source}", toml::Value::String(value));
             }
-            print(format_args!("{text}"));
         }
     }
     Ok(Exit::Ok)
@@ -311,7 +287,7 @@ pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result<Exit, Fai
 
 /// Parses `serve --config FILE`, and prints the warnings that a node would log. Also returns the sources of
 /// the settings that come from the file or from a default variable.
-fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap<String, String>), Failure> {
+fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap<String, String>)> {
     let mut given: Vec<OsString> = vec!["kvstore".into(), "serve".into()];
     given.extend(file.map(|file| format!("--{FLAG}={}", file.display()).into()));
     let mut resolved = resolve(command, given)?;
@@ -333,7 +309,7 @@ fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap
 }
 
 /// Runs the checks that `serve` runs before it opens ports and contacts other nodes.
-fn check(matches: &ArgMatches, has_id: bool) -> Result<(), Failure> {
+fn check(matches: &ArgMatches, has_id: bool) -> Result<()> {
     CertificateOptions::from_arg_matches(matches).map_err(Failure::usage)?.install()?;
     LoginOptions::from_arg_matches(matches).map_err(Failure::usage)?.install()?;
     let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
@@ -349,7 +325,7 @@ fn check(matches: &ArgMatches, has_id: bool) -> Result<(), Failure> {
 }
 
 /// The name, value and source of each setting that has a value.
-fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<(String, String, String)>, Failure> {
+fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<(String, String, String)>> {
     let (matches, sources) = parse(file, command)?;
     let mut found = Vec::new();
     for argument in settings(serve(&built(command))) {
@@ -371,29 +347,26 @@ fn effective(file: Option<&Path>, command: &Command) -> Result<Vec<(String, Stri
 
 /// A file with all settings, most of them commented out.
 fn template(serve: &Command) -> String {
-    let mut text = String::from(
-        "# A node of a kvstore cluster: kvstore serve --config FILE. Flags and KVSTORE_... variables override this\n\
-         # file. Settings that are commented out show the built-in default.\n",
-    );
-    for argument in settings(serve) {
-        let name = argument.get_long().unwrap_or_default();
-        text.push('\n');
+    let mut lines = vec![
+        "# A node of a kvstore cluster: kvstore serve --config FILE. Flags and KVSTORE_... variables"
+            .to_owned(),
+        "# override this file. Settings that are commented out show the built-in default.".to_owned(),
+    ];
+    for setting in settings(serve) {
+        let name = setting.get_long().unwrap_or_default();
         let help =
-            argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
-        for line in help.split("\n\n").flat_map(|paragraph| wrap(paragraph, 108)) {
-            let _ = writeln!(text, "# {line}");
-        }
-        let is_switch = is_switch(argument);
-        let default = argument.get_default_values().first().map(|value| value.to_string_lossy().into_owned());
-        let _ = match (name, default) {
+            setting.get_long_help().or(setting.get_help()).map(ToString::to_string).unwrap_or_default();
+        lines.push(String::new());
+        lines.extend(help.split("\n\n").flat_map(|text| wrap(text, 108)).map(|line| format!("# {line}")));
+        let default = setting.get_default_values().first().and_then(|value| value.to_str());
+        lines.push(match name {
             // A new cluster rejects remote clients until it has a password.
-            ("protected-mode", _) => writeln!(text, "{name} = true"),
-            (_, _) if is_switch => writeln!(text, "#{name} = false"),
-            (_, Some(value)) => writeln!(text, "#{name} = {}", toml::Value::String(value)),
-            (_, None) => writeln!(text, "#{name} = \"\""),
-        };
+            "protected-mode" => format!("{name} = true"),
+            _ if is_switch(setting) => format!("#{name} = false"),
+            _ => format!("#{name} = {}", toml::Value::from(default.unwrap_or_default())),
+        });
     }
-    text
+    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
-use super::failure::Failure;
+use super::failure::{Failure, Result};
 use crate::net::{self, Certificates, Login, PeerTls, Secret, TlsConfig};
 
 /// The variable that holds the password itself. There is no such flag: it would be visible in `ps`.
@@ -28,7 +28,7 @@ pub struct CertificateOptions {
 
 impl CertificateOptions {
     /// Loads the certificates, if any are given, and makes them those of the process.
-    pub(crate) fn install(&self) -> Result<(), Failure> {
+    pub(crate) fn install(&self) -> Result<()> {
         let pair = match (&self.certificate, &self.key) {
             (None, None) if self.authorities.is_none() => return Ok(()),
             (Some(_), None) => return Err(Failure::usage("--tls-cert needs --tls-key, its private key")),
@@ -54,7 +54,7 @@ pub struct LoginOptions {
 
 impl LoginOptions {
     /// Reads the password, if there is one, and makes it the default login of the process.
-    pub(crate) fn install(&self) -> Result<(), Failure> {
+    pub(crate) fn install(&self) -> Result<()> {
         let secret = match &self.password_file {
             Some(file) => read_password(file)?,
             None => Secret(std::env::var(PASSWORD_VARIABLE).unwrap_or_default()),
@@ -69,7 +69,7 @@ impl LoginOptions {
     }
 }
 
-pub(super) fn read_password(file: &std::path::Path) -> Result<Secret, Failure> {
+pub(super) fn read_password(file: &std::path::Path) -> Result<Secret> {
     Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")))
 }
 
@@ -95,33 +95,16 @@ pub struct TlsOptions {
         value_enum,
         default_value_t
     )]
-    pub peers: Peers,
+    pub peers: PeerTls,
     /// A name that every node's certificate must be valid for, so that other certificates from --tls-ca
     /// cannot act as nodes [default: check the host name on outgoing connections only]
     #[arg(id = "tls-peer-name", long, env = "KVSTORE_TLS_PEER_NAME", value_name = "NAME")]
     pub peer_name: Option<String>,
 }
 
-/// The values of `--tls-peers`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Peers {
-    /// Plaintext only
-    #[default]
-    Off,
-    /// TLS if the other node supports it
-    Prefer,
-    /// TLS only
-    Require,
-}
-
 impl TlsOptions {
     pub(crate) fn config(&self) -> TlsConfig {
         let Self { resp, http, client_auth, peers, peer_name } = self.clone();
-        let peers = match peers {
-            Peers::Off => PeerTls::Off,
-            Peers::Prefer => PeerTls::Prefer,
-            Peers::Require => PeerTls::Require,
-        };
         TlsConfig { resp, http, client_auth, peers, peer_name }
     }
 }

@@ -1,7 +1,7 @@
 //! `kvstore demo`: a local cluster of child processes that exit with this one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{BufRead as _, Read as _, Seek as _, SeekFrom},
     net::TcpListener,
@@ -11,19 +11,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::Args;
-use rustix::process::{Pid, kill_process};
+use anyhow::{Context as _, anyhow};
+use clap::{Args, FromArgMatches as _};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     process::{Child, Command},
     sync::mpsc,
 };
 
 use super::{
-    admin::{exit_status, parse_outcomes},
+    admin::{GroupOptions, exit_status},
     bench::{generator, options::BenchOptions, target::Target},
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, Result},
     options::{ClientOptions, OutputFormat},
-    request,
     runtime::Signals,
     status,
     terminal::{print, print_line, stop_blocking},
@@ -64,10 +64,6 @@ impl DemoOptions {
     fn http(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.base_port + node + 199)
     }
-
-    fn endpoints(&self) -> Vec<String> {
-        (1..=self.nodes).map(|node| self.resp(node)).collect()
-    }
 }
 
 /// How often the nodes are polled for their status.
@@ -90,38 +86,35 @@ struct Demo {
     options: DemoOptions,
     directory: PathBuf,
     children: BTreeMap<u16, Child>,
-    paused: Vec<u16>,
+    paused: BTreeSet<u16>,
     started: Instant,
     /// When a leader was last seen.
     leader_seen_at: Instant,
     leader: Option<(u64, u64)>,
 }
 
-pub(super) async fn run(options: DemoOptions) -> Result<Exit, Failure> {
+pub(super) async fn run(options: DemoOptions) -> Result {
     // The cluster must keep running even if nobody reads the output.
     stop_blocking();
     let mut signals = Signals::new()?;
     // Otherwise each node would report the error, and only in its log.
     storage_engine(options.storage.as_deref())?;
     check_ports(&options)?;
-    let failed = |directory: &Path, error: std::io::Error| {
-        Failure::error(format!("cannot create {}: {error}; choose another --data-dir", directory.display()))
-    };
     let mut temporary = None;
     let directory = if let Some(directory) = &options.data_dir {
-        std::fs::create_dir_all(directory).map_err(|error| failed(directory, error))?;
-        directory.clone()
+        std::fs::create_dir_all(directory).map(|()| directory.clone())
     } else {
-        let mut builder = tempfile::Builder::new();
-        let prefix = format!("kvstore-demo-{}-", std::process::id());
+        let (mut builder, prefix) =
+            (tempfile::Builder::new(), format!("kvstore-demo-{}-", std::process::id()));
         let created = builder.prefix(&prefix).permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
-        temporary.insert(created.map_err(|error| failed(&std::env::temp_dir(), error))?).path().to_owned()
+        created.map(|created| temporary.insert(created).path().to_owned())
     };
+    let directory = directory.context("cannot create the data directory; choose another --data-dir")?;
     let mut demo = Demo {
         options,
         directory: directory.clone(),
         children: BTreeMap::new(),
-        paused: Vec::new(),
+        paused: BTreeSet::new(),
         started: Instant::now(),
         leader_seen_at: Instant::now(),
         leader: None,
@@ -138,20 +131,11 @@ pub(super) async fn run(options: DemoOptions) -> Result<Exit, Failure> {
 }
 
 /// Reports a port that is in use before any node is started.
-fn check_ports(options: &DemoOptions) -> Result<(), Failure> {
-    for node in 1..=options.nodes {
-        for (address, what) in [
-            (options.resp(node), "Redis clients"),
-            (options.peer(node), "peers"),
-            (options.http(node), "HTTP"),
-        ] {
-            if let Err(error) = TcpListener::bind(&address) {
-                return Err(Failure::error(format!(
-                    "cannot use {address} (node {node}, {what}): {error}; stop what uses it or choose \
-                     another --base-port"
-                )));
-            }
-        }
+fn check_ports(options: &DemoOptions) -> Result<()> {
+    let addresses = |node| [options.resp(node), options.peer(node), options.http(node)];
+    for address in (1..=options.nodes).flat_map(addresses) {
+        let advice = "stop what uses it or choose another --base-port";
+        TcpListener::bind(&address).map_err(|error| anyhow!("cannot use {address}: {error}; {advice}"))?;
     }
     Ok(())
 }
@@ -161,7 +145,7 @@ fn log_path(directory: &Path, node: u16) -> PathBuf {
 }
 
 impl Demo {
-    async fn run(&mut self) -> Result<Exit, Failure> {
+    async fn run(&mut self) -> Result {
         let mut lines = read_lines();
         for node in 1..=self.options.nodes {
             self.start(node)?;
@@ -189,16 +173,10 @@ impl Demo {
         }
     }
 
-    fn start(&mut self, node: u16) -> Result<(), Failure> {
-        let failed =
-            |what: &Path, error: std::io::Error| Failure::error(format!("{}: {error}", what.display()));
-        let program = std::env::current_exe().map_err(|error| failed(Path::new("this program"), error))?;
-        let log_path = self.log_path(node);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&log_path)
-            .map_err(|error| failed(&log_path, error))?;
+    fn start(&mut self, node: u16) -> Result<()> {
+        let program = std::env::current_exe().context("cannot find this program")?;
+        let log = log_path(&self.directory, node);
+        let log = File::options().create(true).append(true).open(&log).context(log.display().to_string())?;
         let members: Vec<String> =
             (1..=self.options.nodes).map(|node| format!("{node}={}", self.options.peer(node))).collect();
         let mut command = Command::new(&program);
@@ -212,6 +190,7 @@ impl Demo {
             .args(["serve", "--exit-with-stdin", "--id", &node.to_string(), "--cluster", &members.join(",")])
             .args(["--resp", &self.options.resp(node), "--http", &self.options.http(node)])
             .args(["--groups", &self.options.groups.to_string()])
+            .args(self.options.storage.iter().flat_map(|storage| ["--storage", storage]))
             .arg("--data-dir")
             .arg(self.directory.join(format!("node-{node}")))
             .stdin(Stdio::piped())
@@ -220,41 +199,29 @@ impl Demo {
             // Ctrl-C must reach only this process, which then stops the nodes.
             .process_group(0)
             .kill_on_drop(true);
-        if let Some(storage) = &self.options.storage {
-            command.args(["--storage", storage]);
-        }
-        let child = command.spawn().map_err(|error| failed(&program, error))?;
-        self.children.insert(node, child);
+        self.children.insert(node, command.spawn().context(program.display().to_string())?);
         Ok(())
-    }
-
-    fn log_path(&self, node: u16) -> PathBuf {
-        log_path(&self.directory, node)
     }
 
     /// Executes one line of input, and returns whether to quit.
     async fn execute(&mut self, line: &str) -> bool {
         let mut words = line.split_ascii_whitespace();
         let key = words.next().unwrap_or_default();
-        let node = words
-            .next()
-            .and_then(|node| node.parse().ok())
-            .filter(|node| (1..=self.options.nodes).contains(node));
-        match (key, node) {
+        let node = words.next().and_then(|node| node.parse().ok());
+        match (key, node.filter(|node| (1..=self.options.nodes).contains(node))) {
             ("q", _) => return true,
             ("b", _) => self.bench().await,
             ("", _) => self.show_status().await,
             ("k", Some(node)) => match self.children.remove(&node) {
                 Some(mut child) => {
                     let _ = child.kill().await;
-                    self.paused.retain(|paused| *paused != node);
+                    self.paused.remove(&node);
                     print_line!("node {node} is killed");
                 }
                 None => print_line!("node {node} is not running"),
             },
-            ("s", Some(node)) if self.paused.contains(&node) => {
-                self.signal(node, rustix::process::Signal::CONT);
-                self.paused.retain(|paused| *paused != node);
+            ("s", Some(node)) if self.paused.remove(&node) => {
+                self.signal(node, Signal::CONT);
                 print_line!("node {node} is resumed");
             }
             ("s", Some(node)) if self.children.contains_key(&node) => print_line!("node {node} is running"),
@@ -265,9 +232,8 @@ impl Demo {
                 }
                 Err(failure) => print_line!("node {node} cannot be started: {failure}"),
             },
-            ("p", Some(node)) if self.children.contains_key(&node) && !self.paused.contains(&node) => {
-                self.signal(node, rustix::process::Signal::STOP);
-                self.paused.push(node);
+            ("p", Some(node)) if self.children.contains_key(&node) && self.paused.insert(node) => {
+                self.signal(node, Signal::STOP);
                 print_line!("node {node} is paused");
             }
             ("p", Some(node)) => print_line!("node {node} is not running"),
@@ -279,22 +245,19 @@ impl Demo {
 
     /// Transfers the leadership of all groups to `node`.
     async fn transfer(&self, node: u16) {
-        let client = ClientOptions {
-            endpoints: self.awake(),
-            output: OutputFormat::Table,
-            timeout: Duration::from_secs(5),
+        let (endpoints, timeout) = (self.awake(), Duration::from_secs(5));
+        let all = GroupOptions {
+            group: None,
+            client: ClientOptions { endpoints, output: OutputFormat::Table, timeout },
         };
-        let id = node.to_string();
-        let asked = request::call(&client, &[b"KV.LEADER", b"TRANSFER", id.as_bytes()]).await;
+        let outcomes = all.execute(&["KV.LEADER", "TRANSFER", &node.to_string()]).await;
         // `report_leader` prints the new leader.
-        if let Err(failure) =
-            asked.and_then(|reply| parse_outcomes(&reply)).and_then(|outcomes| exit_status(&outcomes))
-        {
+        if let Err(failure) = outcomes.and_then(|outcomes| exit_status(&outcomes)) {
             print_line!("cannot make node {node} the leader: {failure}");
         }
     }
 
-    fn signal(&self, node: u16, signal: rustix::process::Signal) {
+    fn signal(&self, node: u16, signal: Signal) {
         let id = self.children.get(&node).and_then(Child::id).and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = id.and_then(Pid::from_raw) {
             let _ = kill_process(pid, signal);
@@ -308,16 +271,10 @@ impl Demo {
     }
 
     fn report_exits(&mut self) {
-        let directory = &self.directory;
-        self.children.retain(|node, child| match child.try_wait() {
-            Ok(Some(status)) => {
-                print_line!(
-                    "node {node} exited unexpectedly ({status}): {}",
-                    last_line(&log_path(directory, *node))
-                );
-                false
-            }
-            _ => true,
+        self.children.retain(|node, child| {
+            let Ok(Some(status)) = child.try_wait() else { return true };
+            print_line!("node {node} exited unexpectedly ({status}): {}", last_line(&self.directory, *node));
+            false
         });
     }
 
@@ -329,65 +286,47 @@ impl Demo {
             group.is_leader.then_some((group.ballot.round, group.ballot.node))
         };
         let leader = answers.iter().filter_map(|(_, answer)| leads(answer.as_ref().ok()?)).max();
-        if leader != self.leader {
-            let at = self.started.elapsed().as_secs_f64();
-            match leader {
-                Some((round, node)) => {
-                    let without = self.leader_seen_at.elapsed().as_millis();
-                    print_line!(
-                        "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {without} ms without \
-                         a leader"
-                    );
-                }
-                None => print_line!("{at:7.1} s  there is no leader"),
-            }
-            self.leader = leader;
+        let (at, gap) = (self.started.elapsed().as_secs_f64(), self.leader_seen_at.elapsed().as_millis());
+        match leader {
+            _ if leader == self.leader => {}
+            Some((round, node)) => print_line!(
+                "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {gap} ms without a leader"
+            ),
+            None => print_line!("{at:7.1} s  there is no leader"),
         }
+        self.leader = leader;
         if leader.is_some() {
             self.leader_seen_at = Instant::now();
         }
     }
 
     async fn show_status(&self) {
-        let answers = status::ask_all(&self.options.endpoints(), POLL_INTERVAL * 5).await;
-        print(format_args!("{}", status::tables(&answers, false)));
+        let endpoints: Vec<_> = (1..=self.options.nodes).map(|node| self.options.resp(node)).collect();
+        let answers = status::ask_all(&endpoints, POLL_INTERVAL * 5).await;
+        print(status::tables(&answers, false));
     }
 
     async fn print_banner(&self) {
         print_line!("");
         self.show_status().await;
         let port = |node: u16| self.options.base_port + node.min(self.options.nodes) - 1;
-        print_line!("");
         let http = self.options.http(1);
-        print_line!("web     http://{http}/");
+        print_line!("\nweb     http://{http}/");
         print_line!("status  http://{http}/status    metrics  http://{http}/metrics");
         print_line!("data    {}", self.directory.display());
         let pids = self.children.iter().filter_map(|(node, child)| Some((node, child.id()?)));
         let pids: Vec<String> = pids.map(|(node, pid)| format!("node {node}: {pid}")).collect();
         print_line!("pids    {}", pids.join(", "));
-        print_line!("");
-        print_line!("try     redis-cli -p {} set greeting hello", port(1));
+        print_line!("\ntry     redis-cli -p {} set greeting hello", port(1));
         print_line!("        redis-cli -p {} get greeting", port(2));
         print_line!("        redis-benchmark -p {} -t set,get -n 100000 -c 50 -P 16 -q", port(3));
-        print_line!("");
-        print_line!("{KEYS}");
+        print_line!("\n{KEYS}");
     }
 
     async fn bench(&self) {
-        let options = BenchOptions {
-            command: None,
-            clients: 64,
-            value_size: 256,
-            duration: Duration::from_secs(5),
-            read_ratio: 0.0,
-            pipeline: 1,
-            keys: 100_000,
-            rate: None,
-            warm_up: Duration::from_millis(500),
-            max_in_flight: 64,
-            threads: 1,
-            cluster: false,
-        };
+        let flags = BenchOptions::augment_args(clap::Command::new("bench"));
+        let flags = flags.get_matches_from(["bench", "--duration=5s", "--warm-up=500ms"]);
+        let options = BenchOptions::from_arg_matches(&flags).expect("the flags are valid");
         print_line!("64 clients, one write of 256 bytes at a time each, for 5 s ...");
         let targets: Vec<_> = self.awake().iter().map(|address| Target::any(address)).collect();
         match generator::run(&options, &targets, Duration::from_secs(5), |_| {}).await {
@@ -399,18 +338,16 @@ impl Demo {
     /// The startup error, with the last line of each node's log.
     fn explain_failure(&self) -> Failure {
         let last_lines: Vec<String> = (1..=self.options.nodes)
-            .map(|node| format!("node {node}: {}", last_line(&self.log_path(node))))
+            .map(|node| format!("node {node}: {}", last_line(&self.directory, node)))
             .collect();
         Failure::error(format!("the cluster did not start ({})", last_lines.join("; ")))
     }
 
     /// Stops all nodes, and kills those that take too long.
     async fn stop_all(&mut self) {
-        for node in self.paused.split_off(0) {
-            self.signal(node, rustix::process::Signal::CONT);
-        }
         for node in self.children.keys() {
-            self.signal(*node, rustix::process::Signal::TERM);
+            self.signal(*node, Signal::CONT);
+            self.signal(*node, Signal::TERM);
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
         for (_, mut child) in std::mem::take(&mut self.children) {
@@ -421,34 +358,26 @@ impl Demo {
     }
 }
 
-fn last_line(path: &Path) -> String {
-    let end = || {
-        let mut file = File::open(path)?;
-        let skipped = file.metadata()?.len().saturating_sub(MAX_LAST_LINE);
-        file.seek(SeekFrom::Start(skipped))?;
-        let mut end = Vec::new();
-        file.take(MAX_LAST_LINE).read_to_end(&mut end)?;
-        std::io::Result::Ok(end)
-    };
-    let end = end().unwrap_or_default();
+fn last_line(directory: &Path, node: u16) -> String {
+    let mut end = Vec::new();
+    let _ = File::open(log_path(directory, node)).and_then(|mut file| {
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(MAX_LAST_LINE)))?;
+        file.take(MAX_LAST_LINE).read_to_end(&mut end)
+    });
     String::from_utf8_lossy(&end).lines().last().unwrap_or("its log is empty").to_owned()
 }
 
 /// Reads lines from standard input until it is closed.
 fn read_lines() -> mpsc::Receiver<String> {
     let (lines, receiver) = mpsc::channel(MAX_LINES);
-    std::thread::spawn(move || {
-        let mut line = Vec::new();
+    std::thread::spawn(move || -> Option<()> {
+        let mut input = std::io::stdin().lock().split(b'\n');
         loop {
             while is_in_background() {
                 std::thread::sleep(POLL_INTERVAL);
             }
-            line.clear();
-            if !std::io::stdin().lock().read_until(b'\n', &mut line).is_ok_and(|read| read > 0)
-                || lines.blocking_send(String::from_utf8_lossy(&line).into_owned()).is_err()
-            {
-                return;
-            }
+            let line = input.next()?.ok()?;
+            lines.blocking_send(String::from_utf8_lossy(&line).into_owned()).ok()?;
         }
     });
     receiver

@@ -3,15 +3,15 @@
 use std::{
     fs::File,
     io::{self, BufReader, Read, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use clap::{Args, ValueEnum};
 
 use super::{
     backup::{self, unreadable},
-    failure::{Exit, Failure},
-    new_file::NewFile,
+    failure::{Exit, Failure, Result},
+    new_file::{NewFile, cannot_write},
     options::ClientOptions,
     terminal::eprint_line,
 };
@@ -45,40 +45,32 @@ enum Format {
     Json,
 }
 
-pub(super) async fn run(options: &ExportOptions) -> Result<Exit, Failure> {
-    let file = &options.file;
-    let output = NewFile::create(file).map_err(|error| write_failure(file, &error))?;
-    let to = output.writer().map_err(|error| write_failure(file, &error))?;
-    let keys = if let Some(backup) = &options.backup {
+pub(super) async fn run(options: &ExportOptions) -> Result {
+    let ExportOptions { file, format, backup, client } = options;
+    let (output, to) = NewFile::create(file)?;
+    let (written, received) = if let Some(backup) = backup {
         let from = File::open(backup).map_err(|error| unreadable(backup, &error.into()))?;
-        write(BufReader::new(from), to, options.format).map_err(|error| match error {
-            ExportError::Read(error) => unreadable(backup, &error),
-            ExportError::Write(error) => write_failure(file, &error),
-        })?
+        (write(from, to, *format), Ok(()))
     } else {
         // The cluster streams a backup, which a thread converts at the other end of a pipe.
-        let (from, pipe) = io::pipe().map_err(|error| Failure::error(error.to_string()))?;
-        let format = options.format;
-        let writer = std::thread::spawn(move || write(BufReader::new(from), to, format));
-        let received = backup::receive(&options.client, pipe).await;
-        let written = writer.join().map_err(|_| Failure::error("the writer thread panicked"))?;
-
-        match (written, received) {
-            (Err(ExportError::Write(error)), _) => return Err(write_failure(file, &error)),
-            (_, Err(failure)) => return Err(failure),
-            (Err(ExportError::Read(error)), _) => {
-                return Err(Failure::error(format!("the cluster sent an invalid backup: {error}")));
-            }
-            (Ok(keys), Ok(_)) => keys,
-        }
+        let ((from, pipe), format) = (io::pipe().map_err(Failure::error)?, *format);
+        let writer = std::thread::spawn(move || write(from, to, format));
+        let received = backup::receive(client, pipe).await.map(drop);
+        (writer.join().map_err(|_| Failure::error("the writer thread panicked"))?, received)
     };
-    output.finish().map_err(|error| write_failure(file, &error))?;
+    let keys = match (written, received) {
+        (Err(ExportError::Write(error)), _) => {
+            Err(Failure::error(format!("{}: {error}", cannot_write(file))))
+        }
+        (_, Err(failure)) => Err(failure),
+        (Err(ExportError::Read(error)), _) => {
+            Err(unreadable(backup.as_deref().unwrap_or("from the cluster".as_ref()), &error))
+        }
+        (Ok(keys), Ok(())) => Ok(keys),
+    }?;
+    output.finish()?;
     eprint_line!("exported {}", backup::keys(keys));
     Ok(Exit::Ok)
-}
-
-fn write_failure(file: &Path, error: &io::Error) -> Failure {
-    Failure::error(format!("cannot write {}: {error}", file.display()))
 }
 
 /// Distinguishes a bad backup from a failure to write the output.
@@ -89,7 +81,7 @@ enum ExportError {
 
 /// Writes all keys of a backup and returns their number.
 fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, ExportError> {
-    let mut backup = Reader::open(from).map_err(ExportError::Read)?;
+    let mut backup = Reader::open(BufReader::new(from)).map_err(ExportError::Read)?;
     let (mut keys, mut commands) = (0, RespWriter::default());
     while let Some(record) = backup.record().map_err(ExportError::Read)? {
         let written = match format {

@@ -2,10 +2,10 @@
 
 use std::{fmt::Display, process::ExitCode};
 
-use crate::{
-    net::{ClientError, ErrorCode},
-    node,
-};
+use crate::net::{CallError, ErrorCode};
+
+/// The outcome of a subcommand, or of a part of one.
+pub(super) type Result<T = Exit, E = Failure> = std::result::Result<T, E>;
 
 /// The exit status of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,31 +50,26 @@ impl Failure {
     }
 }
 
-impl From<node::Error> for Failure {
-    fn from(error: node::Error) -> Self {
+impl From<crate::node::Error> for Failure {
+    fn from(error: crate::node::Error) -> Self {
         Self::new(if error.is_invalid_config() { Exit::Usage } else { Exit::Error }, error)
     }
 }
 
-/// An error reply, with advice if it concerns the login.
-pub(super) fn explain_reply(error: &str) -> String {
-    with_advice(error, ErrorCode::of(error))
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::error(format_args!("{error:#}"))
+    }
 }
 
-/// A connection error, with advice if the login was rejected.
-pub(super) fn explain(error: &ClientError) -> String {
-    with_advice(&error.to_string(), error.code().unwrap_or(ErrorCode::Other))
-}
-
-fn with_advice(error: &str, code: ErrorCode) -> String {
-    let advice = match code {
-        ErrorCode::NoAuth => {
-            "set --password-file FILE or KVSTORE_PASSWORD, and --user unless it is 'default'"
-        }
-        ErrorCode::WrongPass => "check --user, and --password-file or KVSTORE_PASSWORD",
-        _ => return error.to_owned(),
+/// The message of `error`, with advice if it concerns the login.
+pub(super) fn explain(error: &CallError) -> String {
+    let advice = match error.code() {
+        Some(ErrorCode::NoAuth) => "set --password-file FILE or KVSTORE_PASSWORD, and --user if needed",
+        Some(ErrorCode::WrongPass) => "check --user, and --password-file or KVSTORE_PASSWORD",
+        _ => return error.to_string(),
     };
-    format!("{}: {advice}", error.trim_end_matches('.'))
+    format!("{}: {advice}", error.to_string().trim_end_matches('.'))
 }
 
 /// clap's message and tips on one line, without the usage.
@@ -97,6 +92,7 @@ mod tests {
 
     #[test]
     fn login_errors_name_the_flags_to_check() {
+        let explain_reply = |reply: &str| explain(&CallError::Reply(reply.into()));
         let text = explain_reply("NOAUTH Authentication required.");
         assert!(text.starts_with("NOAUTH Authentication required: set --password-file FILE"), "{text}");
         assert!(explain_reply("WRONGPASS invalid.").contains("check --user"));

@@ -1,20 +1,73 @@
 //! `get`, `put`, `del`, `incr` and `cas`.
 
-use std::{ffi::OsString, os::unix::ffi::OsStrExt as _};
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::OsStrExt as _,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
+use clap::Subcommand;
 use serde_json::json;
 
 use super::{
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, Result},
     options::{ClientOptions, OutputFormat},
     request::call,
-    terminal::{print_bytes, print_line},
+    terminal::{print_bytes, print_json},
 };
 use crate::resp::Value;
 
-fn unexpected(value: &Value) -> Failure {
-    Failure::error(format!("unexpected reply: {value:?}"))
+#[derive(Debug, Subcommand)]
+pub(super) enum KeyCommand {
+    /// Print the value of a key
+    Get {
+        /// The key
+        key: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Set a key to a value
+    #[command(visible_alias = "set")]
+    Put {
+        /// The key
+        key: OsString,
+        /// The value
+        #[arg(allow_hyphen_values = true)]
+        value: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Delete keys
+    Del {
+        /// The keys
+        #[arg(required = true)]
+        keys: Vec<OsString>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Increment an integer
+    Incr {
+        /// The key
+        key: OsString,
+        /// The increment, which may be negative
+        #[arg(default_value_t = 1, allow_hyphen_values = true)]
+        by: i64,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Compare and swap: set a key only if it has the expected value
+    Cas {
+        /// The key
+        key: OsString,
+        /// The expected value
+        #[arg(allow_hyphen_values = true)]
+        old: OsString,
+        /// The new value
+        #[arg(allow_hyphen_values = true)]
+        new: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
 }
 
 /// A field of the JSON output.
@@ -28,66 +81,37 @@ fn field(name: &str, bytes: &[u8]) -> Field {
     }
 }
 
-/// Prints `line` or `object`, depending on the output format.
-fn show(options: &ClientOptions, line: &[u8], object: impl IntoIterator<Item = Field>) {
-    match options.output {
-        OutputFormat::Table => print_bytes(&[line, b"\n"].concat()),
-        OutputFormat::Json => print_line!("{}", object.into_iter().collect::<serde_json::Value>()),
-    }
-}
-
-pub(super) async fn get(options: &ClientOptions, key: &[u8]) -> Result<Exit, Failure> {
-    let (value, exit) = match call(options, &[b"GET", key]).await? {
-        Value::Null => (None, Exit::NotFound),
-        Value::Bulk(value) => (Some(value), Exit::Ok),
-        other => return Err(unexpected(&other)),
+pub(super) async fn run(command: &KeyCommand) -> Result {
+    use KeyCommand::{Cas, Del, Get, Incr, Put};
+    let increment;
+    let (client, name, args): (_, &[u8], Vec<&OsStr>) = match command {
+        Get { key, client } => (client, b"GET", vec![key]),
+        Put { key, value, client } => (client, b"SET", vec![key, value]),
+        Del { keys, client } => (client, b"DEL", keys.iter().map(OsString::as_os_str).collect()),
+        Incr { key, by, client } => {
+            increment = by.to_string();
+            (client, b"INCRBY", vec![key, increment.as_ref()])
+        }
+        Cas { key, old, new, client } => (client, b"CAS", vec![key, old, new]),
     };
-    let json = value.as_ref().map_or_else(|| ("value".into(), json!(null)), |value| field("value", value));
-    show(options, value.as_deref().unwrap_or(b"(not found)"), [field("key", key), json]);
-    Ok(exit)
-}
-
-pub(super) async fn put(options: &ClientOptions, key: &[u8], value: &[u8]) -> Result<Exit, Failure> {
-    let reply = call(options, &[b"SET", key, value]).await?;
-    show(options, reply.to_text().as_bytes(), [field("key", key), ("ok".into(), json!(true))]);
-    Ok(Exit::Ok)
-}
-
-pub(super) async fn del(options: &ClientOptions, keys: &[OsString]) -> Result<Exit, Failure> {
-    let mut args: Vec<&[u8]> = vec![b"DEL"];
-    args.extend(keys.iter().map(|key| key.as_bytes()));
-    match call(options, &args).await? {
-        Value::Integer(removed) => {
-            show(options, removed.to_string().as_bytes(), [("removed".into(), json!(removed))]);
-            Ok(if removed == 0 { Exit::NotFound } else { Exit::Ok })
+    let args: Vec<&[u8]> = [name].into_iter().chain(args.iter().map(|arg| arg.as_bytes())).collect();
+    let text = |text: &dyn ToString| text.to_string().into_bytes();
+    let (line, result, is_found): (_, Field, _) = match (command, call(client, &args).await?) {
+        (Get { .. }, Value::Null) => (text(&"(not found)"), ("value".into(), json!(null)), false),
+        (Get { .. }, Value::Bulk(value)) => (value.to_vec(), field("value", &value), true),
+        (Put { .. }, reply) => (text(&reply.to_text()), ("ok".into(), json!(true)), true),
+        (Del { .. }, Value::Integer(count)) => (text(&count), ("removed".into(), json!(count)), count > 0),
+        (Incr { .. }, Value::Integer(value)) => (text(&value), ("value".into(), json!(value)), true),
+        (Cas { .. }, Value::Integer(1)) => (text(&"swapped"), ("swapped".into(), json!(true)), true),
+        (Cas { .. }, Value::Integer(_)) => {
+            (text(&"not swapped: the value differs"), ("swapped".into(), json!(false)), false)
         }
-        other => Err(unexpected(&other)),
+        (_, reply) => return Err(Failure::error(format!("unexpected reply: {reply:?}"))),
+    };
+    let key = args.get(1).filter(|_| !matches!(command, Del { .. })).map(|key| field("key", key));
+    match client.output {
+        OutputFormat::Table => print_bytes(&[&line[..], b"\n"].concat()),
+        OutputFormat::Json => print_json(&key.into_iter().chain([result]).collect::<serde_json::Value>()),
     }
-}
-
-pub(super) async fn incr(options: &ClientOptions, key: &[u8], by: i64) -> Result<Exit, Failure> {
-    match call(options, &[b"INCRBY", key, by.to_string().as_bytes()]).await? {
-        Value::Integer(value) => {
-            show(options, value.to_string().as_bytes(), [field("key", key), ("value".into(), json!(value))]);
-            Ok(Exit::Ok)
-        }
-        other => Err(unexpected(&other)),
-    }
-}
-
-pub(super) async fn cas(
-    options: &ClientOptions,
-    key: &[u8],
-    old: &[u8],
-    new: &[u8],
-) -> Result<Exit, Failure> {
-    match call(options, &[b"CAS", key, old, new]).await? {
-        Value::Integer(swapped) => {
-            let swapped = swapped == 1;
-            let line = if swapped { "swapped" } else { "not swapped: the value differs" };
-            show(options, line.as_bytes(), [field("key", key), ("swapped".into(), json!(swapped))]);
-            Ok(if swapped { Exit::Ok } else { Exit::NotFound })
-        }
-        other => Err(unexpected(&other)),
-    }
+    Ok(if is_found { Exit::Ok } else { Exit::NotFound })
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 
 use super::{
-    admin::{GroupOptions, exit_status, or_dash},
-    failure::{Exit, Failure},
+    admin::{GroupOptions, describe, exit_status, or_dash},
+    failure::{Exit, Failure, Result},
     terminal::{Table, eprint_line},
 };
 use crate::{
@@ -20,10 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum MemberCommand {
     /// Show the members of each group
-    List {
-        #[command(flatten)]
-        options: GroupOptions,
-    },
+    List(GroupOptions),
     /// Add a node as a learner, which replicates but does not vote
     Add {
         /// The node's id and peer address: 4=host:port
@@ -94,8 +91,7 @@ pub(super) struct Member {
 }
 
 fn member(text: &str) -> Result<Member, String> {
-    let parts = text.split_once('=');
-    parts
+    text.split_once('=')
         .filter(|(id, address)| id.parse::<u64>().is_ok_and(|id| id > 0) && is_address(address))
         .map(|(id, address)| Member { id: id.to_owned(), address: address.to_owned() })
         .ok_or_else(|| "write the node's id and peer address, as in 4=127.0.0.1:7104".into())
@@ -119,19 +115,15 @@ pub(super) struct ChangeOptions {
 }
 
 impl ChangeOptions {
-    async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>, Failure> {
+    async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>> {
         let force: &[&str] = if self.force { &["FORCE"] } else { &[] };
         let words = [&["KV.MEMBER"][..], words, force].concat();
         self.groups.execute(&words).await
     }
 
-    /// Retries while a node is catching up.
-    async fn execute_when_caught_up(
-        &self,
-        words: &[&str],
-        catch_up: &CatchUpOptions,
-    ) -> Result<Vec<Outcome>, Failure> {
-        let deadline = Instant::now() + catch_up.within;
+    /// Retries for up to `limit` while a node is catching up.
+    async fn retry(&self, words: &[&str], limit: Duration) -> Result<Vec<Outcome>> {
+        let deadline = Instant::now() + limit;
         let mut reported = String::new();
         loop {
             let outcomes = self.execute(words).await;
@@ -160,49 +152,31 @@ fn waits_for(outcomes: &[Outcome]) -> Option<String> {
         use Reason::{Behind, Busy, NoLeader, Unknown, Unreachable};
         matches!(outcome.reason, Some(Behind | Busy | NoLeader | Unknown | Unreachable))
     };
-    let first = failed.first()?;
-    failed.iter().all(is_temporary).then(|| {
-        let why = first.error.as_deref().unwrap_or("not yet");
-        format!("group {}: {why}", first.group)
-    })
+    failed.first().filter(|_| failed.iter().all(is_temporary)).map(|first| describe(first))
 }
 
-pub(super) async fn run(action: &MemberCommand) -> Result<Exit, Failure> {
-    let id = |id: &u64| id.to_string();
-    let (options, outcomes) = match action {
-        MemberCommand::List { options } => {
-            let outcomes = options.execute(&["KV.MEMBER", "LIST"]).await?;
-            return options.show(&outcomes, members);
-        }
-        MemberCommand::Add { member, promote, catch_up, options } => {
-            let words = ["ADD", &member.id, &member.address];
-            let mut outcomes = options.execute(&words).await?;
+pub(super) async fn run(command: &MemberCommand) -> Result {
+    use MemberCommand::{Add, Demote, List, Promote, Remove, Replace, Update};
+    let (options, outcomes) = match command {
+        List(options) => return options.show(&options.execute(&["KV.MEMBER", "LIST"]).await?, members),
+        Add { member, promote, catch_up, options } => {
+            let mut outcomes = options.execute(&["ADD", &member.id, &member.address]).await?;
             if *promote && exit_status(&outcomes).is_ok() {
-                outcomes = options.execute_when_caught_up(&["PROMOTE", &member.id], catch_up).await?;
+                outcomes = options.retry(&["PROMOTE", &member.id], catch_up.within).await?;
             }
             (options, outcomes)
         }
-        MemberCommand::Promote { id: node, wait, catch_up, options } => {
-            let words = ["PROMOTE", &id(node)];
-            let outcomes = if *wait {
-                options.execute_when_caught_up(&words, catch_up).await?
-            } else {
-                options.execute(&words).await?
-            };
-            (options, outcomes)
+        Promote { id, wait, catch_up, options } => {
+            let limit = if *wait { catch_up.within } else { Duration::ZERO };
+            (options, options.retry(&["PROMOTE", &id.to_string()], limit).await?)
         }
-        MemberCommand::Demote { id: node, options } => {
-            (options, options.execute(&["DEMOTE", &id(node)]).await?)
+        Demote { id, options } => (options, options.execute(&["DEMOTE", &id.to_string()]).await?),
+        Remove { id, options } => (options, options.execute(&["REMOVE", &id.to_string()]).await?),
+        Update { member: Member { id, address }, options } => {
+            (options, options.execute(&["UPDATE", id, address]).await?)
         }
-        MemberCommand::Remove { id: node, options } => {
-            (options, options.execute(&["REMOVE", &id(node)]).await?)
-        }
-        MemberCommand::Update { member, options } => {
-            let words = ["UPDATE", &member.id, &member.address];
-            (options, options.execute(&words).await?)
-        }
-        MemberCommand::Replace { old, new, catch_up, options } => {
-            (options, replace(&id(old), new, catch_up, options).await?)
+        Replace { old, new, catch_up, options } => {
+            (options, replace(&old.to_string(), new, catch_up.within, options).await?)
         }
     };
     options.groups.show(&outcomes, changes)
@@ -210,12 +184,7 @@ pub(super) async fn run(action: &MemberCommand) -> Result<Exit, Failure> {
 
 /// Every step is idempotent. The last one swaps both nodes atomically, so the quorum never grows and never
 /// depends on the new node before it has caught up.
-async fn replace(
-    old: &str,
-    new: &Member,
-    catch_up: &CatchUpOptions,
-    options: &ChangeOptions,
-) -> Result<Vec<Outcome>, Failure> {
+async fn replace(old: &str, new: &Member, limit: Duration, options: &ChangeOptions) -> Result<Vec<Outcome>> {
     let listed = options.groups.execute(&["KV.MEMBER", "LIST"]).await?;
     exit_status(&listed)?;
     for group in &listed {
@@ -225,13 +194,9 @@ async fn replace(
             return Err(Failure::new(Exit::NotFound, why));
         }
     }
-    let added = options.execute(&["ADD", &new.id, &new.address]).await?;
-    exit_status(&added)?;
-    let words = ["REPLACE", old, &new.id, &new.address];
-    if options.force {
-        return options.execute(&words).await;
-    }
-    options.execute_when_caught_up(&words, catch_up).await
+    exit_status(&options.execute(&["ADD", &new.id, &new.address]).await?)?;
+    let limit = if options.force { Duration::ZERO } else { limit };
+    options.retry(&["REPLACE", old, &new.id, &new.address], limit).await
 }
 
 fn members(outcomes: &[Outcome]) -> Table {

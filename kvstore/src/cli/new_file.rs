@@ -2,60 +2,58 @@
 
 use std::{
     fs::File,
-    io::{self, BufWriter, Write},
+    io::{self, BufWriter},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
 
-use tempfile::TempPath;
+use anyhow::{Context as _, Result};
+use tempfile::NamedTempFile;
 
-/// A temporary file that only its owner can read, or standard output. Dropping it removes the file.
-pub(super) struct NewFile {
-    file: File,
-    /// The temporary and the final path; `None` for standard output.
-    paths: Option<(TempPath, PathBuf)>,
-}
+/// A temporary file that only its owner can read, and its final path. Dropping it removes the file. `None`
+/// for standard output.
+pub(super) struct NewFile(Option<(NamedTempFile, PathBuf)>);
 
 /// The directory that contains `file`.
 pub(super) fn parent(file: &Path) -> &Path {
-    let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+pub(super) fn is_standard_output(file: &Path) -> bool {
+    file == Path::new("-")
+}
+
+pub(super) fn cannot_write(file: &Path) -> String {
+    format!("cannot write {}", file.display())
 }
 
 impl NewFile {
-    /// Starts the file `path`; `-` means standard output.
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
-        if path == Path::new("-") {
-            return Ok(Self { file: io::stdout().as_fd().try_clone_to_owned()?.into(), paths: None });
-        }
-        let name = path.file_name().filter(|_| !path.is_dir());
-        let name = name.ok_or_else(|| io::Error::other("it is a directory; name a file"))?;
-        let temporary = tempfile::Builder::new().prefix(name).suffix(".part").tempfile_in(parent(path))?;
-        let (file, temporary) = temporary.into_parts();
-        Ok(Self { file, paths: Some((temporary, path.to_owned())) })
-    }
-
-    /// A buffered handle, which another thread may own. It must be flushed before [`finish`](Self::finish).
-    pub(super) fn writer(&self) -> io::Result<impl Write + Send + use<>> {
-        Ok(BufWriter::with_capacity(256 << 10, self.file.try_clone()?))
-    }
-
-    pub(super) const fn is_standard_output(&self) -> bool {
-        self.paths.is_none()
+    /// Starts the file `path`. The writer, which another thread may own, must be flushed before `finish`.
+    pub(super) fn create(path: &Path) -> Result<(Self, BufWriter<File>)> {
+        let (temporary, file) = if is_standard_output(path) {
+            (None, io::stdout().as_fd().try_clone_to_owned()?.into())
+        } else {
+            let name = path.file_name().filter(|_| !path.is_dir()).context("it is a directory; name a file");
+            let create =
+                |name| Ok(tempfile::Builder::new().prefix(name).suffix(".part").tempfile_in(parent(path))?);
+            let temporary = name.and_then(create).context(cannot_write(path))?;
+            let file = temporary.as_file().try_clone()?;
+            (Some((temporary, path.to_owned())), file)
+        };
+        Ok((Self(temporary), BufWriter::with_capacity(256 << 10, file)))
     }
 
     /// Syncs the file and gives it its final name.
-    pub(super) fn finish(self) -> io::Result<()> {
-        let Some((temporary, path)) = self.paths else { return Ok(()) };
-        self.file.sync_all()?;
-        temporary.persist(&path)?;
-        paxos::directory::sync(parent(&path))
+    pub(super) fn finish(self) -> Result<()> {
+        let Some((temporary, path)) = self.0 else { return Ok(()) };
+        let renamed = temporary.as_file().sync_all().and_then(|()| Ok(temporary.persist(&path)?));
+        renamed.and_then(|_| paxos::directory::sync(parent(&path))).context(cannot_write(&path))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, io::Write as _};
 
     use super::*;
 
@@ -64,11 +62,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(&path, "old").unwrap();
-        let abandoned = NewFile::create(&path).unwrap();
-        abandoned.writer().unwrap().write_all(b"half").unwrap();
-        drop(abandoned);
-        let new = NewFile::create(&path).unwrap();
-        new.writer().unwrap().write_all(b"new").unwrap();
+        let write = |bytes: &[u8]| {
+            let (file, mut writer) = NewFile::create(&path).unwrap();
+            writer.write_all(bytes).and_then(|()| writer.flush()).unwrap();
+            file
+        };
+        drop(write(b"abandoned"));
+        let new = write(b"new");
         assert_eq!(fs::read(&path).unwrap(), b"old");
         new.finish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");

@@ -1,8 +1,9 @@
 //! Parses the command line and runs a subcommand.
 
-use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
+use paxos_backends::Backend;
 
 #[cfg(feature = "tls")]
 use super::certs;
@@ -10,7 +11,7 @@ use super::{
     admin, backup, bench, config,
     credentials::{CertificateOptions, LoginOptions},
     demo, export,
-    failure::{Exit, Failure, in_one_line},
+    failure::{Exit, Failure, Result, in_one_line},
     import, keys, member,
     options::ClientOptions,
     runtime::{block_on, unless_interrupted},
@@ -22,7 +23,8 @@ use crate::output;
 /// A replicated key-value store that ordinary Redis clients use unchanged.
 #[derive(Debug, Parser)]
 #[command(name = "kvstore", version, arg_required_else_help = true)]
-#[command(mut_args(|flag| { let is_rare = flag.get_id() != "password_file"; flag.hide_short_help(is_rare) }))]
+#[command(mut_args(|flag| flag.hide_short_help(true)))]
+#[command(mut_arg("password_file", |flag| flag.hide_short_help(false)))]
 pub(super) struct CommandLine {
     #[command(flatten)]
     certificates: CertificateOptions,
@@ -38,55 +40,8 @@ enum Action {
     Serve(Box<serve::ServeOptions>),
     /// Run a local cluster to experiment with
     Demo(demo::DemoOptions),
-    /// Print the value of a key
-    Get {
-        /// The key
-        key: OsString,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// Set a key to a value
-    #[command(visible_alias = "set")]
-    Put {
-        /// The key
-        key: OsString,
-        /// The value
-        #[arg(allow_hyphen_values = true)]
-        value: OsString,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// Delete keys
-    Del {
-        /// The keys
-        #[arg(required = true)]
-        keys: Vec<OsString>,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// Increment an integer
-    Incr {
-        /// The key
-        key: OsString,
-        /// The increment, which may be negative
-        #[arg(default_value_t = 1, allow_hyphen_values = true)]
-        by: i64,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// Compare and swap: set a key only if it has the expected value
-    Cas {
-        /// The key
-        key: OsString,
-        /// The expected value
-        #[arg(allow_hyphen_values = true)]
-        old: OsString,
-        /// The new value
-        #[arg(allow_hyphen_values = true)]
-        new: OsString,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
+    #[command(flatten)]
+    Key(keys::KeyCommand),
     /// Show the health of a cluster and the state of each node
     Status {
         /// Refresh every second until interrupted
@@ -143,46 +98,36 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
     output::report_panics();
-    let resolved = match config::resolve(&CommandLine::command(), std::env::args_os().collect()) {
-        Ok(resolved) => resolved,
-        Err(failure) => return fail(&failure),
-    };
-    let command_line = match CommandLine::try_parse_from(resolved.arguments) {
-        Ok(command_line) => command_line,
-        Err(error) => return report_usage(&error),
-    };
-    let outcome = command_line.certificates.install().and_then(|()| command_line.login.install());
-    let outcome = outcome.and_then(|()| run(command_line.action, &resolved.warnings));
-    let outcome = match terminal::finish(FLUSH_TIMEOUT) {
-        Some(error) if outcome.is_ok() => Err(Failure::error(format!("cannot write the result: {error}"))),
-        _ => outcome,
-    };
-    match outcome {
-        Ok(exit) => {
-            output::errors().flush(FLUSH_TIMEOUT);
-            exit.into()
-        }
-        Err(failure) => fail(&failure),
+    let mut outcome = parse_and_run();
+    if let Some(error) = terminal::finish(FLUSH_TIMEOUT) {
+        outcome = outcome.and(Err(Failure::error(format!("cannot write the result: {error}"))));
     }
-}
-
-fn fail(failure: &Failure) -> ExitCode {
-    eprint_line!("kvstore: {failure}");
+    let exit = outcome.unwrap_or_else(|failure| {
+        eprint_line!("kvstore: {failure}");
+        failure.exit
+    });
     output::errors().flush(FLUSH_TIMEOUT);
-    failure.exit.into()
+    exit.into()
 }
 
-fn run(action: Action, config_warnings: &[String]) -> Result<Exit, Failure> {
-    match action {
-        Action::Serve(options) => serve::run(&options, config_warnings),
-        Action::Demo(options) => block_on(demo::run(options)),
-        Action::Get { key, client } => block_on(keys::get(&client, key.as_bytes())),
-        Action::Put { key, value, client } => block_on(keys::put(&client, key.as_bytes(), value.as_bytes())),
-        Action::Del { keys, client } => block_on(keys::del(&client, &keys)),
-        Action::Incr { key, by, client } => block_on(keys::incr(&client, key.as_bytes(), by)),
-        Action::Cas { key, old, new, client } => {
-            block_on(keys::cas(&client, key.as_bytes(), old.as_bytes(), new.as_bytes()))
+fn parse_and_run() -> Result {
+    let resolved = config::resolve(&CommandLine::command(), std::env::args_os().collect())?;
+    let CommandLine { certificates, login, action } = match CommandLine::try_parse_from(resolved.arguments) {
+        Ok(command_line) => command_line,
+        Err(help)
+            if !help.use_stderr() || help.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand =>
+        {
+            let _ = help.print();
+            return Ok(if help.use_stderr() { Exit::Usage } else { Exit::Ok });
         }
+        Err(error) => return Err(Failure::usage(in_one_line(&error) + " (see 'kvstore --help')")),
+    };
+    certificates.install()?;
+    login.install()?;
+    match action {
+        Action::Serve(options) => serve::run(&options, &resolved.warnings),
+        Action::Demo(options) => block_on(demo::run(options)),
+        Action::Key(command) => block_on(keys::run(&command)),
         Action::Status { watch, wide, client } => block_on(status::run(&client, watch, wide)),
         Action::Member(action) => block_on(member::run(&action)),
         Action::Snapshot(action) => block_on(admin::snapshot(&action)),
@@ -195,7 +140,7 @@ fn run(action: Action, config_warnings: &[String]) -> Result<Exit, Failure> {
         Action::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut CommandLine::command(), "kvstore", &mut script);
-            terminal::print(format_args!("{}", String::from_utf8_lossy(&script)));
+            terminal::print_bytes(&script);
             Ok(Exit::Ok)
         }
         Action::Man { directory } => {
@@ -207,28 +152,11 @@ fn run(action: Action, config_warnings: &[String]) -> Result<Exit, Failure> {
         #[cfg(feature = "tls")]
         Action::Certs(options) => certs::run(&options),
         Action::Version => {
-            let built_in: Vec<_> =
-                paxos_backends::Backend::built_in().map(paxos_backends::Backend::name).collect();
+            let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
             terminal::print_line!("kvstore {} (storage: {})", env!("CARGO_PKG_VERSION"), built_in.join(", "));
             Ok(Exit::Ok)
         }
     }
-}
-
-/// Prints help unchanged, and a usage error as one line.
-fn report_usage(error: &clap::Error) -> ExitCode {
-    if !error.use_stderr() {
-        let _ = error.print();
-        return Exit::Ok.into();
-    }
-    if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        let _ = error.print();
-        return Exit::Usage.into();
-    }
-    let message = in_one_line(error);
-    eprint_line!("kvstore: {message} (see 'kvstore --help')");
-    output::errors().flush(FLUSH_TIMEOUT);
-    Exit::Usage.into()
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::{
 };
 
 use super::{
-    failure::{Exit, Failure, explain, explain_reply},
+    failure::{Exit, Failure, Result, explain},
     options::ClientOptions,
 };
 use crate::{
     commands::Flags,
-    net::{Client, ClientError, ErrorCode, with_host},
+    net::{CallError, Client, ClientError, ErrorCode, with_host},
     resp::Value,
     server::commands,
 };
@@ -22,7 +22,7 @@ const MAX_REDIRECTS: usize = 5;
 
 /// Executes a command at the first endpoint that can, within the timeout. A write whose outcome is unknown is
 /// never retried. Reads, and writes that certainly did not happen, move on to the next endpoint.
-pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Value, Failure> {
+pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Value> {
     let writes = may_write(args);
     let deadline = Instant::now() + options.timeout;
     let mut no_quorum = None;
@@ -37,9 +37,9 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
         let reply_timeout = if writes { remaining } else { share };
         match attempt(endpoint, args, share.min(CONNECT_TIMEOUT), reply_timeout).await {
             Ok(Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Unavailable => {
-                no_quorum = Some(error)
+                no_quorum = Some(error);
             }
-            Ok(Value::Error(error)) => return Err(Failure::error(explain_reply(&error))),
+            Ok(Value::Error(error)) => return Err(Failure::error(explain(&CallError::Reply(error)))),
             Ok(value) => return Ok(value),
             Err(error @ ClientError::NoReply { .. }) if writes => {
                 return Err(Failure::error(format!("{error}; the command may have been executed")));
@@ -48,7 +48,7 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
                 is_slow = true;
                 failures.push(format!("{address} did not answer within {reply_timeout:.1?}"));
             }
-            Err(error) => failures.push(explain(&error)),
+            Err(error) => failures.push(explain(&error.into())),
         }
         if writes && deadline.saturating_duration_since(Instant::now()) < started.elapsed() {
             // Too little time is left for the next endpoint to give a definite answer.

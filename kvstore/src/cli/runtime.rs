@@ -5,17 +5,14 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use super::failure::{Exit, Failure};
+use super::failure::{Failure, Result};
 
-pub(super) fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
+pub(super) fn block_on(work: impl Future<Output = Result>) -> Result {
     block_on_threads(1, work)
 }
 
 /// One thread is best on few cores, where hand-offs between threads cost more than they gain.
-pub(super) fn block_on_threads(
-    threads: usize,
-    work: impl Future<Output = Result<Exit, Failure>>,
-) -> Result<Exit, Failure> {
+pub(super) fn block_on_threads(threads: usize, work: impl Future<Output = Result>) -> Result {
     let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = runtime.worker_threads(threads).thread_name("kvstore").enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the runtime: {error}")))?;
@@ -28,7 +25,7 @@ pub(super) fn block_on_threads(
 pub(super) struct Signals([Signal; 3]);
 
 impl Signals {
-    pub(super) fn new() -> Result<Self, Failure> {
+    pub(super) fn new() -> Result<Self> {
         let listen =
             |kind| signal(kind).map_err(|error| Failure::error(format!("cannot handle signals: {error}")));
         let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
@@ -48,9 +45,7 @@ impl Signals {
 }
 
 /// Runs `work`, but drops it on a signal, so that its temporary files are removed.
-pub(super) async fn unless_interrupted(
-    work: impl Future<Output = Result<Exit, Failure>>,
-) -> Result<Exit, Failure> {
+pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut signals = Signals::new()?;
     tokio::select! {
         outcome = work => outcome,

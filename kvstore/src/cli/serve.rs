@@ -10,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::{
     credentials::{TlsOptions, read_password},
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, Result},
     runtime::{Signals, block_on_threads},
     systemd,
 };
@@ -20,30 +20,17 @@ use crate::{
     node::{self, Config, Node},
     output,
     server::{self, Route, Shutdown},
-    shards::Shards,
 };
 
 /// The flags that a first cluster needs. `-h` shows only these.
-const BASIC_FLAGS: [&str; 12] = [
-    "config",
-    "id",
-    "cluster",
-    "cluster-id",
-    "join",
-    "peer",
-    "resp",
-    "http",
-    "data-dir",
-    "password-file",
-    "max-memory",
-    "log",
-];
+const BASIC_FLAGS: &str =
+    "config id cluster cluster-id join peer resp http data-dir password-file max-memory log";
 
 /// The flags of `serve`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "'kvstore serve --help' lists all flags.", after_long_help = "")]
 #[command(mut_args(|flag| match flag.get_long() {
-    Some(name) if BASIC_FLAGS.contains(&name) => flag.help_heading(None),
+    Some(name) if BASIC_FLAGS.split(' ').any(|basic| basic == name) => flag.help_heading(None),
     _ => flag.hide_short_help(true),
 }))]
 pub(super) struct ServeOptions {
@@ -71,13 +58,7 @@ pub(super) struct ServeOptions {
     ///
     /// A name may resolve to many nodes. Optional after the first start. On an existing member, it sets where
     /// to look for the other nodes if all of them have moved
-    #[arg(
-        long,
-        env = "KVSTORE_JOIN",
-        value_name = "SEEDS",
-        value_delimiter = ',',
-        conflicts_with = "cluster"
-    )]
+    #[arg(long, env = "KVSTORE_JOIN", value_delimiter = ',', conflicts_with = "cluster")]
     join: Vec<String>,
     /// The listener for other nodes; required with --join [default: this node's address in --cluster]
     #[arg(long, env = "KVSTORE_PEER", value_name = "HOST:PORT")]
@@ -149,7 +130,6 @@ struct ReplicationOptions {
     /// The number of groups (independent logs) that the keys are sharded over. It must be the same on every
     /// node and cannot be changed [default: 1, or the number in the backup]
     #[arg(long, env = "KVSTORE_GROUPS")]
-    #[arg(value_parser = value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: Option<u16>,
     /// How long a follower waits for a heartbeat before it starts an election
     #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT", value_parser = duration, default_value = "500ms")]
@@ -197,7 +177,6 @@ struct StorageOptions {
     snapshot_tail: Option<u64>,
     /// How many snapshots to keep per group
     #[arg(long, env = "KVSTORE_SNAPSHOT_KEEP", default_value_t = 2)]
-    #[arg(value_parser = value_parser!(u16).range(1..=64))]
     snapshot_keep: u16,
     /// The read rate of the background scrub, which finds corrupt log entries and repairs them from other
     /// nodes; 0: no scrub
@@ -212,8 +191,7 @@ struct StorageOptions {
 struct ClientHandlingOptions {
     /// The maximum number of connected clients
     #[arg(long, env = "KVSTORE_MAX_CLIENTS", default_value_t = 10_000)]
-    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
-    max_clients: u32,
+    max_clients: usize,
     /// How to handle commands for a group that another node leads
     #[arg(long, env = "KVSTORE_ROUTE", value_enum, default_value_t)]
     route: Route,
@@ -235,13 +213,13 @@ enum LogFormat {
 }
 
 impl ServeOptions {
-    pub(super) fn log_filter(&self) -> Result<EnvFilter, Failure> {
+    pub(super) fn log_filter(&self) -> Result<EnvFilter> {
         EnvFilter::try_new(&self.log)
             .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", self.log)))
     }
 
     /// The node's configuration, not validated yet. Reads the password file.
-    pub(super) fn node_config(&self) -> Result<Config, Failure> {
+    pub(super) fn node_config(&self) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
         if let Some(file) = &server.access.password_file {
             server.access.password = read_password(file)?;
@@ -266,7 +244,7 @@ impl ServeOptions {
             advertise_tls_resp: advertise.tls_resp,
             advertise_sentinel: advertise.sentinel,
             advertise_http: advertise.http,
-            max_clients: clients.max_clients as usize,
+            max_clients: clients.max_clients,
             route: clients.route,
             shutdown_command: clients.shutdown_command,
             server,
@@ -286,7 +264,7 @@ impl ServeOptions {
 }
 
 /// Parses `1=host:port,2=host:port`.
-fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
+fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>> {
     let mut members = BTreeMap::new();
     for member in cluster.split(',').map(str::trim) {
         let invalid = |why: &str| {
@@ -295,11 +273,8 @@ fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
         let (id, address) = member.split_once('=').ok_or_else(|| invalid("has no id"))?;
         let id: u64 = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| invalid("needs a positive id"))?;
         if !is_address(address) {
-            return Err(invalid(if address.contains(':') {
-                "has an invalid address"
-            } else {
-                "has no port"
-            }));
+            let why = if address.contains(':') { "has an invalid address" } else { "has no port" };
+            return Err(invalid(why));
         }
         if members.values().any(|other| other == address) {
             return Err(invalid("has the address of another node"));
@@ -311,7 +286,7 @@ fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>, Failure> {
     Ok(members)
 }
 
-pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result<Exit, Failure> {
+pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result {
     let log = tracing_subscriber::fmt().with_env_filter(options.log_filter()?).with_writer(output::errors);
     match options.log_format {
         LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
@@ -324,7 +299,7 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result<
     block_on_threads(options.threads.into(), serve(options.node_config()?, stdin_closed))
 }
 
-async fn serve(config: Config, stdin_closed: CancellationToken) -> Result<Exit, Failure> {
+async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
     let mut signals = Signals::new()?;
     let node = tokio::select! {
         node = Node::start(config) => node?,

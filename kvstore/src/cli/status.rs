@@ -6,13 +6,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::{
-    failure::{Exit, Failure, explain, explain_reply},
+    failure::{Exit, Failure, Result, explain},
     options::{ClientOptions, OutputFormat},
     terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
 };
 use crate::{
-    net::{Client, ClientError, ErrorCode, redact, with_host, without_default_login},
-    resp::Value,
+    net::{CallError, Client, ErrorCode, from_json, redact, with_host, without_default_login},
     server::{GroupReport, Report, Verdict},
 };
 
@@ -20,46 +19,21 @@ use crate::{
 const WIDTH: usize = 100;
 
 /// An endpoint, without its login, and its report.
-pub(super) type Answer = (String, Result<Report, NoReport>);
+pub(super) type Answer = (String, Result<Report, CallError>);
 
-/// Why an endpoint sent no report.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum NoReport {
-    #[error("{}", explain(.0))]
-    Client(#[from] ClientError),
-    #[error("{}", explain_reply(.0))]
-    Reply(String),
-    #[error("invalid report: {0}")]
-    Json(#[from] serde_json::Error),
-}
-
-impl NoReport {
-    /// The `STATE` column.
-    fn state(&self) -> &'static str {
-        let code = match self {
-            Self::Client(error) => error.code(),
-            Self::Reply(error) => Some(ErrorCode::of(error)),
-            Self::Json(_) => Some(ErrorCode::Other),
-        };
-        match code {
-            None => "unreachable",
-            Some(ErrorCode::NoAuth) => "password required",
-            Some(ErrorCode::WrongPass) => "wrong password",
-            Some(ErrorCode::NoPerm) => "permission denied",
-            Some(_) => "error",
-        }
-    }
-
-    fn is_unreachable(&self) -> bool {
-        matches!(self, Self::Client(error) if error.code().is_none())
+/// The `STATE` of an endpoint that sent no report.
+fn error_state(error: &CallError) -> &'static str {
+    match error.code() {
+        None => "unreachable",
+        Some(ErrorCode::NoAuth) => "password required",
+        Some(ErrorCode::WrongPass) => "wrong password",
+        Some(ErrorCode::NoPerm) => "permission denied",
+        Some(_) => "error",
     }
 }
 
-async fn ask(endpoint: &str, timeout: Duration) -> Result<Report, NoReport> {
-    match Client::connect(endpoint, timeout).await?.call(&[b"KV.STATUS"]).await? {
-        Value::Bulk(json) => Ok(serde_json::from_slice(&json)?),
-        other => Err(NoReport::Reply(other.to_text())),
-    }
+async fn ask(endpoint: &str, timeout: Duration) -> Result<Report, CallError> {
+    from_json(Client::connect(endpoint, timeout).await?.call(&[b"KV.STATUS"]).await?)
 }
 
 /// Asks all endpoints concurrently.
@@ -95,12 +69,12 @@ async fn ask_cluster(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
 
 /// If no endpoint sent a report, the most informative error: a reply rather than a failed connection.
 fn failure(answers: &[Answer]) -> Option<String> {
-    let errors: Option<Vec<&NoReport>> = answers.iter().map(|(_, report)| report.as_ref().err()).collect();
-    let error = errors?.into_iter().min_by_key(|error| error.is_unreachable())?;
-    Some(if error.is_unreachable() {
+    let errors: Option<Vec<&CallError>> = answers.iter().map(|(_, report)| report.as_ref().err()).collect();
+    let error = errors?.into_iter().min_by_key(|error| error.code().is_none())?;
+    Some(if error.code().is_none() {
         format!("no node can be reached ({error}); see --endpoints")
     } else {
-        format!("{}: {error}", error.state())
+        format!("{}: {}", error_state(error), explain(error))
     })
 }
 
@@ -118,7 +92,7 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
         let report = match report {
             Ok(report) => report,
             Err(error) => {
-                nodes.row(["-", endpoint, error.state()]);
+                nodes.row(["-", endpoint, error_state(error)]);
                 continue;
             }
         };
@@ -133,17 +107,16 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
         notes.extend(obstacle.map(|why| format!("node {node}: new commands are not enabled yet: {why}")));
         for group in &report.groups {
             replicas.row(replica_row(&node, group).into_iter().take(columns));
-            notes.extend(
-                group.out_of_sync.iter().map(|why| format!("node {node}, group {}: {why}", group.group)),
-            );
+            let id = group.group;
+            notes.extend(group.out_of_sync.iter().map(|why| format!("node {node}, group {id}: {why}")));
         }
         notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
     }
     if reports(answers).next().is_none() {
-        return nodes.render();
+        return nodes.to_string();
     }
     let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
-    format!("{}\n{}{notes}", nodes.render(), replicas.render())
+    format!("{nodes}\n{replicas}{notes}")
 }
 
 fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
@@ -178,27 +151,26 @@ fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
     ]
 }
 
-fn to_json(answers: &[Answer]) -> serde_json::Value {
-    let nodes = answers.iter().map(|(endpoint, report)| match report {
+fn to_json((endpoint, report): &Answer) -> serde_json::Value {
+    match report {
         Ok(report) => json!({"endpoint": endpoint, "status": report}),
-        Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
-    });
-    nodes.collect()
+        Err(error) => json!({"endpoint": endpoint, "error": explain(error)}),
+    }
 }
 
-pub(super) async fn run(options: &ClientOptions, watch: bool, wide: bool) -> Result<Exit, Failure> {
+pub(super) async fn run(options: &ClientOptions, watch: bool, wide: bool) -> Result {
     if watch {
         stop_blocking();
     }
     loop {
         let answers = ask_cluster(&options.endpoints, options.timeout).await;
-        let (reports, failure) = (Vec::from_iter(reports(&answers)), failure(&answers));
+        let (reports, failure) = (reports(&answers).collect::<Vec<_>>(), failure(&answers));
         let text = match options.output {
             OutputFormat::Table => {
                 let verdict = failure.clone().unwrap_or_else(|| Verdict::of(&reports).text);
                 format!("{}\n\n{}", wrap(&verdict, WIDTH).join("\n"), tables(&answers, wide))
             }
-            OutputFormat::Json => to_json(&answers).to_string() + "\n",
+            OutputFormat::Json => format!("{}\n", answers.iter().map(to_json).collect::<serde_json::Value>()),
         };
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         print(format_args!("{clear}{text}"));

@@ -1,7 +1,7 @@
 //! Output: lines, tables and progress bars.
 
 use std::{
-    fmt::{self, Write as _},
+    fmt,
     io::{self, Write as _},
     sync::OnceLock,
     time::Duration,
@@ -35,7 +35,7 @@ pub(super) fn finish(limit: Duration) -> Option<&'static io::Error> {
 }
 
 /// Prints to standard output.
-pub(super) fn print(text: fmt::Arguments<'_>) {
+pub(super) fn print(text: impl fmt::Display) {
     print_bytes(text.to_string().as_bytes());
 }
 
@@ -57,8 +57,6 @@ macro_rules! print_line {
     };
 }
 
-pub(super) use print_line;
-
 /// Prints a line to standard error.
 macro_rules! eprint_line {
     ($($text:tt)*) => {
@@ -66,57 +64,46 @@ macro_rules! eprint_line {
     };
 }
 
-pub(super) use eprint_line;
+pub(super) use {eprint_line, print_line};
+
+/// Prints `value` as one line of JSON.
+pub(super) fn print_json(value: &impl serde::Serialize) {
+    print_line!("{}", serde_json::to_string(value).expect("results have only string keys"));
+}
 
 /// A table with aligned columns.
 #[derive(Debug)]
-pub(super) struct Table {
-    rows: Vec<Vec<String>>,
-}
+pub(super) struct Table(Vec<Vec<String>>);
 
 impl Table {
     pub(super) fn new(titles: &[&str]) -> Self {
-        Self { rows: vec![titles.iter().map(|title| (*title).to_owned()).collect()] }
+        Self(vec![titles.iter().map(|title| (*title).to_owned()).collect()])
     }
 
     pub(super) fn row(&mut self, cells: impl IntoIterator<Item = impl Into<String>>) {
-        self.rows.push(cells.into_iter().map(Into::into).collect());
+        self.0.push(cells.into_iter().map(Into::into).collect());
     }
+}
 
-    pub(super) fn render(&self) -> String {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            self.rows
-                .iter()
-                .filter_map(|row| row.get(column))
-                .map(|cell| cell.chars().count())
-                .max()
-                .unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let mut text = String::new();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (cell, width) in row.iter().zip(&widths) {
-                let _ = write!(line, "{cell:width$}  ");
-            }
-            text.push_str(line.trim_end());
-            text.push('\n');
-        }
-        text
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cells = |column: usize| self.0.iter().filter_map(move |row| row.get(column));
+        let widths: Vec<usize> =
+            (0..).map_while(|at| cells(at).map(|cell| cell.chars().count()).max()).collect();
+        self.0.iter().try_for_each(|row| {
+            let padded = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            writeln!(f, "{}", padded.collect::<Vec<_>>().join("  ").trim_end())
+        })
     }
 }
 
 /// Breaks `text` at spaces into lines of at most `width` bytes. A longer word gets its own line.
 pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
+    let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is a first line");
-        if !line.is_empty() && line.len() + word.len() >= width {
-            lines.push(word.to_owned());
-        } else {
-            line.push_str(if line.is_empty() { "" } else { " " });
-            line.push_str(word);
+        match lines.last_mut().filter(|line| line.len() + word.len() < width) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(word.to_owned()),
         }
     }
     lines

@@ -3,9 +3,9 @@ use std::{io, net::SocketAddr, path::PathBuf};
 use paxos_transports::tcp::{Security, Stream};
 
 pub use crate::{
-    cli::credentials::{CertificateOptions, Peers, TlsOptions},
+    cli::credentials::{CertificateOptions, TlsOptions},
     net::{
-        Certificates,
+        Certificates, PeerTls as Peers,
         address::TLS_SCHEME as SCHEME,
         listener::ListenerKind as Door,
         node_tls::{NodeTls, reload_certificates as watch},

@@ -5,6 +5,7 @@ use std::{io, time::Duration};
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use paxos_transports::tcp::Stream;
+use serde::de::DeserializeOwned;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 use tokio_util::codec::{Decoder, FramedRead};
 
@@ -43,6 +44,33 @@ impl ClientError {
         let Self::Connect { cause, .. } = self else { return None };
         cause.get_ref()?.downcast_ref().map(|LoginRejected(reply)| ErrorCode::of(reply))
     }
+}
+
+/// Why a command that replies with JSON, such as `KV.STATUS`, has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{0}")]
+    Reply(String),
+    #[error("the node runs an incompatible version: {0}")]
+    Json(#[from] serde_json::Error),
+}
+
+impl CallError {
+    /// The prefix of the server's reply; `None` if there was no reply.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Client(error) => error.code(),
+            Self::Reply(error) => Some(ErrorCode::of(error)),
+            Self::Json(_) => Some(ErrorCode::Other),
+        }
+    }
+}
+
+pub(crate) fn from_json<T: DeserializeOwned>(reply: Value) -> Result<T, CallError> {
+    let Value::Bulk(json) = reply else { return Err(CallError::Reply(reply.to_text())) };
+    Ok(serde_json::from_slice(&json)?)
 }
 
 /// The error reply to `AUTH`.

@@ -2,6 +2,7 @@
 
 use std::{future::pending, io, net::SocketAddr, time::Duration};
 
+use futures_util::future::OptionFuture;
 use paxos_transports::tcp::Stream;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -67,21 +68,12 @@ impl Listeners {
 
     /// Accepts the next connection from either listener.
     pub async fn accept(&self) -> io::Result<(Incoming, SocketAddr)> {
-        let plain = async {
-            match &self.plain {
-                Some(listener) => listener.accept().await,
-                None => pending().await,
-            }
-        };
-        let tls = async {
-            match &self.tls {
-                Some((listener, acceptor)) => Ok((listener.accept().await?, Some(acceptor.clone()))),
-                None => pending::<io::Result<_>>().await,
-            }
-        };
+        let plain = OptionFuture::from(self.plain.as_ref().map(TcpListener::accept));
+        let tls = OptionFuture::from(self.tls.as_ref().map(|(listener, _)| listener.accept()));
         let ((socket, peer), acceptor) = tokio::select! {
-            accepted = plain => (accepted?, None),
-            accepted = tls => accepted?,
+            Some(accepted) = plain => (accepted?, None),
+            Some(accepted) = tls => (accepted?, self.tls.as_ref().map(|(_, acceptor)| acceptor.clone())),
+            else => pending().await,
         };
         Ok((Incoming { socket, acceptor }, peer))
     }
@@ -115,14 +107,8 @@ impl Incoming {
     /// Performs the TLS handshake, if the connection came from a TLS listener.
     pub async fn handshake(self) -> io::Result<Stream> {
         let Self { socket, acceptor } = self;
-        match acceptor {
-            None => Ok(socket.into()),
-            Some(acceptor) => {
-                timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await.unwrap_or_else(|_| {
-                    Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))
-                })
-            }
-        }
+        let Some(acceptor) = acceptor else { return Ok(socket.into()) };
+        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await?
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) use self::{
     address::{
         TLS_SCHEME, host, is_address, is_loopback, is_wildcard, redact, with_host, without_default_login,
     },
-    client::connect,
+    client::{CallError, connect, from_json},
     listener::{Incoming, ListenerKind, Listeners},
     login::split_login,
     node_tls::{NodeTls, reload_certificates},

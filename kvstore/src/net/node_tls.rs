@@ -81,37 +81,22 @@ impl NodeTls {
 
     /// Appends the TLS metrics.
     pub fn expose(&self, to: &mut Exposition) {
-        to.family(
-            "kvstore_tls_certificate_expiry_seconds",
-            Kind::Gauge,
-            "Expiry time of the TLS certificate, in seconds since the Unix epoch",
-        );
+        let mut metric = |name, kind, help, value: Option<u64>| {
+            to.family(name, kind, help);
+            value.into_iter().for_each(|value| to.value(&[], value));
+        };
         let expiry = certificates().and_then(Certificates::expiry);
-        if let Some(Ok(expiry)) = expiry.map(|expiry| expiry.duration_since(SystemTime::UNIX_EPOCH)) {
-            to.value(&[], expiry.as_secs());
-        }
+        let expiry = expiry.and_then(|at| Some(at.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs()));
+        let help = "Expiry time of the TLS certificate, in seconds since the Unix epoch";
+        metric("kvstore_tls_certificate_expiry_seconds", Kind::Gauge, help, expiry);
         let has_failed = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        for (name, help, value) in [
-            (
-                "kvstore_tls_certificate_refused",
-                "1 while a changed TLS certificate cannot be loaded",
-                u64::from(has_failed),
-            ),
-            (
-                "kvstore_tls_peers_in_the_clear",
-                "Open plaintext connections with other nodes",
-                self.security.plaintext_connections() as u64,
-            ),
-        ] {
-            to.family(name, Kind::Gauge, help);
-            to.value(&[], value);
-        }
-        to.family(
-            "kvstore_tls_turned_away_total",
-            Kind::Counter,
-            "Failed TLS handshakes of incoming connections",
-        );
-        to.value(&[], self.failed_handshakes.load(Relaxed));
+        let help = "1 while a changed TLS certificate cannot be loaded";
+        metric("kvstore_tls_certificate_refused", Kind::Gauge, help, Some(has_failed.into()));
+        let plaintext = self.security.plaintext_connections() as u64;
+        let help = "Open plaintext connections with other nodes";
+        metric("kvstore_tls_peers_in_the_clear", Kind::Gauge, help, Some(plaintext));
+        let (help, failed) = ("Failed TLS handshakes of incoming connections", &self.failed_handshakes);
+        metric("kvstore_tls_turned_away_total", Kind::Counter, help, Some(failed.load(Relaxed)));
     }
 
     fn record_reload(&self, reloaded: Result<bool, CertificateError>) {

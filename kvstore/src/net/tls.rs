@@ -40,7 +40,7 @@ pub struct TlsConfig {
 }
 
 /// Whether nodes use TLS with each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum PeerTls {
     /// Plaintext only.
     #[default]

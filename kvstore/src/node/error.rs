@@ -53,7 +53,7 @@ pub(super) enum ConfigError {
     Requires(&'static str, &'static str),
     #[error("{0} {1:?} is out of range; it must be {2}")]
     Duration(&'static str, Duration, &'static str),
-    #[error("{0} is out of range; it must be from 1 to {1}")]
+    #[error("{0} is out of range; it must be in 1..={1}")]
     Number(&'static str, u64),
     #[error("--storage: {0}")]
     UnknownEngine(<paxos_backends::Backend as std::str::FromStr>::Err),

@@ -140,15 +140,13 @@ impl Node {
         servers.resp.stop(request_timeout + FLUSH_TIMEOUT).await;
         let close = async {
             // A request for status or metrics may hold a reference for a moment.
-            let mut shared = Arc::try_unwrap(consensus);
+            let mut consensus = consensus;
             loop {
-                match shared {
+                match Arc::try_unwrap(consensus) {
                     Ok(consensus) => return consensus.shutdown().await,
-                    Err(consensus) => {
-                        tokio::time::sleep(Duration::from_millis(10)).await;
-                        shared = Arc::try_unwrap(consensus);
-                    }
+                    Err(shared) => consensus = shared,
                 }
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         match tokio::time::timeout(CLOSE_TIMEOUT, close).await {

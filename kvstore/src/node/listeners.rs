@@ -51,10 +51,11 @@ impl BoundService {
     )]
     fn new(plain: Bound, tls: Bound, client_auth: bool, plaintext_reply: &'static str) -> Self {
         let ((plain_listener, plain), (tls_listener, tls)) = (plain.unzip(), tls.unzip());
-        let mut listeners = Listeners::new(plain_listener);
-        if let (Some(listener), Some(certificates)) = (tls_listener, net::certificates()) {
-            listeners = listeners.with_tls(listener, certificates.clone(), client_auth, plaintext_reply);
-        }
+        let listeners = Listeners::new(plain_listener);
+        let listeners = match (tls_listener, net::certificates()) {
+            (Some(tls), Some(own)) => listeners.with_tls(tls, own.clone(), client_auth, plaintext_reply),
+            _ => listeners,
+        };
         Self { listeners, plain, tls }
     }
 

@@ -12,8 +12,7 @@ use super::{
     manifest::{Manifest, RestoreState},
 };
 use crate::{
-    net::{Client, ClientError, TLS_SCHEME, is_loopback},
-    resp::Value,
+    net::{CallError, Client, TLS_SCHEME, from_json, is_loopback},
     server::{Outcome, Reason},
 };
 
@@ -26,11 +25,7 @@ enum RequestError {
     #[error(transparent)]
     Seeds(#[from] SeedErrors),
     #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error("unexpected reply: {0}")]
-    Json(#[from] serde_json::Error),
-    #[error("{}", .0.to_text())]
-    Reply(Value),
+    Call(#[from] CallError),
     #[error("group {0}: {1}")]
     Rejected(u32, String),
 }
@@ -69,7 +64,7 @@ impl MembershipTask {
             match self.enrol(&wanted, &mut removed_from).await {
                 Ok(()) => logged.clear(),
                 Err(error) => {
-                    warn_once(&mut logged, &error, "this node has not been added to the cluster yet")
+                    warn_once(&mut logged, &error, "this node has not been added to the cluster yet");
                 }
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -182,15 +177,12 @@ impl MembershipTask {
             let check = |seed: &str, theirs, peer: &Introduction| check_seed(*cluster, seed, theirs, peer);
             discovery::first_suitable(&self.security, join, *node, check).await?.1.clients
         };
-        Ok(Client::connect(&address, PEER_TIMEOUT).await?)
+        Ok(Client::connect(&address, PEER_TIMEOUT).await.map_err(CallError::from)?)
     }
 }
 
-async fn call(client: &mut Client, command: &str) -> Result<Vec<Outcome>, RequestError> {
-    match client.call(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()).await? {
-        Value::Bulk(json) => Ok(serde_json::from_slice(&json)?),
-        other => Err(RequestError::Reply(other)),
-    }
+async fn call(client: &mut Client, command: &str) -> Result<Vec<Outcome>, CallError> {
+    from_json(client.call(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()).await?)
 }
 
 /// Logs `error` unless it repeats the one that was `logged` last.

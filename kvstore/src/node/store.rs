@@ -52,11 +52,13 @@ pub(super) async fn open(
 }
 
 fn consensus_config(config: &Config, groups: u16) -> paxos::node::Config {
-    let mut node = paxos::node::Config::default();
-    node.scrub_bytes_per_second = config.scrub_bytes_per_second;
-    node.scrub_interval = config.scrub_interval;
-    node.read_timeout = config.request_timeout();
-    node.change_timeout = config.request_timeout();
+    let mut node = paxos::node::Config {
+        scrub_bytes_per_second: config.scrub_bytes_per_second,
+        scrub_interval: config.scrub_interval,
+        read_timeout: config.request_timeout(),
+        change_timeout: config.request_timeout(),
+        ..Default::default()
+    };
     let replica = &mut node.replica;
     replica.election_timeout = config.election_timeout;
     replica.heartbeat_interval = config.heartbeat_interval;

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -17,10 +18,11 @@ use super::{
 };
 use crate::{
     cli::{
-        failure::{Exit, Failure},
+        failure::{Exit, Failure, Result},
+        new_file::cannot_write,
         options::{ClientOptions, OutputFormat},
         request,
-        terminal::{Table, print_line},
+        terminal::{Table, print, print_json, print_line},
     },
     net::{redact, with_host, without_default_login},
 };
@@ -71,7 +73,7 @@ enum BenchAction {
     },
 }
 
-pub(in crate::cli) async fn run(command: BenchCommand) -> Result<Exit, Failure> {
+pub(in crate::cli) async fn run(command: BenchCommand) -> Result {
     match command.action {
         None => match &command.against {
             Some(other) => alternate(&command.bench, other, &command.client).await,
@@ -88,12 +90,12 @@ pub(in crate::cli) async fn run(command: BenchCommand) -> Result<Exit, Failure> 
     }
 }
 
-async fn one(options: &BenchOptions, client: &ClientOptions) -> Result<Exit, Failure> {
+async fn one(options: &BenchOptions, client: &ClientOptions) -> Result {
     ping(client).await?;
     let summary = measure(options, client).await?;
     match client.output {
         OutputFormat::Table => print_line!("{summary}"),
-        OutputFormat::Json => print_line!("{}", json(&summary)?),
+        OutputFormat::Json => print_json(&summary),
     }
     Ok(exit(&[summary]))
 }
@@ -115,7 +117,7 @@ struct SideBySide {
     quartiles: [f64; 2],
 }
 
-async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) -> Result<Exit, Failure> {
+async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) -> Result {
     let there = ClientOptions { endpoints: vec![without_default_login(other)], ..client.clone() };
     let round = BenchOptions { duration: ROUND, warm_up: ROUND_WARM_UP, ..options.clone() };
     let rounds = options.duration.as_secs().max(3) as usize;
@@ -140,7 +142,7 @@ async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) 
         quartiles: [0.25, 0.75].map(|share| quantile(pairs.iter().map(ratio).collect(), share)),
     };
     if client.output == OutputFormat::Json {
-        print_line!("{}", json(&result)?);
+        print_json(&result);
     } else {
         let mut table = Table::new(&["measure", "here", &redact(other), "ratio"]);
         let [here, there, ratio] = result.commands_per_second;
@@ -149,10 +151,7 @@ async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) 
         table.row(vec!["commands per second".into(), format!("{here:.0}"), format!("{there:.0}"), ratio]);
         let [here, there, ratio] = result.p99_us;
         table.row(vec!["p99, us".into(), format!("{here:.0}"), format!("{there:.0}"), format!("{ratio:.2}")]);
-        print_line!(
-            "{}\nmedians of {rounds} rounds; in parentheses, the interquartile range",
-            table.render().trim_end()
-        );
+        print_line!("{table}medians of {rounds} rounds; in parentheses, the interquartile range");
     }
     Ok(exit(&pairs.into_iter().flatten().collect::<Vec<_>>()))
 }
@@ -164,7 +163,7 @@ fn quantile(mut values: Vec<f64>, share: f64) -> f64 {
     values.get(at).copied().unwrap_or_default()
 }
 
-async fn sweep(loads: &[BenchOptions], plot: Option<&Path>, client: &ClientOptions) -> Result<Exit, Failure> {
+async fn sweep(loads: &[BenchOptions], plot: Option<&Path>, client: &ClientOptions) -> Result {
     ping(client).await?;
     let mut runs = Vec::new();
     for load in loads {
@@ -176,23 +175,21 @@ async fn sweep(loads: &[BenchOptions], plot: Option<&Path>, client: &ClientOptio
         runs.push(summary);
     }
     if let Some(path) = plot {
-        let picture = plot::svg("kvstore bench", &runs);
-        std::fs::write(path, picture)
-            .map_err(|error| Failure::error(format!("cannot write {}: {error}", path.display())))?;
+        std::fs::write(path, plot::svg("kvstore bench", &runs)).context(cannot_write(path))?;
     }
     let exit = exit(&runs);
     if client.output == OutputFormat::Json {
-        print_line!("{}", json(&Results::Many { runs })?);
+        print_json(&Results::Many { runs });
     }
     Ok(exit)
 }
 
 /// Fails early if the cluster is unreachable.
-async fn ping(client: &ClientOptions) -> Result<(), Failure> {
+async fn ping(client: &ClientOptions) -> Result<()> {
     request::call(client, &[b"PING"]).await.map(drop)
 }
 
-async fn measure(options: &BenchOptions, client: &ClientOptions) -> Result<Summary, Failure> {
+async fn measure(options: &BenchOptions, client: &ClientOptions) -> Result<Summary> {
     let targets = if options.cluster {
         let slots = match request::call(client, &[b"CLUSTER", b"LEADERS"]).await {
             Ok(leaders) => leaders,
@@ -227,14 +224,10 @@ fn exit(runs: &[Summary]) -> Exit {
     if runs.iter().any(|run| run.commands == 0) { Exit::Error } else { Exit::Ok }
 }
 
-fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
-    serde_json::to_string(value).map_err(|error| Failure::error(error.to_string()))
-}
-
-fn compare(before: &Path, after: &Path, output: OutputFormat) -> Result<Exit, Failure> {
+fn compare(before: &Path, after: &Path, output: OutputFormat) -> Result {
     let rows = Comparison::of(&results(before)?, &results(after)?).map_err(Failure::error)?;
     match output {
-        OutputFormat::Json => print_line!("{}", json(&rows)?),
+        OutputFormat::Json => print_json(&rows),
         OutputFormat::Table => {
             let mut table = Table::new(&["run", "measure", "before", "after", "after/before"]);
             for row in rows {
@@ -246,19 +239,14 @@ fn compare(before: &Path, after: &Path, output: OutputFormat) -> Result<Exit, Fa
                     row.ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
                 ]);
             }
-            print_line!("{}", table.render().trim_end());
+            print(table);
         }
     }
     Ok(Exit::Ok)
 }
 
-fn results(path: &Path) -> Result<Results, Failure> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))?;
-    serde_json::from_str(&text).map_err(|_| {
-        Failure::error(format!(
-            "{} is not a benchmark result; write one with 'kvstore bench -o json > FILE'",
-            path.display()
-        ))
-    })
+fn results(path: &Path) -> anyhow::Result<Results> {
+    let (name, advice) = (path.display(), "write one with 'kvstore bench -o json > FILE'");
+    let json = std::fs::read(path).context(format!("cannot read {name}"))?;
+    serde_json::from_slice(&json).ok().context(format!("{name} is not a benchmark result; {advice}"))
 }

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::{cluster, file, report::Report, server, sink::Sink, target::Target, url::Url};
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, Result},
     options::ClientOptions,
 };
 
@@ -29,7 +29,7 @@ pub(in crate::cli) struct ImportOptions {
 /// How many batches the reader may be ahead of the target.
 const MAX_QUEUED_BATCHES: usize = 4;
 
-pub(in crate::cli) async fn run(options: &ImportOptions) -> Result<Exit, Failure> {
+pub(in crate::cli) async fn run(options: &ImportOptions) -> Result {
     let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
     let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
     let name = url.as_ref().map_or_else(|| options.from.clone(), Url::to_string);

@@ -10,10 +10,10 @@ use bytes::BytesMut;
 
 use crate::{
     cli::{
-        failure::{Failure, explain, explain_reply},
+        failure::{Failure, Result, explain},
         options::ClientOptions,
     },
-    net::{Client, ErrorCode, with_host},
+    net::{CallError, Client, ErrorCode, with_host},
     resp::Value,
 };
 
@@ -44,7 +44,7 @@ impl StoreError {
         if matches!(ErrorCode::of(&error), ErrorCode::Unavailable | ErrorCode::Transient) {
             Self::Transient(error)
         } else {
-            Self::Permanent(explain_reply(&error))
+            Self::Permanent(explain(&CallError::Reply(error)))
         }
     }
 }
@@ -64,7 +64,7 @@ impl<'a> Target<'a> {
     }
 
     /// Stores a batch, retrying transient errors until the timeout.
-    pub(super) async fn store(&mut self, mut batch: Batch) -> Result<(), Failure> {
+    pub(super) async fn store(&mut self, mut batch: Batch) -> Result<()> {
         let deadline = Instant::now() + self.options.timeout;
         loop {
             let before = batch.keys.len();
@@ -92,7 +92,7 @@ impl<'a> Target<'a> {
         self.next_endpoint += 1;
         Client::connect(&address, self.options.timeout)
             .await
-            .map_err(|error| StoreError::Transient(explain(&error)))
+            .map_err(|error| StoreError::Transient(explain(&error.into())))
     }
 
     /// Sends the batch once. After `MOVED` replies, only the redirected keys remain in it.
@@ -103,7 +103,9 @@ impl<'a> Target<'a> {
         };
         // Not pipelined: if `SELECT` fails, the keys must not go to another database.
         let selected = client.call(&[b"SELECT", batch.database.to_string().as_bytes()]).await;
-        if let Value::Error(error) = selected.map_err(|error| StoreError::Transient(explain(&error)))? {
+        if let Value::Error(error) =
+            selected.map_err(|error| StoreError::Transient(explain(&error.into())))?
+        {
             return Err(StoreError::from_reply(error));
         }
         let bytes = batch.keys.iter().map(|key| &key.bytes[..]).collect::<Vec<_>>().concat();
@@ -119,7 +121,7 @@ impl<'a> Target<'a> {
                 _ => {}
             }
         });
-        exchange.await.map_err(|error| StoreError::Transient(explain(&error)))?;
+        exchange.await.map_err(|error| StoreError::Transient(explain(&error.into())))?;
         if let Some(error) = first_error {
             return Err(StoreError::from_reply(error));
         }
