@@ -128,7 +128,7 @@ pub struct Entry {
     pub deadline: Option<u64>,
 }
 
-/// The value of an [`Entry`].
+/// The value of a key to import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contents {
     /// A string.
