@@ -85,12 +85,17 @@ async fn serve(bootstrap: bool, id: NodeId, address: &str, directory: &Path) -> 
 
 /// Executes a line that the operator typed on the node's standard input.
 async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fallible<String> {
-    let version = group.membership().borrow().version;
-    let change = |change| group.change_membership(version, vec![change], false);
+    if line != "status" {
+        // Waits for a leader, and for this node to have the latest membership and data.
+        group.read_barrier().await?;
+    }
+    let members = group.membership().borrow().clone();
+    let change = |change| group.change_membership(members.version, vec![change], false);
     match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["add", id, at] => {
             _ = change(Change::AddLearner { node: NodeId(id.parse()?), address: at.into() }).await?;
         }
+        ["promote", id] if members.member(NodeId(id.parse()?)).is_none() => Err("add the node first")?,
         ["promote", id] => _ = group.promote(NodeId(id.parse()?), Duration::from_mins(10)).await?,
         ["remove", id] => _ = change(Change::Remove { node: NodeId(id.parse()?) }).await?,
         ["checkpoint"] => _ = group.save_snapshot().await?,
