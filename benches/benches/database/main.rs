@@ -1,7 +1,7 @@
 //! What does replicating a SQLite database cost, and does the cost grow with its size?
 //!
 //! `PAXOS_BENCH_MB` lists the sizes (default `300,3000`; the disk needs seven times their sum). The
-//! measurements alternate for several rounds, and a summary of medians follows criterion's report.
+//! measurements alternate for several rounds, and a summary of each round follows criterion's report.
 
 mod node;
 mod setup;
@@ -13,7 +13,7 @@ use paxos::NodeId;
 
 use self::setup::{CLIENTS, Setup};
 
-const ROUNDS: u32 = 3;
+const ROUNDS: u32 = 5;
 const RESTART: &str = "restart";
 const REPLICATED: &str = "replicated";
 const UNREPLICATED: &str = "unreplicated";
@@ -62,21 +62,19 @@ fn main() {
     criterion.final_summary();
 
     for setup in &mut setups {
-        let [restart, replicated, unreplicated] = [RESTART, REPLICATED, UNREPLICATED].map(|name| {
-            let mut means = means[&(setup.megabytes, name)].clone();
-            means.sort_by(f64::total_cmp);
-            means[means.len() / 2]
-        });
-        println!(
-            "\n{} MB\n  restart to the first linearizable read: {:.0} ms",
-            setup.megabytes,
-            restart * 1e3
-        );
-        let [replicated, unreplicated] = [replicated, unreplicated].map(|seconds| CLIENTS as f64 / seconds);
-        let ratio = replicated / unreplicated;
-        println!(
-            "  transactions per second: {replicated:.0} replicated, {unreplicated:.0} unreplicated: {ratio:.2} x"
-        );
+        let [restarts, replicated, unreplicated] =
+            [RESTART, REPLICATED, UNREPLICATED].map(|name| &means[&(setup.megabytes, name)]);
+        println!("\n{} MB", setup.megabytes);
+        for (restart, (replicated, unreplicated)) in restarts.iter().zip(replicated.iter().zip(unreplicated))
+        {
+            println!(
+                "  restart {:.0} ms; transactions per second: {:.0} replicated, {:.0} unreplicated, ratio {:.2}",
+                restart * 1e3,
+                CLIENTS as f64 / replicated,
+                CLIENTS as f64 / unreplicated,
+                unreplicated / replicated
+            );
+        }
         for _ in 0..ROUNDS {
             println!("  {}", runtime.block_on(setup.reads_during_scan()));
         }

@@ -84,9 +84,15 @@ pub(crate) async fn run(bootstrap: bool, id: NodeId, address: &str, directory: &
             return;
         };
         if let Some((id, address)) = line.split_once(' ') {
-            let (node, version) = (NodeId(id.parse().unwrap()), group.membership().borrow().version);
-            let add = Change::AddLearner { node, address: address.into() };
-            group.change_membership(version, vec![add], false).await.unwrap();
+            let node = NodeId(id.parse().unwrap());
+            // The previous change may still be in progress.
+            while group.membership().borrow().member(node).is_none() {
+                assert_eq!(group.halted(), None);
+                let version = group.membership().borrow().version;
+                let add = Change::AddLearner { node, address: address.into() };
+                let _ = group.change_membership(version, vec![add], false).await;
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
             group.promote(node, Duration::from_hours(1)).await.unwrap();
         }
     }

@@ -115,9 +115,16 @@ impl<M: Counter> Cluster<M> {
         cluster.expect(100).await;
         for id in [2, 3] {
             cluster.start(id).await;
-            let version = group.membership().borrow().version;
             let add = Change::AddLearner { node: NodeId(id), address: id.to_string() };
-            group.change_membership(version, vec![add], false).await.unwrap();
+            let added = async {
+                // The previous change may still be in progress.
+                while group.membership().borrow().member(NodeId(id)).is_none() {
+                    let version = group.membership().borrow().version;
+                    let _ = group.change_membership(version, vec![add.clone()], false).await;
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            tokio::time::timeout(TIMEOUT, added).await.expect("the node was not added");
             group.promote(NodeId(id), TIMEOUT).await.unwrap();
         }
         cluster
