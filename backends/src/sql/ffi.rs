@@ -37,21 +37,36 @@ pub(super) struct Hooks {
 }
 
 thread_local! {
-    /// The hooks of the connection that this sqlx worker thread serves: SQLite does not tell the clock who is
-    /// asking.
+    /// The hooks of the connection that this sqlx worker thread serves: SQLite passes no connection to the
+    /// clock.
     static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
 }
 
 /// A connection with the authorizer, the digest function and the replicated clock installed.
 #[derive(Debug)]
 pub(super) struct HookedConnection {
+    /// Declared first, because SQLite refuses to close a connection that has statements.
+    prepared: Vec<Prepared>,
     /// Owns `handle`. Must not be replaced.
     connection: SqliteConnection,
     handle: NonNull<sys::sqlite3>,
     hooks: Arc<Mutex<Hooks>>,
 }
 
-// SAFETY: the connection is opened in serialized mode, so any thread may use `handle`.
+#[derive(Debug)]
+struct Prepared {
+    sql: &'static CStr,
+    statement: *mut sys::sqlite3_stmt,
+}
+
+impl Drop for Prepared {
+    fn drop(&mut self) {
+        // SAFETY: the statement is finalized only here, while its connection is open.
+        unsafe { sys::sqlite3_finalize(self.statement) };
+    }
+}
+
+// SAFETY: the connection is opened in serialized mode, so any thread may use `handle` and its statements.
 unsafe impl Send for HookedConnection {}
 
 impl HookedConnection {
@@ -59,7 +74,7 @@ impl HookedConnection {
         register_vfs()?;
         let mut connection = options.serialized(true).vfs(VFS_NAME.to_string_lossy()).connect().await?;
         let handle = connection.lock_handle().await?.as_raw_handle();
-        let mut this = Self { connection, handle, hooks: Arc::default() };
+        let mut this = Self { prepared: Vec::new(), connection, handle, hooks: Arc::default() };
         this.define("paxos_attach_thread", attach_thread)?;
         this.define(digest::FUNCTION, update_digest)?;
         for name in policy::FORBIDDEN_FUNCTIONS {
@@ -123,6 +138,23 @@ impl HookedConnection {
         }
     }
 
+    /// Like [`execute`](Self::execute), for a single statement without rows that is parsed only once.
+    pub(super) fn execute_prepared(&mut self, sql: &'static CStr) -> io::Result<()> {
+        let known = self.prepared.iter().find(|prepared| prepared.sql == sql);
+        let mut statement = known.map_or(ptr::null_mut(), |prepared| prepared.statement);
+        // SAFETY: `handle` is open, and `statement` was prepared on it and has not been finalized.
+        unsafe {
+            if statement.is_null() {
+                let db = self.handle.as_ptr();
+                check(sys::sqlite3_prepare_v2(db, sql.as_ptr(), -1, &raw mut statement, ptr::null_mut()))?;
+                self.prepared.push(Prepared { sql, statement });
+            }
+            let code = sys::sqlite3_step(statement);
+            sys::sqlite3_reset(statement);
+            if code == sys::SQLITE_DONE { Ok(()) } else { Err(error(code)) }
+        }
+    }
+
     pub(super) fn in_transaction(&self) -> bool {
         // SAFETY: `handle` is open.
         unsafe { sys::sqlite3_get_autocommit(self.handle.as_ptr()) == 0 }
@@ -161,6 +193,7 @@ impl HookedConnection {
     /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker
     /// thread.
     pub(super) async fn close(self) -> sqlx::Result<()> {
+        drop(self.prepared);
         self.connection.close().await
     }
 }
@@ -183,6 +216,20 @@ pub(super) async fn copy_pages(
         let copied = sys::sqlite3_backup_step(backup, -1);
         check(sys::sqlite3_backup_finish(backup))?;
         if copied == sys::SQLITE_DONE { Ok(()) } else { Err(error(copied).into()) }
+    }
+}
+
+/// Syncs the database file through SQLite's descriptor. Closing a descriptor of our own would release the
+/// locks that SQLite holds on the file.
+pub(super) async fn sync_database(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    let mut locked = connection.lock_handle().await?;
+    let (db, mut file) = (locked.as_raw_handle().as_ptr(), ptr::null_mut::<sys::sqlite3_file>());
+    // SAFETY: `db` is open and locked, and this operation stores a pointer to its file, which it keeps open.
+    unsafe {
+        let out = (&raw mut file).cast();
+        check(sys::sqlite3_file_control(db, c"main".as_ptr(), sys::SQLITE_FCNTL_FILE_POINTER, out))?;
+        let sync = file.as_ref().and_then(|file| file.pMethods.as_ref()?.xSync);
+        Ok(check(sync.map_or(sys::SQLITE_MISUSE, |sync| sync(file, sys::SQLITE_SYNC_NORMAL)))?)
     }
 }
 

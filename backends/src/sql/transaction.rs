@@ -57,7 +57,7 @@ impl Transaction {
     pub(super) fn enter(&mut self, caller: Caller) -> io::Result<()> {
         self.connection.reset_last_insert_rowid();
         // Sets `changes()` to 0.
-        self.connection.execute("DELETE FROM paxos_migrations WHERE 0")?;
+        self.connection.execute_prepared(c"DELETE FROM paxos_migrations WHERE 0")?;
         self.connection.hooks().caller = caller;
         Ok(())
     }

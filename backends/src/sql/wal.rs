@@ -2,19 +2,30 @@
 //!
 //! SQLite's automatic checkpoints are off: they ignore I/O errors, and never reset the WAL while reads
 //! overlap.
+//!
+//! A background thread copies the WAL into the database while commands continue. SQLite can reset the WAL
+//! only when all of it has been copied, so the writer occasionally stops to copy the rest.
 
 use std::{
+    io,
+    path::Path,
     sync::atomic::Ordering,
-    thread,
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use futures_executor::block_on;
+use sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions};
 
-use super::{ffi::HookedConnection, readers::Readers};
+use super::{
+    ffi::{self, HookedConnection},
+    readers::Readers,
+};
 
-/// How much the WAL grows between two checkpoints. Recovery after a crash reads all of it.
-pub(super) const CHECKPOINT_BYTES: u64 = 8 << 20;
+/// How much the WAL grows between two background checkpoints.
+pub(super) const CHECKPOINT_BYTES: u64 = 2 << 20;
+/// How much the WAL grows between two attempts to reset it. Recovery after a crash reads all of it.
+pub(super) const RESET_BYTES: u64 = 32 << 20;
 /// Long enough for short queries to end.
 const SHORT_WAIT: Duration = Duration::from_millis(5);
 /// How long each batch waits above the limit. Bounded, so that a reader in another process cannot hang the
@@ -26,11 +37,33 @@ pub(super) struct Wal {
     page_bytes: u64,
     /// The size of the WAL when a checkpoint last failed to reset it.
     blocked_at_bytes: u64,
+    /// The size of the WAL when the last background checkpoint started.
+    started_at_bytes: u64,
+    checkpoint: Option<JoinHandle<sqlx::Result<()>>>,
 }
 
 impl Wal {
     pub(super) const fn new(page_bytes: u64) -> Self {
-        Self { page_bytes, blocked_at_bytes: 0 }
+        Self { page_bytes, blocked_at_bytes: 0, started_at_bytes: 0, checkpoint: None }
+    }
+
+    /// Waits for the background checkpoint, if there is one, and returns its error.
+    pub(super) fn finish_checkpoint(&mut self) -> sqlx::Result<()> {
+        let Some(checkpoint) = self.checkpoint.take() else { return Ok(()) };
+        checkpoint.join().map_err(|_| io::Error::other("the checkpoint thread panicked"))?
+    }
+
+    fn start_checkpoint_if_due(&mut self, bytes: u64, path: &Path) -> sqlx::Result<()> {
+        if self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
+            return Ok(());
+        }
+        self.finish_checkpoint()?;
+        if bytes >= self.started_at_bytes + CHECKPOINT_BYTES {
+            let (thread, path) = (thread::Builder::new().name("paxos-sql-wal".into()), path.to_owned());
+            self.checkpoint = Some(thread.spawn(move || block_on(checkpoint(&path)))?);
+            self.started_at_bytes = bytes;
+        }
+        Ok(())
     }
 
     /// Checkpoints if it is due. Call it after a commit.
@@ -40,17 +73,19 @@ impl Wal {
         readers: &Readers,
     ) -> sqlx::Result<()> {
         let bytes = connection.hooks().wal_pages * self.page_bytes;
-        if bytes < self.blocked_at_bytes {
-            self.blocked_at_bytes = 0;
+        if bytes < self.blocked_at_bytes.max(self.started_at_bytes) {
+            // SQLite has reset the WAL.
+            (self.blocked_at_bytes, self.started_at_bytes) = (0, 0);
         }
         let mut limit = readers.options.max_wal_bytes;
         if bytes >= limit && readers.copies.load(Ordering::Relaxed) > 0 {
             limit += std::fs::metadata(&readers.path)?.len();
         }
-        if bytes < limit.min(self.blocked_at_bytes + CHECKPOINT_BYTES) {
-            return Ok(());
+        if bytes < limit.min(self.blocked_at_bytes + RESET_BYTES) {
+            return self.start_checkpoint_if_due(bytes, &readers.path);
         }
-        let mut is_reset = checkpoint(connection, SHORT_WAIT)?;
+        self.finish_checkpoint()?;
+        let mut is_reset = reset(connection, SHORT_WAIT)?;
         if !is_reset && bytes >= limit {
             tracing::warn!(
                 path = %readers.path.display(),
@@ -58,7 +93,7 @@ impl Wal {
                 "a long read keeps the SQLite WAL from being reset: interrupting queries and delaying commands"
             );
             readers.interrupt.store(true, Ordering::Relaxed);
-            let result = checkpoint(connection, LONG_WAIT);
+            let result = reset(connection, LONG_WAIT);
             readers.interrupt.store(false, Ordering::Relaxed);
             is_reset = result?;
         }
@@ -67,9 +102,19 @@ impl Wal {
     }
 }
 
-/// Moves the WAL into the database. Returns whether all readers left it within `wait`, so that the next
+/// Copies as much of the WAL into the database as the readers allow, without blocking the writer.
+async fn checkpoint(path: &Path) -> sqlx::Result<()> {
+    let options = SqliteConnectOptions::new().filename(path);
+    let mut connection = options.disable_statement_logging().connect().await?;
+    sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut connection).await?;
+    // SQLite syncs only after it has copied the whole WAL, which would leave all the I/O to `reset`.
+    ffi::sync_database(&mut connection).await?;
+    connection.close().await
+}
+
+/// Copies the rest of the WAL. Returns whether all readers left it within `wait`, so that the next
 /// commit resets it.
-fn checkpoint(connection: &mut HookedConnection, wait: Duration) -> sqlx::Result<bool> {
+fn reset(connection: &mut HookedConnection, wait: Duration) -> sqlx::Result<bool> {
     // SQLite's busy handler waits for one reader slot, which new readers can keep occupied; a retry looks at
     // all again.
     connection.execute("PRAGMA busy_timeout = 0")?;

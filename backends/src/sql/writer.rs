@@ -16,7 +16,7 @@ use super::{
     migration::Migration,
     policy::{self, Caller},
     readers::Readers,
-    wal::{CHECKPOINT_BYTES, Wal},
+    wal::{CHECKPOINT_BYTES, RESET_BYTES, Wal},
 };
 
 /// The version of the tables below and of the digest.
@@ -64,7 +64,7 @@ impl Writer {
             .synchronous(SqliteSynchronous::Normal)
             .foreign_keys(S::FOREIGN_KEYS)
             .pragma("cache_size", format!("-{}", options.cache_bytes >> 10))
-            .pragma("journal_size_limit", (2 * CHECKPOINT_BYTES).to_string())
+            .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string())
             .disable_statement_logging();
         let mut connection = block_on(HookedConnection::open(settings))?;
         let (state, page_bytes) = match block_on(load(&mut connection, unreplicated)) {
@@ -81,8 +81,9 @@ impl Writer {
         Ok(Self { transaction, state, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
     }
 
-    pub(super) fn close(self) -> sqlx::Result<()> {
-        block_on(self.transaction.connection.close())
+    pub(super) fn close(mut self) -> sqlx::Result<()> {
+        let checkpointed = self.wal.finish_checkpoint();
+        block_on(self.transaction.connection.close()).and(checkpointed)
     }
 
     pub(super) const fn state(&self) -> State {
@@ -105,7 +106,7 @@ impl Writer {
     /// Starts the transaction of a batch.
     pub(super) fn begin(&mut self) -> sqlx::Result<()> {
         self.transaction.connection.hooks().digest = self.state.digest;
-        Ok(self.connection().execute("BEGIN IMMEDIATE")?)
+        Ok(self.connection().execute_prepared(c"BEGIN IMMEDIATE")?)
     }
 
     /// Whether the last command rolled back the whole batch, with `OR ROLLBACK` or `RAISE(ROLLBACK)`.
@@ -159,16 +160,16 @@ impl Writer {
         action: impl FnOnce(&mut Transaction) -> sqlx::Result<Result<T, E>>,
     ) -> sqlx::Result<Result<T, E>> {
         let digest = self.connection().hooks().digest;
-        self.connection().execute("SAVEPOINT command")?;
+        self.connection().execute_prepared(c"SAVEPOINT command")?;
         let outcome = action(&mut self.transaction)?;
         if self.is_batch_lost() {
             return Ok(outcome);
         }
         if outcome.is_err() {
-            self.connection().execute("ROLLBACK TO command")?;
+            self.connection().execute_prepared(c"ROLLBACK TO command")?;
             self.connection().hooks().digest = digest;
         }
-        self.connection().execute("RELEASE command")?;
+        self.connection().execute_prepared(c"RELEASE command")?;
         Ok(outcome)
     }
 

@@ -450,6 +450,20 @@ async fn a_long_query_is_interrupted_before_the_wal_outgrows_its_limit() {
     assert!(scan.await.unwrap().unwrap_err().to_string().contains("interrupted"));
 }
 
+#[test]
+fn the_wal_is_checkpointed_and_reused_under_constant_writes() {
+    let mut replica = Replica::new(TABLE);
+    for key in 0..100 {
+        replica.call([Step::Run(format!("REPLACE INTO t VALUES ({key}, zeroblob(1000000))"))]).unwrap();
+    }
+    let size = |name| fs::metadata(replica.path(name)).unwrap().len();
+    assert!(size("db-wal") < 35 << 20 && size("db") > 60 << 20, "{} {}", size("db-wal"), size("db"));
+    let path = replica.path("db");
+    drop(replica.machine);
+    replica.machine = sql::open(path, Options::default()).unwrap().0;
+    assert_eq!(replica.ask("SELECT sum(length(v)) FROM t; PRAGMA integrity_check"), "100000000 ok");
+}
+
 #[tokio::test]
 async fn an_existing_file_is_untouched_until_it_is_imported_and_read_only_afterwards() {
     let directory = tempfile::tempdir().unwrap();
