@@ -116,7 +116,8 @@ pub struct DiskSpace {
     pub total: u64,
 }
 
-#[doc(hidden)] // renamed to `DiskSpace`
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `DiskSpace`")]
 pub type Room = DiskSpace;
 
 /// The capacity and free space of the file system that holds `path`, or `None` if they are unavailable.
@@ -135,7 +136,8 @@ pub fn disk_space(path: &Path) -> Option<DiskSpace> {
     }
 }
 
-#[doc(hidden)] // renamed to `disk_space`
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `disk_space`")]
 pub fn room(path: &Path) -> Option<DiskSpace> {
     disk_space(path)
 }

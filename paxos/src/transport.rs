@@ -33,7 +33,8 @@ pub struct Duplicate {
     pub is_here: bool,
 }
 
-#[doc(hidden)] // renamed to `Duplicate`
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `Duplicate`")]
 pub type Double = Duplicate;
 
 impl Duplicate {

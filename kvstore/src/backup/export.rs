@@ -4,13 +4,11 @@ use std::io::{self, Write};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bytes::BytesMut;
+use kvstore_engine::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::format::Record;
-use crate::{
-    machine::Kind,
-    resp::{Limits, Parser, write::command},
-};
+use crate::resp::{Limits, Parser, write::command};
 
 /// Writes records as RESP commands, for `redis-cli --pipe`.
 #[derive(Debug, Default)]

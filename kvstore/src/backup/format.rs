@@ -23,9 +23,8 @@ use std::{
     time::SystemTime,
 };
 
+use kvstore_engine::Kind;
 use serde::{Deserialize, Serialize};
-
-use crate::machine::Kind;
 
 const MAGIC: &[u8; 8] = b"kvbackup";
 

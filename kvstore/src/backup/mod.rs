@@ -7,7 +7,6 @@
 pub(crate) mod export;
 mod format;
 mod offline;
-pub mod running;
 pub(crate) mod states;
 
 pub(crate) use self::states::{describe, read_states, save_initial_snapshots, write};

@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use kvstore_engine::{Machine, session_limits};
 use paxos::{
     FileSnapshots, GroupId, SnapshotError, StorageError,
     replay::{ReplayError, Replayed, replay},
@@ -22,7 +23,6 @@ use super::{
     format::Header,
     states::{describe, write},
 };
-use crate::machine::{Copied, Machine, session_limits};
 
 /// The data directory to back up.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ pub async fn save_directory<W: Write>(
         let replayed = replay(&mut storage, &snapshots, GroupId(group), &stored, &mut machine).await;
         let replayed = replayed.map_err(|cause| DirectoryError::Group { group, cause })?;
         header.caveats.extend(caveats(group, &replayed));
-        copied.push(Copied { applied: replayed.upto, state: machine.machine().state().clone() });
+        copied.push((replayed.upto, machine.machine().store().clone()));
     }
     header.caveats.push(format!(
         "this backup has only the data of node {}; writes that the cluster acknowledged without it are missing",

@@ -6,18 +6,14 @@
 use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
+use kvstore_engine::{BackupRecord, Kind, Machine, Shards, Store, parts, restore_record, session_limits};
 use paxos::{
     ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
     StateMachine, sessions::Sessions,
 };
 
 use super::format::{FileError, GroupHeader, Header, Reader, Record, Writer};
-use crate::{
-    engine::{BackupRecord, Kind, Machine, Store, parts, restore_record, session_limits},
-    machine::Copied,
-    rdb::part,
-    shards::Shards,
-};
+use crate::rdb::part;
 
 /// The slot of a restored group's first snapshot.
 const FIRST_SLOT: Slot = Slot(1);
@@ -65,23 +61,23 @@ pub fn save_initial_snapshots(
 }
 
 /// Fills in the groups and users of `header`.
-pub(crate) fn describe(header: &mut Header, groups: &[Copied]) {
-    let of = |(group, Copied { applied, state }): (usize, &Copied)| {
+pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
+    let of = |(group, (applied, state)): (usize, &(Slot, Store))| {
         let (keys, bytes) = state.live_keys_and_bytes();
         let (revision, clock) = (state.revision(), state.clock());
         GroupHeader { group: group as u32, slot: applied.0, revision, clock, keys, bytes }
     };
     header.groups = groups.iter().enumerate().map(of).collect();
     // Users are stored in the first group.
-    header.users = groups.first().map(|first| first.state.users().to_map()).unwrap_or_default();
+    header.users = groups.first().map(|(_, first)| first.users().to_map()).unwrap_or_default();
 }
 
 /// Writes a complete backup of `groups`, in order.
-pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<Copied>) -> io::Result<()> {
+pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
     let mut file = Writer::new(to, header)?;
     // Each copy is dropped once it is written, which frees the records that the group has since overwritten.
-    for copied in groups {
-        write_state(&mut file, &copied.state)?;
+    for (_, state) in groups {
+        write_state(&mut file, &state)?;
     }
     file.end()
 }

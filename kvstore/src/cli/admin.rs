@@ -12,8 +12,8 @@ use super::{
     terminal::{Table, print, print_json},
 };
 use crate::{
+    admin::{Outcome, Reason},
     net::{from_json, redact},
-    server::{Outcome, Reason},
 };
 
 /// The delay before retrying a request that found no leader, or another change in progress.

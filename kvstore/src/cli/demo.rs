@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use clap::{Args, FromArgMatches as _};
+use kvstore_engine::Shards;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     process::{Child, Command},
@@ -28,7 +29,7 @@ use super::{
     status,
     terminal::{print, print_line, stop_blocking},
 };
-use crate::{node::storage_engine, server::Report, shards::Shards};
+use crate::{admin::Report, node::storage_engine};
 
 /// The flags of `demo`.
 #[derive(Clone, Debug, Args)]

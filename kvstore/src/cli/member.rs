@@ -10,8 +10,8 @@ use super::{
     terminal::{Table, eprint_line},
 };
 use crate::{
+    admin::{Outcome, Reason},
     net::is_address,
-    server::{Outcome, Reason},
 };
 
 /// How often to retry while a node catches up.

@@ -5,15 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kvstore_engine::Flags;
+
 use super::{
     failure::{Exit, Failure, Result, explain},
     options::ClientOptions,
 };
 use crate::{
-    commands::Flags,
     net::{CallError, Client, ClientError, ErrorCode, with_host},
     resp::Value,
-    server::commands,
+    server::TABLE,
 };
 
 /// The limit on connecting, even if `--timeout` is longer.
@@ -67,9 +68,8 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
 }
 
 fn may_write(args: &[&[u8]]) -> bool {
-    let command = args.first().and_then(|name| commands::find(name));
-    let row = command.and_then(|index| commands::COMMANDS.get(index));
-    row.is_none_or(|row| row.flags.has(Flags::WRITE))
+    let command = args.first().and_then(|name| TABLE.catalog.find(name));
+    command.is_none_or(|command| command.flags.has(Flags::WRITE))
 }
 
 /// Executes a command at one endpoint, following `MOVED`.

@@ -19,7 +19,7 @@ use crate::{
     net::is_address,
     node::{self, Config, Node},
     output,
-    server::{self, Route, Shutdown},
+    settings::{Options, Route, Shutdown},
 };
 
 /// The flags that a first cluster needs. `-h` shows only these.
@@ -83,7 +83,7 @@ pub(super) struct ServeOptions {
     #[command(flatten, next_help_heading = "Clients")]
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]
-    server: server::Options,
+    server: Options,
     /// The log level: error, warn, info, debug, trace, or a filter such as info,paxos=debug
     #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,

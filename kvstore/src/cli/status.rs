@@ -11,8 +11,8 @@ use super::{
     terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
 };
 use crate::{
+    admin::{GroupReport, Report, Verdict},
     net::{CallError, Client, ErrorCode, from_json, redact, with_host, without_default_login},
-    server::{GroupReport, Report, Verdict},
 };
 
 /// The width to which sentences are wrapped. The default tables fit into it too.

@@ -46,3 +46,62 @@ pub mod text {
         }
     }
 }
+
+#[deprecated = "use the `KV.BACKUP` command"]
+pub mod running {
+    use std::{io, time::Duration};
+
+    use bytes::Bytes;
+    use paxos::{ReadError, node::Group};
+
+    use crate::{
+        backup::Header,
+        cluster::Replica,
+        machine::Copies,
+        services::backup::{self, BackupError, BackupStream},
+    };
+
+    #[derive(Debug)]
+    pub struct Backups(backup::Backups);
+
+    impl Backups {
+        pub fn new(_: Copies) -> Self {
+            Self(backup::Backups::default())
+        }
+    }
+
+    #[derive(Debug, thiserror::Error)]
+    pub enum NotBegun {
+        #[error("{}", BackupError::Busy)]
+        Busy,
+        #[error(transparent)]
+        Unread(#[from] ReadError),
+    }
+
+    #[derive(Debug)]
+    pub struct Running {
+        pub facts: Header,
+        stream: BackupStream,
+    }
+
+    impl Running {
+        pub async fn begin(
+            backups: &Backups,
+            groups: &[Group],
+            cluster: &str,
+            node: u64,
+        ) -> Result<Self, NotBegun> {
+            let replicas: Vec<_> =
+                groups.iter().map(|group| Replica::new(group.clone(), Duration::ZERO)).collect();
+            match backups.0.begin(&replicas, Header::new(cluster, node)).await {
+                Ok((facts, stream)) => Ok(Self { facts, stream }),
+                Err(BackupError::Busy) => Err(NotBegun::Busy),
+                Err(BackupError::Read(error)) => Err(error.into()),
+            }
+        }
+
+        pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
+            self.stream.next().await
+        }
+    }
+}

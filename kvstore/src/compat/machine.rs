@@ -1,6 +1,5 @@
 //! `kvstore::machine`, which is now the crate [`kvstore_engine`].
 
-pub(crate) use super::facade::*;
 pub use kvstore_engine::{
     ClusterVersion as Level, Cursor, DATABASES, Keyspace, Kind, MAX_REPLY_BYTES, Machine, NodeAddresses,
     Record, Store as State,

@@ -7,14 +7,17 @@ pub(crate) mod backup;
 #[deprecated = "use the `kvstore bench` command"]
 pub mod bench;
 pub(crate) mod cli;
+#[deprecated = "use `kvstore::net`"]
 pub mod client;
 #[deprecated = "use `kvstore::engine`"]
 pub mod command;
 #[deprecated = "use `kvstore::engine`"]
 pub mod commands;
-mod facade;
+pub mod http;
 #[deprecated = "use `kvstore::engine`"]
 pub mod machine;
+pub(crate) mod server;
 #[deprecated = "use `kvstore::engine`"]
 pub mod shards;
+#[deprecated = "use `kvstore::net`"]
 pub mod tls;

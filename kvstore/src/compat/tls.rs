@@ -5,11 +5,8 @@ use paxos_transports::tcp::{Security, Stream};
 pub use crate::{
     cli::credentials::{CertificateOptions, TlsOptions},
     net::{
-        Certificates, PeerTls as Peers,
-        address::TLS_SCHEME as SCHEME,
-        listener::ListenerKind as Door,
-        node_tls::{NodeTls, reload_certificates as watch},
-        tls::certificates as own,
+        Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, listener::ListenerKind as Door,
+        node_tls::NodeTls, tls::certificates as own,
     },
 };
 
@@ -57,4 +54,8 @@ impl NodeTls {
     pub fn turn_away(&self, peer: SocketAddr, why: &io::Error) {
         self.record_failed_handshake(peer, why);
     }
+}
+
+pub async fn watch(node: std::sync::Arc<impl AsRef<NodeTls>>) {
+    crate::net::reload_certificates((*node).as_ref()).await;
 }

@@ -20,3 +20,6 @@ pub mod comparison {}
 
 #[doc = include_str!("faq.md")]
 pub mod faq {}
+
+#[doc = include_str!("architecture.md")]
+pub mod architecture {}

@@ -57,3 +57,15 @@ pub fn with_host(endpoint: &str, other: &str) -> String {
     let start = endpoint.trim_end_matches('/').rfind(['@', '/']).map_or(0, |at| at + 1);
     format!("{}{other}", &endpoint[..start])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_half_of_a_password_that_was_split_at_a_comma_is_shown() {
+        for half in "redis://app:hun,ter2@127.0.0.1:1".split(',') {
+            assert_eq!(redact(half), "(an address with a login)");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -118,7 +118,7 @@ impl NodeTls {
 }
 
 /// Reloads the certificates when their files change, and immediately on `SIGHUP`. Runs until it is dropped.
-pub async fn reload_certificates(node: Arc<impl AsRef<NodeTls>>) {
+pub(crate) async fn reload_certificates(node: &NodeTls) {
     let (Some(certificates), Ok(mut hangup)) = (certificates(), signal(SignalKind::hangup())) else {
         return;
     };
@@ -128,7 +128,7 @@ pub async fn reload_certificates(node: Arc<impl AsRef<NodeTls>>) {
             _ = hangup.recv() => {}
         }
         if let Ok(reloaded) = spawn_blocking(move || certificates.reload()).await {
-            (*node).as_ref().record_reload(reloaded);
+            node.record_reload(reloaded);
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::Duration};
 
+use kvstore_engine::Shards;
 use paxos_backends::Backend;
 
 use super::error::{ConfigError, Error};
 use crate::{
     net::{TlsConfig, is_address, is_wildcard},
-    server::{Options, Route, Shutdown},
-    shards::Shards,
+    settings::{Options, Route, Shutdown},
 };
 
 /// The settings of a node. Each field corresponds to a flag of `kvstore serve`, whose `--help` has the

@@ -102,7 +102,7 @@ pub(super) async fn find_peers(security: &Security, seeds: &[String], own: Owner
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shards::Shards;
+    use kvstore_engine::Shards;
 
     #[test]
     fn an_invalid_introduction_is_rejected() {

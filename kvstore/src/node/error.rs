@@ -2,9 +2,10 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
+use kvstore_engine::Shards;
 use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
-use crate::{backup::FileError, net::TlsConfigError, shards::Shards};
+use crate::{backup::FileError, net::TlsConfigError};
 
 /// Why a node cannot start, or has stopped. The message says what to do, and names settings by the flags of
 /// `kvstore serve`.

@@ -12,8 +12,8 @@ use super::{
     manifest::{Manifest, RestoreState},
 };
 use crate::{
+    admin::{Outcome, Reason},
     net::{CallError, Client, TLS_SCHEME, from_json, is_loopback},
-    server::{Outcome, Reason},
 };
 
 /// How often the first member of a restored cluster looks for members that have not joined.

@@ -6,6 +6,7 @@
 
 use std::{fs::File, io::BufReader, path::Path};
 
+use kvstore_engine::Shards;
 use paxos::{ClusterId, Member, NodeId, SnapshotStore};
 use paxos_transports::tcp::Security;
 
@@ -15,10 +16,7 @@ use super::{
     error::{Cause, ConfigError, Error, PeerError},
     manifest::{Manifest, RestoreState},
 };
-use crate::{
-    backup::{self, FileError, Reader},
-    shards::Shards,
-};
+use crate::backup::{self, FileError, Reader};
 
 /// Opens a backup and reads its header.
 pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {

@@ -11,8 +11,9 @@ use super::{
     discovery,
     error::{Cause, Error},
     manifest::Manifest,
-    restore, server,
+    restore,
 };
+use crate::coordinator::fit_log_to_disk;
 
 /// The clock drift that lease reads tolerate, in thousandths.
 const MAX_DRIFT_PERMILLE: u32 = 10;
@@ -42,7 +43,7 @@ pub(super) async fn open(
         snapshots = restore::load(config, manifest, snapshots).await?;
     }
     let mut settings = consensus_config(config, manifest.groups);
-    server::fit_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
+    fit_log_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
     let seeds = Arc::new(manifest.seeds());
     let builder = paxos::Node::builder(storage, transport).config(settings).discovery(move || {
         let (seeds, security) = (Arc::clone(&seeds), security.clone());

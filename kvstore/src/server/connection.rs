@@ -1,371 +1,210 @@
-//! One client's connection: carries out what comes and writes the answers, and never waits for the client to read them.
+//! The event loop of one connection: read, execute, write. It never blocks on a client that does not read.
 
 use std::{
-    net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
 
+use paxos_transports::tcp::Stream;
 use tokio::{
     sync::futures::Notified,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    Session, Shared,
-    pipeline::Pipeline,
-    sentinel::Port,
-    session::End,
-    socket::{Event, MAX_STANDSTILL, Socket},
+    budget::CommandBudget,
+    context::Env,
+    pipeline::{Io, Pipeline},
+    socket::{Event, MAX_STALL, Socket},
 };
 use crate::{
-    net::Incoming as Guest,
     resp::{Parser, ProtocolError, write},
+    services::clients::{ConnectionState, Disconnect, Endpoints, Session},
 };
 
-/// So many commands of one connection are read before the other connections have a turn.
-const COMMANDS_PER_TAKE: usize = 64;
-/// So many commands are looked for at once in what has come.
-const MAX_FOUND_COMMANDS: usize = 1024;
+/// The command budget is spent in portions of this size.
+const COMMANDS_PER_SLICE: usize = 64;
+const MAX_PARSED_COMMANDS: usize = 1024;
 
-/// A server that stops answers what comes within this time, and ends the connection with the answer: a client that finds
-/// it closed just when it sends would not know what has become of its command.
-const LAST_CALL: Duration = Duration::from_millis(200);
+/// A draining connection waits this long for one more command, and closes after its reply. A client that found
+/// the connection closed just as it sent a command could not know whether that was executed.
+const DRAIN_GRACE: Duration = Duration::from_millis(200);
 
-/// Serves one client until it leaves or breaks the protocol, or this is dropped.
-pub(super) async fn serve(guest: Guest, peer: SocketAddr, port: Port, shared: Arc<Shared>) {
-    let door = guest.door();
-    let stream = match guest.enter().await {
-        Ok(stream) => stream,
-        Err(error) => return shared.tls().turn_away(peer, &error),
-    };
-    let session = shared.clients.connect(peer, stream.socket().local_addr().ok(), door, port);
-    let client = session.id;
-    tracing::debug!(client, %peer, "connected");
+/// Serves a client until it leaves or violates the protocol, or the future is dropped.
+pub(super) async fn serve(env: Env<'_>, budget: &CommandBudget, stream: Stream, endpoints: Endpoints) {
+    let clients = &env.services.clients;
     let mut connection = Connection {
-        shared: &shared,
-        connected: Connected { shared: &shared, session },
+        env,
+        budget,
+        session: clients.connect(endpoints),
         socket: Socket::new(stream),
-        parser: Parser::new(shared.settings.limits),
+        parser: Parser::new(env.cluster.settings.limits),
         next: 0,
-        broken: None,
-        pipeline: Pipeline::new(shared.groups.len()),
-        has_noted: false,
+        protocol_error: None,
+        pipeline: Pipeline::new(env.cluster.replicas.len()),
+        has_reported_backlog: false,
     };
-    match connection.converse().await {
+    let (client, peer) = (connection.session.id, endpoints.peer);
+    tracing::debug!(client, %peer, "connected");
+    match connection.run().await {
         Ok(()) => tracing::debug!(client, "disconnected"),
-        Err(Ended::Lost(error)) => tracing::debug!(client, %error, "connection lost"),
-        Err(Ended::Killed) => tracing::info!(client, %peer, "disconnected by CLIENT KILL"),
-        Err(Ended::Behind) => {
-            shared.pubsub.slow.increment();
-            tracing::warn!(client, %peer, "this client does not keep up with what it listens to; disconnected");
+        Err(Failure::Io(error)) => tracing::debug!(client, %error, "connection lost"),
+        Err(Failure::Dropped(Disconnect::Killed)) => {
+            tracing::info!(client, %peer, "disconnected by CLIENT KILL");
         }
-        Err(Ended::Unread) => {
-            shared.clients.count_unread();
-            let waiting_bytes = connection.socket.waiting_bytes();
-            tracing::warn!(client, %peer, waiting_bytes, "this client does not read its answers; disconnected");
+        Err(Failure::Dropped(Disconnect::PushLimit)) => {
+            clients.push_limit_disconnects.increment();
+            tracing::warn!(client, %peer, "disconnected a client that does not keep up with its subscriptions");
+        }
+        Err(Failure::Dropped(Disconnect::BufferLimit)) => {
+            clients.buffer_limit_disconnects.increment();
+            let buffered_bytes = connection.socket.backlog_bytes();
+            tracing::warn!(client, %peer, buffered_bytes, "disconnected a client that does not read its replies");
         }
     }
 }
 
-/// A client that counts as connected until this is dropped.
-struct Connected<'a> {
-    shared: &'a Shared,
-    session: Session,
+/// Why a connection did not close cleanly.
+enum Failure {
+    Io(std::io::Error),
+    Dropped(Disconnect),
 }
 
-impl Drop for Connected<'_> {
-    fn drop(&mut self) {
-        self.shared.pubsub.remove_all(&self.session);
-        self.shared.monitors.remove(&self.session);
-        self.shared.untrack(&self.session);
-        self.shared.clients.disconnect(&self.session);
-    }
-}
-
-/// Why a connection ended although neither side had said so.
-enum Ended {
-    Lost(std::io::Error),
-    Killed,
-    /// Too much waited for the client, which did not read.
-    Unread,
-    /// The same of what it listens to.
-    Behind,
-}
-
-impl From<std::io::Error> for Ended {
+impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::Lost(error)
+        Self::Io(error)
     }
 }
 
 struct Connection<'a> {
-    shared: &'a Shared,
-    connected: Connected<'a>,
+    env: Env<'a>,
+    budget: &'a CommandBudget,
+    session: Session,
     socket: Socket,
-    /// Holds the commands that have been found, until all of them are answered.
+    /// Keeps the parsed commands until all of them are answered.
     parser: Parser,
-    /// The first of them that the pipeline has not taken.
+    /// The first parsed command that the pipeline has not accepted.
     next: usize,
-    /// What is wrong behind them.
-    broken: Option<ProtocolError>,
+    /// The error after the last parsed command.
+    protocol_error: Option<ProtocolError>,
     pipeline: Pipeline,
-    /// Others have been told that something waits for this client.
-    has_noted: bool,
+    has_reported_backlog: bool,
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.env.stop_pushes(&self.session);
+        self.env.services.clients.remove(&self.session);
+    }
 }
 
 impl Connection<'_> {
-    async fn converse(&mut self) -> Result<(), Ended> {
-        let line = Arc::clone(&self.connected.session.line);
-        let mut called = pin!(line.called.notified());
-        let (mut is_over, mut last_call) = (false, None);
+    async fn run(&mut self) -> Result<(), Failure> {
+        let handle = Arc::clone(&self.session.handle);
+        let mut wakeup = pin!(handle.wakeup.notified());
+        let (mut is_drained, mut drain_deadline) = (false, None);
         loop {
-            let is_done = self.carry_out().await;
-            let is_held_up = self.take_pushes() || !is_done;
-            if is_done && (self.connected.session.close || self.socket.is_at_end || is_over) {
-                return Ok(self.socket.part().await?);
+            let is_done = self.execute().await;
+            let has_pushes =
+                !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
+            let is_stalled = has_pushes || !is_done;
+            if is_done && (self.session.is_closed() || self.socket.is_eof || is_drained) {
+                return Ok(self.socket.close().await?);
             }
-            self.socket.write()?;
-            if is_held_up && self.socket.answers.have_room() {
+            self.socket.try_flush()?;
+            if is_stalled && self.socket.replies.has_capacity() {
                 continue;
             }
-            self.note_waiting();
-            is_over = is_done && line.is_draining();
+            self.report_backlog();
+            is_drained = is_done && handle.is_draining();
             let is_answered = is_done && self.socket.is_empty();
-            let exchange = self.exchange(is_held_up, called.as_mut());
-            let event = if is_over {
-                let end = *last_call.get_or_insert_with(|| Instant::now() + LAST_CALL);
-                match timeout_at(end, exchange).await {
-                    Ok(event) => event?,
-                    Err(_) => continue,
-                }
+            let exchange = self.exchange(is_stalled, wakeup.as_mut());
+            let event = if is_drained {
+                let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + DRAIN_GRACE);
+                let Ok(event) = timeout_at(deadline, exchange).await else { continue };
+                event?
             } else {
                 exchange.await?
             };
-            if event == Event::Called {
-                called.set(line.called.notified());
-                is_over = false;
-                match line.end() {
-                    Some(End::Killed) => return Err(Ended::Killed),
-                    Some(End::Crowded) => return Err(Ended::Unread),
-                    Some(End::Behind) => return Err(Ended::Behind),
-                    None => {}
+            if event == Event::Woken {
+                wakeup.set(handle.wakeup.notified());
+                is_drained = false;
+                if let Some(reason) = handle.disconnect_reason() {
+                    return Err(Failure::Dropped(reason));
                 }
             }
-            if is_answered && self.socket.has_waited {
+            if is_answered && self.socket.was_idle {
                 self.pipeline.end();
             }
         }
     }
 
-    /// Carries out some of what has come, as long as the answers have room; whether nothing is left to do.
-    async fn carry_out(&mut self) -> bool {
-        let Self { shared, connected, socket, parser, next, broken, pipeline, .. } = self;
-        socket.make_room();
-        if parser.is_empty() && broken.is_none() {
-            *broken = parser.parse_some(&mut socket.requests, MAX_FOUND_COMMANDS).err();
-            if parser.is_empty() && broken.is_none() {
+    /// Executes buffered commands while the reply buffer has capacity; returns whether none is left.
+    async fn execute(&mut self) -> bool {
+        let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
+        // A backlog is kept in whichever form is smaller: as replies for writes, as commands for reads.
+        socket.replies.limit = socket.input.len();
+        if parser.is_empty() && protocol_error.is_none() {
+            *protocol_error = parser.parse_some(&mut socket.input, MAX_PARSED_COMMANDS).err();
+            if parser.is_empty() && protocol_error.is_none() {
                 return true;
             }
-            pipeline.begin();
+            pipeline.restart_timer();
         }
-        while *next < parser.len() && !connected.session.close {
-            if next.is_multiple_of(COMMANDS_PER_TAKE) {
-                shared.turns.take((parser.len() - *next).min(COMMANDS_PER_TAKE)).await;
-                // Commands that wait for each other can take long: the client should hear of those that are done. What is
-                // wrong with the socket is found when the rest is written.
-                let _ = socket.write();
+        let Socket { stream, input, replies, .. } = socket;
+        let mut io = Io { env: *env, session, parser, input, replies, stream };
+        while *next < parser.len() && !io.session.is_closed() {
+            if next.is_multiple_of(COMMANDS_PER_SLICE) {
+                budget.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;
+                io.try_flush();
             }
-            let mut turn = socket.turn(shared, &mut connected.session, parser);
-            if !pipeline.take(*next, &mut turn).await {
+            if !pipeline.push(*next, &mut io).await {
                 return false;
             }
             *next += 1;
         }
-        let mut turn = socket.turn(shared, &mut connected.session, parser);
-        if !pipeline.finish(&mut turn).await {
+        if !pipeline.flush(&mut io).await {
             return false;
         }
-        socket.forget(parser.consumed());
+        socket.consume(parser.consumed());
         parser.clear();
         *next = 0;
-        let session = &mut connected.session;
-        if let Some(error) = broken.take()
-            && !session.close
-        {
-            write::error(&mut socket.answers.bytes, &format!("ERR {error}"));
-            session.close = true;
+        if let Some(error) = protocol_error.take().filter(|_| !session.is_closed()) {
+            write::error(&mut socket.replies.bytes, &format!("ERR {error}"));
+            session.close();
         }
-        session.close |= session.is_aborted && socket.requests.is_empty();
-        session.close || socket.requests.is_empty()
+        if session.state == ConnectionState::Aborted && socket.input.is_empty() {
+            session.close();
+        }
+        session.is_closed() || socket.input.is_empty()
     }
 
-    /// Adds what the client is sent without having asked for it, as far as the answers have room; whether something is left.
-    fn take_pushes(&mut self) -> bool {
-        let session = &self.connected.session;
-        !session.close && session.line.outbox.take(session.resp3, &mut self.socket.answers)
-    }
-
-    /// Waits until there is something to do. A client for which too much waits is not read from until it reads itself.
-    async fn exchange(&mut self, is_held_up: bool, called: Pin<&mut Notified<'_>>) -> Result<Event, Ended> {
-        let wanted_bytes = self.parser.wanted_bytes(self.socket.requests.len());
-        let is_full = self.socket.waiting_bytes() as u64 > self.shared.tuning.one_client.get();
-        let (patience, why) = if is_full {
-            (Some(MAX_STANDSTILL), Ended::Unread)
+    /// Waits for an event. A client whose buffers are full is not read from until it reads its replies.
+    async fn exchange(&mut self, is_stalled: bool, wakeup: Pin<&mut Notified<'_>>) -> Result<Event, Failure> {
+        let wanted_bytes = self.parser.wanted_bytes(self.socket.input.len());
+        let is_full = self.socket.backlog_bytes() as u64 > self.env.services.tuning.one_client.get();
+        let (limit, reason) = if is_full {
+            (Some(MAX_STALL), Disconnect::BufferLimit)
         } else {
-            (self.connected.session.line.outbox.patience(), Ended::Behind)
+            (self.session.handle.outbox.time_left(), Disconnect::PushLimit)
         };
-        let exchange = self.socket.exchange((!is_full).then_some(wanted_bytes), is_held_up, called);
-        match patience {
+        let exchange = self.socket.exchange((!is_full).then_some(wanted_bytes), is_stalled, wakeup);
+        match limit {
             None => Ok(exchange.await?),
-            Some(patience) => timeout(patience, exchange).await.map_or(Err(why), |event| Ok(event?)),
+            Some(limit) => Ok(timeout(limit, exchange).await.map_err(|_| Failure::Dropped(reason))??),
         }
     }
 
-    /// Tells the others on this node how much waits because this client does not read, or for its `EXEC`, if anything does
-    /// or did.
-    fn note_waiting(&mut self) {
-        let (unwritten, queued) = (self.socket.answers.bytes.len(), self.pipeline.queued_bytes());
-        let answers = unwritten + self.connected.session.line.outbox.bytes();
-        if answers > 0 || queued > 0 || self.has_noted {
-            let Connected { shared, session } = &self.connected;
-            let requests = self.socket.waiting_bytes() - unwritten + queued;
-            let limit = shared.tuning.all_clients.get();
-            shared.clients.note_waiting(
-                session,
-                requests,
-                answers,
-                usize::try_from(limit).unwrap_or(usize::MAX),
-            );
-            self.has_noted = answers > 0 || queued > 0;
+    /// Counts this client's backlog and queued transaction toward the limit for all clients.
+    fn report_backlog(&mut self) {
+        let (unwritten, queued) = (self.socket.replies.bytes.len(), self.pipeline.queued_bytes());
+        let replies = unwritten + self.session.handle.outbox.bytes();
+        let has_backlog = replies > 0 || queued > 0;
+        if std::mem::replace(&mut self.has_reported_backlog, has_backlog) || has_backlog {
+            let commands = self.socket.backlog_bytes() - unwritten + queued;
+            let limit = usize::try_from(self.env.services.tuning.all_clients.get()).unwrap_or(usize::MAX);
+            self.env.services.clients.set_buffered(&self.session, commands, replies, limit);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use paxos::{ClusterId, NodeId, node::Read};
-    use tokio::{
-        io::{AsyncReadExt, AsyncWriteExt},
-        net::{TcpListener, TcpStream},
-        sync::watch,
-        task::JoinHandle,
-    };
-
-    use super::*;
-    use crate::{
-        machine::NodeAddresses,
-        resp::Limits,
-        server::{self, Options, Route, Settings, WaitingLimits},
-    };
-
-    /// A server without any group.
-    struct Server {
-        shared: Arc<Shared>,
-        address: SocketAddr,
-        stop: watch::Sender<bool>,
-        task: JoinHandle<()>,
-    }
-
-    impl Server {
-        async fn start(waiting: WaitingLimits) -> Self {
-            let settings = Settings {
-                node: NodeId(1),
-                cluster: "test".into(),
-                cluster_id: ClusterId(1),
-                storage: "none".into(),
-                addresses: NodeAddresses::default(),
-                route: Route::Forward,
-                max_clients: 10,
-                shutdown: server::Shutdown::No,
-                request_timeout: Duration::from_secs(1),
-                read: Read::Linearizable,
-                limits: Limits::default(),
-            };
-            let shared =
-                Shared::with_options(settings, Options { waiting, ..Options::default() }, Vec::new());
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap();
-            let stop = watch::Sender::new(false);
-            let task = tokio::spawn(server::serve(listener, shared.clone(), stop.subscribe()));
-            Self { shared, address, stop, task }
-        }
-
-        /// A client that has had an answer.
-        async fn connect(&self) -> TcpStream {
-            let mut client = TcpStream::connect(self.address).await.unwrap();
-            ping(&mut client).await;
-            client
-        }
-    }
-
-    async fn ping(client: &mut TcpStream) {
-        client.write_all(b"PING\r\n").await.unwrap();
-        let mut reply = [0; 7];
-        client.read_exact(&mut reply).await.unwrap();
-        assert_eq!(&reply, b"+PONG\r\n");
-    }
-
-    fn echo() -> Vec<u8> {
-        format!("*2\r\n$4\r\nECHO\r\n$1024\r\n{}\r\n", "x".repeat(1024)).into_bytes()
-    }
-
-    /// More than fits into the sockets' own buffers.
-    const LONG: usize = 20_000;
-
-    #[tokio::test]
-    async fn a_server_that_stops_answers_what_was_sent_and_ends_the_connections() {
-        let server = Server::start(WaitingLimits::default()).await;
-        let (mut left, mut stays) = (server.connect().await, server.connect().await);
-        assert_eq!(server.shared.clients.len(), 2);
-        left.shutdown().await.unwrap();
-        assert_eq!(left.read(&mut [0]).await.unwrap(), 0);
-        stays.write_all(b"PING\r\nPING\r\n").await.unwrap();
-        server.stop.send_replace(true);
-        let mut last = String::new();
-        stays.read_to_string(&mut last).await.unwrap();
-        assert_eq!(last, "+PONG\r\n+PONG\r\n");
-        drop(stays);
-        server.task.await.unwrap();
-        assert!(server.shared.clients.is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_client_may_send_a_long_pipeline_before_it_reads() {
-        let server = Server::start(WaitingLimits::default()).await;
-        let mut client = server.connect().await;
-        client.write_all(&echo().repeat(LONG)).await.unwrap();
-        client.write_all(b"QUIT\r\n").await.unwrap();
-        let mut answers = Vec::new();
-        client.read_to_end(&mut answers).await.unwrap();
-        assert_eq!(answers.len(), LONG * 1033 + 5);
-        assert!(answers.ends_with(b"\r\n+OK\r\n"));
-    }
-
-    #[tokio::test]
-    async fn a_client_that_never_reads_loses_its_connection_and_nobody_else_does() {
-        let limits = WaitingLimits { all_clients: 1 << 20, ..WaitingLimits::default() };
-        let server = Server::start(limits).await;
-        let (mut other, mut client) = (server.connect().await, server.connect().await);
-        let mut sent = Ok(());
-        while sent.is_ok() {
-            sent = client.write_all(&echo().repeat(100)).await;
-        }
-        ping(&mut other).await;
-        assert_eq!((server.shared.clients.len(), server.shared.clients.unread()), (1, 1));
-        assert_eq!(server.shared.clients.waiting_bytes(), 0);
-    }
-
-    #[tokio::test]
-    async fn a_client_hears_why_its_command_is_refused_although_it_goes_on_sending() {
-        let server = Server::start(WaitingLimits::default()).await;
-        let mut client = server.connect().await;
-        let bytes = 20 << 20;
-        let command = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\n").into_bytes();
-        client.write_all(&[command, vec![b'x'; bytes + 2]].concat()).await.unwrap();
-        let mut told = String::new();
-        client.read_to_string(&mut told).await.unwrap();
-        assert!(told.starts_with("-ERR Protocol error: invalid bulk length"), "{told}");
     }
 }

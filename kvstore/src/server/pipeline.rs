@@ -1,471 +1,425 @@
-//! One burst of commands of one connection.
+//! Executes the commands of one connection in order.
 //!
-//! Consecutive writes become one burst of proposals for each group, consecutive reads one burst of queries. A read
-//! waits for the writes before it and a write for the reads before it, so a client sees its commands done in order.
+//! Consecutive writes form one batch, and so do consecutive reads. A batch is finished before the next one
+//! starts, and before any command that this node answers itself.
 
-mod burst;
-mod turn;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use std::{sync::Arc, time::Instant};
+use bytes::{Bytes, BytesMut};
+use kvstore_engine::{Flags, Operation, Reply};
+use paxos_transports::tcp::Stream;
 
-use bytes::BytesMut;
-
-use self::burst::{Burst, Failure, Reply};
-pub(super) use self::turn::Turn;
 use super::{
-    availability,
-    commands::{COMMANDS, Context, Row, Run, blocking, find, pubsub, scripts, transaction::Transaction},
-    metrics::Alike,
-    repeats::Progress,
-    sentinel,
-    texts::wrong_arity,
-    tracking::{choice::Choice, read_keys},
-    unknown::{is_http, unknown_command},
+    checks,
+    context::{Context, Env, Local, Run},
+    handlers::{blocking, transaction},
 };
 use crate::{
-    commands::Flags,
-    machine::operations::{self as op, Operation},
-    resp::{Args, is, write},
+    coordinator::{Batch, Failure, RequestError},
+    resp::{Args, Parser, write},
+    services::{
+        catalog::{CommandSpec, Traits},
+        clients::{ConnectionState, ReplyBuffer, Session},
+    },
 };
 
-/// So many bytes are kept for putting together the replies that no group gives.
-const MAX_IDLE_REPLY_BYTES: usize = 64 << 10;
-/// At most this many commands wait for each other.
-const MAX_BURST_COMMANDS: usize = 1024;
-/// How many keys reads may name at once, unless a single command names more.
+const MAX_BATCH_COMMANDS: usize = 1024;
+/// The keys that a batch of reads may name, unless a single command names more.
 const MAX_READ_KEYS: usize = 256;
+/// The buffer for handlers' replies is released when it has grown beyond this.
+const MAX_IDLE_REPLY_BYTES: usize = 64 << 10;
 
-/// The reply to every command on an [aborted](super::Session::is_aborted) connection.
-const ABORTED: &str =
-    "LOADING not executed, because it may depend on an earlier command that failed; reconnect and retry";
+/// What the connection lends to its pipeline.
+pub(super) struct Io<'a> {
+    pub(super) env: Env<'a>,
+    pub(super) session: &'a mut Session,
+    /// Has parsed the commands in `input`.
+    pub(super) parser: &'a Parser,
+    pub(super) input: &'a [u8],
+    pub(super) replies: &'a mut ReplyBuffer,
+    pub(super) stream: &'a Stream,
+}
 
-/// Whether a command changes what later commands of its connection mean.
-fn sets_context(row: &Row, args: Args<'_>) -> bool {
-    match row.name {
-        "client" => ["CACHING", "REPLY", "TRACKING"].iter().any(|name| is(args.get(1), name)),
-        name => ["multi", "readonly", "readwrite", "select", "watch"].contains(&name),
+impl<'a> Io<'a> {
+    /// Sends the replies so far, before something that may take long. A socket error surfaces at the next write.
+    pub(super) fn try_flush(&mut self) {
+        let _ = self.replies.try_flush(self.stream);
+    }
+
+    fn args(&self, position: usize) -> Args<'a> {
+        self.parser.command(position, self.input)
+    }
+
+    /// Appends a command's RESP3 reply. `CLIENT REPLY OFF` does not suppress push messages.
+    fn reply(&mut self, reply: &[u8]) {
+        if self.session.take_reply_permission() || write::is_push(reply) {
+            self.session.write(&mut self.replies.bytes, reply);
+        }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Reads,
-    Writes,
-}
-
-/// Where a command's reply comes from.
-#[derive(Debug)]
-enum Answer {
-    Group(Asked),
-    /// The same, but if it has taken nothing the client waits. Always the last of its burst.
-    Attempt(Asked),
-    /// It waits for `EXEC`.
-    Queued,
-    /// An error that is known already.
-    Refused(String),
-}
-
-/// A command whose reply is the next one of its group.
+/// A command that passed its checks.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
-    group: usize,
-    /// The command's position in the table.
-    index: usize,
-    /// Its place among the commands that have been found.
-    at: usize,
+struct Call {
+    spec: &'static CommandSpec,
+    /// Its position in the parser.
+    position: usize,
 }
 
-/// The commands of one connection that have been read and not answered.
+/// A reply that is not written yet.
+#[derive(Debug)]
+enum Pending {
+    /// The next result of this group in the batch.
+    Batched(Call, usize),
+    /// The same for a blocking command, which blocks if it finds nothing. It ends its batch.
+    Attempt(Call, usize),
+    Queued,
+    Rejected(RequestError),
+}
+
 #[derive(Debug)]
 pub(super) struct Pipeline {
-    kind: Kind,
-    burst: Burst,
+    batch: Batch,
+    is_write_batch: bool,
+    /// The number of keys that the reads in the batch name.
+    read_keys: usize,
     /// In the order of the commands.
-    asked: Vec<Answer>,
-    /// How many of them are answered.
+    pending: Vec<Pending>,
+    /// How many of `pending` have been answered.
     answered: usize,
-    /// How many keys the reads name.
-    keys: usize,
-    /// A reply in version 3 before it is translated.
-    reply: BytesMut,
-    /// What the client is to have before it.
-    ahead: BytesMut,
+    /// When the commands were read.
     started: Instant,
-    progress: Progress,
-    transaction: Transaction,
+    local: Local,
+    handler_reply: BytesMut,
 }
 
 impl Pipeline {
     pub(super) fn new(groups: usize) -> Self {
         Self {
-            kind: Kind::Reads,
-            burst: Burst::new(groups),
-            asked: Vec::new(),
+            batch: Batch::new(groups),
+            is_write_batch: false,
+            read_keys: 0,
+            pending: Vec::new(),
             answered: 0,
-            keys: 0,
-            reply: BytesMut::new(),
-            ahead: BytesMut::new(),
             started: Instant::now(),
-            progress: Progress::default(),
-            transaction: Transaction::default(),
+            local: Local::default(),
+            handler_reply: BytesMut::new(),
         }
     }
 
-    /// Notes when the commands that follow were read.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn restart_timer(&mut self) {
         self.started = Instant::now();
     }
 
-    /// The client has all answers and waits: what it sends now does not belong to what it had sent before.
+    /// The client has all replies and has sent nothing more.
     pub(super) fn end(&mut self) {
-        self.progress.end();
+        self.local.retry.end_pipeline();
     }
 
-    /// How many bytes of commands wait for `EXEC`.
-    pub(super) fn queued_bytes(&self) -> usize {
-        self.transaction.bytes()
+    /// The size of the commands that wait for `EXEC`.
+    pub(super) const fn queued_bytes(&self) -> usize {
+        self.local.transaction.bytes()
     }
 
-    /// Takes one command in; replies that are there go to the answers. False if these have no room for more: then it has
-    /// not been taken. See [`finish`](Self::finish).
-    pub(super) async fn take(&mut self, at: usize, turn: &mut Turn<'_>) -> bool {
-        let is_complete =
-            self.asked.len() >= MAX_BURST_COMMANDS || matches!(self.asked.last(), Some(Answer::Attempt(_)));
-        if !turn.answers.have_room() || (is_complete && !self.finish(turn).await) {
+    /// Accepts the parsed command at `position`. Returns false if the reply buffer is full; the command must then
+    /// be pushed again.
+    pub(super) async fn push(&mut self, position: usize, io: &mut Io<'_>) -> bool {
+        let is_full = self.answered > 0
+            || self.pending.len() >= MAX_BATCH_COMMANDS
+            || matches!(self.pending.last(), Some(Pending::Attempt(..)));
+        if !io.replies.has_capacity() || (is_full && !self.flush(io).await) {
             return false;
         }
-        // The client may have left while it waited.
-        if turn.session.close {
+        let (env, args) = (io.env, io.args(position));
+        let Some(spec) = self.look_up(args, io) else { return true };
+        let (call, services) = (Call { spec, position }, env.services);
+
+        if !services.auth.users.are_known() && !spec.flags.has(Flags::STALE) {
+            let timeout = env.cluster.settings.request_timeout.saturating_sub(self.started.elapsed());
+            services.auth.users.wait_until_known(timeout).await;
+        }
+        if let Err(error) = checks::check(env, io.session, spec, args) {
+            io.session.abort_if(error.retry_reason().is_some() && spec.sets_context(args));
+            let error = self.local.transaction.reject(spec, error);
+            self.reject(spec, error, env);
             return true;
         }
-        if turn.session.is_aborted {
-            self.asked.push(Answer::Refused(ABORTED.into()));
-            return true;
-        }
-        let args = turn.command(at);
-        let Some(index) = find(args.get(0)) else {
-            if is_http(args.get(0)) {
-                tracing::warn!(
-                    client = turn.session.id,
-                    peer = %turn.session.peer,
-                    "this client speaks HTTP, perhaps a web page that attacks through its reader's browser; disconnected"
-                );
-                turn.session.close = true;
-                return true;
-            }
-            self.transaction.fail();
-            turn.shared.metrics.unknown_commands.increment();
-            self.asked.push(Answer::Refused(unknown_command(args)));
-            return true;
-        };
-        let row = &COMMANDS[index];
-        turn.session.line.note_command(index);
-        if !row.takes(args.len()) {
-            turn.shared.metrics.commands[index].failed.increment();
-            self.asked.push(Answer::Refused(self.transaction.refuse(row, wrong_arity(row.name))));
-            return true;
-        }
-        if !turn.shared.users.are_known() && !row.flags.has(Flags::STALE) {
-            let patience = turn.shared.settings.request_timeout.saturating_sub(self.started.elapsed());
-            turn.shared.users.become_known(patience).await;
-        }
-        let is_starting = !turn.shared.users.are_known();
-        if let Err(refusal) = turn.shared.users.check(turn.session, index, args) {
-            turn.session.is_aborted = is_starting && sets_context(row, args);
-            turn.shared.metrics.commands[index].failed.increment();
-            self.transaction.fail();
-            self.asked.push(Answer::Refused(refusal));
-            return true;
-        }
-        let refusal = sentinel::refusal(turn.session, row)
-            .or_else(|| pubsub::refusal(turn.session, row, args))
-            .or_else(|| availability::refusal(turn.shared, turn.session, row));
-        if let Some(refusal) = refusal {
-            turn.shared.metrics.commands[index].failed.increment();
-            self.asked.push(Answer::Refused(self.transaction.refuse(row, refusal)));
-            return true;
-        }
-        if turn.session.tracking.is_some() {
-            self.track(row, args, turn);
-        }
-        // Somebody must get in for `CLIENT UNPAUSE`.
-        if turn.shared.pause.is_on() && !["auth", "client", "hello"].contains(&row.name) {
-            if !self.finish(turn).await {
+        if services.pause.is_on() && !spec.traits.has(Traits::NOT_PAUSED) {
+            if !self.flush(io).await {
                 return false;
             }
-            let may_write = row.changes() || row.name == "exec";
-            turn.shared.pause.wait(may_write, || turn.session.line.is_closing()).await;
+            let may_write = spec.changes() || spec.traits.has(Traits::EXECUTES_QUEUE);
+            services.pause.wait(may_write, &io.session.handle).await;
         }
-        if self.transaction.takes(row) {
-            turn.shared.show(turn.session, row, args);
-            let queued = self.transaction.queue(turn.shared, turn.session, row, args);
-            self.asked.push(queued.map_or_else(Answer::Refused, |()| Answer::Queued));
+        if self.local.transaction.queues(spec) {
+            services.monitors.observe(io.session, spec, args);
+            let queued = transaction::queue(env, io.session, &mut self.local.transaction, spec, args);
+            self.pending.push(queued.map_or_else(Pending::Rejected, |()| Pending::Queued));
             return true;
         }
-        let run = row.run.chosen(turn.shared, args);
+        if io.session.tracks_reads() {
+            services.tracking.record_reads(io.session.id, spec.read_keys(args));
+        }
+        let is_accepted = self.dispatch(call, io).await;
+        if let Some(tracking) = io.session.tracking.as_mut().filter(|_| is_accepted) {
+            tracking.caching &= spec.traits.has(Traits::KEEPS_CACHING);
+        }
+        is_accepted
+    }
+
+    /// `None` if the command is already dealt with: it is unknown, or the connection executes no more commands.
+    fn look_up(&mut self, args: Args<'_>, io: &mut Io<'_>) -> Option<&'static CommandSpec> {
+        let error = match (io.session.state, io.env.table.catalog.find(args.get(0))) {
+            (ConnectionState::Open, Some(spec)) => {
+                io.session.handle.set_last_command(spec.index);
+                return Some(spec);
+            }
+            (ConnectionState::Open, None) if checks::is_http(args.get(0)) => {
+                let (client, peer) = (io.session.id, io.session.endpoints.peer);
+                tracing::warn!(client, %peer, "disconnected a client that sent HTTP: possible cross-protocol attack");
+                io.session.close();
+                return None;
+            }
+            (ConnectionState::Open, None) => {
+                self.local.transaction.fail();
+                io.env.services.metrics.unknown_commands.increment();
+                checks::unknown_command(args)
+            }
+            (ConnectionState::Aborted, _) => RequestError::Loading(
+                "not executed, because it may depend on an earlier command that failed; reconnect and retry"
+                    .into(),
+            ),
+            (ConnectionState::Closing, _) => return None,
+        };
+        self.pending.push(Pending::Rejected(error));
+        None
+    }
+
+    fn reject(&mut self, spec: &CommandSpec, error: RequestError, env: Env<'_>) {
+        env.services.metrics.commands[spec.index].failed.increment();
+        self.pending.push(Pending::Rejected(error));
+    }
+
+    /// Adds the command to the batch, or runs its handler.
+    async fn dispatch(&mut self, call: Call, io: &mut Io<'_>) -> bool {
+        let (env, args) = (io.env, io.args(call.position));
+        let run = env.table.resolve(env, call.spec, args);
         if let Run::Group(operation) = run {
-            return self.take_for_group(operation, index, at, Answer::Group, turn).await;
+            return self.add_to_batch(call, operation, Pending::Batched, io).await;
         }
-        if row.flags.has(Flags::BLOCKING)
-            && self.burst.has_writes()
-            && let Some(operation) =
-                blocking::early_attempt(turn.shared, turn.session, turn.client.socket(), args)
+        if call.spec.flags.has(Flags::BLOCKING)
+            && self.batch.has_writes()
+            && let Some(operation) = blocking::early_attempt(env, io.session, io.stream.socket(), args)
         {
-            return self.take_for_group(operation, index, at, Answer::Attempt, turn).await;
+            return self.add_to_batch(call, operation, Pending::Attempt, io).await;
         }
-        if !self.finish(turn).await {
+        if !self.flush(io).await {
             return false;
         }
-        self.carry_out(row, run, args, turn).await;
-        turn.shared.show(turn.session, row, args);
-        self.answer_here(index, args, turn);
+        self.run_handler(call, run, io).await;
+        env.services.monitors.observe(io.session, call.spec, args);
         true
     }
 
-    /// Takes in a command that a group carries out, behind others of its kind.
-    async fn take_for_group(
+    async fn add_to_batch(
         &mut self,
+        call: Call,
         operation: &Operation,
-        index: usize,
-        at: usize,
-        answer: fn(Asked) -> Answer,
-        turn: &mut Turn<'_>,
+        pending: fn(Call, usize) -> Pending,
+        io: &mut Io<'_>,
     ) -> bool {
-        let args = turn.command(at);
-        let (kind, keys) = if operation.is_write() {
-            (Kind::Writes, 0)
-        } else {
-            (Kind::Reads, operation.command.keys.of(args).count())
-        };
-        if kind != self.kind || self.keys + keys > MAX_READ_KEYS {
-            if !self.finish(turn).await {
-                return false;
-            }
-            self.kind = kind;
-        }
-        self.keys += keys;
-        turn.shared.gate.wait_for_command(operation, args.len(), turn.shared.settings.request_timeout).await;
-        turn.shared.show(turn.session, &COMMANDS[index], args);
-        let asked = self.ask(operation, args, turn).map(|group| Asked { group, index, at });
-        if asked.is_err() {
-            turn.shared.metrics.commands[index].failed.increment();
-        }
-        self.asked.push(asked.map_or_else(Answer::Refused, answer));
-        true
-    }
-
-    /// Notes what a command reads before it does, for a client that keeps copies of values.
-    fn track(&mut self, row: &Row, args: Args<'_>, turn: &mut Turn<'_>) {
-        let is_queued = self.transaction.takes(row);
-        if is_queued {
-            self.transaction.note_reads(turn.session, row, args);
-        } else if row.name == "exec" {
-            turn.shared.note_reads(turn.session, self.transaction.reads());
-        } else if turn.session.tracking.is_some_and(Choice::keeps_reads) {
-            turn.shared.note_reads(turn.session, read_keys(row, args));
-        }
-        if let Some(choice) = turn.session.tracking.as_mut().filter(|_| !is_queued) {
-            // What `CLIENT CACHING` says holds for all of a transaction.
-            choice.is_exception &= ["client", "multi"].contains(&row.name);
-        }
-    }
-
-    /// Has this node answer a command; the reply is left in `reply`.
-    async fn carry_out(&mut self, row: &Row, run: Run, args: Args<'_>, turn: &mut Turn<'_>) {
-        let may_wait = row.flags.has(Flags::BLOCKING);
-        if may_wait {
-            // The client should have the answers before it now. What is wrong with the socket is found when the rest is written.
-            let _ = turn.answers.write_to(turn.client);
-        }
-        let (resp3, line) = (turn.session.resp3, Arc::clone(&turn.session.line));
-        // A copy that a client keeps must not get there behind the news that it has changed.
-        let waits_alone = row.flags.has(Flags::READONLY) && turn.session.tracking.is_some();
-        let mut context = Context {
-            shared: turn.shared,
-            session: turn.session,
-            args,
-            transaction: &mut self.transaction,
-            progress: &mut self.progress,
-            client: turn.client.socket(),
-            reply: &mut self.reply,
-            ahead: &mut self.ahead,
-        };
-        let told = match (run, context.progress.refusal()) {
-            (_, Some(refusal)) if !row.flags.has(Flags::STALE) => Err(refusal.to_owned()),
-            (Run::Now(run), _) => run(&mut context),
-            (Run::Later(run), _) if may_wait && !waits_alone => tokio::select! {
-                biased;
-                told = run(&mut context) => told,
-                () = line.outbox.write_meanwhile(resp3, turn.answers, turn.client) => Ok(()),
-            },
-            (Run::Later(run), _) => run(&mut context).await,
-            (Run::Group(_) | Run::Chosen(_), _) => Ok(()),
-        };
-        if may_wait {
-            // That it has waited does not make it slow.
-            self.begin();
-        }
-        match told {
-            Ok(()) if row.changes() => self.progress.change(),
-            Ok(()) => {}
-            Err(error) => {
-                self.reply.clear();
-                write::error(&mut self.reply, &self.progress.tell(error));
-            }
-        }
-    }
-
-    /// Adds a command to the burst; returns its group.
-    fn ask(&mut self, operation: &Operation, args: Args<'_>, turn: &Turn<'_>) -> Result<usize, String> {
-        let (shared, database) = (turn.shared, turn.session.database);
-        if let Some(refusal) = self.progress.refusal() {
-            return Err(refusal.to_owned());
-        }
-        shared.admit(operation, args.len() - 1)?;
-        let group = shared.group_for(operation.command.keys, args, turn.session, self.kind == Kind::Reads)?;
-        match (self.kind, scripts::rights(shared, turn.session, operation)) {
-            (Kind::Reads, None) => {
-                self.burst.queries[group].push(shared.query(operation, database, args.from(1)));
-            }
-            (Kind::Writes, None) => {
-                self.burst.drafts[group].push(shared.draft_of(turn.session, operation, args.from(1)));
-            }
-            (Kind::Reads, Some(rights)) => {
-                self.burst.queries[group].push(shared.query(&op::ASK_AS, database, rights.and(args.from(1))));
-            }
-            (Kind::Writes, Some(rights)) => {
-                self.burst.drafts[group].push(shared.draft_of(
-                    turn.session,
-                    &op::RUN_AS,
-                    rights.and(args.from(1)),
-                ));
-            }
-        }
-        Ok(group)
-    }
-
-    fn answer_here(&mut self, index: usize, args: Args<'_>, turn: &mut Turn<'_>) {
-        let failed = self.reply.first() == Some(&b'-');
-        let elapsed = self.started.elapsed();
-        turn.shared.metrics.commands[index].count(failed, elapsed, 1);
-        turn.shared.note_if_slow(elapsed, args, turn.session);
-        if !self.ahead.is_empty() {
-            turn.session.answer(&mut turn.answers.bytes, &std::mem::take(&mut self.ahead));
-        }
-        turn.answer(&self.reply);
-        self.reply.clear();
-        if self.reply.capacity() > MAX_IDLE_REPLY_BYTES {
-            self.reply = BytesMut::new();
-        }
-    }
-
-    /// Waits for the replies to all commands taken in, which go to the answers in order. False if these have no room for
-    /// all: then it goes on with the others when it is called again.
-    pub(super) async fn finish(&mut self, turn: &mut Turn<'_>) -> bool {
-        if self.answered == 0 {
-            match (&self.asked[..], self.kind) {
-                ([], _) => return true,
-                // Of a burst of one nothing needs to be put in order.
-                (&[Answer::Group(asked)], kind) => {
-                    let reply = match kind {
-                        Kind::Writes => {
-                            self.burst.write_one(turn.shared, &mut self.progress, asked.group).await
-                        }
-                        Kind::Reads => self.burst.query_one(turn.shared, asked.group).await,
-                    };
-                    let failed = self.tell(reply, asked, turn);
-                    let elapsed = self.started.elapsed();
-                    turn.shared.metrics.commands[asked.index].count(failed, elapsed, 1);
-                    turn.shared.note_if_slow(elapsed, turn.command(asked.at), turn.session);
-                    self.asked.clear();
-                    self.keys = 0;
-                    return true;
-                }
-                (_, Kind::Writes) => self.burst.write(turn.shared, &mut self.progress).await,
-                (_, Kind::Reads) => {
-                    for (group, queries) in turn.shared.groups.iter().zip(&self.burst.queries) {
-                        turn.shared.count_forwarded(group, queries.len());
-                    }
-                    self.burst.query(turn.shared).await;
-                }
-            }
-        }
-        self.answer(turn).await
-    }
-
-    async fn answer(&mut self, turn: &mut Turn<'_>) -> bool {
-        let shared = turn.shared;
-        let mut elapsed = self.started.elapsed();
-        let mut alike = Alike::default();
-        while self.answered < self.asked.len() && turn.answers.have_room() {
-            let asked = match &mut self.asked[self.answered] {
-                &mut Answer::Attempt(Asked { group, index, at }) if self.burst.skip_miss(group) => {
-                    // The commands before it count now, not when the wait is over.
-                    alike.count(shared, elapsed);
-                    let (row, args) = (&COMMANDS[index], turn.command(at));
-                    self.carry_out(row, row.run.chosen(shared, args), args, turn).await;
-                    self.answer_here(index, args, turn);
-                    self.answered += 1;
-                    continue;
-                }
-                Answer::Group(asked) | Answer::Attempt(asked) => *asked,
-                Answer::Queued => {
-                    turn.answer(b"+QUEUED\r\n");
-                    self.answered += 1;
-                    continue;
-                }
-                Answer::Refused(error) => {
-                    let error = std::mem::take(error);
-                    self.refuse(error, turn);
-                    self.answered += 1;
-                    continue;
-                }
-            };
-            if self.burst.has_more_to_read(asked.group) {
-                alike.count(shared, elapsed);
-                self.burst.query(shared).await;
-                elapsed = self.started.elapsed();
-            }
-            let reply = self.burst.next_reply(asked.group);
-            let failed = self.tell(reply, asked, turn);
-            shared.note_if_slow(elapsed, turn.command(asked.at), turn.session);
-            if (alike.index, alike.failed) != (asked.index, failed) {
-                alike.count(shared, elapsed);
-                alike = Alike { index: asked.index, failed, commands: 0 };
-            }
-            alike.commands += 1;
-            self.answered += 1;
-        }
-        alike.count(shared, elapsed);
-        if self.answered < self.asked.len() {
+        let (env, args, is_write) = (io.env, io.args(call.position), operation.is_write());
+        let read_keys = if is_write { 0 } else { operation.command.keys.of(args).count() };
+        if (is_write != self.is_write_batch || self.read_keys + read_keys > MAX_READ_KEYS)
+            && !self.flush(io).await
+        {
             return false;
         }
-        self.asked.clear();
-        self.answered = 0;
-        self.keys = 0;
+        self.is_write_batch = is_write;
+        self.read_keys += read_keys;
+        env.coordinator.wait_until_ready(operation, args.len() - 1).await;
+        env.services.monitors.observe(io.session, call.spec, args);
+        let caller = env.caller(io.session);
+        match self.local.retry.check().and_then(|()| env.coordinator.accept(caller, operation, args)) {
+            Ok(group) => {
+                if env.cluster.replicas[group].metrics().is_leader.get() == 0 {
+                    env.services.metrics.forwarded.increment();
+                }
+                self.batch.push(group, env.coordinator.encode(caller, operation, args.from(1)));
+                self.pending.push(pending(call, group));
+            }
+            Err(error) => self.reject(call.spec, error, env),
+        }
         true
     }
 
-    /// Writes a reply; says whether the command has failed.
-    fn tell(&mut self, reply: Reply, asked: Asked, turn: &mut Turn<'_>) -> bool {
-        let error = match reply {
-            Ok(reply) => {
-                turn.answer(&reply);
-                return reply.first() == Some(&b'-');
-            }
-            Err(Failure::Told(error) | Failure::NotNow(error)) => error,
-            Err(Failure::Leaving) => {
-                let mut keys = COMMANDS[asked.index].keys.of(turn.command(asked.at));
-                turn.shared.leaving(asked.group, keys.next().unwrap_or_default(), turn.session.door)
-            }
+    /// Runs a command on this node, and writes its reply.
+    async fn run_handler(&mut self, Call { spec, position }: Call, run: Run, io: &mut Io<'_>) {
+        let (env, args, may_block) = (io.env, io.args(position), spec.flags.has(Flags::BLOCKING));
+        // An invalidation must not overtake the value that it invalidates.
+        let forwards_pushes =
+            may_block && !(spec.flags.has(Flags::READONLY) && io.session.tracking.is_some());
+        if may_block {
+            io.try_flush();
+        }
+        let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));
+        let (local, reply, socket) = (&mut self.local, &mut self.handler_reply, io.stream.socket());
+        let mut context =
+            Context { env, session: io.session, local, socket, spec, args, subcommand: "", reply };
+        let result = match context.local.retry.check() {
+            Err(error) if !spec.flags.has(Flags::STALE) => Err(error),
+            _ if forwards_pushes => tokio::select! {
+                biased;
+                result = context.call(run) => result,
+                () = handle.outbox.forward(resp3, io.replies, io.stream) => Ok(()),
+            },
+            _ => context.call(run).await,
         };
-        self.refuse(error, turn);
+        if may_block {
+            // Time spent blocked is not latency.
+            self.restart_timer();
+        }
+        if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
+            self.local.retry.record_write();
+        }
+        if !self.local.pushes.is_empty() {
+            io.session.write(&mut io.replies.bytes, &std::mem::take(&mut self.local.pushes));
+        }
+        let failed = result.is_err() || write::is_error(&self.handler_reply);
+        match result {
+            Ok(()) => io.reply(&self.handler_reply),
+            Err(error) => self.write_error(error, io),
+        }
+        self.handler_reply.clear();
+        if self.handler_reply.capacity() > MAX_IDLE_REPLY_BYTES {
+            self.handler_reply = BytesMut::new();
+        }
+        let elapsed = self.started.elapsed();
+        env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
+        env.services.slow_log.observe(elapsed, args, io.session);
+    }
+
+    /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up; the next
+    /// call continues from there.
+    pub(super) async fn flush(&mut self, io: &mut Io<'_>) -> bool {
+        let env = io.env;
+        match self.pending[..] {
+            [] => return true,
+            _ if self.answered > 0 => {}
+            [Pending::Batched(call, group)] => {
+                let result = self.batch.submit_single(env.coordinator, group).await;
+                if self.is_write_batch && result.as_ref().err().is_none_or(Failure::may_have_executed) {
+                    self.local.retry.record_write();
+                }
+                let elapsed = self.started.elapsed();
+                let failed = self.write_result(call, group, result, elapsed, io);
+                env.services.metrics.commands[call.spec.index].count(failed, elapsed, 1);
+                self.answered = 1;
+            }
+            // The outcomes of all writes are known before the client sees any error.
+            _ if self.is_write_batch && self.batch.submit_writes(env.cluster).await => {
+                self.local.retry.record_write();
+            }
+            _ => {}
+        }
+        if self.answered < self.pending.len() && !self.write_pending(io).await {
+            return false;
+        }
+        self.pending.clear();
+        (self.answered, self.read_keys) = (0, 0);
         true
     }
 
-    fn refuse(&mut self, error: String, turn: &mut Turn<'_>) {
-        let len = turn.answers.bytes.len();
-        write::error(&mut turn.answers.bytes, &self.progress.tell(error));
-        turn.session.mute(&mut turn.answers.bytes, len);
+    async fn write_pending(&mut self, io: &mut Io<'_>) -> bool {
+        let env = io.env;
+        let (mut elapsed, mut streak) = (self.started.elapsed(), Streak::default());
+        while self.answered < self.pending.len() && io.replies.has_capacity() {
+            let pending = std::mem::replace(&mut self.pending[self.answered], Pending::Queued);
+            self.answered += 1;
+            match pending {
+                Pending::Queued => io.reply(b"+QUEUED\r\n"),
+                Pending::Rejected(error) => self.write_error(error, io),
+                Pending::Batched(call, group) | Pending::Attempt(call, group) => {
+                    if self.batch.needs_reads(group) {
+                        streak.count(env, elapsed);
+                        self.batch.submit_reads(env.cluster).await;
+                        elapsed = self.started.elapsed();
+                    }
+                    let result = self.batch.next_result(group);
+                    if matches!(pending, Pending::Attempt(..)) && is_miss(&result) {
+                        // The commands before it are counted now, not after it has blocked.
+                        streak.count(env, elapsed);
+                        self.run_handler(call, env.table.resolve(env, call.spec, io.args(call.position)), io)
+                            .await;
+                        continue;
+                    }
+                    let outcome = (call.spec.index, self.write_result(call, group, result, elapsed, io));
+                    if streak.outcome != outcome {
+                        streak.count(env, elapsed);
+                        streak.outcome = outcome;
+                    }
+                    streak.calls += 1;
+                }
+            }
+        }
+        streak.count(env, elapsed);
+        self.answered == self.pending.len()
+    }
+
+    /// Returns whether the command failed.
+    fn write_result(
+        &mut self,
+        call: Call,
+        group: usize,
+        result: Result<Bytes, Failure>,
+        elapsed: Duration,
+        io: &mut Io<'_>,
+    ) -> bool {
+        let args = io.args(call.position);
+        io.env.services.slow_log.observe(elapsed, args, io.session);
+        match result {
+            Ok(reply) => {
+                io.reply(&reply);
+                write::is_error(&reply)
+            }
+            Err(failure) => {
+                let (key, listener) =
+                    (call.spec.keys.of(args).next().unwrap_or_default(), io.session.endpoints.listener);
+                self.write_error(io.env.coordinator.explain_for(&failure, group, key, listener), io);
+                true
+            }
+        }
+    }
+
+    fn write_error(&mut self, error: RequestError, io: &mut Io<'_>) {
+        let error = self.local.retry.filter(error);
+        if io.session.take_reply_permission() {
+            write::error(&mut io.replies.bytes, &error.to_string());
+        }
+    }
+}
+
+/// Whether a blocking command has popped nothing, and should block.
+fn is_miss(result: &Result<Bytes, Failure>) -> bool {
+    result.as_ref().map_or_else(Failure::is_transient_write, |reply| matches!(Reply::of(reply), Reply::Null))
+}
+
+/// Consecutive calls of one command with the same outcome, which update the shared counters once.
+#[derive(Default)]
+struct Streak {
+    /// The command's index, and whether the calls failed.
+    outcome: (usize, bool),
+    calls: u64,
+}
+
+impl Streak {
+    fn count(&mut self, env: Env<'_>, elapsed: Duration) {
+        if self.calls > 0 {
+            let (index, failed) = self.outcome;
+            env.services.metrics.commands[index].count(failed, elapsed, std::mem::take(&mut self.calls));
+        }
     }
 }

@@ -1,7 +1,7 @@
-//! A client's socket, with what has come over it and is not carried out yet, and the answers that are not written yet.
+//! A client's socket with its input and output buffers.
 //!
-//! Both go on at once. A client may send a long pipeline before it reads any answer: if its commands were left in the
-//! socket until their answers are written, both sides would wait for each other for ever.
+//! Reading and writing proceed together. A client may send a long pipeline before it reads any reply; if the
+//! server stopped reading until its replies were written, both sides would deadlock.
 
 use std::{
     future::{pending, poll_fn},
@@ -14,124 +14,102 @@ use std::{
 use bytes::{Buf, BytesMut};
 use paxos_transports::tcp::Stream;
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    time::{Instant, timeout_at},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, Ready},
+    net::TcpStream,
+    time::{Instant, sleep, timeout_at},
 };
 
-use super::{
-    Session, Shared,
-    answers::{Answers, MAX_IDLE_BUFFER_BYTES},
-    pipeline::Turn,
-};
-use crate::resp::Parser;
+use crate::services::clients::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer};
 
-/// What a connection reads at once at first, and at the most, in bytes.
-const READ_BYTES: std::ops::RangeInclusive<usize> = (8 << 10)..=(64 << 10);
-/// A client that has to read, because too much waits for it or its connection ends, may do nothing for so long.
-pub(super) const MAX_STANDSTILL: Duration = Duration::from_secs(5);
-/// A client that sends nothing for so long has heard that its connection ends.
-const FAREWELL_PAUSE: Duration = Duration::from_millis(500);
-/// No farewell takes longer, however much the client goes on sending.
-const MAX_FAREWELL: Duration = Duration::from_secs(30);
+/// The size of a read starts at the minimum, and grows while reads fill it.
+const MIN_READ_BYTES: usize = 8 << 10;
+const MAX_READ_BYTES: usize = 64 << 10;
+/// A client that must read, because its buffers are full or its connection is closing, may stall this long.
+pub(super) const MAX_STALL: Duration = Duration::from_secs(5);
+/// After the server's FIN, the socket is closed once the client has been silent this long ...
+const LINGER: Duration = Duration::from_millis(500);
+/// ... and at the latest after this long.
+const MAX_LINGER: Duration = Duration::from_secs(30);
+/// How often a blocked client with unread commands is checked for a closed connection.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What has happened at a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// Something has come, or the end of it.
+    /// Data or the end of the stream has arrived.
     Read,
-    /// Some answers are written, and there is room for more.
+    /// Replies were written.
     Written,
-    /// Another task wants something of this connection.
-    Called,
+    /// Another task has woken the connection.
+    Woken,
 }
 
-/// A client's socket.
 #[derive(Debug)]
 pub(super) struct Socket {
-    stream: Stream,
-    /// What has come and waits to be carried out.
-    pub(super) requests: BytesMut,
-    pub(super) answers: Answers,
+    pub(super) stream: Stream,
+    pub(super) input: BytesMut,
+    pub(super) replies: ReplyBuffer,
     read_bytes: usize,
-    /// How large the buffer of `requests` has grown.
+    /// The largest capacity that `input` has had.
     allocated: usize,
-    /// The client sends nothing more.
-    pub(super) is_at_end: bool,
-    /// Nothing had come yet when the last exchange began.
-    pub(super) has_waited: bool,
+    pub(super) is_eof: bool,
+    /// No input was available when the last [`exchange`](Self::exchange) began.
+    pub(super) was_idle: bool,
 }
 
 impl Socket {
     pub(super) fn new(stream: Stream) -> Self {
+        let (input, replies) = Default::default();
         Self {
             stream,
-            requests: BytesMut::new(),
-            answers: Answers::default(),
-            read_bytes: *READ_BYTES.start(),
+            input,
+            replies,
+            read_bytes: MIN_READ_BYTES,
             allocated: 0,
-            is_at_end: false,
-            has_waited: false,
+            is_eof: false,
+            was_idle: false,
         }
     }
 
-    /// What a connection needs to carry out what has come.
-    pub(super) fn turn<'a>(
-        &'a mut self,
-        shared: &'a Shared,
-        session: &'a mut Session,
-        parser: &'a Parser,
-    ) -> Turn<'a> {
-        let Self { stream, requests, answers, .. } = self;
-        Turn { shared, session, parser, requests, answers, client: stream }
-    }
-
-    /// Whether all that has come is carried out, and the answers are written.
     pub(super) fn is_empty(&self) -> bool {
-        self.requests.is_empty() && self.answers.bytes.is_empty()
+        self.input.is_empty() && self.replies.bytes.is_empty()
     }
 
-    /// How much waits because the client does not read: answers, and the commands behind them.
-    pub(super) fn waiting_bytes(&self) -> usize {
-        match self.answers.bytes.len() {
+    /// What is buffered because the client does not read: replies, and the commands behind them.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        match self.replies.bytes.len() {
             0 => 0,
-            answers => answers + self.requests.len(),
+            replies => replies + self.input.len(),
         }
     }
 
-    /// Decides anew how long the answers may grow. What waits takes the less memory the more of it has the smaller form:
-    /// of commands that store something the answers do, of commands that read the commands themselves.
-    pub(super) fn make_room(&mut self) {
-        self.answers.make_room(self.requests.len());
-    }
-
-    /// Forgets requests that have been carried out, and gives memory back that is much more than a client needs as a rule.
-    pub(super) fn forget(&mut self, bytes: usize) {
-        self.requests.advance(bytes);
-        if self.requests.is_empty() && self.allocated > MAX_IDLE_BUFFER_BYTES {
-            self.requests = BytesMut::new();
+    /// Drops executed commands from the input, and releases an oversized buffer.
+    pub(super) fn consume(&mut self, bytes: usize) {
+        self.input.advance(bytes);
+        if self.input.is_empty() && self.allocated > MAX_IDLE_BUFFER_BYTES {
+            self.input = BytesMut::new();
             self.allocated = 0;
         }
     }
 
-    /// Writes the answers that go at once.
-    pub(super) fn write(&mut self) -> io::Result<()> {
-        self.answers.write_to(&self.stream)
+    pub(super) fn try_flush(&mut self) -> io::Result<()> {
+        self.replies.try_flush(&self.stream)
     }
 
-    /// Writes answers and reads, with room for so many bytes more than usual; `None`: without reading. Returns when
-    /// something has happened; answers that are written count if the next command `is_held_up` by them, or if nothing is
-    /// read. `called` ends when another task wants something. Nothing is lost when this is dropped.
+    /// Writes replies and reads input until something happens. It is cancel safe.
+    ///
+    /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. Writing ends the call only
+    /// if nothing is being read, or if the next command `is_stalled` by the replies.
     pub(super) async fn exchange(
         &mut self,
         wanted_bytes: Option<usize>,
-        is_held_up: bool,
-        mut called: Pin<&mut impl Future<Output = ()>>,
+        is_stalled: bool,
+        mut wakeup: Pin<&mut impl Future<Output = ()>>,
     ) -> io::Result<Event> {
-        let wanted_bytes = wanted_bytes.filter(|_| !self.is_at_end);
-        self.has_waited = false;
+        let wanted_bytes = wanted_bytes.filter(|_| !self.is_eof);
+        self.was_idle = false;
         poll_fn(|context| {
-            let is_written = self.poll_write(context)?;
-            if is_written && (wanted_bytes.is_none() || (is_held_up && self.answers.have_room())) {
+            let has_written = self.poll_write(context)?;
+            if has_written && (wanted_bytes.is_none() || (is_stalled && self.replies.has_capacity())) {
                 return Poll::Ready(Ok(Event::Written));
             }
             if let Some(wanted_bytes) = wanted_bytes
@@ -139,60 +117,68 @@ impl Socket {
             {
                 return Poll::Ready(read.map(|()| Event::Read));
             }
-            self.has_waited = true;
-            called.as_mut().poll(context).map(|()| Ok(Event::Called))
+            self.was_idle = true;
+            wakeup.as_mut().poll(context).map(|()| Ok(Event::Woken))
         })
         .await
     }
 
-    /// Whether anything could be written.
+    /// Returns whether anything was written.
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        let mut is_written = false;
-        while !self.answers.bytes.is_empty() {
-            match Pin::new(&mut self.stream).poll_write(context, &self.answers.bytes) {
-                Poll::Pending => break,
-                Poll::Ready(written) => self.answers.have_left(written?)?,
-            }
-            is_written = true;
+        let mut has_written = false;
+        while !self.replies.bytes.is_empty()
+            && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(context, &self.replies.bytes)
+        {
+            self.replies.consume(written?)?;
+            has_written = true;
         }
-        Ok(is_written)
+        Ok(has_written)
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>, wanted_bytes: usize) -> Poll<io::Result<()>> {
-        self.requests.reserve(wanted_bytes.max(self.read_bytes));
-        self.allocated = self.allocated.max(self.requests.capacity());
-        let read = pin!(self.stream.read_buf(&mut self.requests)).poll(context);
+        self.input.reserve(wanted_bytes.max(self.read_bytes));
+        self.allocated = self.allocated.max(self.input.capacity());
+        let read = pin!(self.stream.read_buf(&mut self.input)).poll(context);
         read.map_ok(|read| {
-            self.is_at_end = read == 0;
+            self.is_eof = read == 0;
             if read >= self.read_bytes {
-                self.read_bytes = (self.read_bytes * 4).min(*READ_BYTES.end());
+                self.read_bytes = (self.read_bytes * 4).min(MAX_READ_BYTES);
             }
         })
     }
 
-    /// Writes the last answers and tells the client that nothing more comes. What it still sends is read and dropped: a
-    /// socket that is closed with something unread in it is reset, and answers that are on their way may be lost.
-    pub(super) async fn part(&mut self) -> io::Result<()> {
-        let end = Instant::now() + MAX_FAREWELL;
-        let mut is_told = false;
+    /// Writes the last replies and sends FIN. Further input is read and discarded: closing a socket with unread
+    /// data resets the connection, which can destroy replies in flight.
+    pub(super) async fn close(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + MAX_LINGER;
+        let mut is_shut_down = false;
         loop {
-            self.requests.clear();
-            if !is_told && self.answers.bytes.is_empty() {
-                // If the client is gone nobody needs to be told.
+            self.input.clear();
+            if !is_shut_down && self.replies.bytes.is_empty() {
+                // This fails only if the client is already gone.
                 let _ = self.stream.shutdown().await;
-                is_told = true;
+                is_shut_down = true;
             }
-            if is_told && self.is_at_end {
+            if is_shut_down && self.is_eof {
                 return Ok(());
             }
-            let pause = if is_told { FAREWELL_PAUSE } else { MAX_STANDSTILL };
-            let mut nobody_calls = pending();
-            let exchange = self.exchange(Some(0), true, Pin::new(&mut nobody_calls));
-            match timeout_at(end.min(Instant::now() + pause), exchange).await {
+            let limit = deadline.min(Instant::now() + if is_shut_down { LINGER } else { MAX_STALL });
+            match timeout_at(limit, self.exchange(Some(0), true, pin!(pending()))).await {
                 Ok(event) => event?,
-                Err(_) if is_told => return Ok(()),
-                Err(late) => return Err(late.into()),
+                Err(_) if is_shut_down => return Ok(()),
+                Err(elapsed) => return Err(elapsed.into()),
             };
         }
+    }
+}
+
+/// Waits until the client has closed its end of the connection, without consuming input.
+pub(super) async fn closed_by_peer(socket: &TcpStream) {
+    while let Ok(1..) = socket.peek(&mut [0]).await {
+        // The FIN is behind unread data.
+        if socket.ready(Interest::READABLE).await.is_ok_and(Ready::is_read_closed) {
+            return;
+        }
+        sleep(CLOSE_POLL_INTERVAL).await;
     }
 }

@@ -4,6 +4,8 @@
 //! Allocations are counted from the client's socket through three nodes and back, all on one thread. A lone
 //! command pays for every task that it wakes, while batched commands share that cost.
 
+#![allow(deprecated, reason = "`Node` would run on other threads, whose allocations are not counted")]
+
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use allocation_counter::measure;

@@ -12,7 +12,7 @@ use std::{
 
 use fastrand::Rng;
 use kvstore::{
-    client::{Client, ClientError},
+    net::{Client, ClientError},
     resp::Value as Reply,
 };
 use paxos::testing::linearizability::Operation;
@@ -108,7 +108,7 @@ pub(crate) fn told(reply: Result<Reply, ClientError>) -> Told {
             "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Told::Refused,
             "UNKNOWN" => return Told::Unknown,
             // A node went down before it could report its supported cluster version.
-            "ERR" if text.contains("is refused until all nodes know it") => return Told::Refused,
+            "ERR" if text.contains("is not available until all nodes support it") => return Told::Refused,
             _ => {}
         }
     }

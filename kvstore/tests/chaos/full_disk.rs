@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore::client::Client;
+use kvstore::net::Client;
 use tokio::time::{sleep, timeout};
 
 use crate::{

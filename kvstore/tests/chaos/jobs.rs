@@ -12,7 +12,7 @@ use std::{
 };
 
 use fastrand::Rng;
-use kvstore::{client::Client, resp::Value};
+use kvstore::{net::Client, resp::Value};
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::clients::{Told, told};

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore::{client::Client, server::Report};
+use kvstore::{admin::Report, net::Client};
 use kvstore_testkit::{free_ports, kvstore, missing, signal};
 
 use crate::links::Links;

@@ -56,7 +56,7 @@ fn below_the_free_disk_limit_clients_can_only_read_and_delete() {
     let mut connection = cluster.connect(1);
     assert_eq!(eventually_refused(&mut connection, "more"), "MISCONF");
     let error = set(&mut connection, "more", 10).expect_err("the disk counts as full").to_string();
-    assert!(error.contains("the disk of node 1 has") && error.contains("Free space"), "{error}");
+    assert!(error.contains("the disk of node 1 is full") && error.contains("Free up space"), "{error}");
     let found: String = cmd("GET").arg("key").query(&mut connection).expect("reads still work");
     assert_eq!(found, "x".repeat(10));
     let deleted: usize = cmd("DEL").arg("key").query(&mut connection).expect("deletes still work");

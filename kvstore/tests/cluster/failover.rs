@@ -244,7 +244,7 @@ fn a_node_that_has_left_one_group_serves_the_others_and_does_not_redirect() {
     eventually("the node knows that it has left", || {
         let reply = text(&ask(port, "GET foo"));
         assert!(!reply.starts_with("-MOVED"), "{reply}");
-        if reply.starts_with("-LOADING this node is removed from group 1") { Ok(()) } else { Err(reply) }
+        if reply.starts_with("-LOADING this node was removed from group 1") { Ok(()) } else { Err(reply) }
     });
     assert_eq!(text(&ask(port, "SET bar 1")), "+OK\r\n");
 }

@@ -120,7 +120,7 @@ fn a_clone_of_a_node_is_rejected_and_the_original_keeps_running() {
     for node in 1..=3 {
         eventually("the members report the duplicate", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
-            let told = format!("another process runs as node {copied}, on a copy of its disk");
+            let told = format!("another process runs as node {copied} on a copy of its disk");
             let log = cluster.log(node);
             let is_told = status["alarms"].to_string().contains(&told) && log.contains("duplicate node");
             if is_told { Ok(()) } else { Err(format!("{status} {log}")) }
@@ -249,8 +249,9 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
         eventually("the node warns about possible data loss", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
             let alarms = status["alarms"].to_string();
-            let is_told =
-                [alarms, cluster.log(node)].iter().all(|text| text.contains("that data is on node 3 only"));
+            let is_told = [alarms, cluster.log(node)]
+                .iter()
+                .all(|text| text.contains("that data exists only on node 3"));
             if is_told { Ok(()) } else { Err(status.to_string()) }
         });
     }

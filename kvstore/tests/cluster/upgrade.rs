@@ -295,7 +295,7 @@ fn rolled_back_under_load(storage: &str) {
     for node in 1..=3 {
         cluster.replace(node, new, if node == 3 { &["--hold-level"] } else { &[] });
     }
-    cluster.refuses(1, &getdel("key1"), "node 3 holds the level (--hold-level)");
+    cluster.refuses(1, &getdel("key1"), "node 3 runs with --hold-level");
     let () = cluster.ask(2, cmd("KV.SNAPSHOT").arg("SAVE"));
     for node in 1..=3 {
         cluster.replace(node, &released, &[]);

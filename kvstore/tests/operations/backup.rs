@@ -373,7 +373,7 @@ fn concurrent_backups_are_limited() {
     clients.iter_mut().for_each(|client| assert!(begin(client).expect("a backup").contains("taken_at")));
     let mut next = cluster.connect(1);
     let refused = begin(&mut next).expect_err("the limit is exceeded").to_string();
-    assert!(refused.contains("4 backups are being taken"), "{refused}");
+    assert!(refused.contains("4 backups are already running"), "{refused}");
     clients.pop();
     eventually("disconnecting the client ends its backup", || begin(&mut next));
 }

@@ -43,6 +43,6 @@ fn the_deployment_guide_works_as_written() {
     let said = String::from_utf8_lossy(&output.stdout);
     let logs = [1, 2, 3].map(|id| fs::read_to_string(directory.path().join(format!("db{id}/log"))));
     assert!(output.status.success(), "{said}\n{}\n{logs:#?}", String::from_utf8_lossy(&output.stderr));
-    assert!(said.contains("all 3 voters answer, 1 may fail"), "{said}");
+    assert!(said.contains("3 of 3 voters are up, 1 failure is tolerated"), "{said}");
     assert!(said.lines().any(|line| line == "yes"), "the restored cluster has the value: {said}");
 }

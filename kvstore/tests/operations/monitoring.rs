@@ -126,7 +126,8 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--cluster-id", "<img src=x>"]);
     let Some(page) = browsed(cluster.http[1]) else { return };
     assert!(
-        page.contains("All 3 voters answer, 1 may fail.") && page.contains("cluster &lt;img src=x&gt;"),
+        page.contains("3 of 3 voters are up, 1 failure is tolerated.")
+            && page.contains("cluster &lt;img src=x&gt;"),
         "{page}"
     );
     for port in &cluster.resp {
@@ -134,7 +135,11 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
     }
     cluster.kill(3);
     let page = browsed(cluster.http[0]).unwrap_or_default();
-    for text in [">The cluster works, no other may fail.<", ">Start node 3.<", "does not answer: "] {
+    for text in [
+        ">Degraded, 2 of 3 voters are up and one more failure stops writes.<",
+        ">Start node 3.<",
+        "unreachable: ",
+    ] {
         assert!(page.contains(text), "{text}: {page}");
     }
     // The label shown before each cell on narrow screens.

@@ -129,7 +129,7 @@ fn a_stopping_node_reports_it_and_answers_the_commands_it_has_read() {
     until("/metrics", "\nkvstore_parked_requests 1\n");
     // The connection may close without a reply.
     let _ = redis::cmd("SHUTDOWN").exec(&mut cluster.connect(1));
-    assert_eq!(until("/readyz?verbose", "told to stop"), 503);
+    assert_eq!(until("/readyz?verbose", "shutting down"), 503);
     assert_eq!(until("/livez", "ok"), 200);
     let mut reply = String::new();
     client.read_to_string(&mut reply).expect("a reply followed by EOF");

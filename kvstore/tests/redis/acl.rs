@@ -57,7 +57,7 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
         let mut other = client(&cluster, 3, "app:s3cret@").map_err(|error| error.to_string())?;
         ask(&mut other, "SET app:2 x").map_or_else(|_| Ok(()), |set| Err(format!("{set:?}")))
     });
-    assert!(ask(&mut app, "EXEC").unwrap_err().contains("rights have changed"));
+    assert!(ask(&mut app, "EXEC").unwrap_err().contains("permissions have changed"));
     ask(&mut admin, "ACL SETUSER app +set").unwrap();
     let killed = ask(&mut admin, "CLIENT KILL USER nobody").unwrap();
     assert_eq!(killed, redis::Value::Int(0));
@@ -180,9 +180,6 @@ fn the_cli_never_prints_a_password() {
     let help = help.env("KVSTORE_ENDPOINTS", "redis://app:hunter2@127.0.0.1:1").output().unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
     assert!(help.contains("KVSTORE_ENDPOINTS") && !help.contains("hunter2"), "{help}");
-    for half in "redis://app:hun,ter2@127.0.0.1:1".split(',') {
-        assert_eq!(kvstore::client::shown(half), "(an address with a login)");
-    }
 }
 
 #[test]

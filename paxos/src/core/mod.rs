@@ -137,7 +137,8 @@ use self::{
 };
 use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
 
-#[doc(hidden)] // renamed to `LogHash`
+#[doc(hidden)]
+#[deprecated(since = "0.2.1", note = "renamed to `LogHash`")]
 pub type Checkpoint = LogHash;
 
 #[doc(hidden)]

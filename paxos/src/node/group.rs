@@ -390,7 +390,8 @@ impl Group {
         self.0.notify(Event::NotifyPromptly(nodes));
     }
 
-    #[doc(hidden)] // renamed to `notify_promptly`
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `notify_promptly`")]
     pub fn hurry_to(&self, nodes: Vec<NodeId>) {
         self.notify_promptly(nodes);
     }

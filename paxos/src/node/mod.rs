@@ -364,7 +364,8 @@ impl Node {
         peers.into_iter().filter(|peer| self.environment.transport.send(*peer, &message).is_err()).count()
     }
 
-    #[doc(hidden)] // renamed to `broadcast`
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `broadcast`")]
     pub fn send_letter(&self, message: impl Into<Bytes>) -> usize {
         self.broadcast(message)
     }
@@ -375,7 +376,8 @@ impl Node {
         let _ = self.router.peer_message_handler.set(Box::new(handler));
     }
 
-    #[doc(hidden)] // renamed to `on_broadcast`
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `on_broadcast`")]
     pub fn take_letters(&self, take: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
         self.on_broadcast(take);
     }

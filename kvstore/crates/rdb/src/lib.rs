@@ -169,11 +169,6 @@ impl<R: Read> Snapshot<R> {
         self.memory_budget
     }
 
-    #[doc(hidden)] // renamed to `memory_budget`
-    pub const fn room(&self) -> usize {
-        self.memory_budget()
-    }
-
     /// Charges the memory budget for `strings` strings with a total length of `bytes`.
     fn reserve(&mut self, strings: usize, bytes: usize) -> Result<()> {
         /// The memory overhead of each string.

@@ -66,3 +66,11 @@ impl<'a> Args<'a> {
 pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
+
+/// The length at which Redis truncates an argument in an error.
+pub const MAX_EXCERPT_BYTES: usize = 128;
+
+/// An argument as it is quoted in an error.
+pub fn excerpt(argument: &[u8]) -> String {
+    String::from_utf8_lossy(argument.get(..MAX_EXCERPT_BYTES).unwrap_or(argument)).into_owned()
+}

@@ -13,6 +13,6 @@ pub mod parse;
 pub mod value;
 pub mod write;
 
-pub use args::{Args, is};
+pub use args::{Args, MAX_EXCERPT_BYTES, excerpt, is};
 pub use parse::{Limits, Parser, ProtocolError};
 pub use value::Value;

@@ -13,6 +13,18 @@ pub const OK: &[u8] = b"+OK\r\n";
 /// The RESP3 null.
 pub const NULL: &[u8] = b"_\r\n";
 
+/// Whether an encoded reply is an error.
+#[inline]
+pub fn is_error(reply: &[u8]) -> bool {
+    reply.first() == Some(&b'-')
+}
+
+/// Whether encoded output starts with a push message.
+#[inline]
+pub fn is_push(output: &[u8]) -> bool {
+    output.first() == Some(&b'>')
+}
+
 /// Appends a simple string. `text` must not contain line breaks.
 pub fn simple(out: &mut BytesMut, text: &str) {
     out.put_u8(b'+');

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    resp::Value,
-    shards::{HASH_SLOTS, hash_slot},
-};
+use kvstore_engine::{HASH_SLOTS, hash_slot};
+
+use crate::resp::Value;
 
 /// How many random keys are tried before using one of another node. With very few keys, a node may own none.
 const MAX_DRAWS: usize = 1_000;

@@ -10,13 +10,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use kvstore_engine::Replay;
 
 use super::{
     report::printable,
     sink::{Sink, read_snapshot, skip_dangling_pending, unix_millis},
 };
 use crate::{
-    engine::Replay,
     rdb::{self, Key, Snapshot},
     resp::{Value, is, number},
 };

@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use kvstore_engine::HASH_SLOTS;
 
 use super::{connection::Connection, server, sink::Sink, url::Url};
-use crate::{resp::Value, shards::HASH_SLOTS};
+use crate::resp::Value;
 
 /// How many slot ranges a message lists.
 const MAX_LISTED_RANGES: usize = 20;

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
+use kvstore_engine::Kind;
 
 use super::{
     aof::Aof,
@@ -19,7 +20,6 @@ use crate::{
         Reader, Record,
         export::{Contents, Entry, JsonLine},
     },
-    machine::Kind,
     rdb::Snapshot,
     resp::{Limits, Parser},
 };

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Result, anyhow};
 use bytes::BytesMut;
+use kvstore_engine::{DATABASES, hash_slot};
 use tokio::sync::mpsc;
 
 use super::{
@@ -17,13 +18,11 @@ use super::{
 };
 use crate::{
     backup::export::{self, Contents, Entry},
-    machine::DATABASES,
     rdb::{
         Key, Snapshot, Value,
         part::{self, Part},
     },
     resp::{Limits, Parser},
-    shards::hash_slot,
 };
 
 const MAX_BATCH_KEYS: usize = 1_000;

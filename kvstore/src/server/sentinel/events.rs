@@ -1,27 +1,38 @@
 //! Sentinel's events. Each node derives them from its own view and publishes them to its own subscribers.
 
-use std::{collections::BTreeSet, future::pending};
+use std::future::pending;
 
 use paxos::node::PeerEvent;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
-use super::{Instance, Instances, master_names};
-use crate::{net::ListenerKind as Door, server::Shared};
+use super::instances::{Instance, Instances, master_names};
+use crate::{
+    cluster::Cluster,
+    net::ListenerKind,
+    services::{clients::Clients, pubsub::PubSub},
+};
 
 /// A channel, and a message in the format of Redis Sentinel.
 type Event = (&'static str, String);
 
 /// Publishes an event for every change of the master or its replicas. Never returns.
-pub(in crate::server) async fn publish_events(shared: &Shared) {
-    let mut changes = shared.view.subscribe();
-    let mut peer_events = shared.node().map(|node| node.peer_events());
+pub(in crate::server) async fn publish_events(cluster: &Cluster, clients: &Clients, pubsub: &PubSub) {
+    let mut changes = cluster.view.subscribe();
+    let mut peer_events = cluster.peers.node().map(|node| node.peer_events());
     // Plaintext and TLS clients are given different addresses.
-    let mut published = [(Door::Plain, None), (Door::Tls, None)];
+    let mut published = [(ListenerKind::Plain, None), (ListenerKind::Tls, None)];
     loop {
-        for (door, before) in &mut published {
-            let now = Instances::of(shared, *door);
+        for (listener, before) in &mut published {
+            let now = Instances::of(cluster, *listener);
             if let Some(now) = now.as_ref().filter(|now| before.as_ref() != Some(*now)) {
-                publish(shared, *door, before.as_ref(), now);
+                // Client IDs are collected in ascending order.
+                let recipients = clients.collect(|it| (it.endpoints.listener == *listener).then_some(it.id));
+                let is_recipient = |client| recipients.binary_search(&client).is_ok();
+                for (channel, message) in
+                    master_names(cluster).iter().flat_map(|name| events(name, before.as_ref(), now))
+                {
+                    pubsub.deliver_if(is_recipient, false, channel.as_bytes(), message.as_bytes());
+                }
             }
             *before = now;
         }
@@ -39,20 +50,6 @@ async fn next_peer_event(events: Option<&mut Receiver<PeerEvent>>) {
     }
 }
 
-fn publish(shared: &Shared, door: Door, before: Option<&Instances>, now: &Instances) {
-    let mut recipients = BTreeSet::new();
-    shared.clients.for_each(|session| {
-        if session.door == door && session.line.subscriptions.are_there() {
-            recipients.insert(session.id);
-        }
-    });
-    for name in master_names(shared) {
-        for (channel, message) in events(name, before, now) {
-            shared.pubsub.deliver_to(&recipients, channel.as_bytes(), message.as_bytes());
-        }
-    }
-}
-
 /// The events that lead from `before` to `now`.
 fn events(name: &str, before: Option<&Instances>, now: &Instances) -> Vec<Event> {
     let place = |instance: &Instance| format!("{} {}", instance.host, instance.port);
@@ -60,12 +57,12 @@ fn events(name: &str, before: Option<&Instances>, now: &Instances) -> Vec<Event>
     let switch = |old: &Instance| ("+switch-master", format!("{name} {} {}", place(old), place(&now.master)));
     let sdown = |instance: &Instance| if instance.is_down { "+sdown" } else { "-sdown" };
 
-    // A client that was told of no master has subscribed all the same, and does not ask again.
+    // A client that found no master has subscribed anyway, and does not ask again.
     let Some(before) = before else { return vec![switch(&now.master)] };
     let mut events = Vec::new();
     let has_switched = before.master.address() != now.master.address();
     if has_switched {
-        // The election can be over before this node has missed the old master.
+        // The election can be over before this node has noticed that the old master is down.
         let is_lost = |old: &Instance| old.node == before.master.node && old.is_down;
         if !before.master.is_down && now.replicas.iter().any(is_lost) {
             events.push(("+sdown", master(&before.master)));

@@ -1,15 +1,20 @@
 //! The master and its replicas.
 
+use kvstore_engine::NodeAddresses;
 use paxos::NodeId;
 
-use crate::{machine::NodeAddresses, net::ListenerKind as Door, server::Shared};
+use crate::{
+    cluster::{Cluster, Replica, SlotRange},
+    net::ListenerKind,
+    services::clients::{Endpoints, Port},
+};
 
 /// The master name in nearly every client configuration. The cluster's own name works too.
 const DEFAULT_NAME: &str = "mymaster";
 
 /// The names under which clients find the master.
-pub(in crate::server) fn master_names(shared: &Shared) -> Vec<&str> {
-    let mut names = vec![DEFAULT_NAME, &shared.settings.cluster];
+pub(in crate::server) fn master_names(cluster: &Cluster) -> Vec<&str> {
+    let mut names = vec![DEFAULT_NAME, &cluster.settings.cluster];
     names.dedup();
     names
 }
@@ -20,12 +25,12 @@ pub(in crate::server) struct Instance {
     pub(in crate::server) node: NodeId,
     pub(in crate::server) host: String,
     pub(in crate::server) port: String,
-    /// This node does not hear it: "subjectively down", in Sentinel's terms.
+    /// Its heartbeats have timed out: "subjectively down", in Sentinel's terms.
     pub(in crate::server) is_down: bool,
 }
 
 impl Instance {
-    pub(in crate::server) fn new(node: NodeId, addresses: &NodeAddresses, is_down: bool) -> Self {
+    fn new(node: NodeId, addresses: &NodeAddresses, is_down: bool) -> Self {
         let (host, port) = addresses.host_and_port();
         Self { node, host: host.to_owned(), port: port.to_owned(), is_down }
     }
@@ -45,13 +50,26 @@ pub(in crate::server) struct Instances {
 }
 
 impl Instances {
-    /// With the addresses for clients of `door`; `None` if this node names no master.
-    pub(in crate::server) fn of(shared: &Shared, door: Door) -> Option<Self> {
-        let topology = shared.advertised_topology(shared.has_master_per_group(), door);
-        let (master, replicas) = topology.nodes_at(0)?;
+    /// With the addresses for clients of this kind of listener; `None` if this node names no master.
+    pub(in crate::server) fn of(cluster: &Cluster, listener: ListenerKind) -> Option<Self> {
+        let topology = cluster.advertised_topology(cluster.has_master_per_group(), listener);
+        let SlotRange { master, replicas, .. } = topology.range_at(0)?;
         let instance = |node: &NodeId| {
-            Some(Instance::new(*node, topology.addresses.get(node)?, topology.silent.contains(node)))
+            Some(Instance::new(*node, topology.addresses.get(node)?, topology.down.contains(node)))
         };
-        Some(Self { master: instance(&master)?, replicas: replicas.iter().filter_map(instance).collect() })
+        Some(Self { master: instance(master)?, replicas: replicas.iter().filter_map(instance).collect() })
     }
+}
+
+/// The other members, at the kind of port to which the client is connected.
+pub(in crate::server) fn other_sentinels(cluster: &Cluster, client: Endpoints) -> Vec<Instance> {
+    let down = cluster.peers.down();
+    let instance = |node: NodeId| {
+        let data = cluster.directory.addresses(node, client.listener)?;
+        let addresses =
+            if client.port == Port::Data { data } else { cluster.directory.sentinel_address(node)? };
+        Some(Instance::new(node, &addresses, down.contains(&node)))
+    };
+    let members = cluster.replicas.first().into_iter().flat_map(Replica::members);
+    members.filter(|node| *node != cluster.settings.node).filter_map(instance).collect()
 }

@@ -3,10 +3,8 @@
 
 mod events;
 mod instances;
-mod port;
 
 pub(super) use self::{
     events::publish_events,
-    instances::{Instance, Instances, master_names},
-    port::{Port, refusal},
+    instances::{Instance, Instances, master_names, other_sentinels},
 };

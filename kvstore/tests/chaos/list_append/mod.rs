@@ -18,8 +18,8 @@ use std::{
 use bytes::BytesMut;
 use fastrand::Rng;
 use kvstore::{
-    client::{Client, ClientError, command},
-    resp::Value,
+    net::{Client, ClientError},
+    resp::{Value, write::command},
 };
 use tokio::{task::JoinHandle, time::sleep};
 

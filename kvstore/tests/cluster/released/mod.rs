@@ -9,9 +9,8 @@ use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
 
 use bytes::BytesMut;
 use kvstore::{
-    engine::{Machine, Operation, codec, op},
+    engine::{Machine, Operation, codec, op, session_limits},
     resp::Value,
-    server::session_limits,
 };
 use paxos::{
     ClusterId, FileSnapshots, Group, GroupId, Member, Membership, Node, NodeId, Read, sessions::Sessions,

@@ -13,7 +13,8 @@ impl Node {
         self.environment.transport.doubles()
     }
 
-    #[doc(hidden)] // renamed to `duplicates`
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `duplicates`")]
     pub fn doubles(&self) -> Vec<Duplicate> {
         self.duplicates()
     }

@@ -1,0 +1,19 @@
+//! What operators see and do: status reports, health, metrics, and changes of leaders and members.
+
+mod address_check;
+mod health;
+pub(crate) mod leadership;
+pub(crate) mod membership;
+mod outcome;
+mod prometheus;
+mod report;
+pub(crate) mod status;
+mod warnings;
+
+pub use self::{
+    health::{Health, Verdict},
+    outcome::{Outcome, Reason},
+    report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
+};
+pub(crate) use self::{prometheus::prometheus, warnings::log_identity_warnings};
+pub use crate::{cluster::LeaderChange, services::metrics::Second};

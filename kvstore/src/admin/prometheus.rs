@@ -1,0 +1,133 @@
+//! The server's metrics in Prometheus' text format.
+
+use paxos::metrics::{Exposition, Kind};
+
+use crate::{
+    cluster::{Cluster, Replica},
+    output,
+    services::{
+        Services,
+        metrics::{Metrics, process},
+    },
+};
+
+pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String {
+    let Services { metrics, clients, pubsub, tracking, .. } = services;
+    let totals = cluster.totals().await;
+    let mut to = Exposition::default();
+    commands(&mut to, metrics);
+    for (name, help, counter) in [
+        ("kvstore_forwarded_total", "Commands for groups that another node led", &metrics.forwarded),
+        (
+            "kvstore_expired_keys_total",
+            "Expired keys removed from groups that this node leads",
+            &cluster.expiry.removed,
+        ),
+        ("kvstore_authentication_failures_total", "Failed logins", &services.auth.users.failed_logins),
+        (
+            "kvstore_refused_clients_total",
+            "Connections rejected by maxclients or protected mode",
+            &metrics.refused_clients,
+        ),
+        ("kvstore_messages_published_total", "Messages published by this node's clients", &pubsub.published),
+        (
+            "kvstore_messages_delivered_total",
+            "Messages delivered to this node's subscribers",
+            &pubsub.delivered,
+        ),
+        ("kvstore_messages_unsent_total", "Messages not sent to a disconnected or slow node", &pubsub.unsent),
+        (
+            "kvstore_slow_subscribers_total",
+            "Subscribers disconnected for falling behind",
+            &clients.push_limit_disconnects,
+        ),
+        (
+            "kvstore_invalidations_total",
+            "Invalidation messages for client-side caching",
+            &tracking.invalidations,
+        ),
+        (
+            "kvstore_http_evicted_total",
+            "HTTP connections closed in favor of newer ones",
+            &metrics.http_evicted,
+        ),
+    ] {
+        to.family(name, Kind::Counter, help);
+        to.value(&[], counter.get());
+    }
+    to.family("kvstore_log_dropped_lines_total", Kind::Counter, "Log lines that could not be written");
+    to.value(&[], output::errors().dropped());
+
+    let leaderless =
+        cluster.replicas.iter().map(Replica::metrics).filter(|group| group.has_leader.get() == 0);
+    let parked = leaderless.map(|group| group.proposals_pending.get()).sum();
+    let expiring = totals.iter().flatten().map(|totals| totals.expiring_keys).sum();
+    for (name, help, value) in [
+        ("kvstore_connected_clients", "Connected clients", clients.len() as u64),
+        ("kvstore_subscribers", "Clients with a subscription", pubsub.client_count() as u64),
+        ("kvstore_tracking_clients", "Clients with CLIENT TRACKING on", tracking.counts().clients as u64),
+        ("kvstore_max_clients", "The maxclients setting", services.tuning.max_clients.get()),
+        ("kvstore_http_connections", "Open HTTP connections", metrics.http_connections.get()),
+        ("kvstore_stopping", "1 while this node shuts down", metrics.stopping.get()),
+        ("kvstore_level", "The active cluster version", cluster.version.active().0.into()),
+        ("kvstore_parked_requests", "Commands that are waiting for a leader", parked),
+        ("kvstore_expires", "Keys with a TTL in all groups", expiring),
+        ("process_uptime_seconds", "Time since the server started", services.started.elapsed().as_secs()),
+    ] {
+        to.family(name, Kind::Gauge, help);
+        to.value(&[], value);
+    }
+    to.family(
+        "kvstore_clock_offset_seconds",
+        Kind::Gauge,
+        "How far this machine's clock is ahead of the majority",
+    );
+    to.value(&[], cluster.clock.ahead() as f64 / 1000.0);
+
+    let per_group =
+        || cluster.replicas.iter().map(Replica::id).zip(totals.iter().map(|it| it.unwrap_or_default()));
+    to.family("kvstore_keys", Kind::Gauge, "Keys in this node's replica of the group");
+    per_group().for_each(|(group, totals)| to.value(&[("group", &group)], totals.keys));
+    to.family("kvstore_data_bytes", Kind::Gauge, "Size of those keys and their values");
+    per_group().for_each(|(group, totals)| to.value(&[("group", &group)], totals.bytes));
+
+    to.family("kvstore_cluster", Kind::Gauge, "Always 1; the label is the name of the cluster");
+    to.value(&[("cluster", &cluster.settings.cluster)], 1);
+    to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
+    to.value(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
+    services.quota.expose(&mut to);
+    cluster.directory.tls().expose(&mut to);
+    resources(&mut to);
+    to.into_text()
+}
+
+fn commands(to: &mut Exposition, metrics: &Metrics) {
+    let used = || metrics.commands.iter().filter(|command| command.calls() > 0);
+    to.family("kvstore_commands_total", Kind::Counter, "Commands answered");
+    for command in used() {
+        to.value(&[("cmd", &command.name), ("result", &"ok")], command.done.get());
+        to.value(&[("cmd", &command.name), ("result", &"error")], command.failed.get());
+    }
+    to.value(&[("cmd", &"unknown"), ("result", &"error")], metrics.unknown_commands.get());
+    to.family(
+        "kvstore_command_duration_seconds",
+        Kind::Histogram,
+        "Time from reading a command to its reply",
+    );
+    used().for_each(|command| to.histogram(&[("cmd", &command.name)], &command.duration.snapshot()));
+}
+
+fn resources(to: &mut Exposition) {
+    if let Some((open, limit)) = process::open_files() {
+        to.family("process_open_fds", Kind::Gauge, "Open file descriptors");
+        to.value(&[], open);
+        to.family("process_max_fds", Kind::Gauge, "Limit on open file descriptors");
+        to.value(&[], limit);
+    }
+    if let Some((cpu_seconds, resident_bytes)) = process::cpu_seconds().zip(process::resident_bytes()) {
+        to.family("process_cpu_seconds_total", Kind::Counter, "CPU time used");
+        to.value(&[], cpu_seconds);
+        to.family("process_resident_memory_bytes", Kind::Gauge, "Resident memory");
+        to.value(&[], resident_bytes);
+    }
+}

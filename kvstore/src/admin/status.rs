@@ -1,0 +1,177 @@
+//! Collects this node's [`Report`].
+
+use paxos::{
+    GroupId, Member, NodeId, Role,
+    core::{Standing, Status},
+    node::{GroupStatus, Obstacle},
+};
+
+use super::{
+    report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
+    warnings::identity_warnings,
+};
+use crate::{
+    cluster::{Cluster, Replica},
+    net::ListenerKind,
+    services::{Services, metrics::Metrics},
+};
+
+/// A replica that has more slots to apply is not ready.
+const MAX_READY_LAG_SLOTS: u64 = 1024;
+
+/// The groups that have halted on this node, and why. During a shutdown that is expected, and none is listed.
+pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupId, String)> {
+    let replicas = cluster.replicas.iter().filter(|_| metrics.stopping.get() == 0);
+    replicas.filter_map(|replica| Some((replica.id(), replica.halted()?))).collect()
+}
+
+/// The report for a client of this kind of listener.
+pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
+    let (mut groups, mut alarms) = (Vec::new(), Vec::new());
+    for (replica, status) in cluster.replicas.iter().zip(cluster.statuses().await) {
+        alarms.extend(group_alarms(replica, &status).map(|alarm| format!("group {} {alarm}", replica.id())));
+        groups.push(group_report(replica, &status, members(cluster, replica, &status.replica, listener)));
+    }
+    alarms.extend(identity_warnings(cluster));
+    alarms.extend(cluster.directory.tls().alarms());
+    alarms.extend(cluster.clock.alarm());
+    alarms.extend(services.auth.warning());
+    let (settings, usage, stopping) =
+        (&cluster.settings, &services.quota.usage, services.metrics.stopping.get() > 0);
+    Report {
+        node_id: settings.node.0,
+        cluster_id: settings.cluster.clone(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        storage: settings.storage.clone(),
+        level: cluster.version.active().0,
+        level_obstacle: cluster.version.blocker(),
+        uptime_seconds: services.started.elapsed().as_secs(),
+        ready: !stopping && groups.iter().all(|group| group.in_sync),
+        groups,
+        stopping,
+        alarms,
+        resp: cluster.directory.own_addresses(listener).resp,
+        http: settings.addresses.http.clone(),
+        clients: services.clients.len(),
+        data_bytes: cluster.totals().await.iter().flatten().map(|totals| totals.bytes).sum(),
+        disk: (usage.disk_free.get(), usage.disk_used.get()),
+        traffic: services.traffic.recent(),
+        leader_changes: cluster.view.leader_changes(),
+    }
+}
+
+/// Each alarm continues the words "group N".
+fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item = String> {
+    let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
+    let alarms = [
+        status.halted.as_ref().map(|why| format!("has halted: {why}")),
+        status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
+        (replica.metrics().digest_mismatches.get() > 0)
+            .then(|| "has different data here than on another node; rebuild the quarantined node".into()),
+        lacks_snapshot.then(|| "has lost its snapshots, and is fetching one from another node".into()),
+        (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
+        undecided.map(|slot| {
+            format!(
+                "is stuck: too few voters have an intact record of slot {slot}; bring the other voters back with \
+                 their disks"
+            )
+        }),
+    ];
+    alarms.into_iter().flatten()
+}
+
+pub(super) fn members(
+    cluster: &Cluster,
+    replica: &Replica,
+    status: &Status,
+    listener: ListenerKind,
+) -> Vec<MemberReport> {
+    let client_address = |node: NodeId| {
+        let tls = cluster.directory.addresses(node, listener).filter(|_| listener == ListenerKind::Tls);
+        tls.or_else(|| cluster.directory.announced(node)).map(|addresses| addresses.resp)
+    };
+    let report = |member: &Member| {
+        let peer = status.peers.get(&member.node);
+        let is_own_leader = replica.is_leader() && member.node == cluster.settings.node;
+        MemberReport {
+            id: member.node.0,
+            address: member.address.clone(),
+            role: if member.role == Role::Voter { "voter" } else { "learner" }.into(),
+            matched: if is_own_leader { Some(status.last.0) } else { peer.map(|peer| peer.matched.0) },
+            alive: peer.map(|peer| peer.alive).or_else(|| cluster.peers.is_alive(member.node)),
+            resp: client_address(member.node),
+            disk: member.storage.map(|storage| storage.to_string()),
+        }
+    };
+    status.membership.members.iter().map(report).collect()
+}
+
+fn group_report(replica: &Replica, group: &GroupStatus, members: Vec<MemberReport>) -> GroupReport {
+    let status = &group.replica;
+    let ballot = status.leader.unwrap_or(status.promised);
+    let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
+    let standing = match status.standing {
+        Standing::Voter => "voter",
+        Standing::Learner => "learner",
+        Standing::Joining => "joining",
+        Standing::NotAdmitted => "not admitted",
+        Standing::Removed => "removed",
+    };
+    GroupReport {
+        group: status.group.0,
+        is_leader: replica.is_leader(),
+        leader: status.leader.map(|ballot| ballot.node.0),
+        ballot: BallotReport { round: ballot.round, node: ballot.node.0 },
+        standing: standing.into(),
+        halted: group.halted.is_some(),
+        in_sync: sync.in_sync,
+        out_of_sync: sync.obstacle.as_ref().map(describe),
+        chosen: status.chosen.0,
+        applied: group.applied.0,
+        lag: sync.lag_slots,
+        snapshot: status.snapshot.0,
+        fetch: status.fetch.map(|fetch| FetchReport {
+            from: fetch.peer.0,
+            upto: fetch.upto.0,
+            done_bytes: fetch.done_bytes,
+            total_bytes: fetch.total_bytes,
+        }),
+        first_slot: status.trimmed.next().0,
+        last_slot: status.last.0,
+        damaged: status.damaged as u64,
+        repaired: status.repaired,
+        digest: group.digest.map(|digest| format!("{digest:016x}")),
+        hash: (hash.hash != 0)
+            .then(|| HashReport { slot: hash.slot.0, value: format!("{:016x}", hash.hash) }),
+        membership_version: status.membership.version,
+        members,
+    }
+}
+
+/// Why a replica is not in sync, and what to do.
+fn describe(obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Halted(why) => format!("it has halted: {why}"),
+        Obstacle::Stranded(slot) => format!(
+            "it cannot catch up: the other nodes have trimmed their logs up to slot {slot}, and it cannot fetch a \
+             snapshot from them"
+        ),
+        Obstacle::Fetching(fetch) => format!(
+            "it is fetching a snapshot from node {}: {} of {} bytes",
+            fetch.peer, fetch.done_bytes, fetch.total_bytes
+        ),
+        Obstacle::Restoring(slot) => format!("it is restoring the snapshot at slot {slot}"),
+        Obstacle::Standing(Standing::Joining) => {
+            "it has not joined yet: run 'kvstore member add' for this node".into()
+        }
+        Obstacle::Standing(Standing::NotAdmitted) => {
+            "its disk was replaced: it is catching up, and will then vote again".into()
+        }
+        Obstacle::Standing(Standing::Removed) => {
+            "it was removed from the cluster and can be shut down".into()
+        }
+        Obstacle::NoLeader => "it knows no leader".into(),
+        Obstacle::Behind { lag_slots } => format!("it has {lag_slots} slots to apply"),
+        other => format!("{other:?}"),
+    }
+}

@@ -1,0 +1,52 @@
+//! Warnings about node identity: a copied disk, or a cluster that may have been bootstrapped twice.
+
+use std::time::Duration;
+
+use paxos::{Member, NodeId};
+
+use crate::cluster::{Cluster, Replica};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) fn identity_warnings(cluster: &Cluster) -> Vec<String> {
+    let Some(node) = cluster.peers.node() else { return Vec::new() };
+    let duplicates = node.duplicates().into_iter().filter(|duplicate| !duplicate.is_here).map(|duplicate| {
+        format!(
+            "another process runs as node {} on a copy of its disk, at {}; the real node is at {}. The copy is \
+             rejected and does no harm: stop it",
+            duplicate.node, duplicate.copy, duplicate.original
+        )
+    });
+    let absent = cluster.replicas.first().map(absent_initial_members).unwrap_or_default().into_iter().map(|node| {
+        format!(
+            "node {node} has not taken part since this cluster was bootstrapped. If it is new, start it. If the \
+             cluster had data and the other nodes have lost their disks, that data exists only on node {node} and \
+             writes now go to an empty cluster: stop these nodes and recover from node {node}"
+        )
+    });
+    duplicates.chain(absent).collect()
+}
+
+/// Logs each warning when it appears. Never returns.
+pub(crate) async fn log_identity_warnings(cluster: &Cluster) {
+    let mut logged = Vec::new();
+    loop {
+        let warnings = identity_warnings(cluster);
+        for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+            tracing::warn!("{warning}");
+        }
+        logged = warnings;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// The initial members whose disks are unknown, although the leader has recorded those of the others.
+fn absent_initial_members(replica: &Replica) -> Vec<NodeId> {
+    let membership = replica.membership().borrow().clone();
+    if replica.leader().is_none() || membership.version < 2 {
+        return Vec::new();
+    }
+    // Members that were added later have a higher first round.
+    let is_absent = |voter: &&Member| voter.storage.is_none() && voter.first_round == 0;
+    membership.voting().filter(is_absent).map(|voter| voter.node).collect()
+}

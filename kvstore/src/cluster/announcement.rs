@@ -1,0 +1,70 @@
+//! The node status that is attached to every heartbeat.
+
+use std::fmt;
+
+use kvstore_engine::ClusterVersion;
+
+/// What a node announces about itself. It is encoded as words, such as `level=2 short`. Readers skip unknown
+/// words, so a release can add new ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    /// The newest cluster version that the node supports; 1 if it announces none.
+    pub(crate) version: ClusterVersion,
+    /// The node runs with `--hold-level`.
+    pub(crate) holds_version: bool,
+    /// The node is out of memory or disk space.
+    pub(crate) is_full: bool,
+    /// The node has blocked clients or subscribers, so it should learn of commits at once.
+    pub(crate) is_listening: bool,
+}
+
+impl Announcement {
+    /// Parses what [`Display`](fmt::Display) wrote in any release.
+    pub(crate) fn parse(bytes: &[u8]) -> Self {
+        let mut parsed = Self::default();
+        for word in String::from_utf8_lossy(bytes).split(' ') {
+            match word.split_once('=') {
+                Some(("level", version)) => {
+                    parsed.version = version.parse().map_or(parsed.version, ClusterVersion);
+                }
+                None if word == "hold" => parsed.holds_version = true,
+                None if word == "short" => parsed.is_full = true,
+                None if word == "listens" => parsed.is_listening = true,
+                _ => {}
+            }
+        }
+        parsed
+    }
+}
+
+impl fmt::Display for Announcement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "level={}", self.version)?;
+        f.write_str(if self.holds_version { " hold" } else { "" })?;
+        f.write_str(if self.is_full { " short" } else { "" })?;
+        f.write_str(if self.is_listening { " listens" } else { "" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn announcements_round_trip_and_unknown_words_are_skipped() {
+        for (holds_version, is_full, is_listening) in
+            [(false, false, false), (true, false, false), (false, true, false), (true, true, true)]
+        {
+            let sent = Announcement { version: ClusterVersion(7), holds_version, is_full, is_listening };
+            assert_eq!(Announcement::parse(sent.to_string().as_bytes()), sent);
+        }
+        let newer = Announcement::parse(b"color=red level=3 fast short shorter=1");
+        assert_eq!(
+            newer,
+            Announcement { version: ClusterVersion(3), is_full: true, ..Announcement::default() }
+        );
+        for invalid in [&b""[..], b"level=", b"level=-1", b"\xff\xfe", b"="] {
+            assert_eq!(Announcement::parse(invalid), Announcement::default());
+        }
+    }
+}

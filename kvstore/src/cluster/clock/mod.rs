@@ -1,0 +1,8 @@
+//! Cluster time, on which TTLs run.
+
+mod estimate;
+mod system;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::system::ClusterClock;

@@ -1,0 +1,154 @@
+//! The client addresses of all nodes. Each node writes its own to the log of the first group, so that any node
+//! can redirect clients to any other.
+
+use std::{
+    collections::BTreeMap,
+    sync::{OnceLock, PoisonError, RwLock},
+    time::Duration,
+};
+
+use kvstore_engine::{NodeAddresses, codec::Header, op};
+use paxos::NodeId;
+
+use super::{
+    replica::{LOCAL, Replica},
+    writer::Proposal,
+};
+use crate::net::{ListenerKind, NodeTls, TLS_SCHEME, has_ca};
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while the entry of any member is missing.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A node's TLS address is a second entry, under its ID with this bit set. To older releases that is a node
+/// which is never a member.
+const TLS_ENTRY: u64 = 1 << 62;
+/// The same for its Sentinel port.
+const SENTINEL_ENTRY: u64 = 0b11 << 61;
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    node: NodeId,
+    own: NodeAddresses,
+    tls: OnceLock<NodeTls>,
+    sentinel: OnceLock<NodeAddresses>,
+    entries: RwLock<BTreeMap<u64, NodeAddresses>>,
+}
+
+impl Directory {
+    pub(crate) fn new(node: NodeId, own: NodeAddresses) -> Self {
+        Self { node, own, tls: OnceLock::new(), sentinel: OnceLock::new(), entries: RwLock::default() }
+    }
+
+    /// Takes effect only before the first call of [`tls`](Self::tls).
+    pub(crate) fn set_tls(&self, tls: NodeTls) {
+        let _ = self.tls.set(tls);
+    }
+
+    pub(crate) fn tls(&self) -> &NodeTls {
+        self.tls.get_or_init(NodeTls::default)
+    }
+
+    pub(crate) fn set_sentinel_address(&self, resp: String) {
+        let _ = self.sentinel.set(NodeAddresses { resp, http: String::new() });
+    }
+
+    pub(crate) fn own_sentinel_address(&self) -> Option<&NodeAddresses> {
+        self.sentinel.get()
+    }
+
+    /// The addresses that a node has announced first: plaintext, unless it serves only TLS.
+    pub(crate) fn announced(&self, node: NodeId) -> Option<NodeAddresses> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner).get(&node.0).cloned()
+    }
+
+    /// An additional entry. An empty one has been withdrawn.
+    fn extra(&self, node: NodeId, kind: u64) -> Option<NodeAddresses> {
+        self.announced(NodeId(node.0 | kind)).filter(|addresses| !addresses.resp.is_empty())
+    }
+
+    pub(crate) fn sentinel_address(&self, node: NodeId) -> Option<NodeAddresses> {
+        self.extra(node, SENTINEL_ENTRY)
+    }
+
+    /// A node's addresses for clients of this kind of listener; `None` if it has none, or has not announced them.
+    pub(crate) fn addresses(&self, node: NodeId, listener: ListenerKind) -> Option<NodeAddresses> {
+        let (first, tls) = if node == self.node {
+            (self.own.clone(), self.tls().clients.clone())
+        } else {
+            (self.announced(node)?, self.extra(node, TLS_ENTRY).map(|addresses| addresses.resp))
+        };
+        match (listener, tls) {
+            // The node serves only TLS.
+            (ListenerKind::Plain, Some(tls)) if tls == first.resp => None,
+            (ListenerKind::Plain, _) => Some(first),
+            (ListenerKind::Tls, Some(resp)) => Some(NodeAddresses { resp, ..first }),
+            // An older release announces one address; assume that it is configured like this node.
+            (ListenerKind::Tls, None) => self.tls().is_only_way.then_some(first),
+        }
+    }
+
+    pub(crate) fn own_addresses(&self, listener: ListenerKind) -> NodeAddresses {
+        self.addresses(self.node, listener).unwrap_or_else(|| self.own.clone())
+    }
+
+    /// The endpoint at which this node connects to another as a client. Passwords go over TLS if possible.
+    pub(crate) fn endpoint(&self, node: NodeId, sends_password: bool) -> Option<String> {
+        let plain = self.addresses(node, ListenerKind::Plain).map(|addresses| addresses.resp);
+        let tls = self
+            .addresses(node, ListenerKind::Tls)
+            .map(|addresses| format!("{TLS_SCHEME}{}", addresses.resp));
+        if self.tls().is_only_way || sends_password && has_ca() { tls.or(plain) } else { plain.or(tls) }
+    }
+
+    /// Keeps the directory, and this node's entries in it, up to date. Returns when the group ends.
+    pub(crate) async fn run(&self, first: &Replica, on_change: impl Fn()) {
+        let mut leader = first.watch_leader();
+        loop {
+            let is_complete = self.refresh(first, &on_change).await;
+            tokio::select! {
+                () = tokio::time::sleep(if is_complete { REFRESH_INTERVAL } else { RETRY_INTERVAL }) => {}
+                changed = leader.changed() => if changed.is_err() {
+                    return;
+                },
+            }
+        }
+    }
+
+    /// Returns whether all members have an entry, and this node's entries are correct.
+    async fn refresh(&self, first: &Replica, on_change: impl Fn()) -> bool {
+        let Ok(entries) = first.inspect(LOCAL, |machine| machine.store().nodes().clone()).await else {
+            return false;
+        };
+        let before = std::mem::replace(
+            &mut *self.entries.write().unwrap_or_else(PoisonError::into_inner),
+            entries.clone(),
+        );
+        if before != entries {
+            on_change();
+        }
+        for (id, NodeAddresses { resp, http }) in self.outdated(&entries) {
+            let operands = [id.to_string(), resp, http];
+            let proposal =
+                Proposal::encode(Header::default(), op::ANNOUNCE.code, operands.iter().map(String::as_bytes));
+            if first.leader().is_none() || first.write(proposal).await.is_err() {
+                return false;
+            }
+        }
+        first.members().iter().all(|member| entries.contains_key(&member.0))
+    }
+
+    /// This node's entries that differ from those in `entries`.
+    fn outdated(&self, entries: &BTreeMap<u64, NodeAddresses>) -> Vec<(u64, NodeAddresses)> {
+        let node = self.node.0;
+        let tls = self.tls().clients.clone().map(|resp| NodeAddresses { resp, http: String::new() });
+        let mut own = vec![(node, self.own.clone())];
+        for (kind, addresses) in [(TLS_ENTRY, tls), (SENTINEL_ENTRY, self.sentinel.get().cloned())] {
+            if node & kind == 0 && (addresses.is_some() || entries.contains_key(&(node | kind))) {
+                own.push((node | kind, addresses.unwrap_or_default()));
+            }
+        }
+        own.retain(|(id, addresses)| entries.get(id) != Some(addresses));
+        own
+    }
+}

@@ -1,0 +1,82 @@
+//! Active expiry: the leader of a group proposes the removal of expired keys.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvstore_engine::{ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
+use paxos::{NodeId, metrics::Counter};
+
+use super::{
+    clock::ClusterClock,
+    peers::Peers,
+    replica::{LOCAL, Replica},
+    version::VersionGate,
+    writer::Proposal,
+};
+
+/// How often the clock is synchronized and groups are checked for expired keys.
+const INTERVAL: Duration = Duration::from_millis(20);
+const GROUPS_PER_CHECK: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Expiry {
+    /// Keys removed from the groups that this node leads.
+    pub(crate) removed: Counter,
+}
+
+impl Expiry {
+    /// Keeps `clock` synchronized, and removes expired keys. Never returns.
+    pub(crate) async fn run(
+        &self,
+        own: NodeId,
+        replicas: &[Replica],
+        clock: &ClusterClock,
+        peers: &Peers,
+        version: &VersionGate,
+    ) {
+        let mut rotation = replicas.iter().cycle();
+        let mut has_backlog = false;
+        loop {
+            // With a backlog, ticks follow each other at once. A client's write waits for at most one of them.
+            if !std::mem::take(&mut has_backlog) {
+                tokio::time::sleep(INTERVAL).await;
+            }
+            // Cluster version 1 has no TTLs.
+            if version.active() <= ClusterVersion::FIRST {
+                continue;
+            }
+            // Followers stamp commands too, so they also consult the log while two clocks disagree.
+            let needs_log = clock.needs_log();
+            let checked = rotation.by_ref().take(replicas.len().min(GROUPS_PER_CHECK));
+            let checked: Vec<_> = checked.filter(|replica| needs_log || replica.is_leader()).collect();
+            let times = checked.iter().map(|replica| {
+                replica.inspect(LOCAL, |machine| (machine.store().next_expiry(), machine.store().clock()))
+            });
+            let times: Vec<_> = join_all(times).await.into_iter().map(Result::unwrap_or_default).collect();
+            if let (Some(node), Some(first)) = (peers.node(), replicas.first()) {
+                let logged = times.iter().map(|(_, logged)| *logged).max().unwrap_or_default();
+                clock.synchronize(&node, own, &first.voters(), logged);
+            }
+            let Some(now) = clock.now() else { continue };
+            let due = checked.into_iter().zip(times);
+            let due =
+                due.filter(|(replica, (next, _))| replica.is_leader() && next.is_some_and(|next| next < now));
+            let removed = join_all(due.map(|(replica, _)| tick(replica, now))).await;
+            self.removed.add(removed.iter().sum());
+            has_backlog = removed.iter().any(|keys| *keys >= MAX_EXPIRED_PER_TICK as u64);
+        }
+    }
+}
+
+/// Removes one batch of expired keys, and returns their number.
+async fn tick(replica: &Replica, now: u64) -> u64 {
+    let header = Header { time: Some(now), ..Header::default() };
+    match replica.write(Proposal::encode(header, op::TICK.code, [])).await.as_deref().map(Reply::of) {
+        Ok(Reply::Integer(removed)) => removed.unsigned_abs(),
+        Ok(_) => 0,
+        Err(error) => {
+            tracing::debug!(group = %replica.id(), ?error, "could not remove expired keys yet");
+            0
+        }
+    }
+}

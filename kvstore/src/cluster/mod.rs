@@ -1,0 +1,27 @@
+//! This node's replicas, and what it knows about the other nodes.
+//!
+//! No other part of the server holds a [`paxos::node::Group`]: they all go through [`Replica`].
+
+mod announcement;
+mod availability;
+mod clock;
+mod directory;
+mod expiry;
+mod peers;
+mod replica;
+mod state;
+mod topology;
+mod version;
+mod view;
+mod writer;
+
+pub use self::view::LeaderChange;
+pub(crate) use self::{
+    announcement::Announcement,
+    availability::Availability,
+    replica::{LOCAL, Replica},
+    state::Cluster,
+    topology::{SlotRange, Topology},
+    version::VersionError,
+    writer::{Proposal, WriteError},
+};

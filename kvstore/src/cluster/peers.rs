@@ -1,0 +1,92 @@
+//! The other nodes: which of them are alive, and what they have announced.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock, PoisonError, RwLock, Weak},
+    time::Duration,
+};
+
+use paxos::{Node, NodeId};
+use tokio::time::sleep;
+
+use super::{announcement::Announcement, replica::Replica};
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(crate) struct Peers {
+    own: NodeId,
+    /// Weak, because the node's owner can only shut it down when it holds the last reference.
+    node: OnceLock<Weak<Node>>,
+    /// The announcements of this node and of the peers that are alive.
+    announced: RwLock<BTreeMap<NodeId, Announcement>>,
+}
+
+impl Peers {
+    pub(crate) fn new(own: NodeId) -> Self {
+        Self { own, node: OnceLock::new(), announced: RwLock::default() }
+    }
+
+    pub(crate) fn attach(&self, node: Weak<Node>) {
+        let _ = self.node.set(node);
+    }
+
+    /// The Paxos node, while it runs. Holding it delays its shutdown.
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        self.node.get().and_then(Weak::upgrade)
+    }
+
+    /// Whether heartbeats arrive from a node; `None` right after startup.
+    pub(crate) fn is_alive(&self, node: NodeId) -> Option<bool> {
+        if node == self.own {
+            return Some(true);
+        }
+        self.node()?.peers().into_iter().find(|peer| peer.node == node)?.alive
+    }
+
+    /// The nodes whose heartbeats have timed out.
+    pub(crate) fn down(&self) -> BTreeSet<NodeId> {
+        let peers = self.node().into_iter().flat_map(|node| node.peers());
+        peers.filter(|peer| peer.alive == Some(false)).map(|peer| peer.node).collect()
+    }
+
+    /// `None` if the node is not known to be alive.
+    pub(crate) fn announcement(&self, node: NodeId) -> Option<Announcement> {
+        self.announced.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
+    }
+
+    /// The nodes, this one included, whose announcement passes `test`.
+    pub(crate) fn announcing(&self, test: impl Fn(&Announcement) -> bool) -> BTreeSet<NodeId> {
+        let announced = self.announced.read().unwrap_or_else(PoisonError::into_inner);
+        announced.iter().filter(|(_, announcement)| test(announcement)).map(|(node, _)| *node).collect()
+    }
+
+    /// Announces what `own` returns, and collects the peers' announcements. Never returns.
+    pub(crate) async fn run(&self, replicas: &[Replica], own: impl Fn() -> Announcement) {
+        let mut eager = BTreeSet::new();
+        loop {
+            self.exchange(own());
+            let mut listening = self.announcing(|peer| peer.is_listening);
+            listening.remove(&self.own);
+            if listening != eager {
+                for replica in replicas {
+                    replica.replicate_eagerly_to(listening.iter().copied().collect());
+                }
+                eager = listening;
+            }
+            sleep(EXCHANGE_INTERVAL).await;
+        }
+    }
+
+    fn exchange(&self, own: Announcement) {
+        let Some(node) = self.node() else { return };
+        if let Err(error) = node.announce(own.to_string()) {
+            tracing::error!(%error, "cannot announce this node's status to its peers");
+        }
+        let alive = node.peers().into_iter().filter(|peer| peer.alive == Some(true));
+        let announced =
+            alive.map(|peer| (peer.node, Announcement::parse(&peer.announced.unwrap_or_default())));
+        *self.announced.write().unwrap_or_else(PoisonError::into_inner) =
+            announced.chain([(self.own, own)]).collect();
+    }
+}

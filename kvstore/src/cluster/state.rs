@@ -1,0 +1,204 @@
+//! The parts of the cluster layer, and the questions that need several of them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
+use paxos::{
+    NodeId,
+    node::{Group, GroupStatus},
+};
+use tokio::time::timeout;
+
+use super::{
+    announcement::Announcement,
+    availability::AvailabilityMonitor,
+    clock::ClusterClock,
+    directory::Directory,
+    expiry::Expiry,
+    peers::Peers,
+    replica::{LOCAL, Replica},
+    topology::{SlotRange, Topology},
+    version::VersionGate,
+    view::View,
+};
+use crate::{
+    net::ListenerKind,
+    settings::{ClusterMode, Route, Settings},
+};
+
+/// The cluster as this node sees it.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) settings: Settings,
+    mode: ClusterMode,
+    /// Maps every key to an index into `replicas`.
+    pub(crate) shards: Shards,
+    pub(crate) replicas: Vec<Replica>,
+    pub(crate) peers: Peers,
+    pub(crate) directory: Directory,
+    pub(crate) view: View,
+    pub(crate) availability: AvailabilityMonitor,
+    pub(crate) version: VersionGate,
+    pub(crate) clock: ClusterClock,
+    pub(crate) expiry: Expiry,
+}
+
+impl Cluster {
+    pub(crate) fn new(settings: Settings, mode: ClusterMode, groups: Vec<Group>) -> Self {
+        Self {
+            mode,
+            shards: Shards::new(u16::try_from(groups.len()).unwrap_or(Shards::MAX_GROUPS)),
+            view: View::new(groups.len()),
+            replicas: groups.into_iter().map(|group| Replica::new(group, settings.request_timeout)).collect(),
+            peers: Peers::new(settings.node),
+            directory: Directory::new(settings.node, settings.addresses.clone()),
+            availability: AvailabilityMonitor::default(),
+            version: VersionGate::default(),
+            clock: ClusterClock::default(),
+            expiry: Expiry::default(),
+            settings,
+        }
+    }
+
+    /// Runs the background tasks of this layer. Never returns.
+    pub(crate) async fn run(
+        &self,
+        quorum_loss_timeout: Duration,
+        announcement: impl Fn() -> Announcement,
+        on_unavailable: impl Fn(&str),
+    ) {
+        tokio::join!(
+            self.view.run(&self.replicas),
+            self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
+            self.peers.run(&self.replicas, announcement),
+            self.version.run(&self.replicas, &self.peers),
+            self.expiry.run(self.settings.node, &self.replicas, &self.clock, &self.peers, &self.version),
+        );
+    }
+
+    /// Announces this node's addresses and learns those of the others, until the first group ends.
+    pub(crate) async fn maintain_directory(&self) {
+        if let Some(first) = self.replicas.first() {
+            self.directory.run(first, || self.view.notify()).await;
+        }
+    }
+
+    pub(crate) async fn statuses(&self) -> Vec<GroupStatus> {
+        join_all(self.replicas.iter().map(Replica::status)).await
+    }
+
+    /// The size of each local replica; `None` for one that cannot be read.
+    pub(crate) async fn totals(&self) -> Vec<Option<Totals>> {
+        let totals =
+            self.replicas.iter().map(|replica| replica.inspect(LOCAL, |machine| machine.store().totals()));
+        join_all(totals).await.into_iter().map(Result::ok).collect()
+    }
+
+    /// The leader of a group, or the previous one during an election.
+    fn last_leader(&self, group: usize) -> Option<NodeId> {
+        self.replicas[group].leader().map(|ballot| ballot.node).or_else(|| self.view.last_leader(group))
+    }
+
+    /// After startup, waits until every group has had a leader, at most for the request timeout.
+    pub(crate) async fn wait_for_leaders(&self) {
+        let unknown = (0..self.replicas.len()).filter(|group| self.last_leader(*group).is_none());
+        let elections: Vec<_> = unknown
+            .map(|group| self.replicas[group].watch_leader())
+            .map(|mut leader| async move { leader.wait_for(Option::is_some).await.is_ok() })
+            .collect();
+        if !elections.is_empty() && self.availability.is_serving() {
+            let _ = timeout(self.settings.request_timeout, join_all(elections)).await;
+        }
+    }
+
+    /// The number of voters of the first group that are not known to be down, and the number of all.
+    pub(crate) fn voters_up(&self) -> (usize, usize) {
+        let voters = self.replicas.first().map(Replica::voters).unwrap_or_default();
+        let down = self.peers.down();
+        (voters.iter().filter(|voter| !down.contains(voter)).count(), voters.len())
+    }
+
+    /// Another member of a group to redirect clients to, preferably its leader.
+    pub(crate) fn other_member(&self, group: usize, listener: ListenerKind) -> Option<NodeAddresses> {
+        let members = self.replicas[group].members();
+        let leader = self.last_leader(group).filter(|leader| members.contains(leader));
+        let others = members.iter().copied().filter(|node| *node != self.settings.node);
+        leader.into_iter().chain(others).find_map(|node| self.directory.addresses(node, listener))
+    }
+
+    /// Whether this node presents itself to all clients as part of a Redis Cluster.
+    pub(crate) fn is_redis_cluster(&self) -> bool {
+        match self.mode {
+            ClusterMode::Yes => true,
+            ClusterMode::No => false,
+            ClusterMode::Auto => self.settings.route == Route::Redirect,
+        }
+    }
+
+    pub(crate) fn supports_cluster_commands(&self) -> bool {
+        self.mode != ClusterMode::No
+    }
+
+    /// Whether each group's leader is the master of its slots, as opposed to one master for all slots.
+    pub(crate) fn has_master_per_group(&self) -> bool {
+        self.is_redis_cluster() || self.settings.route == Route::Redirect
+    }
+
+    /// The groups that `DBSIZE`, `KEYS` and `SCAN` cover. In a Redis Cluster these are the groups of this node
+    /// if it is a master, and otherwise those of its master.
+    pub(crate) fn visible_groups(&self, listener: ListenerKind) -> Vec<usize> {
+        let all = 0..self.replicas.len();
+        if !self.is_redis_cluster() {
+            return all.collect();
+        }
+        let (own, topology) = (self.settings.node, self.topology(true, listener));
+        let master = topology.master_of(own).unwrap_or(own);
+        let first_range = |group: &usize| topology.range_at(self.shards.slots(*group).start);
+        all.filter(|group| first_range(group).is_some_and(|range| range.master == master)).collect()
+    }
+
+    /// The topology for clients that look for a master. An unavailable node names none: its view is stale.
+    pub(crate) fn advertised_topology(&self, per_group: bool, listener: ListenerKind) -> Topology {
+        let mut topology = self.topology(per_group, listener);
+        if !self.availability.is_serving() {
+            topology.ranges.clear();
+        }
+        topology
+    }
+
+    /// The explanation for an advertised topology without a master.
+    pub(crate) fn why_no_master(&self) -> &'static str {
+        self.availability.get().reason().unwrap_or("no leader has been elected yet: try again")
+    }
+
+    /// Assigns each slot to the leader of its group if `per_group`, otherwise to that of the first group.
+    fn topology(&self, per_group: bool, listener: ListenerKind) -> Topology {
+        let own = self.settings.node;
+        let mut topology = Topology { down: self.peers.down(), ..Topology::default() };
+        topology.addresses.insert(own, self.directory.own_addresses(listener));
+        for (group, replica) in self.replicas.iter().enumerate().take(if per_group { usize::MAX } else { 1 })
+        {
+            let mut members = replica.members();
+            for node in &members {
+                if !topology.addresses.contains_key(node) {
+                    topology
+                        .addresses
+                        .extend(self.directory.addresses(*node, listener).map(|found| (*node, found)));
+                }
+            }
+            members.retain(|node| topology.addresses.contains_key(node));
+            // This node stands in for a leader that has no address for these clients.
+            let proxy = replica.leader().map(|_| own);
+            let Some(master) = self.last_leader(group).filter(|leader| members.contains(leader)).or(proxy)
+            else {
+                continue;
+            };
+            members.retain(|node| *node != master);
+            let slots = if per_group { self.shards.slots(group) } else { 0..HASH_SLOTS };
+            topology.push(SlotRange { first: slots.start, last: slots.end - 1, master, replicas: members });
+        }
+        topology.settle_roles();
+        topology
+    }
+}

@@ -1,0 +1,198 @@
+//! The version gate: an operation is accepted only once every member of the cluster supports it.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use kvstore_engine::{ClusterVersion, codec::Header, op};
+use paxos::NodeId;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval, timeout},
+};
+
+use super::{
+    announcement::Announcement,
+    peers::Peers,
+    replica::{LOCAL, Replica},
+    writer::Proposal,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const GROUPS_PER_CHECK: usize = 64;
+/// No blocker is reported for this long after startup: the node has neither heard its peers nor applied its
+/// log yet, and the peers may be starting for the first time.
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
+
+/// Why a cluster version is not active.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum VersionError {
+    /// It is about to be, as after a bootstrap or the upgrade of the last node.
+    Pending,
+    /// Which nodes prevent it, and why.
+    Blocked(String),
+}
+
+/// Tracks the active cluster version, and raises it in the groups that this node leads.
+#[derive(Debug, Default)]
+pub(crate) struct VersionGate(watch::Sender<State>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct State {
+    /// The lowest version of all local replicas.
+    active: ClusterVersion,
+    blocker: Option<String>,
+}
+
+impl VersionGate {
+    pub(crate) fn active(&self) -> ClusterVersion {
+        self.0.borrow().active
+    }
+
+    /// Why the newest version is not active; `None` if it is, or is about to be.
+    pub(crate) fn blocker(&self) -> Option<String> {
+        self.0.borrow().blocker.clone()
+    }
+
+    pub(crate) fn check(&self, required: ClusterVersion) -> Result<(), VersionError> {
+        if required <= ClusterVersion::FIRST || required <= self.active() {
+            return Ok(());
+        }
+        Err(self.blocker().map_or(VersionError::Pending, VersionError::Blocked))
+    }
+
+    /// Waits while `required` is pending, at most for `limit`.
+    pub(crate) async fn wait_for(&self, required: ClusterVersion, limit: Duration) {
+        if self.check(required) == Err(VersionError::Pending) {
+            let mut state = self.0.subscribe();
+            let _ =
+                timeout(limit, state.wait_for(|state| state.active >= required || state.blocker.is_some()))
+                    .await;
+        }
+    }
+
+    /// Returns when all local replicas are at the newest version, which is final.
+    pub(crate) async fn run(&self, replicas: &[Replica], peers: &Peers) {
+        let started = Instant::now();
+        let mut versions = vec![ClusterVersion::FIRST; replicas.len()];
+        let mut rotation = (0..replicas.len()).cycle();
+        let mut ticks = interval(CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.active() < ClusterVersion::NEWEST {
+            ticks.tick().await;
+            let mut groups: Vec<usize> =
+                rotation.by_ref().take(replicas.len().min(GROUPS_PER_CHECK)).collect();
+            groups.retain(|group| versions[*group] < ClusterVersion::NEWEST);
+            let read = |group: &usize| replicas[*group].inspect(LOCAL, |machine| machine.store().version());
+            for (group, found) in groups.iter().zip(join_all(groups.iter().map(read)).await) {
+                versions[*group] = found.unwrap_or(versions[*group]);
+            }
+            groups.retain(|group| versions[*group] < ClusterVersion::NEWEST);
+
+            let is_starting = started.elapsed() <= STARTUP_GRACE;
+            let (mut blocker, mut upgrades) = (None, Vec::new());
+            for group in groups {
+                let replica = &replicas[group];
+                match next_version(versions[group], &announcements(replica, peers, is_starting)) {
+                    Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, replicas.len())),
+                    Err(reason) if !is_starting => blocker = Some(reason),
+                    _ => {}
+                }
+            }
+            let active = versions.iter().copied().min().unwrap_or(ClusterVersion::NEWEST);
+            self.0.send_replace(State { active, blocker });
+            join_all(upgrades).await;
+        }
+    }
+}
+
+/// The members that an upgrade must wait for. One without a recorded disk has never taken part, and counts
+/// only during startup.
+fn announcements(replica: &Replica, peers: &Peers, is_starting: bool) -> Vec<(NodeId, Option<Announcement>)> {
+    let members = replica.membership().borrow().members.clone();
+    let counted = members.into_iter().filter_map(|member| {
+        let announced = peers.announcement(member.node);
+        (announced.is_some() || member.storage.is_some() || is_starting).then_some((member.node, announced))
+    });
+    counted.collect()
+}
+
+async fn upgrade(replica: &Replica, version: ClusterVersion, groups: usize) {
+    let operands = [version.to_string(), groups.to_string()];
+    let proposal =
+        Proposal::encode(Header::default(), op::UPGRADE.code, operands.iter().map(String::as_bytes));
+    let group = replica.id();
+    match replica.write(proposal).await {
+        Ok(_) => {
+            tracing::info!(%group, %version, "raised the cluster version: older releases can no longer join");
+        }
+        Err(error) => tracing::debug!(%group, %version, ?error, "could not raise the cluster version yet"),
+    }
+}
+
+/// The newest version that all members support, or why none after `active` can be used.
+fn next_version(
+    active: ClusterVersion,
+    members: &[(NodeId, Option<Announcement>)],
+) -> Result<ClusterVersion, String> {
+    let (mut older, mut unreachable, mut holding) = (Vec::new(), Vec::new(), Vec::new());
+    let mut next = ClusterVersion::NEWEST;
+    for (node, announcement) in members {
+        match announcement {
+            None => unreachable.push(node.to_string()),
+            Some(announced) if announced.holds_version => holding.push(node.to_string()),
+            Some(announced) if announced.version <= active => older.push(node.to_string()),
+            Some(announced) => next = next.min(announced.version),
+        }
+    }
+    let reasons: Vec<String> = [
+        (older, "runs an older version: upgrade it", "run an older version: upgrade them"),
+        (unreachable, "is unreachable", "are unreachable"),
+        (holding, "runs with --hold-level", "run with --hold-level"),
+    ]
+    .into_iter()
+    .filter_map(|(nodes, singular, plural)| match &nodes[..] {
+        [] => None,
+        [node] => Some(format!("node {node} {singular}")),
+        nodes => Some(format!("nodes {} {plural}", nodes.join(", "))),
+    })
+    .collect();
+    if reasons.is_empty() { Ok(next) } else { Err(reasons.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_version_needs_every_member_to_support_it_and_none_to_hold_it() {
+        let supports =
+            |version| Some(Announcement { version: ClusterVersion(version), ..Announcement::default() });
+        let holds = supports(9).map(|announced| Announcement { holds_version: true, ..announced });
+        let next = |members: [Option<Announcement>; 3]| {
+            next_version(ClusterVersion::FIRST, &(1..).map(NodeId).zip(members).collect::<Vec<_>>())
+        };
+        assert_eq!(next([supports(2), supports(2), supports(9)]), Ok(ClusterVersion(2)));
+        let blocker = next([supports(2), supports(1), supports(1)]).unwrap_err();
+        assert_eq!(blocker, "nodes 2, 3 run an older version: upgrade them");
+        assert_eq!(
+            next([supports(1), None, holds]).unwrap_err(),
+            "node 1 runs an older version: upgrade it; node 2 is unreachable; node 3 runs with --hold-level"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_client_waits_for_a_pending_version_but_not_for_a_blocked_one() {
+        let (gate, limit) = (VersionGate::default(), Duration::from_hours(1));
+        assert_eq!(gate.check(ClusterVersion::FIRST), Ok(()));
+        assert_eq!(gate.check(ClusterVersion(2)), Err(VersionError::Pending));
+        let raise = async {
+            tokio::task::yield_now().await;
+            gate.0.send_modify(|state| state.active = ClusterVersion(2));
+        };
+        tokio::join!(gate.wait_for(ClusterVersion(2), limit), raise);
+        assert_eq!(gate.check(ClusterVersion(2)), Ok(()));
+        gate.0.send_modify(|state| state.blocker = Some("node 3 is unreachable".into()));
+        gate.wait_for(ClusterVersion(3), limit).await;
+        assert_eq!(gate.check(ClusterVersion(3)), Err(VersionError::Blocked("node 3 is unreachable".into())));
+    }
+}

@@ -1,0 +1,30 @@
+//! A write command in the format of the log.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kvstore_engine::codec::{self, Header, Opcode};
+use paxos::sessions::Call;
+
+/// An encoded command, with space in front for its session header.
+#[derive(Debug)]
+pub(crate) struct Proposal(BytesMut);
+
+impl Proposal {
+    pub(crate) fn encode<'a>(
+        header: Header,
+        code: Opcode,
+        operands: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>,
+    ) -> Self {
+        Self(codec::encoded_with(header, Call::MAX_BYTES, code, operands))
+    }
+
+    pub(super) fn with_call(self, call: &Call) -> Bytes {
+        let mut header = [0; Call::MAX_BYTES];
+        let mut rest = &mut header[..];
+        call.put(&mut rest);
+        let unused = rest.remaining_mut();
+        let Self(mut bytes) = self;
+        bytes.advance(unused);
+        bytes[..Call::MAX_BYTES - unused].copy_from_slice(&header[..Call::MAX_BYTES - unused]);
+        bytes.freeze()
+    }
+}

@@ -1,0 +1,16 @@
+//! Takes commands to the groups. Every command that touches data goes through the same steps in
+//! [`Coordinator`]: admit, route, encode, submit.
+
+mod batch;
+mod error;
+mod quota;
+mod request;
+mod steps;
+
+pub(crate) use self::{
+    batch::Batch,
+    error::{RequestError, invalid},
+    quota::{Quota, fit_log_to_disk, monitor_quota},
+    request::{Caller, Failure, Request},
+    steps::Coordinator,
+};

@@ -1,0 +1,213 @@
+//! Measures memory and disk periodically, and reacts when they fill up.
+//!
+//! A write must be stored by the leader and a majority of the voters, so this node rejects writes when the
+//! leader or a majority is full. A leader with a full disk transfers leadership if others have space. A follower
+//! with a full disk falls behind.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_engine::Totals;
+use paxos::{NodeId, directory};
+use paxos_backends::Backend;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{disk, state::Quota};
+use crate::{
+    cluster::{Cluster, Replica},
+    coordinator::error::RequestError,
+    settings::{Tuning, size::Size},
+};
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// A client that has just deleted data should not have to wait long.
+const INTERVAL_WHILE_FULL: Duration = Duration::from_millis(20);
+/// How often the data is measured if there is no memory limit.
+const DATA_INTERVAL: Duration = Duration::from_secs(1);
+const DATA_TIMEOUT: Duration = Duration::from_millis(200);
+/// A full disk recovers when the reserve is exceeded by its size divided by this.
+const HYSTERESIS_DIVISOR: u64 = 16;
+/// The pause between two attempts to free space; it doubles while they do not help.
+const MIN_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_mins(10);
+
+/// Keeps `quota` up to date. Never returns.
+pub(crate) async fn monitor_quota(
+    quota: &Quota,
+    cluster: &Arc<Cluster>,
+    tuning: &Tuning,
+    data_dir: &Path,
+    min_free_disk: Option<u64>,
+) {
+    let backend = cluster.settings.storage.parse().ok().filter(|backend| *backend != Backend::Memory);
+    let (usage, mut data, mut relief) = (&quota.usage, DataSize::default(), Relief::default());
+    loop {
+        let max_memory = tuning.max_memory.get();
+        data.update(cluster, max_memory > 0).await;
+        usage.memory_limit.set(max_memory);
+        usage.memory_used.set(data.totals.bytes);
+        usage.memory_full.set((max_memory > 0 && data.totals.bytes > max_memory).into());
+        if let Some(backend) = backend
+            && let Some(disk) = directory::disk_space(data_dir)
+        {
+            let reserve =
+                min_free_disk.unwrap_or_else(|| disk::reserve(backend, data_dir, disk.total, data.totals));
+            let hysteresis = usage.disk_full.get() * (reserve / HYSTERESIS_DIVISOR);
+            let is_full = disk.free < reserve.saturating_add(hysteresis);
+            usage.disk_free.set(disk.free);
+            usage.disk_used.set(disk.total - disk.free);
+            usage.disk_reserve.set(reserve);
+            usage.disk_full.set(is_full.into());
+            relief.attempt(cluster, is_full, disk.free, reserve);
+        }
+        let error = exceeded(quota, cluster);
+        match &error {
+            Some(error) if !quota.is_exceeded() => {
+                tracing::error!(%error, "rejecting commands that add data");
+            }
+            None if quota.is_exceeded() => tracing::info!("space is available again: accepting all commands"),
+            _ => {}
+        }
+        quota.set_error(error);
+        tokio::time::sleep(if quota.is_exceeded() { INTERVAL_WHILE_FULL } else { INTERVAL }).await;
+    }
+}
+
+/// The size of all local replicas.
+#[derive(Default)]
+struct DataSize {
+    totals: Totals,
+    /// When it was measured, and the sum of the applied slots at that time.
+    measured: Option<(Instant, u64)>,
+}
+
+impl DataSize {
+    async fn update(&mut self, cluster: &Cluster, must_be_exact: bool) {
+        let applied = cluster.replicas.iter().map(|replica| replica.metrics().applied_index.get()).sum();
+        let is_current =
+            |(at, upto): (Instant, u64)| upto == applied || !must_be_exact && at.elapsed() < DATA_INTERVAL;
+        if !self.measured.is_some_and(is_current)
+            && let Ok(totals) = tokio::time::timeout(DATA_TIMEOUT, cluster.totals()).await
+            && totals.iter().all(Option::is_some)
+        {
+            let sum = |field: fn(&Totals) -> u64| totals.iter().flatten().map(field).sum();
+            (self.totals.keys, self.totals.bytes) = (sum(|it| it.keys), sum(|it| it.bytes));
+            self.measured = Some((Instant::now(), applied));
+        }
+    }
+}
+
+/// The error for commands that add data, if they must be rejected.
+fn exceeded(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
+    let (usage, own) = (&quota.usage, cluster.settings.node);
+    let mut full = cluster.peers.announcing(|peer| peer.is_full);
+    full.remove(&own);
+    full.extend(quota.is_node_full().then_some(own));
+    let cannot_commit = |replica: &Replica| {
+        replica.leader().is_some_and(|leader| full.contains(&leader.node))
+            || !replica.membership().borrow().is_quorum(|member| !full.contains(&member.node))
+    };
+    let is_cluster_full = !full.is_empty() && cluster.replicas.iter().any(cannot_commit);
+    usage.cluster_full.set(is_cluster_full.into());
+
+    if usage.memory_full.get() > 0 {
+        let (used, limit) = (Size(usage.memory_used.get()), Size(usage.memory_limit.get()));
+        return Some(RequestError::OutOfMemory(format!(
+            "keys and values use {used}, --max-memory is {limit}; delete some, or raise it on all nodes"
+        )));
+    }
+    if !is_cluster_full {
+        return None;
+    }
+    let problem = if usage.disk_full.get() > 0 {
+        let (free, reserve) = (Size(usage.disk_free.get()), Size(usage.disk_reserve.get()));
+        format!("the disk of node {own} is full: {free} free, {reserve} needed")
+    } else {
+        format!("node {} is out of space", full.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
+    };
+    Some(RequestError::DiskFull(format!("{problem}; reads and deletes still work. Free up space there")))
+}
+
+/// What a node does about a disk that fills up.
+#[derive(Default)]
+struct Relief {
+    transfer: Job,
+    snapshots: Job,
+    backoff: Duration,
+    free_at_last_snapshot: u64,
+}
+
+impl Relief {
+    fn attempt(&mut self, cluster: &Arc<Cluster>, is_full: bool, free: u64, reserve: u64) {
+        if is_full
+            && self.transfer.is_due()
+            && cluster.replicas.iter().any(|it| !successors(cluster, it).is_empty())
+        {
+            self.transfer.start(MIN_BACKOFF, transfer_leadership(Arc::clone(cluster)));
+        }
+        if free >= reserve.saturating_add(reserve / 2) {
+            self.backoff = Duration::ZERO;
+        } else if self.snapshots.is_due() {
+            let has_helped = free > std::mem::replace(&mut self.free_at_last_snapshot, free);
+            self.backoff =
+                if has_helped { MIN_BACKOFF } else { (2 * self.backoff).clamp(MIN_BACKOFF, MAX_BACKOFF) };
+            self.snapshots.start(self.backoff, trim_logs(Arc::clone(cluster)));
+        }
+    }
+}
+
+/// A background task of which at most one instance runs, with a minimum interval between starts.
+#[derive(Default)]
+struct Job(Option<(AbortOnDropHandle<()>, Instant)>);
+
+impl Job {
+    fn is_due(&self) -> bool {
+        self.0.as_ref().is_none_or(|(task, not_before)| task.is_finished() && Instant::now() >= *not_before)
+    }
+
+    fn start(&mut self, interval: Duration, job: impl Future<Output = ()> + Send + 'static) {
+        self.0 = Some((AbortOnDropHandle::new(tokio::spawn(job)), Instant::now() + interval));
+    }
+}
+
+/// If this node leads the group and a majority without it has space: the voters that have space.
+fn successors(cluster: &Cluster, replica: &Replica) -> Vec<NodeId> {
+    let full = cluster.peers.announcing(|peer| peer.is_full);
+    let has_space = |node: &NodeId| *node != cluster.settings.node && !full.contains(node);
+    if !replica.is_leader() || !replica.membership().borrow().is_quorum(|member| has_space(&member.node)) {
+        return Vec::new();
+    }
+    replica.voters().into_iter().filter(has_space).collect()
+}
+
+async fn transfer_leadership(cluster: Arc<Cluster>) {
+    for replica in &cluster.replicas {
+        let group = replica.id();
+        for successor in successors(&cluster, replica) {
+            match replica.transfer_leadership(successor).await {
+                Ok(leader) => {
+                    tracing::warn!(%group, %leader, "disk full: transferred leadership");
+                    break;
+                }
+                Err(error) => {
+                    tracing::warn!(%group, %successor, %error, "disk full: cannot transfer leadership");
+                }
+            }
+        }
+    }
+}
+
+/// A new snapshot lets the group trim its log.
+async fn trim_logs(cluster: Arc<Cluster>) {
+    for replica in &cluster.replicas {
+        let metrics = replica.metrics();
+        if metrics.applied_index.get() > metrics.snapshot_index.get()
+            && let Err(error) = replica.save_snapshot().await
+        {
+            tracing::warn!(group = %replica.id(), %error, "cannot trim the log to free disk space");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The result of the last quota check.
+
+use std::sync::{
+    PoisonError, RwLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use paxos::metrics::{Counter, Exposition, Gauge, Kind};
+
+use crate::coordinator::error::RequestError;
+
+#[derive(Debug, Default)]
+pub(crate) struct Quota {
+    /// Mirrors `error.is_some()`, so that the common case takes no lock.
+    is_exceeded: AtomicBool,
+    error: RwLock<Option<RequestError>>,
+    rejected: Counter,
+    pub(crate) usage: Usage,
+}
+
+/// The last measurement. Sizes are in bytes, and the last three are 0 or 1.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) disk_free: Gauge,
+    pub(crate) disk_used: Gauge,
+    pub(crate) disk_reserve: Gauge,
+    pub(crate) memory_limit: Gauge,
+    pub(crate) memory_used: Gauge,
+    pub(crate) disk_full: Gauge,
+    pub(crate) memory_full: Gauge,
+    pub(crate) cluster_full: Gauge,
+}
+
+impl Quota {
+    pub(crate) fn set_error(&self, error: Option<RequestError>) {
+        let mut current = self.error.write().unwrap_or_else(PoisonError::into_inner);
+        self.is_exceeded.store(error.is_some(), Relaxed);
+        *current = error;
+    }
+
+    /// The reply to commands that add data, while they are rejected.
+    pub(crate) fn error(&self) -> Option<RequestError> {
+        self.error.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.load(Relaxed)
+    }
+
+    /// Whether this node's own memory or disk is full.
+    pub(crate) fn is_node_full(&self) -> bool {
+        self.usage.disk_full.get() + self.usage.memory_full.get() > 0
+    }
+
+    /// Checks a command that adds data, and counts it if it is rejected.
+    pub(crate) fn admit(&self) -> Result<(), RequestError> {
+        if !self.is_exceeded() {
+            return Ok(());
+        }
+        self.rejected.increment();
+        self.error().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn expose(&self, to: &mut Exposition) {
+        let usage = &self.usage;
+        for (name, help, gauge) in [
+            ("kvstore_disk_free_bytes", "Free space on the disk of the data directory", &usage.disk_free),
+            ("kvstore_disk_used_bytes", "Used space on the disk of the data directory", &usage.disk_used),
+            ("kvstore_disk_floor_bytes", "Free space below which writes are rejected", &usage.disk_reserve),
+            (
+                "kvstore_memory_budget_bytes",
+                "Memory limit for keys and values; 0 if none",
+                &usage.memory_limit,
+            ),
+            (
+                "kvstore_memory_charged_bytes",
+                "Size of the data, as counted for that limit",
+                &usage.memory_used,
+            ),
+        ] {
+            to.family(name, Kind::Gauge, help);
+            to.value(&[], gauge.get());
+        }
+        let help =
+            "1 while this node's disk or memory is full, or (cluster) that of the leader or a majority";
+        to.family("kvstore_short_of_room", Kind::Gauge, help);
+        for (what, gauge) in
+            [("disk", &usage.disk_full), ("memory", &usage.memory_full), ("cluster", &usage.cluster_full)]
+        {
+            to.value(&[("what", &what)], gauge.get());
+        }
+        to.family(
+            "kvstore_refused_for_room_total",
+            Kind::Counter,
+            "Commands rejected because memory or disk was full",
+        );
+        to.value(&[], self.rejected.get());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_rejected_and_counted_while_a_quota_is_exceeded() {
+        let (quota, full) = (Quota::default(), RequestError::DiskFull("full".into()));
+        assert_eq!(quota.admit(), Ok(()));
+        quota.set_error(Some(full.clone()));
+        assert_eq!(quota.admit(), Err(full));
+        quota.set_error(None);
+        assert_eq!(quota.admit(), Ok(()));
+        let mut to = Exposition::default();
+        quota.expose(&mut to);
+        assert!(to.into_text().contains("kvstore_refused_for_room_total 1\n"));
+    }
+}

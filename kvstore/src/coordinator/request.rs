@@ -1,0 +1,48 @@
+//! What the coordinator is given, and what it submits to a group.
+
+use bytes::Bytes;
+use paxos::ReadError;
+
+use crate::{
+    cluster::{Proposal, WriteError},
+    net::ListenerKind,
+};
+
+/// The state of a connection that affects how its commands are routed and encoded.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Caller<'a> {
+    pub(crate) database: u8,
+    /// Redirects name an address of the same kind.
+    pub(crate) listener: ListenerKind,
+    /// `READONLY`: reads are not redirected to the leader.
+    pub(crate) read_only: bool,
+    /// Tags the client's writes for `CLIENT TRACKING NOLOOP`.
+    pub(crate) write_tag: Option<u64>,
+    /// The permissions under which its scripts run; `None` if it has all.
+    pub(crate) grant: Option<&'a str>,
+}
+
+/// An encoded command.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Read(Bytes),
+    Write(Proposal),
+}
+
+/// Why a group did not reply to a request.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    Read(ReadError),
+    Write(WriteError),
+}
+
+impl Failure {
+    pub(crate) const fn may_have_executed(&self) -> bool {
+        matches!(self, Self::Write(error) if !error.is_definite())
+    }
+
+    /// Whether this is a write that was not executed, and may succeed later.
+    pub(crate) const fn is_transient_write(&self) -> bool {
+        matches!(self, Self::Write(error) if error.is_transient())
+    }
+}

@@ -1,0 +1,339 @@
+//! Admission, routing, encoding and submission.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvstore_engine::{
+    ClusterVersion, Flags, Keys, Machine, NodeAddresses, Operation, Reply,
+    codec::{self, Header},
+    hash_slot, op,
+};
+use paxos::{ProposeError, ReadError};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    error::RequestError,
+    quota::Quota,
+    request::{Caller, Failure, Request},
+};
+use crate::{
+    cluster::{Cluster, Proposal, VersionError, WriteError},
+    net::ListenerKind,
+    resp::Args,
+    settings::Route,
+};
+
+const NOT_EXECUTED: &str = "; the command was not executed";
+const NO_MAJORITY: &str =
+    "; this node reaches no majority: start the others, or restore from a backup (see 'kvstore status')";
+
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    cluster: Arc<Cluster>,
+    quota: Arc<Quota>,
+}
+
+impl Coordinator {
+    pub(crate) const fn new(cluster: Arc<Cluster>, quota: Arc<Quota>) -> Self {
+        Self { cluster, quota }
+    }
+
+    /// Right after a bootstrap or an upgrade, waits until the cluster version and the cluster time that a
+    /// command needs are available. Otherwise it returns at once.
+    pub(crate) async fn wait_until_ready(&self, operation: &Operation, operands: usize) {
+        let Cluster { version, clock, settings, .. } = &*self.cluster;
+        version.wait_for(required_version(operation, operands), settings.request_timeout).await;
+        if operation.needs_time(operands) {
+            let deadline = Instant::now() + settings.request_timeout;
+            while version.active() > ClusterVersion::FIRST
+                && clock.now().is_none()
+                && Instant::now() < deadline
+            {
+                sleep(Duration::from_millis(5)).await;
+            }
+        }
+    }
+
+    /// Fails if the client's `command` cannot be used because `operation` needs a newer cluster version.
+    pub(crate) async fn require(&self, command: &str, operation: &Operation) -> Result<(), RequestError> {
+        self.cluster.version.wait_for(operation.since, self.cluster.settings.request_timeout).await;
+        self.check_version(command, operation.since)
+    }
+
+    pub(crate) fn check_version(&self, command: &str, required: ClusterVersion) -> Result<(), RequestError> {
+        self.cluster.version.check(required).map_err(|error| match error {
+            VersionError::Blocked(reason) => RequestError::Invalid(format!(
+                "'{command}' is not available until all nodes support it: {reason}"
+            )),
+            VersionError::Pending => RequestError::Loading(format!(
+                "'{command}' is not available yet: the cluster version is being raised"
+            )),
+        })
+    }
+
+    /// Decides whether a command is accepted now.
+    pub(crate) fn admit(&self, operation: &Operation, operands: usize) -> Result<(), RequestError> {
+        self.check_version(operation.command.name, required_version(operation, operands))?;
+        // Without a timestamp the command would fail on its own, inside a transaction that otherwise commits.
+        if operation.is_write() && operation.needs_time(operands) && self.cluster.clock.now().is_none() {
+            return Err(RequestError::Loading("the nodes have not agreed on the time yet".into()));
+        }
+        if operation.command.flags.has(Flags::DENYOOM) { self.quota.admit() } else { Ok(()) }
+    }
+
+    /// The group that owns all keys of a command, unless the client must go to another node.
+    pub(crate) fn route(
+        &self,
+        caller: Caller<'_>,
+        keys: Keys,
+        args: Args<'_>,
+        is_read: bool,
+    ) -> Result<usize, RequestError> {
+        let Cluster { shards, replicas, view, directory, settings, .. } = &*self.cluster;
+        let mut keys = keys.of(args);
+        let first = keys.next().unwrap_or_default();
+        let group = shards.group_of(first);
+        if replicas.len() > 1 && keys.any(|key| shards.group_of(key) != group) {
+            return Err(RequestError::CrossSlot);
+        }
+        let redirect = match settings.route {
+            Route::Forward if view.is_removed(group) => return Err(self.removed(group)),
+            Route::Redirect if view.is_removed(group) => self.cluster.other_member(group, caller.listener),
+            // If the leader has no address for this client, the command is forwarded.
+            Route::Redirect if !(is_read && caller.read_only || replicas[group].is_leader()) => {
+                replicas[group].leader().and_then(|leader| directory.addresses(leader.node, caller.listener))
+            }
+            _ => None,
+        };
+        redirect.map_or(Ok(group), |addresses| Err(moved(first, &addresses)))
+    }
+
+    /// Admits and routes a client's command.
+    pub(crate) fn accept(
+        &self,
+        caller: Caller<'_>,
+        operation: &Operation,
+        args: Args<'_>,
+    ) -> Result<usize, RequestError> {
+        self.admit(operation, args.len() - 1)?;
+        self.route(caller, operation.command.keys, args, !operation.is_write())
+    }
+
+    pub(crate) fn encode<'a>(
+        &self,
+        caller: Caller<'_>,
+        operation: &Operation,
+        operands: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>,
+    ) -> Request {
+        match caller.grant.filter(|_| operation.is_script()) {
+            None => self.stamp(caller, operation, operands.into_iter()),
+            Some(grant) => {
+                let code = operation.code.to_string();
+                let (operation, operands) = with_grant(operation, grant, &code, operands);
+                self.stamp(caller, operation, operands.into_iter())
+            }
+        }
+    }
+
+    fn stamp<'a>(
+        &self,
+        caller: Caller<'_>,
+        operation: &Operation,
+        operands: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Request {
+        let time =
+            if operation.needs_time(operands.clone().count()) { self.cluster.clock.now() } else { None };
+        let header = Header { time, database: caller.database, client: None };
+        if !operation.is_write() {
+            return Request::Read(codec::encoded_with(header, 0, operation.code, operands).freeze());
+        }
+        // Cluster version 1 cannot decode the tag.
+        let client = caller.write_tag.filter(|_| self.cluster.version.active() > ClusterVersion::FIRST);
+        Request::Write(Proposal::encode(Header { client, ..header }, operation.code, operands))
+    }
+
+    /// Encodes a command as an operand of `EXEC`, which supplies the timestamp.
+    pub(crate) fn encode_queued(caller: Caller<'_>, operation: &Operation, args: Args<'_>) -> Bytes {
+        let header = Header { database: caller.database, ..Header::default() };
+        let encoded = match caller.grant.filter(|_| operation.is_script()) {
+            None => codec::encoded_with(header, 0, operation.code, args.from(1)),
+            Some(grant) => {
+                let code = operation.code.to_string();
+                let (operation, operands) = with_grant(operation, grant, &code, args.from(1));
+                codec::encoded_with(header, 0, operation.code, operands)
+            }
+        };
+        encoded.freeze()
+    }
+
+    pub(crate) async fn submit(&self, group: usize, request: Request) -> Result<Bytes, Failure> {
+        let replica = &self.cluster.replicas[group];
+        match request {
+            Request::Read(query) => {
+                replica.query(self.cluster.settings.read, query).await.map_err(Failure::Read)
+            }
+            Request::Write(proposal) => replica.write(proposal).await.map_err(Failure::Write),
+        }
+    }
+
+    /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so several
+    /// groups can work in parallel.
+    pub(crate) fn inspect<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
+        &self,
+        group: usize,
+        inspect: F,
+    ) -> impl Future<Output = Result<T, RequestError>> + use<'_, T, F> {
+        let result = self.cluster.replicas[group].inspect(self.cluster.settings.read, inspect);
+        async move { result.await.map_err(|error| self.explain(&Failure::Read(error))) }
+    }
+
+    /// Executes a write in every group, atomically in each but not across them. Returns the first group's reply.
+    pub(crate) async fn write_to_all(
+        &self,
+        operation: &Operation,
+        database: u8,
+        operands: &[&[u8]],
+    ) -> Result<Bytes, RequestError> {
+        let caller = Caller { database, ..Caller::default() };
+        let write = |group| self.submit(group, self.encode(caller, operation, operands.iter().copied()));
+        let results = join_all((0..self.cluster.replicas.len()).map(write)).await;
+        combine(results.into_iter().map(|result| result.map_err(|failure| self.explain(&failure))).collect())
+    }
+
+    /// The reply for a failed request for `key`. A node that is leaving the group sends the client elsewhere.
+    pub(crate) fn explain_for(
+        &self,
+        failure: &Failure,
+        group: usize,
+        key: &[u8],
+        listener: ListenerKind,
+    ) -> RequestError {
+        let is_leaving = matches!(
+            failure,
+            Failure::Read(ReadError::Left) | Failure::Write(WriteError::Proposal(ProposeError::Leaving))
+        );
+        match self.cluster.settings.route {
+            Route::Forward if is_leaving => self.removed(group),
+            Route::Redirect if is_leaving && let Some(other) = self.cluster.other_member(group, listener) => {
+                moved(key, &other)
+            }
+            _ => self.explain(failure),
+        }
+    }
+
+    /// The reply for a failed request.
+    pub(crate) fn explain(&self, failure: &Failure) -> RequestError {
+        match failure {
+            Failure::Read(error) => match error {
+                ReadError::Overloaded { retry_after } => overloaded(*retry_after),
+                ReadError::Stopped(_) => RequestError::Loading(error.to_string()),
+                ReadError::Failed(_) => RequestError::Invalid(error.to_string()),
+                ReadError::NotLeader { .. } | ReadError::Left => self.unavailable(error.to_string()),
+                _ => self.no_leader(""),
+            },
+            Failure::Write(WriteError::Proposal(error)) => match error {
+                _ if !error.is_definite() => RequestError::Unknown(
+                    "the outcome is unknown: the command may have been executed, or may be later",
+                ),
+                ProposeError::Overloaded { retry_after } => overloaded(*retry_after),
+                ProposeError::TooLarge { .. } => RequestError::Invalid(error.to_string()),
+                ProposeError::Stopped(_) => RequestError::Loading(format!("{error}{NOT_EXECUTED}")),
+                ProposeError::NotLeader { .. } | ProposeError::Leaving => {
+                    self.unavailable(format!("{error}{NOT_EXECUTED}"))
+                }
+                _ => self.no_leader(NOT_EXECUTED),
+            },
+            Failure::Write(WriteError::ReplyLost) => {
+                RequestError::Unknown("the command was executed, but its reply is no longer available")
+            }
+            Failure::Write(WriteError::Incompatible) => RequestError::Invalid(format!(
+                "the group does not accept this node's commands: the nodes run incompatible versions{NOT_EXECUTED}"
+            )),
+        }
+    }
+
+    /// The error that makes this node's kind of clients retry soon.
+    pub(crate) fn unavailable(&self, reason: String) -> RequestError {
+        match self.cluster.settings.route {
+            Route::Forward => RequestError::Loading(reason),
+            Route::Redirect => RequestError::ClusterDown(reason),
+        }
+    }
+
+    /// Replaces `-MOVED` for clients that need not understand redirects.
+    fn removed(&self, group: usize) -> RequestError {
+        self.unavailable(format!("this node was removed from group {group}: use another node{NOT_EXECUTED}"))
+    }
+
+    fn no_leader(&self, consequence: &str) -> RequestError {
+        let millis = self.cluster.settings.request_timeout.as_millis();
+        let (up, voters) = self.cluster.voters_up();
+        let advice = if voters > 0 && up <= voters / 2 { NO_MAJORITY } else { "" };
+        self.unavailable(format!("no leader answered within {millis} ms{consequence}{advice}"))
+    }
+}
+
+/// Any command with a TTL, such as `SET EX`, needs the cluster version that introduced TTLs.
+fn required_version(operation: &Operation, operands: usize) -> ClusterVersion {
+    if operation.needs_time(operands) { operation.since.max(op::EXPIRE.since) } else { operation.since }
+}
+
+/// Wraps a script so that the state machine checks its calls against `grant`. `code` is its opcode in decimal.
+fn with_grant<'a: 'b, 'b>(
+    script: &Operation,
+    grant: &'b str,
+    code: &'b str,
+    operands: impl IntoIterator<Item = &'a [u8]>,
+) -> (&'static Operation, Vec<&'b [u8]>) {
+    let mut wrapped = vec![grant.as_bytes(), code.as_bytes()];
+    operands.into_iter().for_each(|operand| wrapped.push(operand));
+    (if script.is_write() { &op::EVAL_AS } else { &op::EVAL_RO_AS }, wrapped)
+}
+
+fn moved(key: &[u8], to: &NodeAddresses) -> RequestError {
+    let (host, port) = to.host_and_port();
+    RequestError::Moved { slot: hash_slot(key), address: format!("{host}:{port}") }
+}
+
+fn overloaded(retry_after: Duration) -> RequestError {
+    RequestError::Busy(format!("overloaded, retry after {} ms", retry_after.as_millis().max(1)))
+}
+
+/// The result of a write to all groups. A partial failure must not look as if nothing was executed.
+fn combine(results: Vec<Result<Bytes, RequestError>>) -> Result<Bytes, RequestError> {
+    let is_clean_failure =
+        |result: &Result<_, RequestError>| result.as_ref().is_err_and(|it| !it.may_have_executed());
+    if results.len() > 1 && results.iter().any(Result::is_err) && !results.iter().all(is_clean_failure) {
+        return Err(RequestError::Unknown(
+            "the command may have been executed in only some groups; repeat it",
+        ));
+    }
+    let replies: Vec<Bytes> = results.into_iter().collect::<Result<_, _>>()?;
+    for reply in &replies {
+        if let Reply::Error(error) = Reply::of(reply) {
+            return Err(error.into());
+        }
+    }
+    Ok(replies.into_iter().next().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_reached_only_some_groups_is_not_reported_as_rejected() {
+        let done = || Ok(Bytes::from_static(b"+OK\r\n"));
+        let rejected = || Err(RequestError::Loading("no leader".into()));
+        let unknown = || Err(RequestError::Unknown("timeout"));
+        for same in [vec![done(), done()], vec![rejected()], vec![rejected(), rejected()], vec![unknown()]] {
+            assert_eq!(combine(same.clone()), same[0]);
+        }
+        for partial in
+            [[done(), rejected()], [rejected(), done()], [rejected(), unknown()], [unknown(), done()]]
+        {
+            assert!(combine(partial.into()).unwrap_err().to_string().contains("only some groups"));
+        }
+    }
+}

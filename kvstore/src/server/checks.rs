@@ -1,0 +1,96 @@
+//! The checks that every command passes before it is queued or executed, in order.
+
+use kvstore_engine::Flags;
+
+use super::context::Env;
+use crate::{
+    cluster::Availability,
+    coordinator::{RequestError, invalid},
+    resp::{Args, MAX_EXCERPT_BYTES, excerpt, is},
+    services::{
+        catalog::{CommandSpec, Traits},
+        clients::{Port, Session},
+    },
+    settings::Route,
+};
+
+pub(super) fn check(
+    env: Env<'_>,
+    session: &mut Session,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Result<(), RequestError> {
+    if !spec.takes(args.len()) {
+        return Err(RequestError::wrong_arity(spec.name));
+    }
+    env.services.auth.users.check(session, spec, args)?;
+    if session.endpoints.port == Port::Sentinel && !spec.traits.has(Traits::SENTINEL) {
+        return Err(invalid!(
+            "unknown command '{}' on the Sentinel port; send it to the address that SENTINEL \
+             GET-MASTER-ADDR-BY-NAME returns",
+            spec.name
+        ));
+    }
+    if !session.resp3 && session.handle.is_subscribed() && !spec.traits.has(Traits::WHILE_SUBSCRIBED) {
+        return Err(invalid!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+             context",
+            spec.full_name(args)
+        ));
+    }
+    check_availability(env, session, spec)
+}
+
+/// An unavailable node serves operators. It closes the connection of a client whose command shows that it is an
+/// application.
+fn check_availability(env: Env<'_>, session: &Session, spec: &CommandSpec) -> Result<(), RequestError> {
+    let availability = env.cluster.availability.get();
+    let Some(reason) = availability.reason() else { return Ok(()) };
+    if spec.traits.has(Traits::SUBSCRIPTION) {
+        // No error: libraries subscribe again on their own after a reconnect, and have nowhere to report one.
+        session.handle.drain();
+        return Ok(());
+    }
+    let is_redirected =
+        availability == Availability::Removed && env.cluster.settings.route == Route::Redirect;
+    if (spec.flags.has(Flags::STALE | Flags::ADMIN) || is_redirected) && !spec.traits.has(Traits::PUBLISHES) {
+        return Ok(());
+    }
+    session.handle.drain();
+    Err(env.coordinator.unavailable(format!("{reason}; the command was not executed")))
+}
+
+/// A web page can make a browser send commands in the body of an HTTP request. One of these comes first.
+pub(super) fn is_http(name: &[u8]) -> bool {
+    is(name, "POST") || is(name, "Host:")
+}
+
+/// Redis' error for an unknown command.
+pub(super) fn unknown_command(args: Args<'_>) -> RequestError {
+    let mut quoted = String::new();
+    for arg in args.from(1) {
+        let Some(left @ 1..) = MAX_EXCERPT_BYTES.checked_sub(quoted.len()) else { break };
+        quoted = format!("{quoted}'{}' ", excerpt(&arg[..arg.len().min(left)]));
+    }
+    invalid!("unknown command '{}', with args beginning with: {quoted}", excerpt(args.get(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::Parser;
+
+    #[test]
+    fn unknown_commands_are_quoted_as_in_redis() {
+        let error = |line: &str| {
+            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+            parser.parse(&mut buffer).unwrap();
+            unknown_command(parser.command(0, &buffer)).to_string()
+        };
+        assert_eq!(
+            error("foo bar 'b z'"),
+            "ERR unknown command 'foo', with args beginning with: 'bar' 'b z' "
+        );
+        assert!(error(&format!("foo {} y", "x".repeat(500))).len() < 200);
+    }
+}

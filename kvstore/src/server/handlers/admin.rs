@@ -1,0 +1,214 @@
+//! The `KV.*` commands for operators. They reply with JSON.
+//!
+//! `KV.LEADER`, `KV.MEMBER` and `KV.SNAPSHOT` act on all groups in parallel, or on the one that `GROUP n` names.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use kvstore_engine::{CommandError::Syntax, Flags};
+use paxos::{ClusterId, NodeId};
+
+use crate::{
+    admin::{
+        leadership,
+        membership::{self, Goal},
+        status,
+    },
+    backup::Header,
+    cluster::Replica,
+    coordinator::{Failure, RequestError, invalid},
+    net::is_address,
+    resp::{Args, is, number, write},
+    server::context::{ALWAYS, Context, HandlerResult, Row, run_async},
+    services::{
+        backup::BackupError,
+        catalog::{Subcommand, Traits},
+    },
+};
+
+pub(super) const ROWS: &[Row] = &[
+    Row::new(
+        "kv.backup",
+        2,
+        Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
+        run_async!(backup),
+        "Streams a backup: BEGIN returns its header, and NEXT the next chunk, which is empty at the end",
+    ),
+    Row::new(
+        "kv.leader",
+        -1,
+        Flags::ADMIN,
+        run_async!(leader),
+        "Returns each group's leader; TRANSFER changes it",
+    ),
+    Row::new(
+        "kv.member",
+        -2,
+        Flags::ADMIN,
+        run_async!(member),
+        "Lists and changes the members of the cluster",
+    )
+    .subcommands(MEMBER),
+    Row::new("kv.snapshot", -2, Flags::ADMIN, run_async!(snapshot), "SAVE takes snapshots on this node"),
+    Row::new("kv.status", 1, ALWAYS, run_async!(report), "Returns the status of this node")
+        .traits(Traits::DIAGNOSTIC),
+];
+
+const MEMBER: &[Subcommand] = &[
+    Subcommand::new("add", -4, "<id> <host:port>", "Add a node as a learner").admin(),
+    Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
+    Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
+    Subcommand::new("list", -2, "", "Return the members").admin(),
+    Subcommand::new("promote", -3, "<id>", "Make a learner a voter").admin(),
+    Subcommand::new("remove", -3, "<id>", "Remove a node").admin(),
+    Subcommand::new("replace", -5, "<id> <new-id> <host:port>", "Replace a node with a new one").admin(),
+    Subcommand::new("update", -4, "<id> <host:port>", "Change a node's peer address").admin(),
+];
+
+async fn report(cx: &mut Context<'_>) -> HandlerResult {
+    let report = status::report(cx.env.cluster, cx.env.services, cx.session.endpoints.listener).await;
+    cx.json(&report)
+}
+
+/// `KV.LEADER [GROUP n]`, `KV.LEADER TRANSFER id [GROUP n]`
+async fn leader(cx: &mut Context<'_>) -> HandlerResult {
+    if !is(cx.args.get(1), "TRANSFER") {
+        let (replicas, _) = options(cx, 1)?;
+        return cx.json(&replicas.iter().map(leadership::leader).collect::<Vec<_>>());
+    }
+    let (to, (replicas, _)) = (node_id(cx.args.get(2))?, options(cx, 3)?);
+    let timeout = cx.env.cluster.settings.request_timeout;
+    let outcomes = join_all(replicas.iter().map(|replica| leadership::transfer(replica, to, timeout))).await;
+    cx.json(&outcomes)
+}
+
+/// `KV.SNAPSHOT SAVE [GROUP n]`
+async fn snapshot(cx: &mut Context<'_>) -> HandlerResult {
+    if !is(cx.args.get(1), "SAVE") {
+        return Err(invalid!("unknown subcommand. Try KV.SNAPSHOT SAVE."));
+    }
+    let outcomes = join_all(options(cx, 2)?.0.iter().map(leadership::save_snapshot)).await;
+    cx.json(&outcomes)
+}
+
+/// `KV.MEMBER subcommand ... [GROUP n] [FORCE]`
+async fn member(cx: &mut Context<'_>) -> HandlerResult {
+    let cluster = cx.env.cluster;
+    let outcomes = if cx.subcommand == "list" {
+        join_all(options(cx, 2)?.0.iter().map(|replica| membership::list(cluster, replica))).await
+    } else {
+        let node = node_id(cx.args.get(2))?;
+        let (goal, options_at) = goal(cx.subcommand, cx.args, cluster.settings.cluster_id)?;
+        let (replicas, force) = options(cx, options_at)?;
+        membership::change(cluster, replicas, node, &goal, force).await
+    };
+    cx.json(&outcomes)
+}
+
+/// The goal of a `KV.MEMBER` subcommand, and the position of its options.
+fn goal(subcommand: &str, args: Args<'_>, own: ClusterId) -> Result<(Goal, usize), RequestError> {
+    let address = |position| match str::from_utf8(args.get(position)) {
+        Ok(text) if is_address(text) => Ok(text.to_owned()),
+        _ => Err(invalid!("invalid peer address: expected host:port")),
+    };
+    Ok(match subcommand {
+        "add" => (Goal::Added(address(3)?), 4),
+        "enrol" => {
+            let cluster =
+                str::from_utf8(args.get(4)).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
+            match cluster.map(ClusterId) {
+                None => return Err(invalid!("invalid cluster ID: expected a hexadecimal number")),
+                Some(other) if other != own => {
+                    return Err(invalid!("this node belongs to cluster {own}, not {other}"));
+                }
+                Some(_) => (Goal::Enrolled(address(3)?), 5),
+            }
+        }
+        "update" => (Goal::Moved(address(3)?), 4),
+        "replace" => (Goal::Replaced(node_id(args.get(3))?, address(4)?), 5),
+        "promote" => (Goal::Voter, 3),
+        "demote" => (Goal::Learner, 3),
+        _ => (Goal::Removed, 3),
+    })
+}
+
+fn node_id(arg: &[u8]) -> Result<NodeId, RequestError> {
+    let id = number::integer(arg).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
+    id.map(NodeId).ok_or_else(|| invalid!("invalid node ID: expected a number above 0"))
+}
+
+/// Parses `[GROUP n] [FORCE]` from `position` on; returns the selected replicas, and whether to force.
+fn options<'a>(cx: &Context<'a>, position: usize) -> Result<(&'a [Replica], bool), RequestError> {
+    let all = &cx.env.cluster.replicas[..];
+    let (mut selected, mut force) = (all, false);
+    let mut rest = cx.args.from(position);
+    while let Some(option) = rest.next() {
+        if is(option, "GROUP") {
+            let group = rest.next().and_then(number::integer).and_then(|group| usize::try_from(group).ok());
+            let group = group.ok_or_else(|| invalid!("GROUP needs a group number, starting at 0"))?;
+            let last = all.len().saturating_sub(1);
+            selected = all
+                .get(group..=group)
+                .ok_or_else(|| invalid!("no such group; the groups are 0 to {last}"))?;
+        } else if is(option, "FORCE") {
+            force = true;
+        } else {
+            return Err(Syntax.into());
+        }
+    }
+    Ok((selected, force))
+}
+
+async fn backup(cx: &mut Context<'_>) -> HandlerResult {
+    if is(cx.args.get(1), "NEXT") {
+        let stream = cx.local.backup.as_mut();
+        let stream =
+            stream.ok_or_else(|| invalid!("no backup has begun on this connection; send KV.BACKUP BEGIN"))?;
+        let chunk = stream.next().await.map_err(|error| invalid!("the backup failed: {error}"))?;
+        write::bulk(cx.reply, &chunk.unwrap_or_default());
+        return Ok(());
+    }
+    if !is(cx.args.get(1), "BEGIN") {
+        return Err(invalid!("unknown subcommand. Try BEGIN or NEXT."));
+    }
+    // Cancels this connection's previous backup, which releases its memory.
+    cx.local.backup = None;
+    let cluster = cx.env.cluster;
+    let header = Header::new(&cluster.settings.cluster, cluster.settings.node.0);
+    let begun = cx.env.services.backups.begin(&cluster.replicas, header).await;
+    cx.session.handle.is_reading_backup.store(begun.is_ok(), Relaxed);
+    let (header, stream) = begun.map_err(|error| match error {
+        BackupError::Read(error) => cx.env.coordinator.explain(&Failure::Read(error)),
+        BackupError::Busy => RequestError::Busy(error.to_string()),
+    })?;
+    cx.local.backup = Some(stream);
+    cx.json(&header)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::Parser;
+
+    #[test]
+    fn membership_goals_are_parsed_and_invalid_arguments_are_named() {
+        let parse = |line: &str| {
+            let (mut buffer, mut parser) = (format!("KV.MEMBER {line}\r\n").into_bytes(), Parser::default());
+            parser.parse(&mut buffer).unwrap();
+            goal(line.split(' ').next().unwrap(), parser.command(0, &buffer), ClusterId(0x00c0_ffee))
+        };
+        assert_eq!(parse("add 4 host:7104"), Ok((Goal::Added("host:7104".into()), 4)));
+        assert_eq!(parse("enrol 4 host:7104 c0ffee"), Ok((Goal::Enrolled("host:7104".into()), 5)));
+        assert_eq!(parse("promote 4"), Ok((Goal::Voter, 3)));
+        for (line, error) in [
+            ("replace 1 0 host:7104", "number above 0"),
+            ("replace 1 x host:7104", "number above 0"),
+            ("add 4 host", "host:port"),
+            ("update 4 :7104", "host:port"),
+            ("enrol 4 host:7104 GROUP 0", "hexadecimal"),
+            ("enrol 4 host:7104 1", "belongs to cluster"),
+        ] {
+            assert!(parse(line).unwrap_err().to_string().contains(error), "{line}");
+        }
+    }
+}

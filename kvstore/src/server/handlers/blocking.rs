@@ -1,0 +1,318 @@
+//! Blocking commands, such as `BLPOP`.
+//!
+//! The replicated state knows nothing of blocked clients: there, such a command pops what is available or replies
+//! with a null. A client that gets nothing is queued on its keys, on this node only. When a write to one of them
+//! is applied, the client probes the local replica, and proposes its command only if an element is available.
+//!
+//! No element is lost, and none is delivered twice:
+//!
+//! - An element leaves its key by one log entry, whose reply goes to the client that proposed it. A probe is only
+//!   a hint: if another client was faster, the reply is a null and the client stays blocked.
+//! - If the leader fails, the writer retries the entry under the same sequence number. A definite failure is
+//!   retried while the client is blocked; an unknown outcome is reported.
+//! - Nothing is proposed for a client that has disconnected. If it disconnects later, or its node fails with the
+//!   reply, the element is lost, as in Redis; `BLMOVE` and `XREADGROUP` avoid that.
+//! - No write is missed. The client is queued before the first probe, installing a snapshot wakes all clients,
+//!   and a timeout is reported only after a linearizable probe. Blocking does not involve the leader, so it
+//!   continues across elections.
+//! - A node that stops or becomes unavailable closes the connections of blocked clients. One that leaves only
+//!   their group replies with an error.
+
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use kvstore_engine::{Awaited, CommandError, Operation, Ready, Reply, Wait, op};
+use paxos::{ReadError, node::Read};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, sleep_until},
+};
+
+use crate::{
+    cluster::LOCAL,
+    coordinator::{Failure, Request, RequestError, invalid},
+    net::ListenerKind,
+    resp::{Args, write},
+    server::{
+        context::{Context, Env, HandlerResult, Run, run_async},
+        socket::closed_by_peer,
+    },
+    services::{
+        blocking::Waiter,
+        clients::{Session, Unblock},
+    },
+};
+
+/// The delay before retrying a pop while the group is overloaded or has no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A client first trusts the local replica, which learns of a push within moments. After this long, or at its
+/// timeout, it probes linearizably, so that it does not wait in vain on a node that is cut off.
+const LOCAL_TRUST: Duration = Duration::from_millis(100);
+/// Each key costs a few hundred bytes.
+const MAX_KEYS: usize = 10_000;
+
+/// `XREAD` and `XREADGROUP` block only with the `BLOCK` option.
+pub(super) fn select(_: Env<'_>, args: Args<'_>) -> Run {
+    match op::named(args.get(0)) {
+        Some(operation) if Wait::of(operation, args).is_none() => Run::Group(operation),
+        _ => run_async!(block),
+    }
+}
+
+/// The operation of a blocking pop, if it may be attempted in one batch with the writes before it, which saves a
+/// commit. It must not overtake blocked clients, nor wait there for a leader: nothing would notice its client
+/// disconnecting.
+pub(in crate::server) fn early_attempt(
+    env: Env<'_>,
+    session: &Session,
+    socket: &TcpStream,
+    args: Args<'_>,
+) -> Option<&'static Operation> {
+    let operation = op::named(args.get(0))?;
+    // `XREADGROUP` would be proposed twice before it blocks.
+    let wait =
+        Wait::of(operation, args).filter(|wait| matches!(wait.awaits, Awaited::List | Awaited::SortedSet))?;
+    let is_first =
+        wait.keys.iter().all(|key| !env.services.blocked.is_awaited(session.database, args.get(*key)));
+    let group = env.coordinator.route(env.caller(session), operation.command.keys, args, false).ok()?;
+    let has_leader = env.cluster.replicas[group].leader().is_some();
+    (is_first && has_leader && closed_by_peer(socket).now_or_never().is_none()).then_some(operation)
+}
+
+async fn block(cx: &mut Context<'_>) -> HandlerResult {
+    let (env, args, started) = (cx.env, cx.args, Instant::now());
+    let operation = op::named(args.get(0));
+    let found = operation.and_then(|operation| Some((operation, Wait::of(operation, args)?)));
+    let (operation, wait) = found.ok_or_else(|| invalid!("'{}' is not a blocking command", cx.spec.name))?;
+    env.coordinator.wait_until_ready(operation, args.len() - 1).await;
+    let group = env.coordinator.accept(cx.caller(), operation, args)?;
+    if wait.keys.len() > MAX_KEYS {
+        return Err(invalid!("a client can block on at most {MAX_KEYS} keys"));
+    }
+    let (database, listener) = (cx.session.database, cx.session.endpoints.listener);
+    let mut call = BlockingCall {
+        env,
+        operation,
+        args: args.from(0).map(Bytes::copy_from_slice).collect(),
+        group,
+        database,
+        listener,
+        waiter: env.services.blocked.enqueue(
+            database,
+            wait.keys.iter().map(|key| args.get(*key)),
+            wait.awaits.clone(),
+        ),
+        awaits: wait.awaits,
+        resolved_ids: BTreeMap::new(),
+    };
+    let reply = match call.first_attempt(cx, &wait.keys).await? {
+        None => call.wait(cx, wait.timeout.and_then(|timeout| started.checked_add(timeout))).await?,
+        reply => reply,
+    };
+    match reply {
+        Some(reply) => cx.reply.extend_from_slice(&reply),
+        None if cx.session.is_closed() => {}
+        None => write::null_array(cx.reply),
+    }
+    Ok(())
+}
+
+/// The command's reply; `None` if nothing is available.
+type Attempt = Result<Option<Bytes>, RequestError>;
+
+/// What a pop would find.
+enum Probe {
+    /// The keys with elements; empty if the command would block.
+    Ready(Vec<Ready>),
+    Error(CommandError),
+    /// This node has left the group. The client is woken when another node is known.
+    Elsewhere,
+}
+
+struct BlockingCall<'a> {
+    env: Env<'a>,
+    operation: &'static Operation,
+    /// Owned, because probes run on the group's thread.
+    args: Arc<[Bytes]>,
+    group: usize,
+    database: u8,
+    listener: ListenerKind,
+    waiter: Waiter<'a>,
+    awaits: Awaited,
+    /// The stream IDs that replace `$`, by argument position.
+    resolved_ids: BTreeMap<usize, String>,
+}
+
+impl BlockingCall<'_> {
+    async fn first_attempt(&mut self, cx: &mut Context<'_>, keys: &[usize]) -> Attempt {
+        let linearizable = self.env.cluster.settings.read;
+        match self.awaits {
+            // The command updates the consumer's last-seen time even if it finds nothing.
+            Awaited::ConsumerGroup(_) => {
+                cx.execute(self.group, self.key(), self.request(cx)).await.map(unless_null)
+            }
+            Awaited::Stream => {
+                let reply = self.read(cx, linearizable).await?;
+                if reply.is_none() {
+                    self.resolve_last_ids(keys).await?;
+                }
+                Ok(reply)
+            }
+            Awaited::List | Awaited::SortedSet => {
+                let probe = match self.probe(LOCAL).await? {
+                    Probe::Error(_) => self.probe(linearizable).await?,
+                    probe => probe,
+                };
+                self.pop(cx, probe).await
+            }
+        }
+    }
+
+    /// Returns `None` at the deadline, or when the connection closes.
+    async fn wait(&self, cx: &mut Context<'_>, deadline: Option<Instant>) -> Attempt {
+        let client = Arc::clone(&cx.session.handle);
+        let _blocked = client.block();
+        // The first attempt of a stream command was already linearizable.
+        let mut needs_confirmation = matches!(self.awaits, Awaited::List | Awaited::SortedSet);
+        // This runs concurrently with wakeups, so that a client that waits for the leader keeps its place.
+        let trusted_until = Instant::now() + LOCAL_TRUST;
+        let mut confirmation = pin!(async {
+            sleep_until(deadline.map_or(trusted_until, |deadline| deadline.min(trusted_until)).into()).await;
+            self.probe(self.env.cluster.settings.read).await
+        });
+        while !client.is_closing() {
+            match client.unblocked() {
+                Some(Unblock::Timeout) => return Ok(None),
+                Some(Unblock::Error) => return Err(RequestError::Unblocked),
+                None => {}
+            }
+            let reply = tokio::select! {
+                // A disconnected client must not pop anything.
+                biased;
+                () = closed_by_peer(cx.socket) => break,
+                () = client.interrupt.notified() => None,
+                () = self.waiter.woken() => self.retry(cx).await?,
+                probe = &mut confirmation, if needs_confirmation => {
+                    needs_confirmation = false;
+                    self.pop(cx, probe?).await?
+                }
+                () = until(deadline), if !needs_confirmation => return Ok(None),
+            };
+            if reply.is_some() {
+                return Ok(reply);
+            }
+        }
+        cx.session.close();
+        Ok(None)
+    }
+
+    async fn retry(&self, cx: &mut Context<'_>) -> Attempt {
+        self.env.services.pause.wait(self.operation.is_write(), &cx.session.handle).await;
+        // The user may have lost its permissions while the client was blocked.
+        self.env.services.auth.users.check(cx.session, cx.spec, cx.args)?;
+        self.check_route(cx)?;
+        if self.awaits == Awaited::Stream {
+            return self.read(cx, LOCAL).await;
+        }
+        match self.probe(LOCAL).await? {
+            // As in Redis, a value of another type at the key does not unblock a pop.
+            Probe::Error(_) if !matches!(self.awaits, Awaited::ConsumerGroup(_)) => Ok(None),
+            probe => self.pop(cx, probe).await,
+        }
+    }
+
+    /// Proposes the command if the probe has found an element that no earlier client has a right to.
+    async fn pop(&self, cx: &mut Context<'_>, probe: Probe) -> Attempt {
+        let ready = match probe {
+            Probe::Ready(ready) => ready,
+            Probe::Error(error) => return Err(error.into()),
+            Probe::Elsewhere => return self.check_route(cx).map(|()| None),
+        };
+        let claim =
+            ready.iter().find_map(|ready| self.waiter.claim(cx.args.get(ready.position), ready.elements));
+        if claim.is_none() || closed_by_peer(cx.socket).now_or_never().is_some() {
+            return Ok(None);
+        }
+        match cx.submit(self.group, self.request(cx)).await {
+            Ok(reply) => Ok(unless_null(reply)),
+            Err(failure) if failure.is_transient_write() => {
+                // Releasing the claim wakes this client again.
+                sleep(RETRY_DELAY).await;
+                Ok(None)
+            }
+            Err(failure) => Err(self.explain(&failure)),
+        }
+    }
+
+    async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
+        let (database, args) = (self.database, Arc::clone(&self.args));
+        let replica = &self.env.cluster.replicas[self.group];
+        match replica.inspect(read, move |machine| machine.database(database, None).probe(&args)).await {
+            Ok(found) => Ok(found.map_or_else(Probe::Error, Probe::Ready)),
+            Err(ReadError::Left) => Ok(Probe::Elsewhere),
+            Err(error) => Err(self.explain(&Failure::Read(error))),
+        }
+    }
+
+    /// Executes `XREAD`.
+    async fn read(&self, cx: &Context<'_>, read: Read) -> Attempt {
+        let Request::Read(query) = self.request(cx) else { return Ok(None) };
+        let reply = self.env.cluster.replicas[self.group].query(read, query).await;
+        reply.map(unless_null).map_err(|error| self.explain(&Failure::Read(error)))
+    }
+
+    /// For a blocked `XREAD`, `$` means the last ID at the time of the call. The IDs follow the keys.
+    async fn resolve_last_ids(&mut self, keys: &[usize]) -> HandlerResult {
+        let (database, args, keys) = (self.database, Arc::clone(&self.args), keys.to_vec());
+        let resolved = self.env.cluster.replicas[self.group].inspect(LOCAL, move |machine| {
+            let pairs = keys.iter().filter_map(|at| Some((args.get(*at)?, at + keys.len())));
+            let pairs = pairs.filter(|(_, id)| args.get(*id).is_some_and(|id| id == "$"));
+            let resolved =
+                pairs.map(|(key, id)| Ok((id, machine.database(database, None).last_stream_id(key)?)));
+            resolved.collect::<Result<_, CommandError>>()
+        });
+        self.resolved_ids = resolved.await.map_err(|error| self.explain(&Failure::Read(error)))??;
+        Ok(())
+    }
+
+    fn request(&self, cx: &Context<'_>) -> Request {
+        let argument = |at| self.resolved_ids.get(&at).map_or_else(|| cx.args.get(at), String::as_bytes);
+        self.env.coordinator.encode(cx.caller(), self.operation, (1..cx.args.len()).map(argument))
+    }
+
+    /// Fails if the client must now go to another node.
+    fn check_route(&self, cx: &Context<'_>) -> HandlerResult {
+        self.env
+            .coordinator
+            .route(cx.caller(), self.operation.command.keys, cx.args, !self.operation.is_write())
+            .map(drop)
+    }
+
+    /// The first key, for a redirect.
+    fn key(&self) -> &[u8] {
+        let argument = |at: usize| self.args.get(at).map_or(&[][..], |arg| &arg[..]);
+        self.operation.command.keys.positions(self.args.len(), argument).next().map_or(&[], argument)
+    }
+
+    fn explain(&self, failure: &Failure) -> RequestError {
+        self.env.coordinator.explain_for(failure, self.group, self.key(), self.listener)
+    }
+}
+
+fn unless_null(reply: Bytes) -> Option<Bytes> {
+    Some(reply).filter(|reply| !matches!(Reply::of(reply), Reply::Null))
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline.into()).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,169 @@
+//! `SLOWLOG`, `LATENCY`, `MEMORY` and `MONITOR`.
+
+use std::time::Duration;
+
+use kvstore_engine::{CommandError::Syntax, Flags, op};
+
+use super::reply::{list, number_field, texts};
+use crate::{
+    coordinator::invalid,
+    resp::{is, number, write},
+    server::context::{ALWAYS, Context, HandlerResult, Row, Run, run_async},
+    services::{catalog::Subcommand, metrics::process},
+};
+
+pub(super) const ROWS: &[Row] = &[
+    Row::new("latency", -2, ALWAYS.and(Flags::NOSCRIPT), Run::Sync(latency), "Reports command latencies")
+        .subcommands(LATENCY),
+    Row::new("memory", -2, Flags::NONE, run_async!(memory), "Reports memory usage").subcommands(MEMORY),
+    Row::new(
+        "monitor",
+        1,
+        ALWAYS.and(Flags::NOSCRIPT).and(Flags::ADMIN),
+        Run::Sync(monitor),
+        "Streams this node's commands",
+    ),
+    Row::new("slowlog", -2, ALWAYS, Run::Sync(slow_log), "Returns this node's slow commands")
+        .subcommands(SLOWLOG),
+];
+
+const SLOWLOG: &[Subcommand] = &[
+    Subcommand::new("get", -2, "[<count>]", "Return the newest entries").admin(),
+    Subcommand::new("len", 2, "", "Return the number of entries").admin(),
+    Subcommand::new("reset", 2, "", "Remove all entries").admin(),
+];
+
+const LATENCY: &[Subcommand] = &[
+    Subcommand::new("doctor", 2, "", "Return advice on what to check").admin(),
+    Subcommand::new("graph", 3, "<event>", "Not supported: events are not recorded; see /metrics").admin(),
+    Subcommand::new("histogram", -2, "[<command> ...]", "Return the latencies since this node started")
+        .admin(),
+    Subcommand::new("history", 3, "<event>", "Return an empty list: events are not recorded").admin(),
+    Subcommand::new("latest", 2, "", "Return an empty list: events are not recorded").admin(),
+    Subcommand::new("reset", -2, "[<event> ...]", "Return 0: events are not recorded").admin(),
+];
+
+const MEMORY: &[Subcommand] = &[
+    Subcommand::new("doctor", 2, "", "Return whether memory or disk is full"),
+    Subcommand::new("malloc-stats", 2, "", "Not supported: see STATS"),
+    Subcommand::new("purge", 2, "", "Accepted, but has no effect: memory is released automatically"),
+    Subcommand::new("stats", 2, "", "Return this node's memory usage"),
+    Subcommand::new("usage", -3, "<key> [SAMPLES <count>]", "Return the size of a key and its value")
+        .of_key(Flags::READONLY),
+];
+
+fn slow_log(cx: &mut Context<'_>) -> HandlerResult {
+    let (mut entries, reply) = (cx.env.services.slow_log.entries(), &mut *cx.reply);
+    match cx.subcommand {
+        "get" => {
+            let count = if cx.args.len() == 2 { Some(10) } else { number::integer(cx.args.get(2)) };
+            let count = count.filter(|count| *count >= -1);
+            let count = count.ok_or_else(|| invalid!("count should be greater than or equal to -1"))?;
+            let newest = entries.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
+            write::array(reply, newest.len());
+            for entry in newest {
+                write::array(reply, 6);
+                [entry.id, entry.at, entry.duration.as_micros() as u64]
+                    .into_iter()
+                    .for_each(|it| write::count(reply, it));
+                list(reply, &entry.args);
+                texts(reply, &[&entry.client, &entry.client_name]);
+            }
+        }
+        "len" => write::count(reply, entries.len() as u64),
+        _ => {
+            entries.clear();
+            return cx.ok();
+        }
+    }
+    Ok(())
+}
+
+fn monitor(cx: &mut Context<'_>) -> HandlerResult {
+    cx.env.services.monitors.add(cx.session);
+    cx.ok()
+}
+
+fn latency(cx: &mut Context<'_>) -> HandlerResult {
+    match cx.subcommand {
+        "histogram" => histograms(cx),
+        "latest" | "history" => write::array(cx.reply, 0),
+        "reset" => write::integer(cx.reply, 0),
+        "doctor" => {
+            let advice = format!(
+                "The slow log has {} entries: see SLOWLOG GET. /metrics has the latency of the disk \
+                 (paxos_log_sync_duration_seconds) and of the peers (paxos_peer_rtt_seconds).",
+                cx.env.services.slow_log.entries().len()
+            );
+            texts(cx.reply, &[&advice]);
+        }
+        _ => {
+            return Err(invalid!(
+                "latency events are not recorded; /metrics has the latencies of all commands"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// For each command that was called: the number of calls, and the cumulative count per latency bucket.
+fn histograms(cx: &mut Context<'_>) {
+    let is_wanted = |name| cx.args.len() == 2 || cx.args.from(2).any(|wanted| is(wanted, name));
+    let commands = cx.env.services.metrics.commands.iter().filter(|command| is_wanted(command.name));
+    let commands = commands.map(|command| (command.name, command.duration.snapshot()));
+    let called: Vec<_> = commands.filter(|(_, histogram)| histogram.count > 0).collect();
+    write::map(cx.reply, called.len());
+    for (name, mut histogram) in called {
+        histogram.buckets.retain(|(_, count)| *count > 0);
+        histogram.buckets.dedup_by_key(|(_, count)| *count);
+        texts(cx.reply, &[name]);
+        write::map(cx.reply, 2);
+        number_field(cx.reply, "calls", histogram.count);
+        texts(cx.reply, &["histogram_usec"]);
+        write::map(cx.reply, histogram.buckets.len());
+        for (bound, count) in histogram.buckets {
+            write::integer(
+                cx.reply,
+                Duration::try_from_secs_f64(bound).map_or(i64::MAX, |it| it.as_micros() as i64),
+            );
+            write::count(cx.reply, count);
+        }
+    }
+}
+
+async fn memory(cx: &mut Context<'_>) -> HandlerResult {
+    let (env, args) = (cx.env, cx.args);
+    match cx.subcommand {
+        "usage" => {
+            let has_samples =
+                is(args.get(3), "SAMPLES") && number::integer(args.get(4)).is_some_and(|count| count >= 0);
+            if args.len() != if has_samples { 5 } else { 3 } {
+                return Err(Syntax.into());
+            }
+            let group = env.coordinator.route(cx.caller(), cx.spec.resolved(args).keys, args, true)?;
+            env.coordinator.require("memory", &op::MEMORY_USAGE).await?;
+            let request = env.coordinator.encode(cx.caller(), &op::MEMORY_USAGE, [args.get(2)]);
+            let reply = cx.execute(group, args.get(2), request).await?;
+            cx.raw(&reply)
+        }
+        "stats" => {
+            let totals = env.cluster.totals().await;
+            let (keys, bytes) =
+                totals.iter().flatten().fold((0, 0), |sum, it| (sum.0 + it.keys, sum.1 + it.bytes));
+            write::map(cx.reply, 5);
+            number_field(cx.reply, "total.allocated", process::resident_bytes().unwrap_or_default());
+            number_field(cx.reply, "clients.normal", env.services.clients.buffered_bytes() as u64);
+            number_field(cx.reply, "keys.count", keys);
+            number_field(cx.reply, "keys.bytes-per-key", bytes.checked_div(keys).unwrap_or_default());
+            number_field(cx.reply, "dataset.bytes", bytes);
+            Ok(())
+        }
+        "purge" => cx.ok(),
+        "doctor" => {
+            let problem = env.services.quota.error().map(|error| error.to_string());
+            texts(cx.reply, &[problem.as_deref().unwrap_or("Neither memory nor disk is full.")]);
+            Ok(())
+        }
+        _ => Err(invalid!("the allocator keeps no statistics; see MEMORY STATS")),
+    }
+}

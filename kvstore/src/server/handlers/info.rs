@@ -1,0 +1,259 @@
+//! `INFO`.
+
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write as _},
+    sync::LazyLock,
+};
+
+use futures_util::future::join_all;
+use kvstore_engine::Machine;
+
+use crate::{
+    cluster::{Cluster, LOCAL, Replica},
+    resp::{is, write},
+    server::{
+        context::{ALWAYS, Context, Env, HandlerResult, Row, run_async},
+        role::{REDIS_VERSION, Role, redis_mode},
+        sentinel::{Instances, master_names, other_sentinels},
+    },
+    services::{
+        Services,
+        catalog::Traits,
+        clients::{Port, Session, SubscriptionKind},
+        metrics::process,
+    },
+};
+
+pub(super) const ROWS: &[Row] =
+    &[Row::new("info", -1, ALWAYS, run_async!(info), "Returns information about this node")
+        .traits(Traits::SENTINEL.and(Traits::DIAGNOSTIC))];
+
+const SECTIONS: &[&str] = &[
+    "Server",
+    "Clients",
+    "Memory",
+    "Persistence",
+    "Stats",
+    "Replication",
+    "CPU",
+    "Commandstats",
+    "Cluster",
+    "Keyspace",
+];
+const SENTINEL_SECTIONS: &[&str] = &["Server", "Clients", "Stats", "CPU", "Sentinel"];
+
+/// Changes with every start of the process.
+static RUN_ID: LazyLock<String> =
+    LazyLock::new(|| format!("{:032x}{:08x}", fastrand::u128(..), fastrand::u32(..)));
+
+/// The text of the reply.
+#[derive(Default)]
+struct Fields(String);
+
+impl Fields {
+    fn add(&mut self, name: impl Display, value: impl Display) {
+        let _ = write!(self.0, "{name}:{value}\r\n");
+    }
+
+    /// Adds a size in bytes, and its `_human` variant.
+    fn add_size(&mut self, name: &str, bytes: u64) {
+        self.add(name, bytes);
+        self.add(format_args!("{name}_human"), human(bytes));
+    }
+}
+
+async fn info(cx: &mut Context<'_>) -> HandlerResult {
+    let (env, session, args) = (cx.env, &*cx.session, cx.args);
+    let asks_for = |name| args.from(1).any(|given| is(given, name));
+    let (everything, default) =
+        (asks_for("all") || asks_for("everything"), args.len() == 1 || asks_for("default"));
+    let mut out = Fields::default();
+    for &section in if session.endpoints.port == Port::Data { SECTIONS } else { SENTINEL_SECTIONS } {
+        if !(everything || asks_for(section) || (default && section != "Commandstats")) {
+            continue;
+        }
+        let separator = if out.0.is_empty() { "" } else { "\r\n" };
+        let _ = write!(out.0, "{separator}# {section}\r\n");
+        match section {
+            "Server" => server(&mut out, env, session),
+            "Clients" => clients(&mut out, env.services, session),
+            "Memory" => memory(&mut out, env.services),
+            "Persistence" => out.0 += "loading:0\r\naof_enabled:1\r\n",
+            "Stats" => stats(&mut out, env),
+            "Replication" => replication(&mut out, env.cluster, session),
+            "Sentinel" => sentinel(&mut out, env.cluster, session),
+            // System time is included in the user time.
+            "CPU" => {
+                out.add("used_cpu_sys", 0);
+                out.add("used_cpu_user", format!("{:.6}", process::cpu_seconds().unwrap_or(0.0)));
+            }
+            "Commandstats" => command_stats(&mut out, env.services),
+            "Cluster" => out.add("cluster_enabled", u8::from(env.cluster.is_redis_cluster())),
+            _ => keyspace(&mut out, env.cluster, session).await,
+        }
+    }
+    write::bulk(cx.reply, out.0.as_bytes());
+    Ok(())
+}
+
+fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Session) {
+    let (settings, uptime) = (&cluster.settings, services.started.elapsed().as_secs());
+    let sentinel =
+        cluster.directory.own_sentinel_address().filter(|_| session.endpoints.port == Port::Sentinel);
+    out.add("redis_version", REDIS_VERSION);
+    out.add("redis_mode", redis_mode(cluster, session));
+    out.add("kvstore_version", env!("CARGO_PKG_VERSION"));
+    out.add("os", std::env::consts::OS);
+    out.add("arch_bits", usize::BITS);
+    out.add("process_id", std::process::id());
+    out.add("run_id", &*RUN_ID);
+    out.add("tcp_port", sentinel.unwrap_or(&settings.addresses).host_and_port().1);
+    out.add("uptime_in_seconds", uptime);
+    out.add("uptime_in_days", uptime / 86_400);
+    out.add("kvstore_node_id", settings.node);
+    out.add("kvstore_cluster", &settings.cluster);
+    out.add("kvstore_storage", &settings.storage);
+    out.add("kvstore_groups", cluster.replicas.len());
+}
+
+fn clients(out: &mut Fields, services: &Services, session: &Session) {
+    let clients =
+        services.clients.collect(|session| Some((session.handle.buffered(), session.handle.is_blocked())));
+    let largest = |buffer: usize| clients.iter().map(|(buffered, _)| buffered[buffer]).max().unwrap_or(0);
+    out.add("connected_clients", clients.len());
+    out.add("cluster_connections", 0);
+    out.add("maxclients", services.tuning.max_clients.get());
+    out.add("client_recent_max_input_buffer", largest(0));
+    out.add("client_recent_max_output_buffer", largest(1));
+    out.add("blocked_clients", clients.iter().filter(|(_, is_blocked)| *is_blocked).count());
+    out.add("total_blocking_keys", services.blocked.key_count());
+    out.add("tracking_clients", services.tracking.counts().clients);
+    out.add("pubsub_clients", services.pubsub.client_count());
+    out.add("kvstore_this_client", session.id);
+}
+
+fn memory(out: &mut Fields, services: &Services) {
+    let resident = process::resident_bytes().unwrap_or_default();
+    out.add_size("used_memory", resident);
+    out.add_size("used_memory_rss", resident);
+    out.add_size("maxmemory", services.tuning.max_memory.get());
+    out.add("maxmemory_policy", "noeviction");
+    out.add("mem_clients_normal", services.clients.buffered_bytes());
+}
+
+fn stats(out: &mut Fields, Env { cluster, services, .. }: Env<'_>) {
+    let Services { clients, pubsub, metrics, .. } = services;
+    let (tracked, last) = (services.tracking.counts(), services.traffic.recent().pop().unwrap_or_default());
+    out.add("instantaneous_ops_per_sec", (last.reads + last.writes) as u64);
+    out.add("total_connections_received", clients.total());
+    out.add("total_commands_processed", metrics.answered());
+    out.add("rejected_connections", metrics.refused_clients.get());
+    out.add("expired_keys", cluster.expiry.removed.get());
+    out.add("evicted_keys", 0);
+    let disconnects = clients.buffer_limit_disconnects.get() + clients.push_limit_disconnects.get();
+    out.add("client_output_buffer_limit_disconnections", disconnects);
+    out.add("pubsub_channels", pubsub.name_count(SubscriptionKind::Channel));
+    out.add("pubsub_patterns", pubsub.name_count(SubscriptionKind::Pattern));
+    out.add("pubsubshard_channels", pubsub.name_count(SubscriptionKind::Shard));
+    out.add("tracking_total_keys", tracked.keys);
+    out.add("tracking_total_items", tracked.items);
+    out.add("tracking_total_prefixes", tracked.prefixes);
+}
+
+fn replication(out: &mut Fields, cluster: &Cluster, session: &Session) {
+    let role = Role::of(cluster, session);
+    out.add("role", role.name());
+    if let Role::Replica(master) = role {
+        let link = if master.is_some() { "up" } else { "down" };
+        let master = master.unwrap_or_default();
+        out.add("master_host", master.host_and_port().0);
+        out.add("master_port", master.host_and_port().1);
+        out.add("master_link_status", link);
+    }
+    let first = cluster.replicas.first();
+    out.add("connected_slaves", 0);
+    out.add("kvstore_role", if first.is_some_and(Replica::is_leader) { "leader" } else { "follower" });
+    out.add(
+        "kvstore_leader",
+        first.and_then(Replica::leader).map_or("none".into(), |leader| leader.node.to_string()),
+    );
+}
+
+fn sentinel(out: &mut Fields, cluster: &Cluster, session: &Session) {
+    let (instances, names) = (Instances::of(cluster, session.endpoints.listener), master_names(cluster));
+    out.add("sentinel_masters", if instances.is_some() { names.len() } else { 0 });
+    out.add("sentinel_tilt", 0);
+    let Some(Instances { master, replicas }) = instances else { return };
+    let status = if master.is_down { "sdown" } else { "ok" };
+    let (address, slaves) = (master.address(), replicas.len());
+    let sentinels = other_sentinels(cluster, session.endpoints).len() + 1;
+    for (number, name) in names.iter().enumerate() {
+        let value =
+            format!("name={name},status={status},address={address},slaves={slaves},sentinels={sentinels}");
+        out.add(format!("master{number}"), value);
+    }
+}
+
+fn command_stats(out: &mut Fields, services: &Services) {
+    for command in services.metrics.commands.iter().filter(|command| command.calls() > 0) {
+        let (calls, failed, micros) =
+            (command.calls(), command.failed.get(), command.duration.snapshot().sum * 1e6);
+        let mean = micros / calls as f64;
+        let value = format!(
+            "calls={calls},usec={micros:.0},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failed}"
+        );
+        out.add(format!("cmdstat_{}", command.name), value);
+    }
+}
+
+/// Sums each database over the visible groups, as the local replicas have them.
+async fn keyspace(out: &mut Fields, cluster: &Cluster, session: &Session) {
+    let now = cluster.clock.now().unwrap_or_default();
+    let count = move |machine: &Machine| {
+        let (store, mut counts) = (machine.store(), Vec::new());
+        for (number, keyspace) in store.databases().filter(|(_, keyspace)| !keyspace.is_empty()) {
+            counts.push((
+                number,
+                keyspace.len(),
+                keyspace.expiring_keys(),
+                keyspace.average_ttl(now.max(store.clock())),
+            ));
+        }
+        counts
+    };
+    let groups = cluster.visible_groups(session.endpoints.listener).into_iter();
+    let counts = join_all(groups.map(|group| cluster.replicas[group].inspect(LOCAL, count))).await;
+    let mut sums: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
+    for (number, keys, expiring, average_ttl) in counts.into_iter().flatten().flatten() {
+        let sum = sums.entry(number).or_default();
+        *sum = (sum.0 + keys, sum.1 + expiring, sum.2 + u128::from(average_ttl) * u128::from(expiring));
+    }
+    for (number, (keys, expiring, total_ttl)) in sums {
+        let average_ttl = total_ttl / u128::from(expiring.max(1));
+        out.add(format!("db{number}"), format!("keys={keys},expires={expiring},avg_ttl={average_ttl}"));
+    }
+}
+
+/// A size in Redis' format.
+fn human(bytes: u64) -> String {
+    const UNITS: [(&str, u32); 4] = [("T", 40), ("G", 30), ("M", 20), ("K", 10)];
+    match UNITS.iter().find(|(_, shift)| bytes >> shift > 0) {
+        Some((unit, shift)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_formatted_as_in_redis() {
+        for (bytes, expected) in
+            [(0, "0B"), (1023, "1023B"), (1_311_648, "1.25M"), (25_276_178_432, "23.54G")]
+        {
+            assert_eq!(human(bytes), expected);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Commands over the keys of all groups.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::try_join_all;
+use kvstore_engine::{CommandError::InvalidCursor, Cursor, Flags, HASH_SLOTS, MAX_REPLY_BYTES, Page};
+
+use super::reply::{list, texts};
+use crate::{
+    coordinator::{RequestError, invalid},
+    resp::write,
+    server::context::{Context, Env, HandlerResult, Row, run_async},
+};
+
+pub(super) const ROWS: &[Row] = &[
+    Row::new("dbsize", 1, Flags::READONLY.and(Flags::FAST), run_async!(dbsize), "Returns the number of keys"),
+    Row::new("keys", 2, Flags::READONLY, run_async!(keys), "Returns the keys that match a pattern")
+        .group("generic"),
+    Row::new("randomkey", 1, Flags::READONLY, run_async!(randomkey), "Returns a random key").group("generic"),
+    Row::new("scan", -2, Flags::READONLY, run_async!(scan), "Iterates over the keys").group("generic"),
+];
+
+/// `KEYS` examines this many keys of a group at a time, so that it never blocks the group for long.
+const KEYS_PER_PAGE: &[u8] = b"4096";
+
+/// The visible groups, each with its number of keys.
+async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError> {
+    let (database, groups) =
+        (cx.session.database, cx.env.cluster.visible_groups(cx.session.endpoints.listener));
+    let count =
+        |group| cx.env.coordinator.inspect(group, move |it| (group, it.database(database, None).key_count()));
+    try_join_all(groups.into_iter().map(count)).await
+}
+
+async fn dbsize(cx: &mut Context<'_>) -> HandlerResult {
+    let counts = key_counts(cx).await?;
+    write::count(cx.reply, counts.iter().map(|(_, keys)| keys).sum());
+    Ok(())
+}
+
+/// Picks a group with a probability proportional to its number of keys.
+async fn randomkey(cx: &mut Context<'_>) -> HandlerResult {
+    let (database, mut counts) = (cx.session.database, key_counts(cx).await?);
+    while let total @ 1.. = counts.iter().map(|(_, keys)| keys).sum::<u64>() {
+        let (target, mut sum) = (fastrand::u64(..total), 0);
+        let chosen = counts.iter().position(|(_, keys)| {
+            sum += keys;
+            target < sum
+        });
+        let (group, _) = counts.remove(chosen.unwrap_or_default());
+        // All keys of the group may have expired.
+        if let Some(key) =
+            cx.env.coordinator.inspect(group, move |it| it.database(database, None).random_key()).await?
+        {
+            write::bulk(cx.reply, &key);
+            return Ok(());
+        }
+    }
+    cx.raw(write::NULL)
+}
+
+/// One page of a group's keys, from `cursor` on.
+async fn page(
+    env: Env<'_>,
+    database: u8,
+    group: usize,
+    cursor: Cursor,
+    options: Arc<[Bytes]>,
+) -> Result<Page, RequestError> {
+    let end = env.cluster.shards.slots(group).end;
+    let page = env.coordinator.inspect(group, move |machine| {
+        machine.database(database, None).scan(cursor, end, options.iter().map(|option| &option[..]))
+    });
+    Ok(page.await??)
+}
+
+/// A cursor is a position in slot order, so it is valid on every node and after a failover.
+async fn scan(cx: &mut Context<'_>) -> HandlerResult {
+    let shards = cx.env.cluster.shards;
+    // Redis accepts an empty cursor and any number. One that was never issued starts at the last slot.
+    let cursor = match cx.args.get(1) {
+        b"" => Some(Cursor::at(0)),
+        given => Cursor::parse(given)
+            .filter(|cursor| cursor.slot() < HASH_SLOTS)
+            .or_else(|| str::from_utf8(given).ok()?.parse::<u64>().ok().map(|_| Cursor::at(HASH_SLOTS - 1))),
+    };
+    let visible = cx.env.cluster.visible_groups(cx.session.endpoints.listener);
+    let next_visible =
+        |slot| visible.iter().map(|group| shards.slots(*group).start).find(|start| *start >= slot);
+    let mut cursor = cursor.ok_or(InvalidCursor)?;
+    if cursor == Cursor::at(0) {
+        cursor = next_visible(0).map_or(cursor, Cursor::at);
+    }
+    let group = shards.group_of_slot(cursor.slot());
+    let options = cx.args.from(2).map(Bytes::copy_from_slice).collect();
+    let (page, end) =
+        (page(cx.env, cx.session.database, group, cursor, options).await?, shards.slots(group).end);
+    let next = if page.next == Cursor::at(end) { next_visible(end).map(Cursor::at) } else { Some(page.next) };
+    write::array(cx.reply, 2);
+    texts(cx.reply, &[&next.map_or(0, Cursor::number).to_string()]);
+    list(cx.reply, &page.keys);
+    Ok(())
+}
+
+/// Scans all groups in parallel. A key that exists throughout is returned exactly once.
+async fn keys(cx: &mut Context<'_>) -> HandlerResult {
+    let (env, shards) = (cx.env, cx.env.cluster.shards);
+    let options: Arc<[Bytes]> =
+        [b"MATCH", cx.args.get(1), b"COUNT", KEYS_PER_PAGE].map(Bytes::copy_from_slice).into();
+    let groups = env.cluster.visible_groups(cx.session.endpoints.listener).into_iter();
+    let mut cursors: Vec<_> = groups.map(|group| (group, Cursor::at(shards.slots(group).start))).collect();
+    let (mut found, mut count) = (BytesMut::new(), 0);
+    while !cursors.is_empty() {
+        let pages = cursors
+            .iter()
+            .map(|(group, cursor)| page(env, cx.session.database, *group, *cursor, options.clone()));
+        let pages = try_join_all(pages).await?;
+        for ((_, cursor), page) in cursors.iter_mut().zip(pages) {
+            (*cursor, count) = (page.next, count + page.keys.len());
+            page.keys.iter().for_each(|key| write::bulk(&mut found, key));
+        }
+        if found.len() > MAX_REPLY_BYTES {
+            return Err(invalid!(
+                "the matching keys exceed the reply limit of {MAX_REPLY_BYTES} bytes; use SCAN"
+            ));
+        }
+        cursors.retain(|(group, cursor)| *cursor != Cursor::at(shards.slots(*group).end));
+    }
+    write::array(cx.reply, count);
+    cx.reply.unsplit(found);
+    Ok(())
+}

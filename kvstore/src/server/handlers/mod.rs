@@ -1,0 +1,32 @@
+//! The commands that this node answers itself, one module per family.
+//!
+//! All other commands are executed by the group that owns their keys. A handler here takes precedence over an
+//! engine command of the same name: it covers all groups, while the engine's version serves transactions and
+//! scripts.
+
+#![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
+
+mod acl;
+mod admin;
+pub(super) mod blocking;
+mod client;
+mod cluster;
+mod command;
+mod config;
+mod connection;
+mod databases;
+mod diagnostics;
+mod info;
+mod keyspace;
+mod pubsub;
+mod reply;
+mod scripting;
+mod sentinel;
+mod server;
+mod table;
+mod tracking;
+pub(super) mod transaction;
+
+pub(crate) use self::table::TABLE;
+#[cfg(test)]
+pub(crate) use self::table::catalog;

@@ -1,0 +1,245 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+//!
+//! The queue belongs to the connection. `EXEC` turns it into one command, so a transaction has one log entry and
+//! one outcome, whichever node the client uses and whatever happens to the leader. The revisions of the watched
+//! keys are part of that command, which is executed only if none has changed.
+
+use bytes::{Bytes, BytesMut};
+use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};
+
+use crate::{
+    coordinator::{Caller, Coordinator, RequestError, invalid},
+    resp::{Args, Parser, write},
+    server::{
+        context::{ALWAYS, Context, Env, HandlerResult, Row, Run, run_async},
+        transaction::{Phase, Queued, Transaction, WatchedKey},
+    },
+    services::{
+        catalog::{CommandSpec, Traits},
+        clients::Session,
+    },
+};
+
+const fn row(name: &'static str, arity: isize, flags: Flags, run: Run, summary: &'static str) -> Row {
+    Row::new(name, arity, ALWAYS.and(Flags::NOSCRIPT).and(flags), run, summary).group("transactions")
+}
+
+const BEGINS: Traits = Traits::NOT_QUEUED.and(Traits::SETS_CONTEXT);
+
+pub(super) const ROWS: &[Row] = &[
+    row("discard", 1, Flags::FAST, Run::Sync(discard), "Discards a transaction").traits(Traits::NOT_QUEUED),
+    row("exec", 1, Flags::NONE, run_async!(exec), "Executes a transaction")
+        .traits(Traits::NOT_QUEUED.and(Traits::EXECUTES_QUEUE)),
+    row("multi", 1, Flags::FAST, run_async!(multi), "Starts a transaction")
+        .traits(BEGINS.and(Traits::KEEPS_CACHING)),
+    row("unwatch", 1, Flags::FAST, Run::Sync(unwatch), "Forgets the watched keys"),
+    row("watch", -2, Flags::FAST, run_async!(watch), "Makes the next EXEC fail if one of the keys changes")
+        .traits(BEGINS)
+        .keys(Keys::ALL),
+];
+
+async fn multi(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.local.transaction.phase != Phase::Idle {
+        return Err(invalid!("MULTI calls can not be nested"));
+    }
+    cx.local.transaction.phase = Phase::Queueing;
+    cx.env.coordinator.wait_until_ready(&op::EXEC, 0).await;
+    // The transaction stays open, so that the commands after `MULTI` are not executed on their own.
+    cx.env.coordinator.check_version("multi", op::EXEC.since).inspect_err(|_| cx.local.transaction.fail())?;
+    cx.ok()
+}
+
+fn discard(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.local.transaction.phase == Phase::Idle {
+        return Err(invalid!("DISCARD without MULTI"));
+    }
+    unwatch(cx)
+}
+
+/// Inside `MULTI` this command is queued, so here the transaction holds only watched keys.
+fn unwatch(cx: &mut Context<'_>) -> HandlerResult {
+    cx.local.transaction = Transaction::default();
+    cx.ok()
+}
+
+async fn watch(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.local.transaction.phase != Phase::Idle {
+        return Err(invalid!("WATCH inside MULTI is not allowed"));
+    }
+    // A transaction that is already on its way must not run unguarded. Only `CROSSSLOT` would fail in Redis too.
+    add_watched_keys(cx).await.inspect_err(|error| cx.session.abort_if(*error != RequestError::CrossSlot))?;
+    cx.ok()
+}
+
+async fn add_watched_keys(cx: &mut Context<'_>) -> HandlerResult {
+    let (coordinator, database) = (cx.env.coordinator, cx.session.database);
+    let group = coordinator.route(cx.caller(), Keys::ALL, cx.args, false)?;
+    let transaction = &mut cx.local.transaction;
+    transaction.reserve(cx.args.from(1).map(<[u8]>::len).sum(), transaction.watched.len() + cx.args.len())?;
+    let keys: Vec<Bytes> = cx.args.from(1).map(Bytes::copy_from_slice).collect();
+    let watched = coordinator.inspect(group, move |machine| {
+        let state = machine.database(database, None);
+        keys.into_iter()
+            .map(|key| WatchedKey { group, database, revision: state.revision(&key), key })
+            .collect::<Vec<_>>()
+    });
+    transaction.watched.extend(watched.await?);
+    Ok(())
+}
+
+/// Queues a command. An error also makes `EXEC` fail.
+pub(in crate::server) fn queue(
+    env: Env<'_>,
+    session: &Session,
+    transaction: &mut Transaction,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> HandlerResult {
+    let mut add = || {
+        spec.subcommand(args)?;
+        let queued = match engine_operation(env, spec, args) {
+            Some(operation) => prepare_replicated(env, session, transaction, operation, args)?,
+            None => prepare_local(env, transaction, spec, args)?,
+        };
+        let tracked = spec.read_keys(args).filter(|_| session.tracks_reads());
+        let tracked: Vec<Bytes> = tracked.map(Bytes::copy_from_slice).collect();
+        let (Queued::Replicated(bytes) | Queued::Local(bytes)) = &queued;
+        transaction.reserve(
+            bytes.len() + tracked.iter().map(Bytes::len).sum::<usize>(),
+            transaction.queued.len() + 1,
+        )?;
+        transaction.queued.push(queued);
+        transaction.tracked_reads.extend(tracked);
+        transaction.permissions.get_or_insert_with(|| session.access.permissions().unwrap_or_default());
+        Ok(())
+    };
+    add().inspect_err(|_| transaction.fail())
+}
+
+/// The engine's version of a command. One that has a handler for all groups qualifies only with a single group.
+fn engine_operation(env: Env<'_>, spec: &CommandSpec, args: Args<'_>) -> Option<&'static Operation> {
+    match env.table.resolve(env, spec, args) {
+        Run::Group(operation) => Some(operation),
+        // The handler publishes after the group's commands, and can count the recipients.
+        _ if spec.flags.has(Flags::PUBSUB) => None,
+        _ if env.cluster.replicas.len() == 1 || spec.keys != Keys::NONE => op::named(spec.name.as_bytes()),
+        _ => None,
+    }
+}
+
+fn prepare_replicated(
+    env: Env<'_>,
+    session: &Session,
+    transaction: &mut Transaction,
+    operation: &Operation,
+    args: Args<'_>,
+) -> Result<Queued, RequestError> {
+    let database = transaction.database.unwrap_or(session.database);
+    // Even a transaction of reads goes to the leader.
+    let caller = Caller { database, read_only: false, ..env.caller(session) };
+    let group = env.coordinator.accept(caller, operation, args)?;
+    let first_key = || Bytes::copy_from_slice(operation.command.keys.of(args).next().unwrap_or_default());
+    if transaction.target.get_or_insert_with(|| (group, first_key())).0 != group {
+        return Err(RequestError::CrossSlot);
+    }
+    transaction.has_writes |= operation.is_write();
+    Ok(Queued::Replicated(Coordinator::encode_queued(caller, operation, args)))
+}
+
+fn prepare_local(
+    env: Env<'_>,
+    transaction: &mut Transaction,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Result<Queued, RequestError> {
+    if spec.flags.has(Flags::READONLY | Flags::WRITE | Flags::ADMIN) {
+        return Err(invalid!("'{}' cannot be part of a transaction", spec.name));
+    }
+    // A `SELECT` that is going to fail leaves the commands after it in their database.
+    if spec.traits.has(Traits::SELECTS_DATABASE) && !env.cluster.is_redis_cluster() {
+        transaction.database = database_index(args.get(1)).ok().or(transaction.database);
+    }
+    transaction.sets_context |= spec.traits.has(Traits::SELECTS_DATABASE.and(Traits::AUTHENTICATES));
+    let mut bytes = BytesMut::new();
+    write::command(&mut bytes, &args.from(0).collect::<Vec<_>>());
+    Ok(Queued::Local(bytes.freeze()))
+}
+
+async fn exec(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.local.transaction.phase == Phase::Idle {
+        return Err(invalid!("EXEC without MULTI"));
+    }
+    let transaction = std::mem::take(&mut cx.local.transaction);
+    execute(cx, &transaction).await.inspect_err(|_| cx.session.abort_if(transaction.sets_context))
+}
+
+async fn execute(cx: &mut Context<'_>, transaction: &Transaction) -> HandlerResult {
+    cx.local.retry.check()?;
+    if transaction.phase == Phase::Failed {
+        return Err(RequestError::ExecAbort("of previous errors.".into()));
+    }
+    if transaction
+        .permissions
+        .as_ref()
+        .is_some_and(|it| *it != cx.session.access.permissions().unwrap_or_default())
+    {
+        return Err(RequestError::ExecAbort("the user's permissions have changed.".into()));
+    }
+    let first_watched = || transaction.watched.first().map(|watched| (watched.group, watched.key.clone()));
+    let Some((group, key)) = transaction.target.clone().or_else(first_watched) else {
+        return write_replies(cx, &transaction.queued, [].into_iter()).await;
+    };
+    if transaction.watched.iter().any(|watched| watched.group != group) {
+        return Err(RequestError::CrossSlot);
+    }
+    if !transaction.tracked_reads.is_empty() {
+        cx.env
+            .services
+            .tracking
+            .record_reads(cx.session.id, transaction.tracked_reads.iter().map(|key| &key[..]));
+    }
+    let operation = if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ };
+    let operands = transaction.operands();
+    let request =
+        cx.env.coordinator.encode(cx.caller(), operation, operands.iter().map(|operand| &operand[..]));
+    let reply = cx.execute(group, &key, request).await?;
+    match Reply::of(&reply) {
+        Reply::Array(replies) => return write_replies(cx, &transaction.queued, replies).await,
+        Reply::Null => write::null_array(cx.reply),
+        _ => cx.reply.extend_from_slice(&reply),
+    }
+    Ok(())
+}
+
+/// Interleaves the group's replies with those of the local commands, which run now.
+async fn write_replies<'r>(
+    cx: &mut Context<'_>,
+    queued: &[Queued],
+    mut replies: impl Iterator<Item = &'r [u8]>,
+) -> HandlerResult {
+    write::array(cx.reply, queued.len());
+    for command in queued {
+        match command {
+            Queued::Local(command) => run_local(cx, command).await?,
+            Queued::Replicated(_) => match replies.next().ok_or_else(|| invalid!("incomplete reply"))? {
+                reply if cx.session.resp3 => write::version_3(cx.reply, reply),
+                reply => cx.reply.extend_from_slice(reply),
+            },
+        }
+    }
+    Ok(())
+}
+
+async fn run_local(cx: &mut Context<'_>, command: &[u8]) -> HandlerResult {
+    let (mut parser, mut buffer, mut reply) = (Parser::default(), command.to_vec(), BytesMut::new());
+    parser.parse(&mut buffer).map_err(|error| invalid!("{error}"))?;
+    let (env, args) = (cx.env, parser.command(0, &buffer));
+    let spec = env.table.catalog.find(args.get(0)).ok_or_else(|| invalid!("unknown queued command"))?;
+    let Context { session, local, socket, .. } = cx;
+    let mut inner = Context { env, session, local, socket, spec, args, subcommand: "", reply: &mut reply };
+    match inner.call(env.table.resolve(env, spec, args)).await {
+        Ok(()) => cx.reply.unsplit(reply),
+        Err(error) => write::error(cx.reply, &error.to_string()),
+    }
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody out.
+
+use std::{collections::VecDeque, pin::pin, time::Duration};
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::{sync::oneshot, task::JoinSet, time::timeout};
+
+use crate::{
+    net::{Incoming, Listeners},
+    services::metrics::Metrics,
+};
+
+/// The maximum number of open HTTP connections.
+pub const MAX_CONNECTIONS: usize = 64;
+/// How long a connection may stay open without a complete request.
+const MAX_IDLE: Duration = Duration::from_mins(2);
+/// How long a closing connection may take to finish its response.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Serves connections until `stopped` completes, then closes them gracefully.
+pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metrics, stopped: impl Future) {
+    let mut stopped = pin!(stopped);
+    let mut connections = JoinSet::new();
+    // Oldest first. Dropping a sender closes its connection.
+    let mut closers = VecDeque::new();
+    loop {
+        metrics.http_connections.set(connections.len() as u64);
+        let accepted = tokio::select! {
+            _ = &mut stopped => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = listeners.accept() => accepted,
+        };
+        let incoming = match accepted {
+            Ok((incoming, _)) => incoming,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
+        };
+        closers.retain(|closer: &oneshot::Sender<()>| !closer.is_closed());
+        while connections.len() >= MAX_CONNECTIONS {
+            if closers.pop_front().is_some() {
+                metrics.http_evicted.increment();
+            }
+            connections.join_next().await;
+        }
+        let (closer, closed) = oneshot::channel();
+        closers.push_back(closer);
+        connections.spawn(serve_connection(incoming, router.clone(), closed));
+    }
+    drop((listeners, closers));
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve_connection(incoming: Incoming, router: Router, closer: oneshot::Receiver<()>) {
+    let stream = match incoming.handshake().await {
+        Ok(stream) => stream,
+        Err(error) => return tracing::debug!(%error, "HTTP: the TLS handshake failed"),
+    };
+    let mut protocol = http1::Builder::new();
+    protocol.timer(TokioTimer::new()).header_read_timeout(MAX_IDLE);
+    let mut connection =
+        pin!(protocol.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        _ = closer => {
+            connection.as_mut().graceful_shutdown();
+            timeout(CLOSE_TIMEOUT, connection).await.unwrap_or(Ok(()))
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "an HTTP connection failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::routing::get;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    async fn request(stream: &mut TcpStream) -> std::io::Result<String> {
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+        let mut reply = [0; 1024];
+        let read = stream.read(&mut reply).await?;
+        Ok(String::from_utf8_lossy(&reply[..read]).into_owned())
+    }
+
+    #[tokio::test]
+    async fn the_oldest_connection_is_closed_for_a_new_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let metrics = Arc::new(Metrics::new([]));
+        let (stop, stopped) = oneshot::channel::<()>();
+        let server = tokio::spawn({
+            let metrics = Arc::clone(&metrics);
+            async move {
+                let router = Router::new().route("/", get(|| async { "here" }));
+                let stopped = async move { drop(stopped.await) };
+                serve(listener.into(), router, &metrics, stopped).await;
+            }
+        });
+        let mut used = TcpStream::connect(address).await.unwrap();
+        assert!(request(&mut used).await.unwrap().ends_with("here"));
+        let mut idle = Vec::new();
+        for _ in 1..MAX_CONNECTIONS {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        // The first one is idle too by now, and the oldest.
+        let mut newest = TcpStream::connect(address).await.unwrap();
+        assert!(request(&mut newest).await.unwrap().ends_with("here"));
+        assert_eq!(used.read(&mut [0]).await.unwrap_or(0), 0);
+        assert_eq!((metrics.http_connections.get(), metrics.http_evicted.get()), (MAX_CONNECTIONS as u64, 1));
+        drop(stop);
+        server.await.unwrap();
+        for mut stream in idle {
+            assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The HTTP routes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    Json, Router,
+    extract::{RawQuery, Request, State},
+    http::{HeaderMap, StatusCode, header},
+    middleware::{self, Next},
+    response::{Html, IntoResponse, Response},
+    routing::get,
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::future::join_all;
+use paxos::NodeId;
+use serde_json::json;
+
+use super::connections;
+use crate::{
+    admin::{self, Report, Verdict, status},
+    net::{ListenerKind, Listeners},
+    server::instance::Server,
+};
+
+/// How long `/cluster` waits for another node's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves HTTP until `stop` completes.
+pub(crate) async fn serve(server: Arc<Server>, listeners: Listeners, stop: impl Future) {
+    let router = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/status", get(async |State(server): State<Arc<Server>>| Json(report(&server).await)))
+        .route("/cluster", get(cluster))
+        .route("/", get(Html(include_str!("page.html"))))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&server), authenticate))
+        .route("/livez", get(livez))
+        .route("/readyz", get(readyz))
+        .with_state(Arc::clone(&server));
+    connections::serve(listeners, router, &server.services.metrics, stop).await;
+}
+
+async fn authenticate(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
+    let given = credentials(request.headers());
+    if server
+        .services
+        .auth
+        .allows_http(given.as_ref().map(|(name, password)| (&name[..], &password[..])))
+        .await
+    {
+        return next.run(request).await;
+    }
+    let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
+    (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n").into_response()
+}
+
+/// The username and password of HTTP basic authentication.
+fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(given.trim()).ok()?).ok()?;
+    let (name, password) = decoded.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}
+
+async fn report(server: &Server) -> Report {
+    status::report(&server.cluster, &server.services, ListenerKind::Plain).await
+}
+
+/// 503 if a group has halted, which a restart usually fixes. It depends on no other node and never waits.
+async fn livez(State(server): State<Arc<Server>>) -> (StatusCode, String) {
+    let mut text = String::new();
+    for (group, reason) in status::halted_groups(&server.cluster, &server.services.metrics) {
+        let _ = writeln!(text, "group {group} has halted: {reason}");
+    }
+    if text.is_empty() { (StatusCode::OK, "ok\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, text) }
+}
+
+/// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
+async fn readyz(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
+    let report = report(&server).await;
+    let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
+    if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
+        for group in &report.groups {
+            let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
+            let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
+        }
+        for problem in report.problems() {
+            let _ = writeln!(text, "obstacle: {problem}");
+        }
+    }
+    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
+}
+
+/// The reports of all nodes, fetched with the request's credentials, and the cluster's health.
+async fn cluster(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
+    let given = credentials(&headers);
+    let user = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
+    let own = report(&server).await;
+    let (asked, members) = (own.node_id, own.groups.iter().flat_map(|group| &group.members));
+    let others: BTreeSet<u64> = members.map(|member| member.id).filter(|id| *id != asked).collect();
+    let directory = &server.cluster.directory;
+    let fetch = |id: u64| async move {
+        let address =
+            directory.endpoint(NodeId(id), user.is_some()).ok_or("it has not announced a client address")?;
+        let report =
+            Report::fetch(&address, user, REPORT_TIMEOUT).await.map_err(|error| error.to_string())?;
+        if report.node_id == id {
+            Ok(report)
+        } else {
+            Err(format!("node {} answers at its address", report.node_id))
+        }
+    };
+    let fetched = join_all(others.iter().copied().map(fetch)).await;
+    let nodes: BTreeMap<u64, Result<Report, String>> =
+        others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
+    let verdict = Verdict::of(&nodes.values().flatten().collect::<Vec<_>>());
+    let nodes = nodes.iter().map(|(id, result)| match result {
+        Ok(report) => json!({"id": id, "report": report}),
+        Err(error) => json!({"id": id, "error": error}),
+    });
+    Json(json!({"verdict": verdict, "asked": asked, "nodes": nodes.collect::<Vec<_>>()})).into_response()
+}
+
+async fn metrics(State(server): State<Arc<Server>>) -> Response {
+    let paxos = server.cluster.peers.node().map(|node| node.prometheus()).unwrap_or_default();
+    let text = paxos + &admin::prometheus(&server.cluster, &server.services).await;
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use paxos::{
+        Chosen, ClusterId, GroupId, MachineError, Member, Membership, Node, Slot, SnapshotSource,
+        StateMachine, storage::Owner,
+    };
+    use paxos_backends::Backend;
+    use paxos_transports::tcp::{Tcp, TcpConfig};
+
+    use super::*;
+    use crate::{server::tests::settings, settings::Options};
+
+    /// A state machine that fails at its first command.
+    #[derive(Default)]
+    struct Broken(Slot);
+
+    impl StateMachine for Broken {
+        fn applied(&self) -> Slot {
+            self.0
+        }
+
+        fn apply(&mut self, chosen: Chosen<'_>, _replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+            self.0 = chosen.upto;
+            if chosen.commands.is_empty() { Ok(()) } else { Err(MachineError::new("out of order")) }
+        }
+
+        fn query(&self, _query: Bytes) -> Bytes {
+            Bytes::new()
+        }
+
+        fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+            Err(MachineError::new("none"))
+        }
+
+        fn restore(&mut self, _upto: Slot, _from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+            Err(MachineError::new("none"))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_halted_group_is_reported_until_the_node_shuts_down() {
+        let owner = Owner { cluster: ClusterId(1), node: NodeId(1) };
+        let storage = paxos_backends::open(Backend::Memory, "".as_ref(), owner).unwrap();
+        let transport = Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap();
+        let node = Node::builder(storage, transport).spawn().await.unwrap();
+        let members = Membership::new([Member::voter(NodeId(1), "127.0.0.1:1")]);
+        let group = node.add_group(GroupId(0), members, Broken::default()).await.unwrap();
+        let server = Arc::new(Server::new(settings(), Options::default(), vec![group.clone()]));
+        let state = || State(Arc::clone(&server));
+        assert_eq!(livez(state()).await, (StatusCode::OK, "ok\n".into()));
+
+        assert!(group.propose(Bytes::from_static(b"a command")).await.is_err());
+        let (code, text) = livez(state()).await;
+        assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(text.starts_with("group 0 has halted: ") && text.contains("out of order"), "{text}");
+        let (code, text) = readyz(state(), RawQuery(Some("verbose".into()))).await;
+        assert!(code == StatusCode::SERVICE_UNAVAILABLE && text.contains("out of order"), "{text}");
+        assert!(report(&server).await.groups[0].halted);
+
+        // Groups end during a shutdown, which is no reason for a restart.
+        server.services.metrics.stopping.set(1);
+        assert_eq!(livez(state()).await.0, StatusCode::OK);
+        assert!(report(&server).await.problems().iter().any(|problem| problem.contains("shutting down")));
+    }
+}

@@ -1,0 +1,94 @@
+//! Assembles the layers of a server, and runs their background tasks.
+
+use std::{
+    path::Path,
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use kvstore_engine::ClusterVersion;
+use paxos::{Node, node::Group};
+
+use super::{budget::CommandBudget, context::Env, handlers::TABLE, sentinel};
+use crate::{
+    admin,
+    cluster::{Announcement, Cluster},
+    coordinator::{Coordinator, Quota, monitor_quota},
+    services::Services,
+    settings::{Options, Settings, Tuning},
+};
+
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) services: Services,
+    pub(super) budget: CommandBudget,
+    options: Options,
+}
+
+impl Server {
+    /// The state machine of each group must be a `Sessions<Machine>`.
+    pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
+        let (tuning, quota) = (Tuning::new(&settings, &options), Arc::new(Quota::default()));
+        let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups));
+        let coordinator = Arc::new(Coordinator::new(Arc::clone(&cluster), Arc::clone(&quota)));
+        let services = Services::new(&cluster, &coordinator, &TABLE.catalog, quota, tuning, &options.access);
+        Self { cluster, coordinator, services, budget: CommandBudget::new(), options }
+    }
+
+    /// Connects the server to the node that runs its groups, for heartbeats and Pub/Sub.
+    pub(crate) fn attach(&self, node: Weak<Node>) {
+        if let Some(node) = node.upgrade() {
+            Arc::clone(&self.services.pubsub).receive_from(&node);
+        }
+        self.cluster.peers.attach(node);
+    }
+
+    pub(crate) fn env(&self) -> Env<'_> {
+        Env {
+            cluster: &self.cluster,
+            coordinator: &self.coordinator,
+            services: &self.services,
+            table: &TABLE,
+        }
+    }
+
+    /// Announces this node's addresses to the cluster. Never returns.
+    pub(crate) async fn announce(&self) {
+        tokio::join!(self.cluster.maintain_directory(), admin::log_identity_warnings(&self.cluster));
+    }
+
+    /// Enforces the memory limit, and the disk limit for `data_dir`. Never returns.
+    pub(crate) async fn enforce_quota(&self, data_dir: &Path) {
+        let Services { quota, tuning, .. } = &self.services;
+        monitor_quota(quota, &self.cluster, tuning, data_dir, self.options.room.min_free_disk).await;
+    }
+
+    /// The tasks that connections depend on. Never returns.
+    pub(super) async fn run(&self, quorum_loss_timeout: Duration) {
+        let Services { quota, notifier, auth, traffic, metrics, clients, pubsub, .. } = &self.services;
+        let announcement = || Announcement {
+            version: ClusterVersion::NEWEST,
+            holds_version: self.options.upgrade.hold_level,
+            is_full: quota.is_node_full(),
+            is_listening: notifier.is_listening(),
+        };
+        let disconnect_clients = |reason: &str| {
+            tracing::warn!(clients = clients.len(), "disconnecting clients: {reason}");
+            clients.for_each(|session| {
+                if !session.handle.is_reading_backup.load(Relaxed) {
+                    session.handle.drain();
+                }
+            });
+        };
+        tokio::join!(
+            self.budget.run(),
+            self.cluster.run(quorum_loss_timeout, announcement, disconnect_clients),
+            notifier.run(&self.cluster),
+            auth.run(),
+            sentinel::publish_events(&self.cluster, clients, pubsub),
+            traffic.run(&metrics.commands, &TABLE.catalog),
+        );
+    }
+}

@@ -1,0 +1,113 @@
+//! The transaction of a connection: its queued commands and watched keys.
+
+use bytes::Bytes;
+
+use crate::{
+    coordinator::{RequestError, invalid},
+    services::catalog::{CommandSpec, Traits},
+};
+
+/// Below the limit of a log entry.
+const MAX_BYTES: usize = 15 << 20;
+/// The limit on queued commands, and on watched keys.
+const MAX_COUNT: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) enum Queued {
+    /// For the group, in the format of the log.
+    Replicated(Bytes),
+    /// For a handler on this node, in RESP.
+    Local(Bytes),
+}
+
+#[derive(Debug)]
+pub(super) struct WatchedKey {
+    pub(super) group: usize,
+    pub(super) database: u8,
+    pub(super) key: Bytes,
+    pub(super) revision: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Idle,
+    /// Between `MULTI` and `EXEC`.
+    Queueing,
+    /// The same after a command was rejected: `EXEC` will fail.
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    pub(super) phase: Phase,
+    pub(super) queued: Vec<Queued>,
+    pub(super) watched: Vec<WatchedKey>,
+    pub(super) has_writes: bool,
+    /// The user's permissions when the first command was queued.
+    pub(super) permissions: Option<String>,
+    /// The group of all keys, and the first key.
+    pub(super) target: Option<(usize, Bytes)>,
+    /// The keys to track for client-side caching.
+    pub(super) tracked_reads: Vec<Bytes>,
+    /// The database that a queued `SELECT` has chosen for the commands after it.
+    pub(super) database: Option<u8>,
+    /// Whether a queued command changes the database or the user for the commands after `EXEC`.
+    pub(super) sets_context: bool,
+    bytes: usize,
+}
+
+impl Transaction {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether a command is queued rather than executed.
+    pub(super) fn queues(&self, spec: &CommandSpec) -> bool {
+        self.phase != Phase::Idle && !spec.traits.has(Traits::NOT_QUEUED)
+    }
+
+    /// Records that a command got an error instead of `QUEUED`.
+    pub(super) fn fail(&mut self) {
+        if self.phase == Phase::Queueing {
+            self.phase = Phase::Failed;
+        }
+    }
+
+    /// Records that a command was rejected, and returns its reply. A rejected `EXEC` ends the transaction.
+    pub(super) fn reject(&mut self, spec: &CommandSpec, error: RequestError) -> RequestError {
+        if !spec.traits.has(Traits::EXECUTES_QUEUE) {
+            self.fail();
+            return error;
+        }
+        *self = Self::default();
+        match error {
+            RequestError::Invalid(reason) => RequestError::ExecAbort(format!("of: {reason}")),
+            other => other,
+        }
+    }
+
+    /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and revision of each,
+    /// and the commands.
+    pub(super) fn operands(&self) -> Vec<Bytes> {
+        let number = |number: u64| Bytes::from(number.to_string());
+        let watched = self
+            .watched
+            .iter()
+            .flat_map(|it| [number(it.database.into()), it.key.clone(), number(it.revision)]);
+        let commands = self.queued.iter().filter_map(|queued| match queued {
+            Queued::Replicated(command) => Some(command.clone()),
+            Queued::Local(_) => None,
+        });
+        [number(self.watched.len() as u64)].into_iter().chain(watched).chain(commands).collect()
+    }
+
+    /// Accounts for `bytes` more, provided that they fit and that `count` commands or keys are allowed.
+    pub(super) fn reserve(&mut self, bytes: usize, count: usize) -> Result<(), RequestError> {
+        if self.bytes + bytes > MAX_BYTES || count > MAX_COUNT {
+            return Err(invalid!("the transaction is too large; split it"));
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+}

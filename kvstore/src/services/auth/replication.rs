@@ -1,0 +1,270 @@
+//! Stores users in the first group, and keeps this node's copy up to date.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use kvstore_engine::{ClusterVersion, Reply, op};
+use paxos::{ReadError, node::Read};
+
+use super::users::{Snapshot, Users};
+use crate::{
+    cluster::{Cluster, LOCAL, Replica},
+    coordinator::{Caller, Coordinator, RequestError, invalid},
+    net::is_loopback,
+    resp::excerpt,
+    services::{
+        acl::{DEFAULT_USER, User, join_selectors},
+        clients::{Clients, Session, SubscriptionKind},
+        pubsub::PubSub,
+    },
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Slows down password guessing over HTTP.
+const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(crate) struct Auth {
+    pub(crate) users: Users,
+    cluster: Arc<Cluster>,
+    coordinator: Arc<Coordinator>,
+    clients: Arc<Clients>,
+    pubsub: Arc<PubSub>,
+}
+
+impl Auth {
+    pub(crate) const fn new(
+        users: Users,
+        cluster: Arc<Cluster>,
+        coordinator: Arc<Coordinator>,
+        clients: Arc<Clients>,
+        pubsub: Arc<PubSub>,
+    ) -> Self {
+        Self { users, cluster, coordinator, clients, pubsub }
+    }
+
+    /// Polls for changes of the users. Never returns.
+    pub(crate) async fn run(&self) {
+        let mut logged = None;
+        loop {
+            self.reload(LOCAL).await;
+            let is_leader = || self.cluster.replicas.first().is_some_and(Replica::is_leader);
+            if self.users.has_initial_password() && self.users.revision() == 0 && is_leader() {
+                // Stores the initial password. After a failure the next iteration retries.
+                let _ = self.set_user(DEFAULT_USER, &[]).await;
+            }
+            let warning = self.warning();
+            if let Some(warning) = warning.as_ref().filter(|_| warning != logged) {
+                tracing::warn!("{warning}");
+            }
+            logged = warning;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// A warning if clients need no password although they probably should.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let address = &self.cluster.settings.addresses.resp;
+        let problem = if !self.users.are_exposed() {
+            return None;
+        } else if self.users.has_initial_password() {
+            "--password-file has no effect because the cluster already stores users: clients need no password"
+                .to_owned()
+        } else if !self.users.are_protected() && !is_loopback(address) {
+            format!("anyone who can reach {address} has access without a password")
+        } else {
+            return None;
+        };
+        Some(format!("{problem}; set one for all nodes with: redis-cli ACL SETUSER default '>SECRET'"))
+    }
+
+    /// Loads every change that has been acknowledged on any node. Returns whether that succeeded.
+    pub(crate) async fn refresh(&self) -> bool {
+        self.reload(Read::Linearizable).await
+    }
+
+    /// Reloads the users if they have changed, and disconnects the clients that have lost their access.
+    async fn reload(&self, read: Read) -> bool {
+        let version = self.users.version();
+        // After a start the local replica may be outdated or empty, so the first read is linearizable.
+        let known = self.users.are_known().then(|| self.users.revision());
+        match self.read_users(if known.is_some() { read } else { Read::Linearizable }, known).await {
+            Ok(Some(snapshot)) => self.users.install(snapshot),
+            Ok(None) => {}
+            Err(_) => return false,
+        }
+        if version != self.users.version() {
+            self.clients.kill(|session| !self.may_stay_connected(session));
+        }
+        true
+    }
+
+    /// `None` if the users are at revision `known`.
+    async fn read_users(&self, read: Read, known: Option<u64>) -> Result<Option<Snapshot>, ReadError> {
+        let Some(first) = self.cluster.replicas.first() else { return Ok(Some(Snapshot::default())) };
+        let stored = first.inspect(read, move |machine| {
+            let users = machine.store().users();
+            (Some(users.revision()) != known).then(|| (users.revision(), users.to_map()))
+        });
+        Ok(stored.await?.map(|(revision, users)| {
+            let parse = |(name, rules): (String, String)| {
+                let user = User::from_stored(self.users.catalog, &name, &rules);
+                (name, Arc::new(user))
+            };
+            Snapshot { revision, users: users.into_iter().map(parse).collect() }
+        }))
+    }
+
+    /// Whether a client's user still exists and is allowed all of the client's subscriptions.
+    fn may_stay_connected(&self, session: &Session) -> bool {
+        let Some(user) = self.users.user_of(&session.access) else { return false };
+        let is_allowed = |kind: &SubscriptionKind| {
+            let names = self.pubsub.names(session.id, *kind);
+            names.iter().all(|name| user.may_subscribe(name, *kind == SubscriptionKind::Pattern))
+        };
+        !session.handle.is_subscribed()
+            || user.has_all_channels()
+            || SubscriptionKind::ALL.iter().all(is_allowed)
+    }
+
+    /// `AUTH`. After a wrong password, the next attempt from the same address is delayed.
+    pub(crate) async fn log_in(
+        &self,
+        session: &mut Session,
+        name: &[u8],
+        password: &[u8],
+    ) -> Result<(), RequestError> {
+        self.users.wait_until_known(self.cluster.settings.request_timeout).await;
+        if !self.users.are_known() {
+            session.abort_if(true);
+            return Err(Users::not_loaded());
+        }
+        tokio::time::sleep(self.users.delay(session)).await;
+        let name = String::from_utf8_lossy(name);
+        // Another node may have just created the user or changed the password.
+        let is_current = self.users.accept(&name, password) || self.refresh().await;
+        if !self.users.authenticate(session, &name, password) {
+            session.abort_if(!is_current);
+            return Err(RequestError::WrongPassword);
+        }
+        self.clients.update(session);
+        Ok(())
+    }
+
+    /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed `INFO`.
+    /// A request without credentials counts as the default user's.
+    pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> bool {
+        let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
+        let Some(user) = self.http_user(name).await.filter(|user| user.accepts(password.as_bytes())) else {
+            if credentials.is_some() {
+                self.users.failed_logins.increment();
+                tokio::time::sleep(HTTP_FAILURE_DELAY).await;
+            }
+            return false;
+        };
+        self.users.catalog.find(b"info").is_some_and(|info| user.may_run(info))
+    }
+
+    /// Monitoring must work on a node that starts without a majority, so this falls back to the local replica.
+    async fn http_user(&self, name: &str) -> Option<Arc<User>> {
+        if self.users.are_known() {
+            return self.users.find(name);
+        }
+        self.users.with_default(self.read_users(LOCAL, None).await.ok()??).users.remove(name)
+    }
+
+    /// Creates or changes a user on all nodes.
+    pub(crate) async fn set_user(&self, name: &str, rules: &[String]) -> Result<(), RequestError> {
+        if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0') {
+            return Err(invalid!("Usernames can't contain spaces or null characters"));
+        }
+        let rules = join_selectors(rules.iter().map(String::as_str));
+        if let Some(open) = rules.iter().find(|rule| rule.starts_with('(') && !rule.ends_with(')')) {
+            return Err(invalid!(
+                "Unmatched parenthesis in acl selector starting at '{}'.",
+                excerpt(open.as_bytes())
+            ));
+        }
+        let change = |users: &BTreeMap<String, Arc<User>>| {
+            // Older nodes would drop the ID when they change the user.
+            let id = if self.cluster.version.active() < ClusterVersion::V4 { 0 } else { fastrand::u64(1..) };
+            let mut user =
+                users.get(name).map_or_else(|| User::new(self.users.catalog, id), |user| User::clone(user));
+            for rule in &rules {
+                // A password is not repeated in the error.
+                let quoted = excerpt(if rule.starts_with(['>', '<']) { &rule[..1] } else { rule }.as_bytes());
+                user.apply(rule)
+                    .map_err(|reason| invalid!("Error in ACL SETUSER modifier '{quoted}': {reason}"))?;
+            }
+            Ok(vec![(name.to_owned(), user.to_stored())])
+        };
+        self.change_users(change).await.map(drop)
+    }
+
+    /// Deletes users on all nodes; returns how many of them existed.
+    pub(crate) async fn delete_users(&self, names: &BTreeSet<String>) -> Result<usize, RequestError> {
+        if names.contains(DEFAULT_USER) {
+            return Err(invalid!("The 'default' user cannot be removed"));
+        }
+        let change = |users: &BTreeMap<String, Arc<User>>| {
+            Ok(users
+                .keys()
+                .filter(|name| names.contains(*name))
+                .map(|name| (name.clone(), String::new()))
+                .collect())
+        };
+        let deleted = self.change_users(change).await?;
+        // The reload disconnects these clients too, unless it failed.
+        self.clients.kill(|session| names.contains(session.access.name()));
+        Ok(deleted)
+    }
+
+    /// Stores the names and rules that `change` derives from the current users, where empty rules delete a
+    /// user, and reloads this node's copy. Returns how many users `change` returned.
+    async fn change_users(
+        &self,
+        change: impl Fn(&BTreeMap<String, Arc<User>>) -> Result<Vec<(String, String)>, RequestError>,
+    ) -> Result<usize, RequestError> {
+        self.coordinator.require("acl", &op::CHANGE_USERS).await?;
+        // Compare-and-swap on the revision: other clients may change users concurrently.
+        for _ in 0..10 {
+            self.refresh().await;
+            let known = self.users.snapshot();
+            let mut changes = change(&known.users)?;
+            let count = changes.len();
+            if count == 0 {
+                return Ok(0);
+            }
+            // `--password-file` applies only until a user is stored, so its password is stored with the first.
+            if known.revision == 0
+                && changes.iter().all(|(name, _)| name != DEFAULT_USER)
+                && let Some(user) = known.users.get(DEFAULT_USER)
+            {
+                changes.push((DEFAULT_USER.to_owned(), user.to_stored()));
+            }
+            let revision = known.revision.to_string();
+            let mut operands = vec![revision.as_bytes()];
+            operands.extend(changes.iter().flat_map(|(name, rules)| [name.as_bytes(), rules.as_bytes()]));
+            let request = self.coordinator.encode(Caller::default(), &op::CHANGE_USERS, operands);
+            let reply = self
+                .coordinator
+                .submit(0, request)
+                .await
+                .map_err(|failure| self.coordinator.explain(&failure))?;
+            match Reply::of(&reply) {
+                Reply::Integer(1) => {}
+                Reply::Error(error) => return Err(error.into()),
+                _ => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    continue;
+                }
+            }
+            self.refresh().await;
+            return Ok(count);
+        }
+        Err(invalid!("the users are being changed concurrently; try again"))
+    }
+}

@@ -1,0 +1,270 @@
+//! This node's copy of the users, against which it authenticates clients and checks their commands.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use kvstore_engine::{Flags, acl::Denied};
+use paxos::metrics::Counter;
+
+use super::log::Log;
+use crate::{
+    coordinator::{RequestError, invalid},
+    net::Secret,
+    resp::Args,
+    services::{
+        acl::{Access, DEFAULT_USER, User},
+        catalog::{Catalog, CommandSpec, Traits},
+        clients::Session,
+    },
+};
+
+/// The longest delay of a login after failed ones from the same address.
+const MAX_LOGIN_DELAY: Duration = Duration::from_secs(1);
+/// Failed logins are counted for at most this many addresses.
+const MAX_FAILING_ADDRESSES: usize = 10_000;
+
+/// The users as this node knows them, and its record of denied access.
+#[derive(Debug)]
+pub(crate) struct Users {
+    pub(crate) catalog: &'static Catalog,
+    /// Incremented under the write lock of `current` whenever that changes; 0 until the users are loaded.
+    version: AtomicU64,
+    current: RwLock<Snapshot>,
+    /// Failed logins since the last successful one.
+    failures: Mutex<BTreeMap<IpAddr, u32>>,
+    pub(crate) log: Log,
+    pub(crate) failed_logins: Counter,
+    /// The default user with the password of `--password-file`, in force until the cluster stores a user.
+    initial: Option<Arc<User>>,
+    protected_mode: bool,
+}
+
+/// All users at one revision.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshot {
+    /// 0 if the cluster has never stored a user.
+    pub(crate) revision: u64,
+    pub(crate) users: BTreeMap<String, Arc<User>>,
+}
+
+impl Users {
+    /// `password`, unless empty, is that of the default user of a new cluster.
+    pub(crate) fn new(catalog: &'static Catalog, password: &Secret, protected_mode: bool) -> Self {
+        let initial = (!password.0.is_empty()).then(|| Arc::new(User::initial(catalog, Some(&password.0))));
+        Self {
+            catalog,
+            version: AtomicU64::default(),
+            current: RwLock::default(),
+            failures: Mutex::default(),
+            log: Log::default(),
+            failed_logins: Counter::default(),
+            initial,
+            protected_mode,
+        }
+    }
+
+    pub(crate) fn not_loaded() -> RequestError {
+        RequestError::Loading("this node has not loaded its users yet".into())
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Snapshot> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.read().clone()
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.read().revision
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Relaxed)
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<User>> {
+        self.read().users.get(name).cloned()
+    }
+
+    /// Adopts `snapshot` unless it is outdated: concurrent refreshes can finish in any order.
+    pub(crate) fn install(&self, snapshot: Snapshot) {
+        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        if self.are_known() && snapshot.revision <= current.revision {
+            return;
+        }
+        *current = self.with_default(snapshot);
+        self.version.fetch_add(1, Relaxed);
+    }
+
+    /// Adds the default user if the cluster has not stored it.
+    pub(crate) fn with_default(&self, mut snapshot: Snapshot) -> Snapshot {
+        let initial = self.initial.clone().filter(|_| snapshot.revision == 0);
+        let default = || initial.unwrap_or_else(|| Arc::new(User::initial(self.catalog, None)));
+        snapshot.users.entry(DEFAULT_USER.into()).or_insert_with(default);
+        snapshot
+    }
+
+    /// Whether the users have been loaded since the node started.
+    pub(crate) fn are_known(&self) -> bool {
+        self.version() > 0
+    }
+
+    /// Waits until the users are loaded, at most for `timeout`.
+    pub(crate) async fn wait_until_known(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        while !self.are_known() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Whether the node was started with `--password-file`.
+    pub(crate) const fn has_initial_password(&self) -> bool {
+        self.initial.is_some()
+    }
+
+    /// Whether clients are the default user without a password.
+    pub(crate) fn are_open(&self) -> bool {
+        self.find(DEFAULT_USER).is_some_and(|user| user.is_open())
+    }
+
+    /// Whether clients can read, write or administer without a password.
+    pub(crate) fn are_exposed(&self) -> bool {
+        self.find(DEFAULT_USER).is_some_and(|user| user.is_open() && user.is_privileged())
+    }
+
+    /// Whether protected mode rejects new remote clients.
+    pub(crate) fn are_protected(&self) -> bool {
+        self.protected_mode && self.are_exposed()
+    }
+
+    /// Whether protected mode would have rejected this client, had the users been loaded when it connected.
+    fn rejects_remote(&self, session: &Session) -> bool {
+        !session.endpoints.is_local() && session.access.version == 0 && self.are_protected()
+    }
+
+    /// Whether these credentials are valid.
+    pub(crate) fn accept(&self, name: &str, password: &[u8]) -> bool {
+        self.find(name).is_some_and(|user| user.accepts(password))
+    }
+
+    /// Authenticates the connection; returns whether the credentials are valid.
+    pub(crate) fn authenticate(&self, session: &mut Session, name: &str, password: &[u8]) -> bool {
+        let version = self.version();
+        let user = self.find(name).filter(|user| user.accepts(password) && !self.rejects_remote(session));
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(user) = user {
+            failures.remove(&session.endpoints.peer.ip());
+            session.access = Access::of(Some((name.into(), user)), version);
+            return true;
+        }
+        let count = failures.entry(session.endpoints.peer.ip()).or_default();
+        *count = count.saturating_add(1);
+        if failures.len() > MAX_FAILING_ADDRESSES {
+            failures.pop_first();
+        }
+        drop(failures);
+        self.failed_logins.increment();
+        self.log.record(&session.describe(self.catalog), "auth", b"AUTH", name);
+        false
+    }
+
+    /// Whether the connection has yet to authenticate.
+    pub(crate) fn require_login_of(&self, session: &mut Session) -> bool {
+        self.are_known()
+            && (self.rejects_remote(session) || !self.update_access(session) || session.access.user.is_none())
+    }
+
+    /// How long the next login from this client's address has to wait.
+    pub(crate) fn delay(&self, session: &Session) -> Duration {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let backoff = |count: &u32| Duration::from_millis(5 << count.min(&10)).min(MAX_LOGIN_DELAY);
+        failures.get(&session.endpoints.peer.ip()).map_or(Duration::ZERO, backoff)
+    }
+
+    /// The current definition of a connection's user; `None` if that user was deleted.
+    pub(crate) fn user_of(&self, access: &Access) -> Option<Arc<User>> {
+        let is_same =
+            |user: &Arc<User>| access.user.as_ref().is_none_or(|(_, known)| known.id() == user.id());
+        self.find(access.name()).filter(is_same)
+    }
+
+    /// Brings a connection's permissions up to date; returns false if its user was deleted.
+    fn update_access(&self, session: &mut Session) -> bool {
+        let version = self.version();
+        let Some(user) = self.user_of(&session.access) else { return false };
+        let is_authenticated = session.access.user.is_some() || user.is_open();
+        session.access = Access::of(is_authenticated.then(|| (session.access.name().into(), user)), version);
+        true
+    }
+
+    /// Checks that a client may call a command with these arguments.
+    pub(crate) fn check(
+        &self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), RequestError> {
+        let Access { version, is_unrestricted, has_all_channels, .. } = session.access;
+        let is_allowed = is_unrestricted && (has_all_channels || !spec.flags.has(Flags::PUBSUB));
+        if is_allowed && version == self.version() {
+            return Ok(());
+        }
+        self.check_rules(session, spec, args)
+    }
+
+    #[cold]
+    fn check_rules(
+        &self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), RequestError> {
+        if spec.flags.has(Flags::NO_AUTH) {
+            return Ok(());
+        }
+        if !self.are_known() {
+            return if spec.traits.has(Traits::DIAGNOSTIC) { Ok(()) } else { Err(Self::not_loaded()) };
+        }
+        if self.rejects_remote(session) {
+            session.close();
+            return Err(RequestError::ProtectedMode);
+        }
+        if session.access.version != self.version() && !self.update_access(session) {
+            session.close();
+            return Err(RequestError::NoAuth("this user has been removed"));
+        }
+        let (name, user) =
+            session.access.user.as_ref().ok_or(RequestError::NoAuth("Authentication required."))?;
+        let Err(denied) = user.check(spec, args) else {
+            return Ok(());
+        };
+        // As in Redis, an unknown subcommand is a syntax error for every user.
+        spec.subcommand(args)?;
+        let command = spec.full_name(args);
+        // Redis' errors name neither keys nor channels.
+        let no_access = |what| RequestError::NoPermission(format!("No permissions to access a {what}"));
+        let (reason, object, error) = match denied {
+            Denied::Command => {
+                let error = format!("User {name} has no permissions to run the '{command}' command");
+                ("command", command.as_bytes(), RequestError::NoPermission(error))
+            }
+            Denied::Key(position) => ("key", args.get(position), no_access("key")),
+            Denied::Channel(position) => ("channel", args.get(position), no_access("channel")),
+            Denied::SortOption(option) => (
+                "key",
+                &b"*"[..],
+                invalid!("{option} option of SORT denied due to insufficient ACL permissions."),
+            ),
+        };
+        self.log.record(&session.describe(self.catalog), reason, object, name);
+        Err(error)
+    }
+}

@@ -1,0 +1,15 @@
+//! The connected clients.
+
+mod handle;
+mod outbox;
+mod registry;
+mod replies;
+mod session;
+
+pub(crate) use self::{
+    handle::{ClientHandle, Disconnect, SubscriptionKind, Unblock},
+    outbox::PUSH_LIMITS,
+    registry::Clients,
+    replies::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer},
+    session::{ConnectionState, Endpoints, Port, ReplyMode, Session, TrackingMode, TrackingOptions},
+};

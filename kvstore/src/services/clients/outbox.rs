@@ -1,0 +1,168 @@
+//! The push messages that wait for a client.
+//!
+//! Other tasks add to the outbox and never wait. The connection's task empties it between two replies, as fast
+//! as the client reads. A slow client therefore costs a bounded amount of memory, and delays nobody.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf, BufMut, Bytes};
+use paxos_transports::tcp::Stream;
+use tokio::sync::Notify;
+
+use super::replies::ReplyBuffer;
+
+/// A client is disconnected above `hard_bytes`, or after `soft_time` above `soft_bytes`.
+#[derive(Debug)]
+pub(crate) struct PushLimits {
+    pub(crate) hard_bytes: usize,
+    pub(crate) soft_bytes: usize,
+    pub(crate) soft_time: Duration,
+}
+
+/// Redis' default `client-output-buffer-limit` for subscribers.
+pub(crate) const PUSH_LIMITS: PushLimits =
+    PushLimits { hard_bytes: 32 << 20, soft_bytes: 8 << 20, soft_time: Duration::from_mins(1) };
+
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    queue: Mutex<Queue>,
+    /// The size of the queue, readable without the lock.
+    bytes: AtomicUsize,
+    filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// In RESP3. All recipients of a message share its allocation.
+    pushes: VecDeque<Bytes>,
+    above_soft_limit_since: Option<Instant>,
+    has_overflowed: bool,
+}
+
+impl Outbox {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Returns false, now and from then on, if a limit is exceeded. The queue is dropped then.
+    pub(crate) fn put(&self, push: &Bytes) -> bool {
+        let mut queue = self.lock();
+        let bytes = self.bytes() + push.len();
+        let is_overdue =
+            queue.above_soft_limit_since.is_some_and(|since| since.elapsed() > PUSH_LIMITS.soft_time);
+        if queue.has_overflowed || bytes > PUSH_LIMITS.hard_bytes || is_overdue {
+            *queue = Queue { has_overflowed: true, ..Queue::default() };
+            self.bytes.store(0, Relaxed);
+            return false;
+        }
+        queue.pushes.push_back(push.clone());
+        self.set_bytes(bytes, &mut queue);
+        self.filled.notify_one();
+        true
+    }
+
+    /// Moves messages to `replies` while that has capacity; returns whether any are left.
+    pub(crate) fn take(&self, resp3: bool, replies: &mut ReplyBuffer) -> bool {
+        if self.bytes() == 0 {
+            return false;
+        }
+        let mut queue = self.lock();
+        let mut bytes = self.bytes();
+        while replies.has_capacity()
+            && let Some(push) = queue.pushes.pop_front()
+        {
+            bytes -= push.len();
+            match push.split_first() {
+                // In RESP2 a push is an ordinary array.
+                Some((b'>', rest)) if !resp3 => replies.bytes.put(Buf::chain(&b"*"[..], rest)),
+                _ => replies.bytes.put_slice(&push),
+            }
+        }
+        if queue.pushes.is_empty() {
+            queue.pushes.shrink_to(64);
+        }
+        self.set_bytes(bytes, &mut queue);
+        bytes > 0
+    }
+
+    /// Delivers messages while a command of the client blocks. Never returns.
+    pub(crate) async fn forward(&self, resp3: bool, replies: &mut ReplyBuffer, stream: &Stream) {
+        loop {
+            self.take(resp3, replies);
+            // A socket error surfaces when the command's reply is written.
+            let _ = replies.try_flush(stream);
+            if replies.bytes.is_empty() {
+                self.filled.notified().await;
+            } else {
+                let _ = stream.socket().writable().await;
+            }
+        }
+    }
+
+    /// Moves all messages to `to`, in RESP3.
+    pub(crate) fn take_all(&self, to: &mut impl BufMut) {
+        let mut queue = self.lock();
+        queue.pushes.drain(..).for_each(|push| to.put_slice(&push));
+        self.set_bytes(0, &mut queue);
+    }
+
+    /// The time until the soft limit disconnects the client; `None` if it is below that limit.
+    pub(crate) fn time_left(&self) -> Option<Duration> {
+        if self.bytes() <= PUSH_LIMITS.soft_bytes {
+            return None;
+        }
+        self.lock().above_soft_limit_since.map(|since| PUSH_LIMITS.soft_time.saturating_sub(since.elapsed()))
+    }
+
+    fn set_bytes(&self, bytes: usize, queue: &mut Queue) {
+        self.bytes.store(bytes, Relaxed);
+        let since = queue.above_soft_limit_since;
+        queue.above_soft_limit_since =
+            (bytes > PUSH_LIMITS.soft_bytes).then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_taken_in_order_and_in_the_protocol_of_the_client() {
+        let outbox = Outbox::default();
+        let text = "x".repeat(2 << 20);
+        for push in [format!(">1\r\n+{text}\r\n"), "+text\r\n".into()] {
+            assert!(outbox.put(&Bytes::from(push)));
+        }
+        let mut replies = ReplyBuffer::default();
+        // The first message is taken whatever its size, and fills the buffer.
+        assert!(outbox.take(false, &mut replies));
+        assert!(replies.bytes[..] == *format!("*1\r\n+{text}\r\n").as_bytes());
+        let mut rest = Vec::new();
+        outbox.take_all(&mut rest);
+        assert_eq!((&rest[..], outbox.bytes()), (&b"+text\r\n"[..], 0));
+    }
+
+    #[test]
+    fn an_outbox_that_overflows_is_emptied_and_accepts_nothing_more() {
+        let outbox = Outbox::default();
+        let push = Bytes::from(vec![b'x'; 1 << 20]);
+        let kept = (0..100).take_while(|_| outbox.put(&push)).count();
+        assert_eq!((kept, outbox.bytes()), (PUSH_LIMITS.hard_bytes >> 20, 0));
+        assert!(!outbox.put(&Bytes::from_static(b"x")));
+        let slow = Outbox::default();
+        assert!(slow.put(&push) && slow.time_left().is_none());
+        (0..8).for_each(|_| assert!(slow.put(&push)));
+        assert!(slow.time_left().is_some());
+    }
+}

@@ -1,0 +1,144 @@
+//! All connections of this node, and the limit on their buffers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use paxos::metrics::Counter;
+
+use super::{
+    handle::{ClientHandle, Disconnect},
+    session::{Endpoints, Session},
+};
+
+/// The connected clients.
+#[derive(Debug, Default)]
+pub struct Clients {
+    last_id: AtomicU64,
+    sessions: Mutex<BTreeMap<u64, Session>>,
+    buffered_bytes: AtomicUsize,
+    is_stopping: AtomicBool,
+    /// Clients disconnected for [`Disconnect::BufferLimit`].
+    pub(crate) buffer_limit_disconnects: Counter,
+    /// Clients disconnected for [`Disconnect::PushLimit`].
+    pub(crate) push_limit_disconnects: Counter,
+}
+
+impl Clients {
+    /// The number of connected clients.
+    pub fn len(&self) -> usize {
+        self.lock().len()
+    }
+
+    /// Whether no client is connected.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The number of connections since startup.
+    pub fn total(&self) -> u64 {
+        self.last_id.load(Relaxed)
+    }
+
+    pub(crate) fn connect(&self, endpoints: Endpoints) -> Session {
+        let session = Session::new(self.last_id.fetch_add(1, Relaxed) + 1, endpoints);
+        self.update(&session);
+        if self.is_stopping.load(Relaxed) {
+            session.handle.drain();
+        }
+        session
+    }
+
+    /// Publishes a session's changes to other tasks.
+    pub(crate) fn update(&self, session: &Session) {
+        self.lock().insert(session.id, session.clone());
+    }
+
+    pub(crate) fn remove(&self, session: &Session) {
+        self.set_buffered(session, 0, 0, usize::MAX);
+        self.lock().remove(&session.id);
+    }
+
+    /// Records the size of a client's buffers. If all clients together exceed `limit`, the one with the largest
+    /// buffers is disconnected.
+    pub(crate) fn set_buffered(&self, session: &Session, commands: usize, replies: usize, limit: usize) {
+        let (before, now) = (session.handle.set_buffered(commands, replies), commands + replies);
+        self.buffered_bytes.fetch_add(now, Relaxed);
+        let total = self.buffered_bytes.fetch_sub(before, Relaxed) - before;
+        if now <= before || total <= limit {
+            return;
+        }
+        let sessions = self.lock();
+        let size = |handle: &ClientHandle| handle.buffered().iter().sum::<usize>();
+        // Clients that are being disconnected are about to release their buffers.
+        let staying =
+            sessions.values().map(|it| &*it.handle).filter(|handle| handle.disconnect_reason().is_none());
+        if staying.clone().map(size).sum::<usize>() > limit
+            && let Some(largest) = staying.max_by_key(|handle| size(handle))
+        {
+            largest.disconnect(Disconnect::BufferLimit);
+        }
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes.load(Relaxed)
+    }
+
+    /// Drains all current and future connections.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+        self.for_each(|session| session.handle.drain());
+    }
+
+    /// Disconnects the clients that match, and returns their number.
+    pub(crate) fn kill(&self, matches: impl Fn(&Session) -> bool) -> usize {
+        self.collect(|session| matches(session).then(|| session.handle.disconnect(Disconnect::Killed))).len()
+    }
+
+    /// `None` if the client is not connected.
+    pub(crate) fn with<T>(&self, id: u64, use_session: impl FnOnce(&Session) -> T) -> Option<T> {
+        self.lock().get(&id).map(use_session)
+    }
+
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.lock().contains_key(&id)
+    }
+
+    pub(crate) fn for_each(&self, visit: impl FnMut(&Session)) {
+        self.lock().values().for_each(visit);
+    }
+
+    pub(crate) fn collect<T>(&self, select: impl FnMut(&Session) -> Option<T>) -> Vec<T> {
+        self.lock().values().filter_map(select).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Session>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn above_the_total_limit_the_client_with_the_largest_buffers_is_disconnected() {
+        let clients = Clients::default();
+        let [small, large, last] = [(); 3].map(|()| clients.connect(Endpoints::of("127.0.0.1:50000", "")));
+        clients.set_buffered(&small, 10, 10, 100);
+        clients.set_buffered(&large, 30, 30, 100);
+        assert_eq!(clients.buffered_bytes(), 80);
+        clients.set_buffered(&last, 0, 40, 100);
+        let reasons = || [&small, &large, &last].map(|session| session.handle.disconnect_reason());
+        assert_eq!(reasons(), [None, Some(Disconnect::BufferLimit), None]);
+        // Its buffers no longer count against the others.
+        clients.set_buffered(&last, 0, 41, 100);
+        assert_eq!(reasons(), [None, Some(Disconnect::BufferLimit), None]);
+        clients.remove(&large);
+        assert_eq!(clients.buffered_bytes(), 61);
+    }
+}

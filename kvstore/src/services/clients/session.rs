@@ -1,0 +1,279 @@
+//! The state of a connection. Its own task changes it; the registry holds a copy for other tasks to read.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::BytesMut;
+use kvstore_engine::ClusterVersion;
+
+use super::handle::{ClientHandle, SubscriptionKind};
+use crate::{
+    coordinator::{Caller, RequestError, invalid},
+    net::ListenerKind,
+    resp::write,
+    services::{acl::Access, catalog::Catalog},
+};
+
+const MAX_LABEL_BYTES: usize = 256;
+
+/// The port to which a client has connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// Serves all commands, `SENTINEL` included.
+    Data,
+    /// Reports `redis_mode:sentinel`, and serves no data.
+    Sentinel,
+}
+
+/// The two ends of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Endpoints {
+    pub(crate) peer: SocketAddr,
+    pub(crate) local: Option<SocketAddr>,
+    pub(crate) listener: ListenerKind,
+    pub(crate) port: Port,
+}
+
+impl Endpoints {
+    /// Whether the client runs on this node's machine.
+    pub(crate) fn is_local(&self) -> bool {
+        let peer = self.peer.ip().to_canonical();
+        peer.is_loopback() || self.local.is_some_and(|local| local.ip().to_canonical() == peer)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConnectionState {
+    Open,
+    /// A command that sets the context of later ones, such as `MULTI` or `SELECT`, failed for a transient
+    /// reason. The client may have sent those without waiting for the reply, so they are rejected, and then the
+    /// connection is closed.
+    Aborted,
+    /// No further command is executed, and the connection closes when its replies are written.
+    Closing,
+}
+
+/// `CLIENT REPLY`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyMode {
+    On,
+    /// `CLIENT REPLY SKIP` suppresses its own reply and the next one.
+    SkipTwo,
+    SkipOne,
+    Off,
+}
+
+/// `CLIENT TRACKING`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrackingOptions {
+    pub(crate) mode: TrackingMode,
+    /// The client that receives the invalidations instead.
+    pub(crate) redirect: Option<u64>,
+    /// `NOLOOP`: a random tag that identifies this client's writes.
+    pub(crate) no_loop: Option<u64>,
+    /// `CLIENT CACHING` applies to the next command.
+    pub(crate) caching: bool,
+}
+
+/// Which keys are tracked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TrackingMode {
+    /// Those that the client reads.
+    #[default]
+    Read,
+    /// The same, but only after `CLIENT CACHING YES`.
+    OptIn,
+    /// The same, except after `CLIENT CACHING NO`.
+    OptOut,
+    /// All keys with one of the client's prefixes, whether it reads them or not.
+    Broadcast,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Session {
+    /// Unique on this node, from 1.
+    pub(crate) id: u64,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) state: ConnectionState,
+    /// `CLIENT SETNAME`.
+    pub(crate) name: String,
+    /// `CLIENT SETINFO`.
+    pub(crate) library: String,
+    pub(crate) library_version: String,
+    pub(crate) resp3: bool,
+    pub(crate) access: Access,
+    pub(crate) database: u8,
+    /// `READONLY`.
+    pub(crate) read_only: bool,
+    pub(crate) reply_mode: ReplyMode,
+    pub(crate) tracking: Option<TrackingOptions>,
+    pub(crate) handle: Arc<ClientHandle>,
+    connected: Instant,
+}
+
+impl Session {
+    pub(crate) fn new(id: u64, endpoints: Endpoints) -> Self {
+        Self {
+            id,
+            endpoints,
+            state: ConnectionState::Open,
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
+            resp3: false,
+            access: Access::default(),
+            database: 0,
+            read_only: false,
+            reply_mode: ReplyMode::On,
+            tracking: None,
+            handle: Arc::default(),
+            connected: Instant::now(),
+        }
+    }
+
+    /// `RESET`: forgets everything except the identity of the connection.
+    pub(crate) fn reset(&mut self) {
+        let Self { id, endpoints, state, library, library_version, handle, connected, .. } = self.clone();
+        *self = Self { state, library, library_version, handle, connected, ..Self::new(id, endpoints) };
+    }
+
+    pub(crate) fn set_name(&mut self, name: &[u8]) -> Result<(), RequestError> {
+        self.name = Self::label("Client names", name)?;
+        Ok(())
+    }
+
+    /// Validates a value that appears in `CLIENT LIST`; `what` names it in the error.
+    pub(crate) fn label(what: &str, value: &[u8]) -> Result<String, RequestError> {
+        if value.len() > MAX_LABEL_BYTES || !value.iter().all(u8::is_ascii_graphic) {
+            return Err(invalid!("{what} cannot contain spaces, newlines or special characters."));
+        }
+        Ok(String::from_utf8_lossy(value).into_owned())
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.connected.elapsed()
+    }
+
+    pub(crate) const fn close(&mut self) {
+        self.state = ConnectionState::Closing;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state == ConnectionState::Closing
+    }
+
+    /// See [`ConnectionState::Aborted`].
+    pub(crate) fn abort_if(&mut self, condition: bool) {
+        if condition && self.state == ConnectionState::Open {
+            self.state = ConnectionState::Aborted;
+        }
+    }
+
+    /// `version` is called only for a restricted user.
+    pub(crate) fn caller(&self, version: impl FnOnce() -> ClusterVersion) -> Caller<'_> {
+        Caller {
+            database: self.database,
+            listener: self.endpoints.listener,
+            read_only: self.read_only,
+            write_tag: self.tracking.and_then(|tracking| tracking.no_loop),
+            grant: self.access.grant(version),
+        }
+    }
+
+    /// Whether the keys that the current command reads are tracked.
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.tracking.is_some_and(|tracking| match tracking.mode {
+            TrackingMode::Read => true,
+            TrackingMode::OptIn => tracking.caching,
+            TrackingMode::OptOut => !tracking.caching,
+            TrackingMode::Broadcast => false,
+        })
+    }
+
+    /// As `CLIENT GETREDIR` reports it: 0 without a redirection, -1 without tracking.
+    pub(crate) fn tracking_redirect(&self) -> i64 {
+        self.tracking.map_or(-1, |tracking| tracking.redirect.unwrap_or_default() as i64)
+    }
+
+    /// Whether `CLIENT SETINFO` has named one of these libraries. Frameworks append their own name.
+    pub(crate) fn uses_library(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.library.starts_with(name))
+    }
+
+    /// Appends RESP3 output in the client's protocol version.
+    pub(crate) fn write(&self, out: &mut BytesMut, resp3: &[u8]) {
+        if self.resp3 { write::version_3(out, resp3) } else { write::downgrade(out, resp3) }
+    }
+
+    /// Whether the current command's reply is sent. Call it once per command.
+    pub(crate) fn take_reply_permission(&mut self) -> bool {
+        let next = match self.reply_mode {
+            ReplyMode::On | ReplyMode::SkipOne => ReplyMode::On,
+            ReplyMode::SkipTwo => ReplyMode::SkipOne,
+            ReplyMode::Off => ReplyMode::Off,
+        };
+        std::mem::replace(&mut self.reply_mode, next) == ReplyMode::On
+    }
+
+    /// The client's line in `CLIENT LIST`.
+    pub(crate) fn describe(&self, catalog: &Catalog) -> String {
+        let Self { id, name, database, library, library_version, handle, .. } = self;
+        let flags = [
+            ('P', handle.is_subscribed()),
+            ('b', handle.is_blocked()),
+            ('t', self.tracking.is_some()),
+            ('B', self.tracking.is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast)),
+        ];
+        let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
+        let [commands, replies] = handle.buffered();
+        let [channels, patterns, shards] = SubscriptionKind::ALL.map(|kind| handle.subscriptions(kind));
+        format!(
+            "id={id} addr={} laddr={} name={name} age={} flags={} db={database} sub={channels} psub={patterns} \
+             ssub={shards} qbuf={commands} omem={replies} tot-mem={} cmd={} user={} redir={} resp={} \
+             lib-name={library} lib-ver={library_version}\n",
+            self.endpoints.peer,
+            self.endpoints.local.map(|local| local.to_string()).unwrap_or_default(),
+            self.age().as_secs(),
+            if flags.is_empty() { "N" } else { &flags },
+            commands + replies,
+            handle.last_command().and_then(|index| catalog.get(index)).map_or("NULL", |spec| spec.name),
+            self.access.name(),
+            self.tracking_redirect(),
+            if self.resp3 { 3 } else { 2 },
+        )
+    }
+}
+
+#[cfg(test)]
+impl Endpoints {
+    pub(crate) fn of(peer: &str, local: &str) -> Self {
+        Self {
+            peer: peer.parse().unwrap(),
+            local: local.parse().ok(),
+            listener: ListenerKind::Plain,
+            port: Port::Data,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_clients_are_recognized_by_their_address() {
+        for (peer, local, expected) in [
+            ("127.0.0.1:50000", "127.0.0.1:6379", true),
+            ("[::1]:50000", "[::1]:6379", true),
+            ("10.0.0.1:50000", "10.0.0.1:6379", true),
+            ("[::ffff:10.0.0.1]:50000", "10.0.0.1:6379", true),
+            ("10.0.0.2:50000", "10.0.0.1:6379", false),
+            ("[fd00::2]:50000", "[fd00::1]:6379", false),
+        ] {
+            assert_eq!(Endpoints::of(peer, local).is_local(), expected, "{peer} to {local}");
+        }
+    }
+}

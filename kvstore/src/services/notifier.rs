@@ -1,0 +1,135 @@
+//! Distributes the state machines' events to subscribers, blocked clients and tracking clients. It runs in its
+//! own task, so the state machines never wait for it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use kvstore_engine::{
+    Machine,
+    events::{Classes, Event, Feed, Notification},
+};
+use paxos::node::Read;
+
+use super::{
+    blocking::BlockedClients,
+    events::{Consumer, EventFilter},
+    pubsub::PubSub,
+    tracking::Tracking,
+};
+use crate::{
+    cluster::{Cluster, Replica},
+    settings::Tuning,
+};
+
+/// The task yields after this many events.
+const EVENTS_PER_SLICE: usize = 256;
+const CATCH_UP_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    filter: Arc<EventFilter>,
+    tuning: Arc<Tuning>,
+    pubsub: Arc<PubSub>,
+    blocked: Arc<BlockedClients>,
+    tracking: Arc<Tracking>,
+    /// Whether a script has published a message since startup.
+    scripts_publish: AtomicBool,
+}
+
+impl Notifier {
+    pub(crate) const fn new(
+        filter: Arc<EventFilter>,
+        tuning: Arc<Tuning>,
+        pubsub: Arc<PubSub>,
+        blocked: Arc<BlockedClients>,
+        tracking: Arc<Tracking>,
+    ) -> Self {
+        Self { filter, tuning, pubsub, blocked, tracking, scripts_publish: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn set_feed(&self, feed: Feed) {
+        self.filter.set_feed(feed);
+    }
+
+    /// Applies the current value of `notify-keyspace-events`.
+    pub(crate) fn reconfigure(&self) {
+        self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
+    }
+
+    /// Whether a client of this node waits for writes through other nodes.
+    pub(crate) fn is_listening(&self) -> bool {
+        let publishes =
+            self.tuning.keyspace_events().classes() != Classes::NONE || self.scripts_publish.load(Relaxed);
+        self.blocked.is_active()
+            || self.tracking.counts().clients > 0
+            || (publishes && self.pubsub.client_count() > 0)
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(&self, cluster: &Cluster) {
+        self.reconfigure();
+        let groups = 0..cluster.replicas.len();
+        tokio::join!(
+            self.distribute(),
+            self.wake_on_topology_changes(cluster),
+            join_all(cluster.replicas.iter().map(mark_caught_up)),
+            join_all(groups.map(|group| self.tracking.guard_against_staleness(cluster, group))),
+        );
+    }
+
+    async fn distribute(&self) {
+        loop {
+            for slice in self.filter.feed().next().await.chunks(EVENTS_PER_SLICE) {
+                slice.iter().for_each(|notification| self.notify(notification));
+                self.tracking.notify(slice);
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// A blocked client may have to be redirected to another node.
+    async fn wake_on_topology_changes(&self, cluster: &Cluster) {
+        let mut changes = cluster.view.subscribe();
+        while changes.changed().await.is_ok() {
+            self.blocked.wake_all();
+        }
+    }
+
+    fn notify(&self, Notification { event, is_new }: &Notification) {
+        match event {
+            Event::Reset => self.blocked.wake_all(),
+            Event::Published { is_sharded, channel, message } if *is_new => {
+                self.scripts_publish.store(true, Relaxed);
+                self.pubsub.deliver(*is_sharded, channel, message);
+            }
+            Event::Published { .. } => {}
+            Event::Key { class, name, database, key, .. } => {
+                self.blocked.wake(*class, *database, key);
+                let setting = self.tuning.keyspace_events();
+                if !*is_new || !setting.classes().intersects(*class) || self.pubsub.client_count() == 0 {
+                    return;
+                }
+                if setting.has_keyspace() {
+                    let channel = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
+                    self.pubsub.deliver(false, &channel, name.as_bytes());
+                }
+                if setting.has_keyevent() {
+                    self.pubsub.deliver(false, format!("__keyevent@{database}__:{name}").as_bytes(), key);
+                }
+            }
+        }
+    }
+}
+
+/// Events before this point are a replay of what the node missed while it was down, and are not published.
+async fn mark_caught_up(replica: &Replica) {
+    while replica.inspect(Read::Linearizable, Machine::mark_caught_up).await.is_err() {
+        tokio::time::sleep(CATCH_UP_RETRY).await;
+    }
+}

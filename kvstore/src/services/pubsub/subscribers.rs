@@ -1,0 +1,208 @@
+//! This node's subscriptions, and the delivery of messages to them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+};
+
+use bytes::{Bytes, BytesMut};
+use kvstore_engine::glob::matches_within;
+use paxos::{Node, metrics::Counter};
+
+use super::broadcast;
+use crate::{
+    coordinator::{RequestError, invalid},
+    resp::write,
+    services::clients::{ClientHandle, Session, SubscriptionKind as Kind},
+};
+
+/// The limit on the total size of one client's channel names, each with some overhead.
+const MAX_NAME_BYTES: usize = 64 << 20;
+const OVERHEAD_PER_NAME: usize = 64;
+
+/// A pattern that needs more matching steps (of about 1 ns) does not match. Realistic ones need a few hundred.
+const MAX_PATTERN_STEPS: u64 = 64 << 10;
+
+type Subscribers = BTreeMap<u64, Arc<ClientHandle>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct PubSub {
+    table: RwLock<Table>,
+    /// Messages published by this node's clients.
+    pub(crate) published: Counter,
+    /// Messages queued for this node's subscribers.
+    pub(crate) delivered: Counter,
+    /// Messages that could not be sent to another node.
+    pub(crate) unsent: Counter,
+}
+
+/// The arrays are indexed by [`Kind`].
+#[derive(Debug, Default)]
+struct Table {
+    by_name: [HashMap<Bytes, Subscribers>; 3],
+    by_client: HashMap<u64, Subscriptions>,
+}
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    names: [BTreeSet<Bytes>; 3],
+    bytes: usize,
+}
+
+impl PubSub {
+    pub(crate) fn subscribe(&self, session: &Session, kind: Kind, name: &[u8]) -> Result<(), RequestError> {
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let Table { by_name, by_client } = &mut *table;
+        let (by_name, Subscriptions { names, bytes }) =
+            (&mut by_name[kind as usize], by_client.entry(session.id).or_default());
+        let names = &mut names[kind as usize];
+        if names.contains(name) {
+            return Ok(());
+        }
+        if *bytes + name.len() + OVERHEAD_PER_NAME > MAX_NAME_BYTES {
+            return Err(invalid!("this client is subscribed to too many channels; use patterns"));
+        }
+        // All subscribers share one copy of the name.
+        let name = by_name
+            .get_key_value(name)
+            .map_or_else(|| Bytes::copy_from_slice(name), |(name, _)| name.clone());
+        *bytes += name.len() + OVERHEAD_PER_NAME;
+        names.insert(name.clone());
+        by_name.entry(name).or_default().insert(session.id, Arc::clone(&session.handle));
+        session.handle.set_subscriptions(kind, names.len());
+        Ok(())
+    }
+
+    pub(crate) fn unsubscribe(&self, session: &Session, kind: Kind, name: &[u8]) {
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let Table { by_name, by_client } = &mut *table;
+        let Some(Subscriptions { names, bytes }) = by_client.get_mut(&session.id) else { return };
+        if !names[kind as usize].remove(name) {
+            return;
+        }
+        *bytes -= name.len() + OVERHEAD_PER_NAME;
+        session.handle.set_subscriptions(kind, names[kind as usize].len());
+        if names.iter().all(BTreeSet::is_empty) {
+            by_client.remove(&session.id);
+        }
+        if let Some(subscribers) = by_name[kind as usize].get_mut(name) {
+            subscribers.remove(&session.id);
+            if subscribers.is_empty() {
+                by_name[kind as usize].remove(name);
+            }
+        }
+    }
+
+    pub(crate) fn unsubscribe_all(&self, session: &Session) {
+        for kind in Kind::ALL.into_iter().filter(|kind| session.handle.subscriptions(*kind) > 0) {
+            self.names(session.id, kind).iter().for_each(|name| self.unsubscribe(session, kind, name));
+        }
+    }
+
+    /// A client's subscriptions.
+    pub(crate) fn names(&self, client: u64, kind: Kind) -> Vec<Bytes> {
+        self.read()
+            .by_client
+            .get(&client)
+            .into_iter()
+            .flat_map(|own| &own.names[kind as usize])
+            .cloned()
+            .collect()
+    }
+
+    /// Publishes a message on all nodes; returns the number of local recipients.
+    pub(crate) fn publish(
+        &self,
+        node: Option<&Node>,
+        is_sharded: bool,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> u64 {
+        self.published.increment();
+        if let Some(node) = node {
+            self.unsent.add(node.broadcast(broadcast::encode(is_sharded, channel, payload)) as u64);
+        }
+        self.deliver(is_sharded, channel, payload)
+    }
+
+    /// Delivers the messages that other nodes publish from now on.
+    pub(crate) fn receive_from(self: Arc<Self>, node: &Node) {
+        node.on_broadcast(move |_, bytes| {
+            if let Some((is_sharded, channel, payload)) = broadcast::decode(bytes) {
+                self.deliver(is_sharded, &channel, &payload);
+            }
+        });
+    }
+
+    /// Delivers a message to the local subscribers, and returns their number.
+    pub(crate) fn deliver(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> u64 {
+        self.deliver_if(|_| true, is_sharded, channel, payload)
+    }
+
+    /// The same for the subscribers whose client ID passes `is_recipient`.
+    pub(crate) fn deliver_if(
+        &self,
+        is_recipient: impl Fn(u64) -> bool,
+        is_sharded: bool,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> u64 {
+        let table = self.read();
+        let mut count = 0;
+        let mut push = |subscribers: &Subscribers, message: Bytes| {
+            for (_, handle) in subscribers.iter().filter(|(client, _)| is_recipient(**client)) {
+                handle.push(&message);
+                count += 1;
+            }
+        };
+        let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
+        if let Some(subscribers) = table.by_name[kind as usize].get(channel) {
+            push(subscribers, message(kind, &[channel, payload]));
+        }
+        for (pattern, subscribers) in table.by_name[Kind::Pattern as usize].iter().take_while(|_| !is_sharded)
+        {
+            if matches(pattern, channel) {
+                push(subscribers, message(Kind::Pattern, &[pattern, channel, payload]));
+            }
+        }
+        self.delivered.add(count);
+        count
+    }
+
+    /// The names with at least one subscriber that match `pattern`, if it is given.
+    pub(crate) fn active(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Bytes> {
+        let is_match = |name: &&Bytes| pattern.is_none_or(|pattern| matches(pattern, name));
+        self.read().by_name[kind as usize].keys().filter(is_match).cloned().collect()
+    }
+
+    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.read().by_name[kind as usize].get(name).map_or(0, BTreeMap::len)
+    }
+
+    /// The number of names with at least one subscriber.
+    pub(crate) fn name_count(&self, kind: Kind) -> usize {
+        self.read().by_name[kind as usize].len()
+    }
+
+    /// The number of clients with at least one subscription.
+    pub(crate) fn client_count(&self) -> usize {
+        self.read().by_client.len()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    matches_within(pattern, name, &mut { MAX_PATTERN_STEPS }).unwrap_or_default()
+}
+
+/// The RESP3 push for a message.
+fn message(kind: Kind, parts: &[&[u8]]) -> Bytes {
+    let mut push = BytesMut::with_capacity(parts.iter().map(|part| part.len() + 32).sum::<usize>() + 32);
+    write::push(&mut push, 1 + parts.len());
+    write::bulk(&mut push, format!("{}message", kind.prefix()).as_bytes());
+    parts.iter().for_each(|part| write::bulk(&mut push, part));
+    push.freeze()
+}

@@ -1,0 +1,191 @@
+//! Turns changes of keys into invalidation messages.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use kvstore_engine::events::{Classes, Event, Notification};
+use paxos::metrics::Counter;
+use tokio::time::{sleep, timeout};
+
+use super::table::{Counts, Table};
+use crate::{
+    cluster::Cluster,
+    coordinator::RequestError,
+    resp::write,
+    services::{
+        clients::{Clients, TrackingOptions},
+        events::{Consumer, EventFilter},
+    },
+};
+
+/// A node that cannot reach a group's leader for this long may be missing writes.
+const STALENESS_LIMIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Tracking {
+    table: Mutex<Table>,
+    filter: Arc<EventFilter>,
+    clients: Arc<Clients>,
+    pub(crate) invalidations: Counter,
+}
+
+impl Tracking {
+    pub(crate) fn new(filter: Arc<EventFilter>, clients: Arc<Clients>) -> Self {
+        Self { table: Mutex::default(), filter, clients, invalidations: Counter::default() }
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.table().counts()
+    }
+
+    /// A client's prefixes, sorted.
+    pub(crate) fn prefixes(&self, client: u64) -> Vec<Bytes> {
+        self.table().prefixes(client)
+    }
+
+    /// Enables tracking for a client, or changes its options and adds prefixes.
+    pub(crate) fn enable(
+        &self,
+        client: u64,
+        options: TrackingOptions,
+        prefixes: &[&[u8]],
+    ) -> Result<(), RequestError> {
+        let mut table = self.table();
+        table.add(client, options, prefixes)?;
+        self.filter.set(Consumer::Tracking, Classes::CHANGES);
+        Ok(())
+    }
+
+    pub(crate) fn disable(&self, client: u64) {
+        let mut table = self.table();
+        table.remove(client);
+        if table.counts().clients == 0 {
+            self.filter.set(Consumer::Tracking, Classes::NONE);
+        }
+    }
+
+    /// Records the keys that a client is about to read.
+    pub(crate) fn record_reads<'a>(&self, client: u64, keys: impl IntoIterator<Item = &'a [u8]>) {
+        let mut table = self.table();
+        keys.into_iter().for_each(|key| table.record(client, key));
+        while let Some(key) = table.next_eviction() {
+            self.invalidate(&mut table, &key, None);
+        }
+    }
+
+    /// Invalidates the keys that these events have changed.
+    pub(crate) fn notify(&self, notifications: &[Notification]) {
+        let mut table = self.table();
+        if table.counts().clients == 0 {
+            return;
+        }
+        // A read from now on sees all of these writes, so one invalidation per key is enough.
+        let mut changed: BTreeMap<&Bytes, Option<u64>> = BTreeMap::new();
+        for Notification { event, .. } in notifications {
+            match event {
+                Event::Reset => return self.invalidate_all(&mut table),
+                Event::Key { class, key, client, .. } if class.intersects(Classes::CHANGES) => {
+                    let writer = changed.entry(key).or_insert(*client);
+                    *writer = writer.filter(|_| writer == client);
+                }
+                _ => {}
+            }
+        }
+        for (key, writer) in changed {
+            self.invalidate(&mut table, key, writer);
+        }
+    }
+
+    /// Flushes all clients' caches whenever this node may be missing a group's writes. Never returns.
+    pub(crate) async fn guard_against_staleness(&self, cluster: &Cluster, group: usize) {
+        let mut was_removed = false;
+        loop {
+            sleep(STALENESS_LIMIT).await;
+            // After its removal from a group, this node serves no more of its keys.
+            let is_removed = cluster.view.is_removed(group);
+            if self.counts().clients == 0 || (is_removed && was_removed) {
+                continue;
+            }
+            was_removed = is_removed;
+            if !matches!(timeout(STALENESS_LIMIT, cluster.replicas[group].read_barrier()).await, Ok(Ok(_))) {
+                self.invalidate_all(&mut self.table());
+            }
+        }
+    }
+
+    /// `writer` is the `NOLOOP` tag of the only client that has changed the key, if there is one.
+    fn invalidate(&self, table: &mut Table, key: &Bytes, writer: Option<u64>) {
+        let readers = table.take_readers(key);
+        let mut recipients = table.clients_with_prefix_of(key);
+        recipients.extend(&readers);
+        recipients
+            .retain(|client| writer.is_none() || table.options(*client).and_then(|it| it.no_loop) != writer);
+        // The writer keeps its cached value, so the key stays tracked for it.
+        readers.difference(&recipients).for_each(|writer| table.record(*writer, key));
+        if !recipients.is_empty() {
+            let message = Invalidation::new(Some(key));
+            recipients.iter().for_each(|client| self.send(table, *client, &message));
+        }
+    }
+
+    fn invalidate_all(&self, table: &mut Table) {
+        table.clear_readers();
+        let message = Invalidation::new(None);
+        table.clients().for_each(|client| self.send(table, client, &message));
+    }
+
+    fn send(&self, table: &Table, client: u64, message: &Invalidation) {
+        let Some(options) = table.options(client) else { return };
+        self.invalidations.increment();
+        let recipient = options.redirect.unwrap_or(client);
+        let sent = self.clients.with(recipient, |session| {
+            if session.resp3 {
+                session.handle.push(&message.push);
+            } else if recipient != client && session.handle.is_subscribed() {
+                session.handle.push(&message.published);
+            }
+        });
+        if sent.is_none() {
+            let mut broken = BytesMut::new();
+            write::push(&mut broken, 2);
+            write::bulk(&mut broken, b"tracking-redir-broken");
+            write::count(&mut broken, recipient);
+            self.clients.with(client, |session| session.resp3.then(|| session.handle.push(&broken.freeze())));
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Invalidation {
+    /// For RESP3 clients.
+    push: Bytes,
+    /// RESP2 has no pushes, so the client that invalidations are redirected to gets a Pub/Sub message.
+    published: Bytes,
+}
+
+impl Invalidation {
+    /// `None` invalidates all keys.
+    fn new(key: Option<&[u8]>) -> Self {
+        let encode = |words: &[&[u8]], null: &[u8]| {
+            let mut push = BytesMut::with_capacity(96 + key.map_or(0, <[u8]>::len));
+            write::push(&mut push, words.len() + 1);
+            words.iter().for_each(|word| write::bulk(&mut push, word));
+            match key {
+                Some(key) => write::command(&mut push, &[key]),
+                None => push.extend_from_slice(null),
+            }
+            push.freeze()
+        };
+        Self {
+            push: encode(&[b"invalidate"], write::NULL),
+            published: encode(&[b"message", b"__redis__:invalidate"], b"$-1\r\n"),
+        }
+    }
+}
