@@ -21,3 +21,6 @@ pub(crate) mod server;
 pub mod shards;
 #[deprecated = "use `kvstore::net`"]
 pub mod tls;
+
+#[cfg(test)]
+mod tests;

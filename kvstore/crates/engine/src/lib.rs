@@ -1,7 +1,7 @@
 //! The replicated state machine of `kvstore`: Redis' commands and data types, without sockets or a clock.
 //!
-//! A [`Machine`] applies [encoded](codec) [operations](op) and replies in RESP3. The result of a command depends
-//! only on its bytes and on the [`Store`], so all replicas of a group agree.
+//! A [`Machine`] applies [encoded](codec) [operations](op) and replies in RESP3. The result of a command
+//! depends only on its bytes and on the [`Store`], so all replicas of a group agree.
 //!
 //! ```
 //! use kvstore_engine::{Machine, codec, op};
@@ -39,7 +39,7 @@ pub mod compat;
 mod dispatch;
 mod exec;
 mod machine;
-pub mod op;
+
 mod spec;
 mod store;
 #[cfg(test)]
@@ -78,6 +78,11 @@ pub use self::{
     },
     types::parts::parts,
 };
+
+/// All operations: a constant for each, and lookup by name or opcode.
+pub mod op {
+    pub use crate::dispatch::registry::{all, by_opcode, constants::*, named};
+}
 
 /// Key and channel permissions. A server checks its clients with the same code that checks scripts.
 pub mod acl {

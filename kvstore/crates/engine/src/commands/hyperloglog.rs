@@ -1,14 +1,7 @@
 //! HyperLogLog commands.
 
-use bytes::BytesMut;
-use kvstore_resp::write;
-
-use super::common::ok;
-use crate::{
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    types::hyperloglog::{Sketch, Union, cached_count},
-};
+use super::prelude::*;
+use crate::types::{Sketch, Union, cached_count};
 
 operations! {
     group = "hyperloglog";
@@ -22,7 +15,7 @@ operations! {
         .access_first_and_rest(key::READ_AND_INSERT, key::READ);
 }
 
-fn sketch(ctx: &Context<'_>, key: &[u8]) -> Result<Option<Sketch>, CommandError> {
+fn sketch(ctx: &Context<'_>, key: &[u8]) -> Outcome<Option<Sketch>> {
     ctx.string(key)?.map(Sketch::read).transpose()
 }
 
@@ -42,11 +35,10 @@ fn pfadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     if is_changed {
         store(ctx, key, sketch);
     }
-    write::integer(reply, is_changed.into());
-    Ok(())
+    reply_integer(reply, is_changed)
 }
 
-fn merged(ctx: &Context<'_>, keys: Operands<'_>) -> Result<Union, CommandError> {
+fn merged(ctx: &Context<'_>, keys: Operands<'_>) -> Outcome<Union> {
     ctx.try_charge(cost::HYPERLOGLOG_KEY, keys.clone().count())?;
     let mut union = Union::new();
     for key in keys {
@@ -67,8 +59,7 @@ fn pfcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> O
         Some(count) => count,
         None => merged(ctx, operands)?.count(),
     };
-    write::count(reply, count);
-    Ok(())
+    reply_count(reply, count)
 }
 
 fn pfmerge(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -77,7 +68,7 @@ fn pfmerge(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let mut sketch = sketch(ctx, key)?.unwrap_or_else(Sketch::new);
     sketch.merge(union);
     store(ctx, key, sketch);
-    ok(reply)
+    reply_ok(reply)
 }
 
 #[cfg(test)]

@@ -1,15 +1,9 @@
 //! Operations that nodes use to manage a group. Clients cannot call them.
 
-use bytes::BytesMut;
-use kvstore_resp::{number, write};
-
-use super::common::ok;
-use crate::{
-    exec::{Classes, Context, operations, reads, writes},
-    spec::{ClusterVersion, CommandError, MAX_EXPIRED_PER_TICK, Operands, Outcome, Shards},
-    store::{NodeAddresses, Tables, Totals},
-    types::hash::HashMut,
-};
+use super::prelude::*;
+use crate::spec::{ClusterVersion, MAX_EXPIRED_PER_TICK, Shards};
+use crate::store::{NodeAddresses, Tables, Totals};
+use crate::types::HashMut;
 
 operations! {
     group = "";
@@ -40,30 +34,29 @@ operations! {
     VERSION = reads(139, version);
 }
 
-fn write_counts(reply: &mut BytesMut, counts: &[u64]) {
+fn reply_counts(reply: &mut BytesMut, counts: &[u64]) -> Outcome {
     write::array(reply, counts.len());
     counts.iter().for_each(|count| write::count(reply, *count));
+    Ok(())
 }
 
 fn announce(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let node = number::integer(operands.required()?)
-        .and_then(|node| u64::try_from(node).ok())
-        .ok_or(CommandError::NotAnInteger)?;
+    let node = integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger)?;
     let mut text = || {
         let text = operands.required()?;
-        String::from_utf8(text.to_vec()).map_err(|_| CommandError::invalid("an address must be UTF-8"))
+        String::from_utf8(text.to_vec()).map_err(|_| invalid("an address must be UTF-8"))
     };
     let addresses = NodeAddresses { resp: text()?, http: text()? };
     ctx.store_mut().nodes.insert(node, addresses);
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn upgrade(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let level = number::integer(operands.required()?).and_then(|level| u16::try_from(level).ok());
+    let level = integer_in::<u16>(operands.required()?);
     let version = ClusterVersion(level.ok_or(CommandError::NotAnInteger)?);
     let groups = operands.next().and_then(number::integer).and_then(|groups| u16::try_from(groups).ok());
     ctx.store_mut().upgrade(version, groups.map(Shards::new));
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn nodes(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -78,13 +71,11 @@ fn nodes(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
 
 fn sizes(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let Totals { keys, bytes, expiring_keys } = ctx.store().totals();
-    write_counts(reply, &[keys, bytes, ctx.store().revision(), expiring_keys]);
-    Ok(())
+    reply_counts(reply, &[keys, bytes, ctx.store().revision(), expiring_keys])
 }
 
 fn version(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.version().0.into());
-    Ok(())
+    reply_count(reply, ctx.version().0.into())
 }
 
 fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -105,48 +96,33 @@ fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome
             ctx.notify_if_deleted(&key);
         });
     }
-    write::count(reply, removed as u64);
-    Ok(())
+    reply_count(reply, removed as u64)
 }
 
 fn next_expiry(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let store = ctx.store();
-    write_counts(
-        reply,
-        &[store.next_expiry().unwrap_or_default(), store.clock(), store.totals().expiring_keys],
-    );
-    Ok(())
-}
-
-fn revision(operand: &[u8]) -> Result<u64, CommandError> {
-    number::integer(operand)
-        .and_then(|revision| u64::try_from(revision).ok())
-        .ok_or(CommandError::NotAnInteger)
+    let next = ctx.store().next_expiry().unwrap_or_default();
+    reply_counts(reply, &[next, ctx.clock(), ctx.store().totals().expiring_keys])
 }
 
 fn change_users(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let is_present = revision(operands.required()?)? == ctx.store().users().revision();
+    let is_present = integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger)?
+        == ctx.store().users().revision();
     let mut changes = Vec::new();
     while let Some(name) = operands.next() {
         let text = |bytes: &[u8]| {
-            String::from_utf8(bytes.to_vec())
-                .map_err(|_| CommandError::invalid("a user's name and rules must be UTF-8"))
+            String::from_utf8(bytes.to_vec()).map_err(|_| invalid("a user's name and rules must be UTF-8"))
         };
         changes.push((text(name)?, text(operands.required()?)?));
     }
     if is_present && !ctx.store_mut().users.change(changes) {
-        return Err(CommandError::invalid(
-            "the users take too much room; remove some, or give them shorter rules",
-        ));
+        return Err(invalid("the users take too much room; remove some, or give them shorter rules"));
     }
-    write::integer(reply, i64::from(is_present));
-    Ok(())
+    reply_integer(reply, is_present)
 }
 
 fn users(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    if operands.next().is_some_and(|known| revision(known) == Ok(ctx.store().users().revision())) {
-        write::null(reply);
-        return Ok(());
+    if operands.next().is_some_and(|known| integer_in(known) == Some(ctx.store().users().revision())) {
+        return reply_null(reply);
     }
     write::array(reply, 1 + 2 * ctx.store().users().len());
     write::count(reply, ctx.store().users().revision());
@@ -158,22 +134,14 @@ fn users(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
 }
 
 fn memory_usage(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    match ctx.get(operands.required()?) {
-        Some(record) => write::count(reply, record.memory_bytes() as u64),
-        None => write::null(reply),
-    }
-    Ok(())
+    let Some(record) = ctx.get(operands.required()?) else { return reply_null(reply) };
+    reply_count(reply, record.memory_bytes() as u64)
 }
 
 fn databases(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let used: Vec<_> = ctx.store().databases().filter(|(_, space)| !space.is_empty()).collect();
-
-    write::array(reply, used.len() * 4);
-    for (number, space) in used {
-        write::count(reply, number.into());
-        write::count(reply, space.len());
-        write::count(reply, space.expiring_keys());
-        write::count(reply, space.average_ttl(ctx.now()));
-    }
-    Ok(())
+    let used = ctx.store().databases().filter(|(_, keyspace)| !keyspace.is_empty());
+    let counts = used.flat_map(|(number, keyspace)| {
+        [number.into(), keyspace.len(), keyspace.expiring_keys(), keyspace.average_ttl(ctx.now())]
+    });
+    reply_counts(reply, &counts.collect::<Vec<_>>())
 }

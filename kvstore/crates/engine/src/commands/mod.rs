@@ -1,8 +1,8 @@
 //! The commands, in one module per group of Redis' documentation.
 //!
-//! A handler parses its operands, uses a data type through the context, and writes its reply. Families share code
-//! through `common` and `types`, and never import each other. A new operation takes the next free opcode from 552
-//! on, which makes it require cluster version 4.
+//! A handler parses its operands, uses a data type through the context, and writes its reply. Families share
+//! code through `common` and `types`, and never import each other. A new operation takes the next free opcode
+//! from 552 on, which makes it require cluster version 4.
 
 #![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
 
@@ -14,6 +14,7 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod internal;
 pub(crate) mod list;
+pub(crate) mod prelude;
 pub(crate) mod pubsub;
 pub(crate) mod server;
 pub(crate) mod set;

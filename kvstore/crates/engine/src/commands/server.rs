@@ -1,13 +1,7 @@
 //! Commands on whole databases.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use super::common::{existing_database, ok};
-use crate::{
-    exec::{Context, cost, operations, reads, writes},
-    spec::{CommandError, DATABASES, Keys, Operands, Outcome},
-};
+use super::prelude::*;
+use crate::spec::DATABASES;
 
 operations! {
     group = "server";
@@ -23,8 +17,7 @@ operations! {
 }
 
 fn dbsize(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.keyspace().len());
-    Ok(())
+    reply_count(reply, ctx.keyspace().len())
 }
 
 /// Accepts `ASYNC` or `SYNC`, which are equivalent here.
@@ -39,7 +32,7 @@ fn flushdb(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) 
     ctx.charge(cost::SLOT_SWEEP, 1);
     ctx.keyspace_mut().clear();
     ctx.notify_reset();
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn flushall(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -47,17 +40,17 @@ fn flushall(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut)
     ctx.charge(cost::SLOT_SWEEP, DATABASES.into());
     ctx.store_mut().clear();
     ctx.notify_reset();
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn swapdb(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let number = |operand: &[u8], which: &str| {
-        let number = number::integer(operand).and_then(|number| i32::try_from(number).ok());
-        number.ok_or_else(|| CommandError::invalid(format!("invalid {which} DB index")))
+        let number = integer_in::<i32>(operand);
+        number.ok_or_else(|| invalid(format!("invalid {which} DB index")))
     };
     let (one, other) = (number(operands.required()?, "first")?, number(operands.required()?, "second")?);
     let (one, other) = (existing_database(one)?, existing_database(other)?);
     ctx.store_mut().swap(one, other)?;
     ctx.notify_reset();
-    ok(reply)
+    reply_ok(reply)
 }

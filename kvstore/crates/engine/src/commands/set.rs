@@ -2,19 +2,9 @@
 
 use std::collections::HashSet;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use super::common::{
-    MemberScan, at_least, distinct_positions, negatable, sample_positions, write_optional, write_page,
-    write_strings,
-};
-use crate::{
-    exec::{Classes, Context, Price, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::set::{self, Set, fits_intset},
-};
+use super::prelude::*;
+use crate::exec::Price;
+use crate::types::{Set, fits_intset, set};
 
 operations! {
     group = "set";
@@ -65,16 +55,11 @@ fn sadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     if added > 0 {
         ctx.notify(Classes::SET, "sadd", key);
     }
-    write::count(reply, added as u64);
-    Ok(())
+    reply_count(reply, added as u64)
 }
 
 /// Removes members and returns how many existed.
-fn remove<'a>(
-    ctx: &mut Context<'_>,
-    key: &[u8],
-    names: impl Iterator<Item = &'a [u8]>,
-) -> Result<usize, CommandError> {
+fn remove<'a>(ctx: &mut Context<'_>, key: &[u8], names: impl Iterator<Item = &'a [u8]>) -> Outcome<usize> {
     let removed = ctx.update_set(key, |set| names.filter(|name| set.remove(name)).count())?;
     if removed > 0 {
         ctx.notify(Classes::SET, "srem", key);
@@ -87,8 +72,7 @@ fn srem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let key = operands.required()?;
     ctx.try_charge(cost::MEMBER_WRITE, operands.clone().count())?;
     let removed = remove(ctx, key, operands)?;
-    write::count(reply, removed as u64);
-    Ok(())
+    reply_count(reply, removed as u64)
 }
 
 fn smove(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -105,19 +89,16 @@ fn smove(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
             ctx.notify(Classes::SET, "sadd", to);
         }
     }
-    write::integer(reply, is_member.into());
-    Ok(())
+    reply_integer(reply, is_member)
 }
 
 fn scard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.set_members(operands.required()?)?.len() as u64);
-    Ok(())
+    reply_count(reply, ctx.set_members(operands.required()?)?.len() as u64)
 }
 
 fn sismember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let members = ctx.set_members(operands.required()?)?;
-    write::integer(reply, members.contains(operands.required()?).into());
-    Ok(())
+    reply_integer(reply, members.contains(operands.required()?))
 }
 
 fn smismember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -159,15 +140,11 @@ fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
 }
 
 fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let key = operands.required()?;
-    let wanted = operands.next();
+    let (key, wanted) = (operands.required()?, operands.next());
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }
-    let count = match wanted {
-        Some(wanted) => at_least(0, wanted, "value is out of range, must be positive")?,
-        None => 1,
-    };
+    let count = wanted.map_or(Ok(1), pop_count)?;
     let members = ctx.set_members(key)?;
     let count = count.min(members.len());
     // Removing many members rebuilds the set from the rest, so charge for the cheaper way.
@@ -190,15 +167,13 @@ fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn srandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let key = operands.required()?;
-    let wanted = operands.next();
+    let (key, wanted) = (operands.required()?, operands.next());
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }
     let Some(wanted) = wanted else {
         let members = ctx.set_members(key)?;
-        write_optional(reply, members.at(ctx.random_below(members.len())));
-        return Ok(());
+        return reply_optional(reply, members.at(ctx.random_below(members.len())));
     };
     let wanted = negatable(wanted)?;
     let members = ctx.set_members(key)?;
@@ -228,7 +203,7 @@ impl SetOperation {
         self,
         ctx: &'a Context<'_>,
         keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Result<Vec<&'a [u8]>, CommandError> {
+    ) -> Outcome<Vec<&'a [u8]>> {
         let mut sets = keys.map(|key| ctx.set_members(key)).collect::<Result<Vec<_>, _>>()?;
         match self {
             Self::Union => {
@@ -240,9 +215,7 @@ impl SetOperation {
             // Look up the members of the smallest set in the others.
             Self::Intersection(_) => sets.sort_by_key(|set| set.len()),
         }
-        let Some((first, others)) = sets.split_first() else {
-            return Ok(Vec::new());
-        };
+        let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
         charge_members(ctx, *first, cost::MEMBER_LOOKUP, others.len().max(1))?;
         let all = first.iter();
         Ok(match self {
@@ -270,8 +243,7 @@ impl SetOperation {
         let count = found.len();
         let set = set::build(found);
         ctx.replace(destination, Kind::Set, set, event);
-        write::count(reply, count as u64);
-        Ok(())
+        reply_count(reply, count as u64)
     }
 }
 
@@ -300,24 +272,17 @@ fn sinterstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesM
 }
 
 fn sintercard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let too_few = "numkeys should be greater than 0";
-    let count = at_least(0, operands.required()?, too_few)?;
-    if count == 0 {
-        return Err(CommandError::invalid(too_few));
-    }
+    let count = at_least(1, operands.required()?, "numkeys should be greater than 0")?;
     let mut options = operands.clone();
     if options.by_ref().take(count).count() < count {
-        return Err(CommandError::invalid("Number of keys can't be greater than number of args"));
+        return Err(invalid("Number of keys can't be greater than number of args"));
     }
     let mut max = usize::MAX;
     while let Some(option) = options.next() {
         let limit = options.next().filter(|_| is(option, "LIMIT")).ok_or(CommandError::Syntax)?;
-        // 0 means no limit.
-        max = Some(at_least(0, limit, "LIMIT can't be negative")?)
-            .filter(|limit| *limit > 0)
-            .unwrap_or(usize::MAX);
+
+        max = or_unlimited(at_least(0, limit, "LIMIT can't be negative")?);
     }
     let found = SetOperation::Intersection(max).of(ctx, operands.take(count))?;
-    write::count(reply, found.len() as u64);
-    Ok(())
+    reply_count(reply, found.len() as u64)
 }

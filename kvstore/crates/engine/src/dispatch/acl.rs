@@ -3,10 +3,8 @@
 use kvstore_resp::Args;
 
 use super::{registry, script};
-use crate::{
-    exec::KeyAccess,
-    spec::{Call, Command, Flags, KeySpecs, key_specs as key},
-};
+use crate::exec::KeyAccess;
+use crate::spec::{Call, Command, Flags, KeySpecs, key_specs as key};
 
 fn key_access(name: &str) -> KeyAccess {
     match name {

@@ -3,11 +3,9 @@
 use bytes::BytesMut;
 
 use super::registry;
-use crate::{
-    exec::{Context, Dispatch, EventBuffer, Handler, Operation, cost},
-    spec::{ClusterVersion, CommandError, Opcode, Operands, Outcome, codec, finish_reply},
-    store::Store,
-};
+use crate::exec::{Context, Dispatch, EventBuffer, Handler, Operation, cost};
+use crate::spec::{ClusterVersion, CommandError, Opcode, Operands, Outcome, codec, finish_reply, invalid};
+use crate::store::Store;
 
 pub(crate) struct Dispatcher;
 
@@ -85,8 +83,7 @@ pub(crate) fn answer_query(store: &Store, query: &[u8], seed: u64, reply: &mut B
     let mut used = 0;
     let outcome =
         codec::decode_with_header(query).map_err(CommandError::from).and_then(|(header, code, operands)| {
-            let operation =
-                registry::by_opcode(code).ok_or_else(|| CommandError::invalid(unknown_opcode(code)))?;
+            let operation = registry::by_opcode(code).ok_or_else(|| invalid(unknown_opcode(code)))?;
             let mut ctx = Context::for_query(store, header, seed);
             let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
             used = cost::BUDGET - ctx.budget();

@@ -6,19 +6,15 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use kvstore_resp::{Args, is, number, write};
+use bytes::Bytes;
+use kvstore_resp::Args;
 
-use crate::{
-    commands::{
-        common::parse_timeout,
-        stream::{ReadRequest, undelivered},
-    },
-    exec::{Context, Dispatch, Operation, Timeout, operations, reads_nested},
-    spec::{CommandError, Keys, Operands, Outcome},
-    store::Kind,
-    types::{list::List, zset::SortedSet},
+use crate::commands::{
+    prelude::*,
+    stream::{ReadRequest, undelivered},
 };
+use crate::exec::{Dispatch, Operation, Timeout, reads_nested};
+use crate::types::{List, SortedSet};
 
 operations! {
     group = "";
@@ -115,10 +111,9 @@ pub(crate) fn probe(
     ctx: &Context<'_>,
     mut args: Operands<'_>,
     reply: &mut BytesMut,
-) -> Result<Vec<Ready>, CommandError> {
+) -> Outcome<Vec<Ready>> {
     let arguments: Vec<&[u8]> = args.clone().collect();
-    let operation =
-        dispatch.by_name(args.required()?).ok_or_else(|| CommandError::invalid("unknown command"))?;
+    let operation = dispatch.by_name(args.required()?).ok_or_else(|| invalid("unknown command"))?;
     let kind = operation.blocking.map(|(kind, _)| kind);
     let in_group = kind == Some(Kind::Stream) && operation.is_write();
     let group = if in_group { ReadRequest::parse(ctx, args.clone(), true)?.group } else { None };

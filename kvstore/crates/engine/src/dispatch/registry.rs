@@ -2,48 +2,31 @@
 
 use std::sync::LazyLock;
 
-use super::{probe, script, transaction};
-use crate::{
-    commands,
-    exec::Operation,
-    spec::{Names, Opcode},
-};
+use crate::exec::Operation;
+use crate::spec::{Names, Opcode};
 
-/// The operations of each file. Two operations with the same opcode do not compile.
-const FILES: &[&[Operation]] = &[
-    commands::bitmap::bitfield::OPERATIONS,
-    commands::bitmap::bits::OPERATIONS,
-    commands::generic::dump::OPERATIONS,
-    commands::generic::expire::OPERATIONS,
-    commands::generic::keys::OPERATIONS,
-    commands::generic::object::OPERATIONS,
-    commands::generic::scan::OPERATIONS,
-    commands::generic::sort::OPERATIONS,
-    commands::geo::basic::OPERATIONS,
-    commands::geo::search::OPERATIONS,
-    commands::hash::basic::OPERATIONS,
-    commands::hash::expire::OPERATIONS,
-    commands::hyperloglog::OPERATIONS,
-    commands::internal::OPERATIONS,
-    commands::list::index::OPERATIONS,
-    commands::list::push_pop::OPERATIONS,
-    commands::pubsub::OPERATIONS,
-    commands::server::OPERATIONS,
-    commands::set::OPERATIONS,
-    commands::sorted_set::basic::OPERATIONS,
-    commands::sorted_set::combine::OPERATIONS,
-    commands::sorted_set::pop::OPERATIONS,
-    commands::sorted_set::range::OPERATIONS,
-    commands::stream::claim::OPERATIONS,
-    commands::stream::entries::OPERATIONS,
-    commands::stream::groups::OPERATIONS,
-    commands::stream::info::OPERATIONS,
-    commands::string::basic::OPERATIONS,
-    commands::string::lcs::OPERATIONS,
-    probe::OPERATIONS,
-    script::eval::OPERATIONS,
-    transaction::OPERATIONS,
-];
+/// Registers the `operations!` tables of these modules, and re-exports their constants.
+macro_rules! register {
+    ($($($module:ident)::+),* $(,)?) => {
+        pub(crate) mod constants {
+            $(pub use crate::$($module)::+::*;)*
+        }
+
+        const FILES: &[&[Operation]] = &[$(crate::$($module)::+::OPERATIONS),*];
+    };
+}
+
+register! {
+    commands::bitmap::bitfield, commands::bitmap::bits, commands::generic::dump, commands::generic::expire,
+    commands::generic::keys, commands::generic::object, commands::generic::scan, commands::generic::sort,
+    commands::geo::basic, commands::geo::search, commands::hash::basic, commands::hash::expire,
+    commands::hyperloglog, commands::internal, commands::list::index, commands::list::push_pop,
+    commands::pubsub, commands::server, commands::set, commands::sorted_set::basic,
+    commands::sorted_set::combine, commands::sorted_set::pop, commands::sorted_set::range,
+    commands::stream::claim, commands::stream::entries, commands::stream::groups, commands::stream::info,
+    commands::string::basic, commands::string::lcs, dispatch::probe, dispatch::script::eval,
+    dispatch::transaction,
+}
 
 /// All opcodes are below this.
 const OPCODES: usize = 1024;

@@ -1,19 +1,13 @@
 //! `MULTI`/`EXEC`: commands that execute atomically, provided that no watched key has changed.
 //!
 //! The operands are the number of watched keys, then the database, name and revision of each, and then the
-//! commands, each encoded as in the log. The reply is an array of the commands' replies, or a null if a watched
-//! key has changed. As in Redis, a command's error rolls nothing back. A transaction that exceeds its limits
-//! is rolled back as a whole, at the same point on every replica.
+//! commands, each encoded as in the log. The reply is an array of the commands' replies, or a null if a
+//! watched key has changed. As in Redis, a command's error rolls nothing back. A transaction that exceeds its
+//! limits is rolled back as a whole, at the same point on every replica.
 
-use bytes::BytesMut;
-use kvstore_resp::write;
-
-use crate::{
-    commands::common::integer,
-    exec::{Context, Dispatch, Operation, cost, operations, reads_nested, writes_nested},
-    spec::{CommandError, MAX_REPLY_BYTES, Operands, Outcome, codec, finish_reply, normalize_nulls},
-    store::Record,
-};
+use crate::commands::prelude::*;
+use crate::exec::{Dispatch, Operation, reads_nested, writes_nested};
+use crate::spec::{MAX_REPLY_BYTES, codec, finish_reply, normalize_nulls};
 
 operations! {
     group = "";
@@ -42,8 +36,7 @@ fn exec(
     reply: &mut BytesMut,
 ) -> Outcome {
     if !are_unchanged(ctx, &mut operands)? {
-        write::null(reply);
-        return Ok(());
+        return reply_null(reply);
     }
     let commands = operands.map(|command| decode(dispatch, command)).collect::<Result<Vec<_>, _>>()?;
     write::array(reply, commands.len());
@@ -75,7 +68,7 @@ fn exec(
 }
 
 /// Consumes the watched keys and checks their revisions.
-fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Result<bool, CommandError> {
+fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Outcome<bool> {
     for _ in 0..integer(operands.required()?)? {
         let database =
             u8::try_from(integer(operands.required()?)?).map_err(|_| CommandError::NotAnInteger)?;
@@ -88,14 +81,12 @@ fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Result<bool,
     Ok(true)
 }
 
-fn decode<'a>(dispatch: &dyn Dispatch, command: &'a [u8]) -> Result<Queued<'a>, CommandError> {
+fn decode<'a>(dispatch: &dyn Dispatch, command: &'a [u8]) -> Outcome<Queued<'a>> {
     let (header, code, operands) = codec::decode_with_header(command)?;
     if [EXEC.code, EXEC_READ.code].contains(&code) {
-        return Err(CommandError::invalid("a transaction cannot be part of another one"));
+        return Err(invalid("a transaction cannot be part of another one"));
     }
-    let operation = dispatch
-        .by_opcode(code)
-        .ok_or_else(|| CommandError::invalid("unknown operation in a transaction"))?;
+    let operation = dispatch.by_opcode(code).ok_or_else(|| invalid("unknown operation in a transaction"))?;
     Ok(Queued { operation, database: header.database, operands })
 }
 
@@ -106,7 +97,7 @@ fn touched_bytes(ctx: &Context<'_>, operands: Operands<'_>) -> usize {
 }
 
 fn too_large(reason: &str) -> CommandError {
-    CommandError::invalid(format!("the transaction {reason}; nothing of it has happened, divide it"))
+    invalid(format!("the transaction {reason}; nothing of it has happened, divide it"))
 }
 
 #[cfg(test)]

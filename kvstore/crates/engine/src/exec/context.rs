@@ -8,17 +8,9 @@ use super::{
     cost::{self, Meter, Price},
     events::{Classes, Event, EventBuffer},
 };
-use crate::{
-    spec::{ClusterVersion, CommandError, Header, Outcome},
-    store::{Keyspace, Kind, Previous, Record, Store, Tables, TablesRef, mix},
-    types::{
-        hash::{Hash, HashMut},
-        list::{List, ListMut},
-        set::{Set, SetMut},
-        stream::{Stream, StreamMut},
-        zset::{SortedSet, SortedSetMut},
-    },
-};
+use crate::spec::{ClusterVersion, CommandError, Header, Outcome};
+use crate::store::{Keyspace, Kind, Previous, Record, Store, Tables, TablesRef, mix};
+use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
 /// The store, as a command may use it.
 #[allow(clippy::large_enum_variant, reason = "lives on the stack for the duration of one command")]
@@ -170,7 +162,7 @@ impl<'a> Context<'a> {
 
     /// The current millisecond, for computing an expiry time or an ID. Fails without a timestamp, because
     /// the group's clock may have stood still for hours.
-    pub(crate) fn time(&self) -> Result<u64, CommandError> {
+    pub(crate) fn time(&self) -> Outcome<u64> {
         self.header.time.map(|_| self.now()).ok_or(CommandError::ClockNotSet)
     }
 
@@ -218,7 +210,7 @@ impl<'a> Context<'a> {
     }
 
     /// Like [`get`](Self::get), but fails if the value has another type.
-    pub(crate) fn find(&self, key: &[u8], kind: Kind) -> Result<Option<&Record>, CommandError> {
+    pub(crate) fn find(&self, key: &[u8], kind: Kind) -> Outcome<Option<&Record>> {
         match self.get(key) {
             Some(record) if record.kind() != kind => Err(CommandError::WrongType),
             found => Ok(found),
@@ -227,6 +219,11 @@ impl<'a> Context<'a> {
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         self.keyspace_mut().remove(key)
+    }
+
+    /// Removes a key and emits `del`. Returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        self.remove(key).inspect(|_| self.notify(Classes::GENERIC, "del", key)).is_some()
     }
 
     /// Stores the value of `record` at `key`.
@@ -244,7 +241,7 @@ impl<'a> Context<'a> {
 
     // Strings
 
-    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>, CommandError> {
+    pub(crate) fn string(&self, key: &[u8]) -> Outcome<Option<&[u8]>> {
         Ok(self.find(key, Kind::String)?.map(Record::value))
     }
 
@@ -260,40 +257,35 @@ impl<'a> Context<'a> {
         self.keyspace_mut().update(key, value);
     }
 
-    // Collections. A missing key reads as an empty collection, and a collection that becomes empty is deleted,
-    // except for streams.
+    // Collections. A missing key reads as an empty collection, and a collection that becomes empty is
+    // deleted, except for streams.
 
-    fn tables(&self, key: &[u8], kind: Kind) -> Result<TablesRef<'_>, CommandError> {
+    fn tables(&self, key: &[u8], kind: Kind) -> Outcome<TablesRef<'_>> {
         Ok(self.find(key, kind)?.map(Record::tables).unwrap_or_default())
     }
 
-    pub(crate) fn list(&self, key: &[u8]) -> Result<List<'_>, CommandError> {
+    pub(crate) fn list(&self, key: &[u8]) -> Outcome<List<'_>> {
         self.tables(key, Kind::List).map(List::of)
     }
 
-    pub(crate) fn set_members(&self, key: &[u8]) -> Result<Set<'_>, CommandError> {
+    pub(crate) fn set_members(&self, key: &[u8]) -> Outcome<Set<'_>> {
         self.tables(key, Kind::Set).map(Set::of)
     }
 
-    pub(crate) fn hash(&self, key: &[u8]) -> Result<Hash<'_>, CommandError> {
+    pub(crate) fn hash(&self, key: &[u8]) -> Outcome<Hash<'_>> {
         Ok(Hash::of(self.tables(key, Kind::Hash)?, self.clock()))
     }
 
-    pub(crate) fn zset(&self, key: &[u8]) -> Result<SortedSet<'_>, CommandError> {
+    pub(crate) fn zset(&self, key: &[u8]) -> Outcome<SortedSet<'_>> {
         self.tables(key, Kind::Zset).map(SortedSet::of)
     }
 
-    pub(crate) fn stream(&self, key: &[u8]) -> Result<Option<Stream<'_>>, CommandError> {
+    pub(crate) fn stream(&self, key: &[u8]) -> Outcome<Option<Stream<'_>>> {
         Ok(self.find(key, Kind::Stream)?.map(|record| Stream::of(record.tables())))
     }
 
     /// Modifies a collection and keeps its TTL.
-    fn update<T>(
-        &mut self,
-        key: &[u8],
-        kind: Kind,
-        work: impl FnOnce(&mut Tables) -> T,
-    ) -> Result<T, CommandError> {
+    fn update<T>(&mut self, key: &[u8], kind: Kind, work: impl FnOnce(&mut Tables) -> T) -> Outcome<T> {
         // Until the cluster version enables metering, a command must cost the same as on older releases.
         let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
         self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
@@ -304,7 +296,7 @@ impl<'a> Context<'a> {
         &mut self,
         key: &[u8],
         work: impl FnOnce(&mut ListMut<'_>) -> T,
-    ) -> Result<T, CommandError> {
+    ) -> Outcome<T> {
         self.update(key, Kind::List, |tables| work(&mut ListMut(tables)))
     }
 
@@ -312,7 +304,7 @@ impl<'a> Context<'a> {
         &mut self,
         key: &[u8],
         work: impl FnOnce(&mut SetMut<'_>) -> T,
-    ) -> Result<T, CommandError> {
+    ) -> Outcome<T> {
         self.update(key, Kind::Set, |tables| work(&mut SetMut(tables)))
     }
 
@@ -320,7 +312,7 @@ impl<'a> Context<'a> {
         &mut self,
         key: &[u8],
         work: impl FnOnce(&mut HashMut<'_>) -> T,
-    ) -> Result<T, CommandError> {
+    ) -> Outcome<T> {
         let clock = self.clock();
         self.update(key, Kind::Hash, |tables| work(&mut HashMut { tables, clock }))
     }
@@ -329,7 +321,7 @@ impl<'a> Context<'a> {
         &mut self,
         key: &[u8],
         work: impl FnOnce(&mut SortedSetMut<'_>) -> T,
-    ) -> Result<T, CommandError> {
+    ) -> Outcome<T> {
         self.update(key, Kind::Zset, |tables| work(&mut SortedSetMut(tables)))
     }
 
@@ -337,19 +329,19 @@ impl<'a> Context<'a> {
         &mut self,
         key: &[u8],
         work: impl FnOnce(&mut StreamMut<'_>) -> T,
-    ) -> Result<T, CommandError> {
+    ) -> Outcome<T> {
         self.update(key, Kind::Stream, |tables| work(&mut StreamMut(tables)))
     }
 
     /// Replaces the value at `key` with a collection that has no TTL, and emits `event`. If the collection
     /// is empty, deletes the key instead.
     pub(crate) fn replace(&mut self, key: &[u8], kind: Kind, tables: Tables, event: &'static str) {
-        if !tables.is_void(kind) {
+        if tables.is_void(kind) {
+            self.delete(key);
+        } else {
             let revision = self.store().revision();
             self.keyspace_mut().put_tables(key, kind, tables, revision, None);
             self.notify(Classes::of(kind), event, key);
-        } else if self.remove(key).is_some() {
-            self.notify(Classes::GENERIC, "del", key);
         }
     }
 
@@ -382,7 +374,7 @@ impl<'a> Context<'a> {
 
     /// Emits `del` if the key was deleted with its last member.
     pub(crate) fn notify_if_deleted(&mut self, key: &[u8]) {
-        if self.get(key).is_none() {
+        if self.has_subscribers() && self.get(key).is_none() {
             self.notify(Classes::GENERIC, "del", key);
         }
     }

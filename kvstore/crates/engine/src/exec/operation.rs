@@ -4,13 +4,11 @@ use bytes::BytesMut;
 use kvstore_resp::Args;
 
 use super::{context::Context, cost};
-use crate::{
-    spec::{
-        Call, ClusterVersion, Command, Flags, KeyFlags, KeySpecs, Keys, Malformed, Opcode, Operands, Outcome,
-        codec, key_specs as key,
-    },
-    store::Kind,
+use crate::spec::{
+    Call, ClusterVersion, Command, Flags, KeyFlags, KeySpecs, Keys, Malformed, Opcode, Operands, Outcome,
+    codec, key_specs as key,
 };
+use crate::store::Kind;
 
 type ReadHandler = fn(&Context<'_>, Operands<'_>, &mut BytesMut) -> Outcome;
 type WriteHandler = fn(&mut Context<'_>, Operands<'_>, &mut BytesMut) -> Outcome;
@@ -265,8 +263,8 @@ impl Operation {
     }
 }
 
-/// Declares the operations of a file: a constant for each, and the list `OPERATIONS` for the registry. The doc
-/// comment of an operation is also its summary in `COMMAND DOCS`.
+/// Declares the operations of a file: a constant for each, and the list `OPERATIONS` for the registry. The
+/// doc comment of an operation is also its summary in `COMMAND DOCS`.
 macro_rules! operations {
     (group = $group:literal; $($(#[doc = $line:literal])+ $name:ident = $operation:expr;)*) => {
         $(

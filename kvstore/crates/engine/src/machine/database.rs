@@ -2,13 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{
-    commands::generic::{ScanOptions, random_key, scan_page},
-    dispatch::{Dispatcher, Ready, probe},
-    exec::{Context, Dispatch, Operation},
-    spec::{CommandError, HASH_SLOTS, Header, codec},
-    store::{Cursor, Record, Store},
-};
+use crate::commands::generic::{ScanOptions, random_key, scan_page};
+use crate::dispatch::{Dispatcher, Ready, probe};
+use crate::exec::{Context, Dispatch, Operation};
+use crate::spec::{CommandError, HASH_SLOTS, Header, codec};
+use crate::store::{Cursor, Record, Store};
 
 /// Read access to one database of a group. See [`Machine::database`](crate::Machine::database).
 #[derive(Clone, Copy, Debug)]

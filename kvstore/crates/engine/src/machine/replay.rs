@@ -4,14 +4,12 @@ use bytes::BytesMut;
 use kvstore_rdb::{Key, Value};
 use kvstore_resp::is;
 
-use crate::{
-    commands::generic::rebuild,
-    dispatch::{Dispatcher, named},
-    exec::{Context, Dispatch},
-    spec::{CommandError, Header, Reply, Shards, codec},
-    store::{Kind, Store},
-    types::parts::parts,
-};
+use crate::commands::generic::rebuild;
+use crate::dispatch::{Dispatcher, named};
+use crate::exec::{Context, Dispatch};
+use crate::spec::{CommandError, Header, Reply, Shards, codec};
+use crate::store::{Kind, Store};
+use crate::types::parts;
 
 /// Executes commands as Redis does while it loads an append-only file: nothing expires, because the file has
 /// a `DEL` wherever a key expired, and a later command may extend a TTL that has passed by now.

@@ -3,12 +3,10 @@
 use bytes::BytesMut;
 use kvstore_resp::Parser;
 
-use crate::{
-    dispatch::Dispatcher,
-    exec::{Context, Dispatch},
-    spec::{CommandError, DATABASES, Header, Outcome},
-    store::{Kind, Store},
-};
+use crate::dispatch::Dispatcher;
+use crate::exec::{Context, Dispatch};
+use crate::spec::{CommandError, DATABASES, Header, Outcome};
+use crate::store::{Kind, Store};
 
 /// A key in a backup, or a continuation of a large collection.
 #[derive(Clone, Copy, Debug)]

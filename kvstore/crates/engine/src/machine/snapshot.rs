@@ -25,10 +25,8 @@ use std::io::{self, BufWriter, Read, Write};
 
 use paxos::SnapshotSource;
 
-use crate::{
-    spec::{ClusterVersion, Shards},
-    store::{Keyspace, Kind, NodeAddresses, Record, Store, Tables, Users},
-};
+use crate::spec::{ClusterVersion, Shards};
+use crate::store::{Keyspace, Kind, NodeAddresses, Record, Store, Tables, Users};
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
 

@@ -7,12 +7,10 @@ use kvstore_resp::write;
 use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
 use super::{database::Database, feed::Feed, snapshot};
-use crate::{
-    dispatch::{EVAL, EVALSHA, EXEC, answer_query, apply_entry},
-    exec::{Event, EventBuffer},
-    spec::{Header, codec},
-    store::{PREFETCH_BATCH, Store},
-};
+use crate::dispatch::{EVAL, EVALSHA, EXEC, answer_query, apply_entry};
+use crate::exec::{Event, EventBuffer};
+use crate::spec::{Header, codec};
+use crate::store::{PREFETCH_BATCH, Store};
 
 /// The limits of each group's session table. They must be the same on all nodes and can never change. One
 /// session serves all clients of a process, so it holds the short replies to everything that is in flight.
@@ -63,7 +61,8 @@ impl Machine {
         Database { store: &self.store, header: Header { time: now, database: number, client: None } }
     }
 
-    /// Marks all later events as [new](crate::events::Notification::is_new). Call this at a linearizable read.
+    /// Marks all later events as [new](crate::events::Notification::is_new). Call this at a linearizable
+    /// read.
     pub fn mark_caught_up(&self) {
         self.has_caught_up.set(true);
     }

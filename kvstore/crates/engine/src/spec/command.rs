@@ -34,7 +34,8 @@ impl Command {
         self.flags.has(Flags::WRITE.and(Flags::ADMIN))
     }
 
-    /// Whether it reads keys that its arguments do not name, as `SORT` does for patterns after `BY` and `GET`.
+    /// Whether it reads keys that its arguments do not name, as `SORT` does for patterns after `BY` and
+    /// `GET`.
     pub fn reads_by_pattern<'a>(&self, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
         let is_pattern = |(option, argument): (&[u8], &[u8])| {
             (is(option, "BY") || is(option, "GET")) && argument.contains(&b'*')

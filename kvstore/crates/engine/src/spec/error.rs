@@ -119,6 +119,11 @@ impl CommandError {
     }
 }
 
+/// Short for [`CommandError::invalid`].
+pub(crate) fn invalid(message: impl Into<Cow<'static, str>>) -> CommandError {
+    CommandError::invalid(message)
+}
+
 impl From<Malformed> for CommandError {
     fn from(_: Malformed) -> Self {
         Self::Malformed

@@ -7,8 +7,8 @@ use std::{
 
 use kvstore_resp::{Args, is, number};
 
-/// Where the keys are among a command's arguments: the first and last position and the step from one to the next. A
-/// negative last position counts from the end; all zeros mean that there are no keys.
+/// Where the keys are among a command's arguments: the first and last position and the step from one to the
+/// next. A negative last position counts from the end; all zeros mean that there are no keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
     /// The first key's position; the command's name is at 0.
@@ -102,7 +102,8 @@ impl Keys {
     }
 }
 
-/// The position of the destination of `SORT` or `GEORADIUS`. Arguments of other options may look like `STORE`.
+/// The position of the destination of `SORT` or `GEORADIUS`. Arguments of other options may look like
+/// `STORE`.
 fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
     let (mut at, mut found) = (options_at, None);
     while at < len {

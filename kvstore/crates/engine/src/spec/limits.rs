@@ -6,6 +6,6 @@ pub const DATABASES: u8 = 16;
 pub(crate) const MAX_VALUE_BYTES: usize = 16 << 20;
 /// The maximum size of the keys and values in one reply.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
-/// The most keys and fields that one [`TICK`](crate::op::TICK) removes, which bounds its latency. This is replicated behavior.
-/// If more are due, the leader proposes the next tick at once.
+/// The most keys and fields that one [`TICK`](crate::op::TICK) removes, which bounds its latency. This is
+/// replicated behavior. If more are due, the leader proposes the next tick at once.
 pub const MAX_EXPIRED_PER_TICK: usize = 1_000;

@@ -1,4 +1,5 @@
-//! The vocabulary of the other layers: command metadata, the log codec, cluster versions, hash slots and errors.
+//! The vocabulary of the other layers: command metadata, the log codec, cluster versions, hash slots and
+//! errors.
 
 pub mod codec;
 pub(crate) mod command;
@@ -17,7 +18,7 @@ pub(crate) mod version;
 pub(crate) use self::{
     codec::{Header, Malformed, Opcode, Operands},
     command::{Command, Names},
-    error::{CommandError, Overrun},
+    error::{CommandError, Overrun, invalid},
     flags::Flags,
     key_specs::{Call, KeyFlags, KeySpecs, Permission},
     keys::Keys,

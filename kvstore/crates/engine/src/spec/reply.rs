@@ -5,8 +5,8 @@ use kvstore_resp::{number, write};
 
 use super::error::CommandError;
 
-/// The result of a command that has written its reply to a buffer.
-pub(crate) type Outcome = Result<(), CommandError>;
+/// The result of a handler, which has written its reply to a buffer, or of one of its steps.
+pub(crate) type Outcome<T = ()> = Result<T, CommandError>;
 
 /// If the command failed, replaces whatever it wrote with the error. `reply` holds one command's reply only.
 #[inline]

@@ -1,7 +1,7 @@
 //! The replicated data, and the only layer that knows where and how a record is stored.
 //!
-//! A `Store` has a `Keyspace` for each database. A keyspace maps keys to `Record`s, each of which holds a string
-//! or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
+//! A `Store` has a `Keyspace` for each database. A keyspace maps keys to `Record`s, each of which holds a
+//! string or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
 
 pub(crate) mod cursor;
 pub(crate) mod digest;

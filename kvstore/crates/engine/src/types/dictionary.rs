@@ -245,25 +245,27 @@ mod tests {
             for (step, first, bytes, count) in steps {
                 for name in first..first + count {
                     let (name, value) = (member(name), vec![b'v'; bytes / 8]);
+                    let mut members = DictionaryMut(&mut tables);
                     match step {
                         0..5 => {
-                            let is_new = DictionaryMut(&mut tables).insert(&name, &value);
+                            let is_new = members.insert(&name, &value);
                             prop_assert_eq!(is_new, model.insert(name, value).is_none());
                         }
                         5 => {}
-                        _ => prop_assert_eq!(DictionaryMut(&mut tables).remove(&name), model.remove(&name).is_some()),
+                        _ => prop_assert_eq!(members.remove(&name), model.remove(&name).is_some()),
                     }
                 }
                 if step == 5 {
                     frozen.push((tables.clone(), model.clone()));
                     let some: BTreeSet<usize> =
                         (0..model.len()).filter(|at| at % usize::from(count) == 0).collect();
-                    for row in some.iter().filter_map(|at| Dictionary::of(frozen[frozen.len() - 1].0.view()).at(*at)) {
+                    for row in some.iter().filter_map(|at| Dictionary::of(tables.view()).at(*at)) {
                         model.remove(row.key);
                     }
                     DictionaryMut(&mut tables).remove_at(&some);
                 }
-                prop_assert_eq!(Dictionary::of(tables.view()).is_small, Dictionary::of(tables.view()).should_be_small());
+                let members = Dictionary::of(tables.view());
+                prop_assert_eq!(members.is_small, members.should_be_small());
             }
             frozen.push((tables, model));
             for (tables, model) in frozen {

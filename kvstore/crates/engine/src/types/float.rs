@@ -2,7 +2,7 @@
 
 use kvstore_lua::parse_number;
 
-use crate::spec::CommandError;
+use crate::spec::{CommandError, Outcome};
 
 /// Parses like C's `strtod`, but rejects trailing bytes, NaN, overflow and underflow.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
@@ -13,7 +13,7 @@ pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     (length == text.len() && !number.is_nan() && !is_out_of_range).then_some(number)
 }
 
-pub(crate) fn required(text: &[u8]) -> Result<f64, CommandError> {
+pub(crate) fn required(text: &[u8]) -> Outcome<f64> {
     parse(text).ok_or(CommandError::NotAFloat)
 }
 

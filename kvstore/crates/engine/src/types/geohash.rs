@@ -109,14 +109,14 @@ impl Point {
 
     /// The standard geohash string. As in Redis, the last of its 11 characters is always `0`.
     pub(crate) fn geohash(self) -> [u8; 11] {
-        const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
+        const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let x = cell_of(self.longitude, &LONGITUDES, STEPS) as u32;
         let bits = interleaved(x, cell_of(self.latitude, &ALL_LATITUDES, STEPS) as u32);
-        let mut letters = [LETTERS[0]; 11];
-        for (at, letter) in letters.iter_mut().take(10).enumerate() {
-            *letter = LETTERS[(bits >> (2 * STEPS as usize - 5 * (at + 1)) & 31) as usize];
+        let mut digits = [ALPHABET[0]; 11];
+        for (at, digit) in digits.iter_mut().take(10).enumerate() {
+            *digit = ALPHABET[(bits >> (2 * STEPS as usize - 5 * (at + 1)) & 31) as usize];
         }
-        letters
+        digits
     }
 
     /// The distance in metres.

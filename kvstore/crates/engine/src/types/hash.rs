@@ -5,10 +5,8 @@
 //! field is invisible, even before the next tick removes it.
 
 use super::dictionary::{Dictionary, DictionaryMut};
-use crate::{
-    spec::{put_varint, take_varint},
-    store::{FIELD_EXPIRY_TABLE, Row, Rows, Tables, TablesRef},
-};
+use crate::spec::{put_varint, take_varint};
+use crate::store::{FIELD_EXPIRY_TABLE, Row, Rows, Tables, TablesRef};
 
 /// A field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +176,8 @@ mod tests {
             let mut model: BTreeMap<Vec<u8>, (u16, Option<u64>)> = BTreeMap::new();
             let mut clock = 1_000;
             for (step, number, ttl) in steps {
-                let (name, mut hash) = (number.to_string().into_bytes(), HashMut { tables: &mut tables, clock });
+                let name = number.to_string().into_bytes();
+                let mut hash = HashMut { tables: &mut tables, clock };
                 match step {
                     0..5 => {
                         let (value, expires_at) = (number.to_be_bytes(), ttl.map(|ttl| clock + ttl));
@@ -206,7 +205,8 @@ mod tests {
             HashMut { tables: &mut tables, clock }.remove_expired( usize::MAX);
             prop_assert_eq!(Dictionary::of(tables.view()).len(), model.len());
             let next = model.values().filter_map(|(_, expires_at)| *expires_at).min();
-            let first = tables[FIELD_EXPIRY_TABLE].rows().at(0).and_then(|row| row.key.first_chunk().copied());
+            let first = tables[FIELD_EXPIRY_TABLE].rows().at(0);
+            let first = first.and_then(|row| row.key.first_chunk().copied());
             prop_assert_eq!(first.map(u64::from_be_bytes), next);
         }
     }

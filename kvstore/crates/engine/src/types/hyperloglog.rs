@@ -18,7 +18,7 @@
 
 use bytes::BufMut;
 
-use crate::spec::CommandError;
+use crate::spec::{CommandError, Outcome};
 
 const INDEX_BITS: u32 = 14;
 
@@ -95,7 +95,7 @@ impl Sketch {
         Self { header, registers: vec![0; REGISTERS], runs: Some(runs) }
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn read(value: &[u8]) -> Outcome<Self> {
         let (header, rest) = split_header(value)?;
         let is_sparse = header[ENCODING_AT] == SPARSE;
         let registers = if is_sparse { unpack_runs(rest)? } else { unpack(rest) };
@@ -138,7 +138,7 @@ impl Sketch {
 }
 
 /// Validates the header and splits it from the registers.
-fn split_header(value: &[u8]) -> Result<(&[u8; HEADER_BYTES], &[u8]), CommandError> {
+fn split_header(value: &[u8]) -> Outcome<(&[u8; HEADER_BYTES], &[u8])> {
     let parts = value.split_first_chunk().filter(|(header, _)| {
         header.starts_with(MAGIC)
             && (header[ENCODING_AT] == SPARSE || header[ENCODING_AT] == DENSE && value.len() == DENSE_BYTES)
@@ -147,7 +147,7 @@ fn split_header(value: &[u8]) -> Result<(&[u8; HEADER_BYTES], &[u8]), CommandErr
 }
 
 /// The cached count, unless it is stale.
-pub(crate) fn cached_count(value: &[u8]) -> Result<Option<u64>, CommandError> {
+pub(crate) fn cached_count(value: &[u8]) -> Outcome<Option<u64>> {
     let (header, _) = split_header(value)?;
     let count = header.last_chunk().map_or(u64::MAX, |count| u64::from_le_bytes(*count));
     Ok((count >> 63 == 0).then_some(count))
@@ -173,7 +173,7 @@ fn pack(registers: &[u8]) -> Vec<u8> {
     fours.iter().flat_map(three).collect()
 }
 
-fn unpack_runs(mut runs: &[u8]) -> Result<Vec<u8>, CommandError> {
+fn unpack_runs(mut runs: &[u8]) -> Outcome<Vec<u8>> {
     let mut registers = Vec::with_capacity(REGISTERS);
     while let Some((run, bytes)) = Run::first(runs)
         && registers.len() + run.registers <= REGISTERS

@@ -16,3 +16,21 @@ pub(crate) mod set;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod zset;
+
+pub(crate) use self::{
+    bitfield::BitField,
+    geohash::{Area, Point, Shape},
+    hash::{Field, Hash, HashMut},
+    hyperloglog::{Sketch, Union, cached_count},
+    lcs::{Match, Subsequence},
+    list::{End, List, ListMut, Work},
+    long_double::LongDouble,
+    parts::parts,
+    set::{Set, SetMut, fits_intset},
+    stream::{
+        Consumer, Delivery, Entry, Group, Id, Pending, ReadProgress, Stream, StreamMut, encode_fields,
+        unsigned,
+    },
+    string::{count_ones, first_bit, is_set, mask, substring},
+    zset::{AddOptions, Added, SCORE_BYTES, Scored, SortedSet, SortedSetMut},
+};

@@ -14,10 +14,8 @@
 
 use std::{fmt, ops::Range, str};
 
-use crate::{
-    spec::{CommandError, put_varint, take_varint},
-    store::{Row, Rows, Tables, TablesRef},
-};
+use crate::spec::{Outcome, invalid, put_varint, take_varint};
+use crate::store::{Row, Rows, Tables, TablesRef};
 
 const ENTRIES: usize = 0;
 
@@ -135,10 +133,10 @@ pub(crate) struct Metadata {
 
 impl Metadata {
     /// Allocates a number for a new group or consumer.
-    fn number(&mut self) -> Result<u64, CommandError> {
+    fn number(&mut self) -> Outcome<u64> {
         self.owners += 1;
         if self.owners >= u64::from(u32::MAX) {
-            return Err(CommandError::invalid("this stream has had too many groups and consumers"));
+            return Err(invalid("this stream has had too many groups and consumers"));
         }
         Ok(self.owners)
     }
@@ -441,7 +439,7 @@ impl StreamMut<'_> {
     }
 
     /// Adds a group. `name` must not be in use.
-    pub(crate) fn add_group(&mut self, name: &[u8], last: Id, read: Option<u64>) -> Result<(), CommandError> {
+    pub(crate) fn add_group(&mut self, name: &[u8], last: Id, read: Option<u64>) -> Outcome {
         let mut metadata = self.view().metadata();
         let owner = Owner(metadata.number()? << Owner::GROUP_BITS);
         self.set_metadata(&metadata);
@@ -464,12 +462,7 @@ impl StreamMut<'_> {
     }
 
     /// Adds a consumer. `name` must not be in use in the group.
-    pub(crate) fn add_consumer(
-        &mut self,
-        group: &Group,
-        name: &[u8],
-        seen: u64,
-    ) -> Result<Consumer, CommandError> {
+    pub(crate) fn add_consumer(&mut self, group: &Group, name: &[u8], seen: u64) -> Outcome<Consumer> {
         let mut metadata = self.view().metadata();
         let consumer = Consumer { owner: Owner(group.owner.0 | metadata.number()?), seen, active: None };
         self.set_metadata(&metadata);

@@ -7,10 +7,8 @@
 
 use std::ops::Range;
 
-use crate::{
-    spec::CommandError,
-    store::{Kind, Row, Rows, Table, Tables, TablesRef, key_hash},
-};
+use crate::spec::{Outcome, invalid};
+use crate::store::{Kind, Row, Rows, Table, Tables, TablesRef, key_hash};
 
 /// Maximum number of members in the small encoding.
 const MAX_SMALL_MEMBERS: usize = 128;
@@ -190,14 +188,14 @@ impl SortedSetMut<'_> {
     }
 
     /// Adds members or updates their scores, as `ZADD` does.
-    pub(crate) fn add(&mut self, members: &[Scored<'_>], options: AddOptions) -> Result<Added, CommandError> {
+    pub(crate) fn add(&mut self, members: &[Scored<'_>], options: AddOptions) -> Outcome<Added> {
         let mut result = Added::default();
         for (member, score) in members {
             let present = self.view().score(member);
             let score = if options.increment { present.unwrap_or_default() + score } else { *score };
             // Only an increment can yield NaN, and it takes a single member, so nothing has changed yet.
             if score.is_nan() {
-                return Err(CommandError::invalid("resulting score is not a number (NaN)"));
+                return Err(invalid("resulting score is not a number (NaN)"));
             }
             let is_allowed = match present {
                 None => !options.only_existing,

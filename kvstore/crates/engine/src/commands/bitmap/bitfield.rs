@@ -1,15 +1,9 @@
 //! `BITFIELD` and `BITFIELD_RO`.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
 use super::bits::{offset, out_of_range};
-use crate::{
-    commands::common::integer,
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, KeyFlags, Keys, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key},
-    types::bitfield::BitField,
-};
+use crate::commands::prelude::*;
+use crate::spec::{KeyFlags, MAX_VALUE_BYTES};
+use crate::types::BitField;
 
 operations! {
     group = "bitmap";
@@ -22,7 +16,7 @@ operations! {
 }
 
 /// Parses a type such as `u8`, and an offset: in bits or, after `#`, in multiples of the field's width.
-fn parse_field(kind: &[u8], at: &[u8]) -> Result<BitField, CommandError> {
+fn parse_field(kind: &[u8], at: &[u8]) -> Outcome<BitField> {
     let (is_signed, width) = match kind {
         [b'i', width @ ..] => (true, width),
         [b'u', width @ ..] => (false, width),
@@ -30,7 +24,7 @@ fn parse_field(kind: &[u8], at: &[u8]) -> Result<BitField, CommandError> {
     };
     let max = if is_signed { 64 } else { 63 };
     let bits = number::integer(width).filter(|bits| (1..=max).contains(bits)).ok_or_else(|| {
-        CommandError::invalid(
+        invalid(
             "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
         )
     })?;
@@ -64,7 +58,7 @@ enum Step {
     Add(i64, Overflow),
 }
 
-fn parse(operands: Operands<'_>) -> Result<Vec<(BitField, Step)>, CommandError> {
+fn parse(operands: Operands<'_>) -> Outcome<Vec<(BitField, Step)>> {
     let operands: Vec<&[u8]> = operands.collect();
     let mut rest = &operands[..];
     let mut steps = Vec::new();
@@ -84,9 +78,7 @@ fn parse(operands: Operands<'_>) -> Result<Vec<(BitField, Step)>, CommandError> 
             }
             [given, rest @ ..] if is(name, "OVERFLOW") => {
                 let known = [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
-                let known = known.into_iter().find(|(name, _)| is(given, name));
-                (_, overflow) =
-                    known.ok_or_else(|| CommandError::invalid("Invalid OVERFLOW type specified"))?;
+                overflow = keyword(given, known).ok_or_else(|| invalid("Invalid OVERFLOW type specified"))?;
                 rest
             }
             _ => return Err(CommandError::Syntax),
@@ -152,7 +144,7 @@ fn bitfield_ro(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let steps = parse(operands)?;
     ctx.charge(cost::BITFIELD_OPERATION, steps.len());
     if written_bytes(&steps).is_some() {
-        return Err(CommandError::invalid("BITFIELD_RO only supports the GET subcommand"));
+        return Err(invalid("BITFIELD_RO only supports the GET subcommand"));
     }
     let mut value = ctx.string(key)?.unwrap_or_default().to_vec();
     run(&steps, &mut value, reply);

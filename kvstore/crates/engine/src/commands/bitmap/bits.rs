@@ -2,16 +2,9 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use crate::{
-    commands::common::integer,
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key},
-    store::Record,
-    types::string::{count_ones, first_bit, is_set, mask},
-};
+use crate::commands::prelude::*;
+use crate::spec::MAX_VALUE_BYTES;
+use crate::types::{count_ones, first_bit, is_set, mask};
 
 operations! {
     group = "bitmap";
@@ -33,30 +26,26 @@ operations! {
 const MAX_READ_BYTES: usize = 256 << 20;
 
 /// Parses a bit offset, which must lie within a string of the maximum size.
-pub(super) fn offset(text: &[u8]) -> Result<usize, CommandError> {
-    let offset = number::integer(text).and_then(|offset| usize::try_from(offset).ok());
+pub(super) fn offset(text: &[u8]) -> Outcome<usize> {
+    let offset = integer_in::<usize>(text);
     offset.filter(|offset| offset / 8 < MAX_VALUE_BYTES).ok_or_else(out_of_range)
 }
 
 pub(super) fn out_of_range() -> CommandError {
-    CommandError::invalid("bit offset is not an integer or out of range")
+    invalid("bit offset is not an integer or out of range")
 }
 
 fn getbit(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, offset) = (operands.required()?, offset(operands.required()?)?);
     let value = ctx.string(key)?.unwrap_or_default();
-    write::integer(reply, is_set(value, offset).into());
-    Ok(())
+    reply_integer(reply, is_set(value, offset))
 }
 
 fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let offset = offset(operands.required()?)?;
-    let bit = match operands.required()? {
-        b"0" => false,
-        b"1" => true,
-        _ => return Err(CommandError::invalid("bit is not an integer or out of range")),
-    };
+    let bit = keyword(operands.required()?, [("0", false), ("1", true)]);
+    let bit = bit.ok_or_else(|| invalid("bit is not an integer or out of range"))?;
     let value = ctx.string(key)?.unwrap_or_default();
     let (byte, was) = (value.get(offset / 8).copied(), is_set(value, offset));
     // An unchanged value keeps its revision.
@@ -67,8 +56,7 @@ fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         ctx.keyspace_mut().overwrite(key, offset / 8, &[byte]);
         ctx.notify(Classes::STRING, "setbit", key);
     }
-    write::integer(reply, was.into());
-    Ok(())
+    reply_integer(reply, was)
 }
 
 /// The unit of a range.
@@ -79,13 +67,9 @@ enum Unit {
 }
 
 impl Unit {
-    fn parse(option: Option<&[u8]>) -> Result<Self, CommandError> {
-        match option {
-            None => Ok(Self::Byte),
-            Some(option) if is(option, "BYTE") => Ok(Self::Byte),
-            Some(option) if is(option, "BIT") => Ok(Self::Bit),
-            Some(_) => Err(CommandError::Syntax),
-        }
+    fn parse(option: Option<&[u8]>) -> Outcome<Self> {
+        keyword(option.unwrap_or(b"BYTE"), [("BYTE", Self::Byte), ("BIT", Self::Bit)])
+            .ok_or(CommandError::Syntax)
     }
 
     /// The bit offsets of the inclusive range `first..=last`, clamped to the string. Negative positions count
@@ -112,8 +96,7 @@ fn bitcount(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         }
         _ => return Err(CommandError::Syntax),
     };
-    write::count(reply, count_ones(value, &bits).into());
-    Ok(())
+    reply_count(reply, count_ones(value, &bits).into())
 }
 
 fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -121,7 +104,7 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
     let wanted = match integer(operands.required()?)? {
         0 => false,
         1 => true,
-        _ => return Err(CommandError::invalid("The bit argument must be 1 or 0.")),
+        _ => return Err(invalid("The bit argument must be 1 or 0.")),
     };
     if operands.clone().count() > 3 {
         return Err(CommandError::Syntax);
@@ -132,15 +115,13 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
     let last = last.map(integer).transpose()?;
     let Some(value) = ctx.string(key)? else {
         // A missing key counts as all zeros.
-        write::integer(reply, if wanted { -1 } else { 0 });
-        return Ok(());
+        return reply_integer(reply, if wanted { -1 } else { 0 });
     };
     let bits = unit.bits(value.len(), first.unwrap_or(0), last.unwrap_or(-1));
     let found = first_bit(value, &bits, wanted).map(|offset| offset as i64);
     // Without an explicit end, the string counts as padded with zeros.
     let zeros_follow = !wanted && last.is_none() && !bits.is_empty();
-    write::integer(reply, found.unwrap_or(if zeros_follow { bits.end as i64 } else { -1 }));
-    Ok(())
+    reply_integer(reply, found.unwrap_or(if zeros_follow { bits.end as i64 } else { -1 }))
 }
 
 fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -156,7 +137,7 @@ fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         return Err(CommandError::Syntax);
     };
     if is_not && operands.clone().count() > 1 {
-        return Err(CommandError::invalid("BITOP NOT must be called with a single source key."));
+        return Err(invalid("BITOP NOT must be called with a single source key."));
     }
     for key in operands.clone() {
         ctx.string(key)?;
@@ -165,7 +146,7 @@ fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     let lengths = || operands.clone().map(|key| value(key).len());
     let read_bytes: usize = lengths().sum();
     if read_bytes > MAX_READ_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the values have {read_bytes} bytes, BITOP may read {MAX_READ_BYTES}; name fewer keys at once"
         )));
     }
@@ -183,14 +164,13 @@ fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     if is_not {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
-    if !result.is_empty() {
+    if result.is_empty() {
+        ctx.delete(destination);
+    } else {
         ctx.set(destination, &result);
         ctx.notify(Classes::STRING, "set", destination);
-    } else if ctx.remove(destination).is_some() {
-        ctx.notify(Classes::GENERIC, "del", destination);
     }
-    write::count(reply, result.len() as u64);
-    Ok(())
+    reply_count(reply, result.len() as u64)
 }
 
 #[cfg(test)]

@@ -2,27 +2,35 @@
 
 use kvstore_resp::{is, number};
 
-use crate::{
-    exec::Context,
-    spec::{CommandError, DATABASES, Operands},
-    types::long_double::LongDouble,
-};
+use crate::exec::Context;
+use crate::spec::{CommandError, DATABASES, Operands, Outcome, invalid};
+use crate::types::LongDouble;
 
-pub(crate) fn integer(text: &[u8]) -> Result<i64, CommandError> {
+pub(crate) fn integer(text: &[u8]) -> Outcome<i64> {
     number::integer(text).ok_or(CommandError::NotAnInteger)
 }
 
+/// An integer that fits `T`.
+pub(crate) fn integer_in<T: TryFrom<i64>>(text: &[u8]) -> Option<T> {
+    T::try_from(number::integer(text)?).ok()
+}
+
+/// The value that belongs to `word`, which is compared in any case.
+pub(crate) fn keyword<T, const N: usize>(word: &[u8], keywords: [(&str, T); N]) -> Option<T> {
+    keywords.into_iter().find(|(name, _)| is(word, name)).map(|(_, value)| value)
+}
+
 /// Parses an integer of at least `min`, or fails with `message`.
-pub(crate) fn at_least(min: usize, text: &[u8], message: &'static str) -> Result<usize, CommandError> {
-    let number = number::integer(text).and_then(|number| usize::try_from(number).ok());
-    number.filter(|number| *number >= min).ok_or_else(|| CommandError::invalid(message))
+pub(crate) fn at_least(min: usize, text: &[u8], message: &'static str) -> Outcome<usize> {
+    let number = integer_in::<usize>(text);
+    number.filter(|number| *number >= min).ok_or_else(|| invalid(message))
 }
 
 /// Parses an integer whose negation does not overflow.
-pub(crate) fn negatable(text: &[u8]) -> Result<i64, CommandError> {
+pub(crate) fn negatable(text: &[u8]) -> Outcome<i64> {
     let count = integer(text)?;
     if count == i64::MIN {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "value is out of range, value must between {} and {}",
             -i64::MAX,
             i64::MAX
@@ -34,14 +42,15 @@ pub(crate) fn negatable(text: &[u8]) -> Result<i64, CommandError> {
 /// Parses the number of a database, as `SELECT` takes it.
 pub fn database_index(operand: &[u8]) -> Result<u8, CommandError> {
     let number = i32::try_from(integer(operand)?);
-    existing_database(number.map_err(|_| {
-        CommandError::invalid("value is out of range, value must between -2147483648 and 2147483647")
-    })?)
+    existing_database(
+        number
+            .map_err(|_| invalid("value is out of range, value must between -2147483648 and 2147483647"))?,
+    )
 }
 
-pub(crate) fn existing_database(number: i32) -> Result<u8, CommandError> {
+pub(crate) fn existing_database(number: i32) -> Outcome<u8> {
     let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
-    number.ok_or_else(|| CommandError::invalid("DB index is out of range"))
+    number.ok_or_else(|| invalid("DB index is out of range"))
 }
 
 /// Consumes leading operands that are among the `known` options, and returns them without duplicates.
@@ -63,14 +72,11 @@ pub(crate) fn subcommand(
     command: &str,
     known: &[(&'static str, isize)],
     operands: &Operands<'_>,
-) -> Result<&'static str, CommandError> {
+) -> Outcome<&'static str> {
     let (name, count) = (operands.clone().required()?, operands.clone().count());
     let Some((found, arity)) = known.iter().find(|(known, _)| is(name, known)) else {
         let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
-        return Err(CommandError::invalid(format!(
-            "unknown subcommand '{name}'. Try {} HELP.",
-            command.to_uppercase()
-        )));
+        return Err(invalid(format!("unknown subcommand '{name}'. Try {} HELP.", command.to_uppercase())));
     };
     if count == arity.unsigned_abs() || *arity < 0 && count > arity.unsigned_abs() {
         return Ok(found);
@@ -80,14 +86,14 @@ pub(crate) fn subcommand(
 
 /// The error for a known subcommand with invalid operands.
 pub(crate) fn wrong_operands(command: &str, subcommand: &str) -> CommandError {
-    CommandError::invalid(format!(
+    invalid(format!(
         "unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
     ))
 }
 
 /// Converts a timeout in seconds to milliseconds. 0 means no timeout.
-pub(crate) fn parse_timeout(seconds: &[u8], now: u64) -> Result<u64, CommandError> {
-    let error = |reason: &str| CommandError::invalid(format!("timeout is {reason}"));
+pub(crate) fn parse_timeout(seconds: &[u8], now: u64) -> Outcome<u64> {
+    let error = |reason: &str| invalid(format!("timeout is {reason}"));
     let seconds = LongDouble::parse(seconds).ok_or_else(|| error("not a float or out of range"))?;
     let millis = u64::try_from(seconds.thousandths())
         .map_err(|_| error(if seconds.thousandths() < 0 { "negative" } else { "out of range" }))?;
@@ -99,15 +105,25 @@ pub(crate) fn parse_timeout(seconds: &[u8], now: u64) -> Result<u64, CommandErro
 }
 
 /// Validates the timeout of a blocking command, although nothing blocks here.
-pub(crate) fn check_timeout(ctx: &Context<'_>, seconds: &[u8]) -> Result<(), CommandError> {
+pub(crate) fn check_timeout(ctx: &Context<'_>, seconds: &[u8]) -> Outcome {
     parse_timeout(seconds, ctx.clock()).map(drop)
+}
+
+/// Resolves a limit for which 0 means none.
+pub(crate) const fn or_unlimited(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
+}
+
+/// Parses the optional count of a command that pops.
+pub(crate) fn pop_count(text: &[u8]) -> Outcome<usize> {
+    at_least(0, text, "value is out of range, must be positive")
 }
 
 /// Parses the arguments of `LMPOP` and `ZMPOP`: the keys, the end to pop from, and the count.
 pub(crate) fn multi_pop<E>(
     mut operands: Operands<'_>,
-    parse_end: fn(&[u8]) -> Result<E, CommandError>,
-) -> Result<(Vec<&[u8]>, E, usize), CommandError> {
+    parse_end: fn(&[u8]) -> Outcome<E>,
+) -> Outcome<(Vec<&[u8]>, E, usize)> {
     let keys = at_least(1, operands.required()?, "numkeys should be greater than 0")?;
     let keys = operands.by_ref().take(keys).collect();
     let end = parse_end(operands.next().ok_or(CommandError::Syntax)?)?;

@@ -3,15 +3,13 @@
 use bytes::{BufMut, BytesMut};
 use kvstore_resp::write;
 
-use crate::{
-    exec::{Context, cost},
-    spec::{CommandError, MAX_REPLY_BYTES, Outcome},
-};
+use crate::exec::{Context, cost};
+use crate::spec::{MAX_REPLY_BYTES, Outcome, invalid};
 
 /// The estimated RESP overhead of a string.
 const FRAME_BYTES: usize = 8;
 
-pub(crate) fn ok(reply: &mut BytesMut) -> Outcome {
+pub(crate) fn reply_ok(reply: &mut BytesMut) -> Outcome {
     reply.put_slice(write::OK);
     Ok(())
 }
@@ -28,13 +26,13 @@ pub(crate) fn write_optional(reply: &mut BytesMut, string: Option<&[u8]>) {
 pub(crate) fn check_reply_size<'a>(
     ctx: &Context<'_>,
     strings: impl Iterator<Item = &'a [u8]>,
-) -> Result<usize, CommandError> {
+) -> Outcome<usize> {
     let (mut count, mut bytes) = (0, 0);
     for string in strings {
         (count, bytes) = (count + 1, bytes + string.len() + FRAME_BYTES);
     }
     if bytes > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the result would have {bytes} bytes, it may have {MAX_REPLY_BYTES}; ask for less at once"
         )));
     }
@@ -55,7 +53,37 @@ pub(crate) fn write_strings<'a>(
     Ok(())
 }
 
-pub(crate) fn write_help(reply: &mut BytesMut, lines: &[&str]) {
+pub(crate) fn reply_help(reply: &mut BytesMut, lines: &[&str]) -> Outcome {
     write::array(reply, lines.len());
     lines.iter().for_each(|line| write::simple(reply, line));
+    Ok(())
+}
+
+/// Writes an integer as the whole reply. Like the other `reply_` functions, it is a handler's last step.
+pub(crate) fn reply_integer(reply: &mut BytesMut, value: impl Into<i64>) -> Outcome {
+    write::integer(reply, value.into());
+    Ok(())
+}
+
+pub(crate) fn reply_count(reply: &mut BytesMut, count: u64) -> Outcome {
+    write::count(reply, count);
+    Ok(())
+}
+
+pub(crate) fn reply_optional(reply: &mut BytesMut, string: Option<&[u8]>) -> Outcome {
+    write_optional(reply, string);
+    Ok(())
+}
+
+pub(crate) fn reply_bulk(reply: &mut BytesMut, string: &[u8]) -> Outcome {
+    reply_optional(reply, Some(string))
+}
+
+pub(crate) fn reply_null(reply: &mut BytesMut) -> Outcome {
+    reply_optional(reply, None)
+}
+
+pub(crate) fn reply_null_array(reply: &mut BytesMut) -> Outcome {
+    write::null_array(reply);
+    Ok(())
 }

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    exec::{Context, cost},
-    spec::CommandError,
-};
+use crate::exec::{Context, cost};
+use crate::spec::Outcome;
 
 /// A uniform sample of `count` distinct positions below `end`.
 pub(crate) fn distinct_positions(ctx: &Context<'_>, end: usize, count: usize) -> BTreeSet<usize> {
@@ -21,11 +19,7 @@ pub(crate) fn distinct_positions(ctx: &Context<'_>, end: usize, count: usize) ->
 }
 
 /// Samples positions below `end`, as `SRANDMEMBER` does: a negative `count` allows repetitions.
-pub(crate) fn sample_positions(
-    ctx: &Context<'_>,
-    end: usize,
-    count: i64,
-) -> Result<Vec<usize>, CommandError> {
+pub(crate) fn sample_positions(ctx: &Context<'_>, end: usize, count: i64) -> Outcome<Vec<usize>> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if end == 0 {
         return Ok(Vec::new());

@@ -3,23 +3,30 @@
 use bytes::BytesMut;
 use kvstore_resp::{is, number, write};
 
-use super::{args::integer, reply::write_strings};
-use crate::{
-    exec::{Context, cost},
-    spec::{CommandError, Operands, Outcome, glob},
+use super::{
+    args::{integer, integer_in},
+    reply::write_strings,
 };
+use crate::exec::{Context, cost};
+use crate::spec::{CommandError, Operands, Outcome, glob, invalid};
 
 /// The `COUNT` of a scan without that option.
 pub(crate) const DEFAULT_SCAN_COUNT: u64 = 10;
 
 /// The maximum effective `COUNT`, which bounds the latency of a page.
-pub(crate) const MAX_SCAN_COUNT: u64 = 4096;
+const MAX_SCAN_COUNT: u64 = 4096;
 
 /// A page ends once its items reach this size.
 pub(crate) const MAX_PAGE_BYTES: usize = 1 << 20;
 
+/// Parses the argument of `COUNT`.
+pub(crate) fn scan_count(text: &[u8]) -> Outcome<u64> {
+    let count = integer(text)?;
+    if count > 0 { Ok(MAX_SCAN_COUNT.min(count as u64)) } else { Err(CommandError::Syntax) }
+}
+
 /// Matches a key or member against a glob pattern. Fails if that exceeds the budget.
-pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> Result<bool, CommandError> {
+pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> Outcome<bool> {
     // In Redis, an empty key matches only these patterns.
     if key.is_empty() {
         return Ok(matches!(pattern, b"" | b"*"));
@@ -28,9 +35,7 @@ pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> 
     let mut left = max;
     let found = glob::matches_within(pattern, key, &mut left);
     ctx.charge(cost::GLOB_STEPS, ((max - left) as usize).next_multiple_of(cost::GLOB_STEPS.per));
-    found.ok_or_else(|| {
-        CommandError::invalid("the pattern takes too long; name fewer keys with it, or use fewer stars")
-    })
+    found.ok_or_else(|| invalid("the pattern takes too long; name fewer keys with it, or use fewer stars"))
 }
 
 /// The next cursor, and the names and values of a page.
@@ -47,20 +52,20 @@ pub(crate) struct MemberScan<'a> {
 
 impl<'a> MemberScan<'a> {
     /// Parses the cursor. As in Redis, the options are only parsed once the key is known to exist.
-    pub(crate) fn from(cursor: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn from(cursor: &[u8]) -> Outcome<Self> {
         let from = match cursor {
             b"" => Some(0),
-            cursor => number::integer(cursor).and_then(|from| u64::try_from(from).ok()),
+            cursor => integer_in::<u64>(cursor),
         };
         let from = from.ok_or(CommandError::InvalidCursor)?;
         Ok(Self { from, pattern: None, count: DEFAULT_SCAN_COUNT, without_values: false })
     }
 
-    pub(crate) fn with(mut self, mut options: Operands<'a>, has_values: bool) -> Result<Self, CommandError> {
+    pub(crate) fn with(mut self, mut options: Operands<'a>, has_values: bool) -> Outcome<Self> {
         while let Some(option) = options.next() {
             if is(option, "NOVALUES") {
                 if !has_values {
-                    return Err(CommandError::invalid("NOVALUES option can only be used in HSCAN"));
+                    return Err(invalid("NOVALUES option can only be used in HSCAN"));
                 }
                 self.without_values = true;
                 continue;
@@ -69,10 +74,7 @@ impl<'a> MemberScan<'a> {
             let argument =
                 options.next().filter(|_| is_count || is(option, "MATCH")).ok_or(CommandError::Syntax)?;
             if is_count {
-                let count = integer(argument)?;
-                let count =
-                    u64::try_from(count).ok().filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
-                self.count = count.min(MAX_SCAN_COUNT);
+                self.count = scan_count(argument)?;
             } else {
                 self.pattern = Some(argument);
             }
@@ -93,7 +95,7 @@ impl<'a> MemberScan<'a> {
         ctx: &Context<'_>,
         members: impl Iterator<Item = (u64, (&'m [u8], V))>,
         value_bytes: impl Fn(&V) -> usize,
-    ) -> Result<MemberPage<'m, V>, CommandError> {
+    ) -> Outcome<MemberPage<'m, V>> {
         let (mut next, mut seen, mut bytes, mut found) = (self.from, 0, 0, Vec::new());
         for (position, (name, value)) in members {
             // Members with the same position must be on the same page.

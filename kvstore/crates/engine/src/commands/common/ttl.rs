@@ -2,11 +2,9 @@
 
 use kvstore_resp::is;
 
-use super::args::integer;
-use crate::{
-    exec::{Classes, Context},
-    spec::{ClusterVersion, CommandError, Operands},
-};
+use super::args::{integer, keyword};
+use crate::exec::{Classes, Context};
+use crate::spec::{ClusterVersion, CommandError, Operands, Outcome, invalid};
 
 /// The unit and origin of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,17 +17,19 @@ pub(crate) enum TimeUnit {
 
 impl TimeUnit {
     fn parse(option: &[u8]) -> Option<Self> {
-        let units = [
-            ("EX", Self::Seconds),
-            ("PX", Self::Millis),
-            ("EXAT", Self::UnixSeconds),
-            ("PXAT", Self::UnixMillis),
-        ];
-        units.into_iter().find(|(name, _)| is(option, name)).map(|(_, unit)| unit)
+        keyword(
+            option,
+            [
+                ("EX", Self::Seconds),
+                ("PX", Self::Millis),
+                ("EXAT", Self::UnixSeconds),
+                ("PXAT", Self::UnixMillis),
+            ],
+        )
     }
 
     /// Converts `amount` to Unix milliseconds, which may be negative. Returns `None` on overflow.
-    pub(crate) fn unix_millis(self, ctx: &Context<'_>, amount: i64) -> Result<Option<i64>, CommandError> {
+    pub(crate) fn unix_millis(self, ctx: &Context<'_>, amount: i64) -> Outcome<Option<i64>> {
         let millis = match self {
             Self::Seconds | Self::UnixSeconds => amount.checked_mul(1_000),
             Self::Millis | Self::UnixMillis => Some(amount),
@@ -42,12 +42,7 @@ impl TimeUnit {
     }
 
     /// Parses the expiry time of `SET` and similar commands, for which `amount` must be positive.
-    pub(crate) fn expires_at(
-        self,
-        ctx: &Context<'_>,
-        amount: &[u8],
-        command: &str,
-    ) -> Result<u64, CommandError> {
+    pub(crate) fn expires_at(self, ctx: &Context<'_>, amount: &[u8], command: &str) -> Outcome<u64> {
         let amount = integer(amount)?;
         let unix_millis = if amount > 0 { self.unix_millis(ctx, amount)? } else { None };
         unix_millis
@@ -57,7 +52,33 @@ impl TimeUnit {
 }
 
 pub(crate) fn invalid_expire_time(command: &str) -> CommandError {
-    CommandError::invalid(format!("invalid expire time in '{command}' command"))
+    invalid(format!("invalid expire time in '{command}' command"))
+}
+
+/// A condition for changing a TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Nx,
+    Xx,
+    Gt,
+    Lt,
+}
+
+impl Condition {
+    pub(crate) fn parse(option: &[u8]) -> Option<Self> {
+        keyword(option, [("NX", Self::Nx), ("XX", Self::Xx), ("GT", Self::Gt), ("LT", Self::Lt)])
+    }
+
+    /// Whether the expiry time `current` may become `new`. No TTL counts as an infinite one.
+    pub(crate) fn allows(self, current: Option<u64>, new: i64) -> bool {
+        let current = current.map(|current| i64::try_from(current).unwrap_or(i64::MAX));
+        match self {
+            Self::Nx => current.is_none(),
+            Self::Xx => current.is_some(),
+            Self::Gt => current.is_some_and(|current| new > current),
+            Self::Lt => current.is_none_or(|current| new < current),
+        }
+    }
 }
 
 /// What a write does to the TTL of a key.
@@ -72,16 +93,11 @@ pub(crate) enum TtlOption<'a> {
 
 impl<'a> TtlOption<'a> {
     /// Applies another option. Fails if it is not a TTL option or conflicts with an earlier one.
-    pub(crate) fn with(
-        self,
-        ctx: &Context<'_>,
-        option: &[u8],
-        operands: &mut Operands<'a>,
-    ) -> Result<Self, CommandError> {
+    pub(crate) fn with(self, ctx: &Context<'_>, option: &[u8], operands: &mut Operands<'a>) -> Outcome<Self> {
         let unit = TimeUnit::parse(option);
         let is_kept = is(option, "KEEPTTL");
         if ctx.version() == ClusterVersion::FIRST && (is_kept || unit.is_some()) {
-            return Err(CommandError::invalid("keys that expire are not supported by this version"));
+            return Err(invalid("keys that expire are not supported by this version"));
         }
         if is_kept && !matches!(self, Self::Set(..)) {
             return Ok(Self::Keep);
@@ -108,7 +124,6 @@ pub(crate) fn expire_at(ctx: &mut Context<'_>, key: &[u8], expires_at: u64) {
         ctx.set_expiry(key, Some(expires_at));
         ctx.notify(Classes::GENERIC, "expire", key);
     } else {
-        ctx.remove(key);
-        ctx.notify(Classes::GENERIC, "del", key);
+        ctx.delete(key);
     }
 }

@@ -3,12 +3,10 @@
 use bytes::BytesMut;
 use kvstore_resp::write;
 
-use crate::{
-    exec::{Classes, Context, cost},
-    spec::{CommandError, Outcome},
-    store::Tables,
-    types::zset::{self, AddOptions, Added, Scored},
-};
+use crate::exec::{Classes, Context, cost};
+use crate::spec::Outcome;
+use crate::store::Tables;
+use crate::types::{AddOptions, Added, Scored, zset};
 
 /// Executes `ZADD` with the given options and writes its reply.
 pub(crate) fn set_scores(
@@ -52,7 +50,7 @@ pub(crate) fn build_zset<'a>(
     ctx: &Context<'_>,
     count: usize,
     members: impl Iterator<Item = Scored<'a>> + Clone,
-) -> Result<Tables, CommandError> {
+) -> Outcome<Tables> {
     ctx.try_charge(cost::ZSET_BUILD_MEMBER, count)?;
     ctx.try_charge(cost::MEMBER_BYTES, members.clone().map(|(member, _)| member.len()).sum())?;
     Ok(zset::build(members))

@@ -2,22 +2,19 @@
 //!
 //! A payload is a value in the [RDB format](kvstore_rdb), a 2-byte format version and an 8-byte checksum.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BufMut;
 use kvstore_rdb::{
     Dialect, RdbError, Snapshot, Value,
     packed::crc64,
     part::Part,
     write::{string_value, value},
 };
-use kvstore_resp::{is, number, write};
 
-use crate::{
-    commands::common::ok,
-    exec::{Classes, Context, Dispatch, cost, operations, reads, writes_nested},
-    spec::{CommandError, Keys, MAX_REPLY_BYTES, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key},
-    store::{Kind, Previous},
-    types::parts::parts,
-};
+use crate::commands::prelude::*;
+use crate::exec::{Dispatch, writes_nested};
+use crate::spec::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+use crate::store::Previous;
+use crate::types::parts;
 
 operations! {
     group = "generic";
@@ -40,12 +37,9 @@ fn dialect(ctx: &Context<'_>) -> Dialect {
 }
 
 fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let Some(record) = ctx.get(operands.required()?) else {
-        write::null(reply);
-        return Ok(());
-    };
+    let Some(record) = ctx.get(operands.required()?) else { return reply_null(reply) };
     if record.value_bytes() > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the value has more than the {MAX_REPLY_BYTES} bytes that one reply may have"
         )));
     }
@@ -60,8 +54,7 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     payload.put_u16_le(version);
     let checksum = crc64(0, &payload);
     payload.put_u64_le(checksum);
-    write::bulk(reply, &payload);
-    Ok(())
+    reply_bulk(reply, &payload)
 }
 
 fn restore(
@@ -99,10 +92,8 @@ fn restore(
         millis => Some(millis.saturating_add(ctx.time()?)),
     };
     if expires_at.is_some_and(|expires_at| expires_at <= ctx.now()) {
-        if ctx.remove(key).is_some() {
-            ctx.notify(Classes::GENERIC, "del", key);
-        }
-        return ok(reply);
+        ctx.delete(key);
+        return reply_ok(reply);
     }
     match value {
         Value::String(string) => {
@@ -113,30 +104,30 @@ fn restore(
             rebuild(dispatch, ctx, key, &parts)?;
             ctx.set_expiry(key, expires_at);
         }
-        Value::Other(_) => return ok(reply),
+        Value::Other(_) => return reply_ok(reply),
     }
     // As in Redis, emit `new` even if a key was replaced.
     ctx.keyspace_mut().previous = Previous::Missing;
     ctx.notify(Classes::GENERIC, "restore", key);
-    ok(reply)
+    reply_ok(reply)
 }
 
 /// Parses an integer from 0 to `max`.
-fn bounded_integer(operand: Option<&[u8]>, max: i64, message: &str) -> Result<u64, CommandError> {
-    let number = number::integer(operand.ok_or(CommandError::Syntax)?).ok_or(CommandError::NotAnInteger)?;
+fn bounded_integer(operand: Option<&[u8]>, max: i64, message: &'static str) -> Outcome<u64> {
+    let number = integer(operand.ok_or(CommandError::Syntax)?)?;
     let number = u64::try_from(number).ok().filter(|_| number <= max);
-    number.ok_or_else(|| CommandError::invalid(format!("{message}")))
+    number.ok_or_else(|| invalid(message))
 }
 
 /// Decodes a payload, ignoring its format version.
-fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Result<Value, CommandError> {
-    let corrupt = || CommandError::invalid("DUMP payload version or checksum are wrong");
+fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
+    let corrupt = || invalid("DUMP payload version or checksum are wrong");
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(corrupt)?;
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
         return Err(corrupt());
     }
     let (value, [_, _]) = checked.split_last_chunk().ok_or_else(corrupt)?;
-    let bad = || CommandError::invalid("Bad data format");
+    let bad = || invalid("Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
     let mut reader = Snapshot::within(&mut rest, dialect(ctx));
     if ctx.is_metered() {
@@ -147,16 +138,14 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Result<Value, CommandErr
     let value = reader.value(*kind);
     ctx.charge(cost::MEMBER_BYTES, MAX_UNPACKED_BYTES.saturating_sub(reader.memory_budget()));
     let value = value.map_err(|error| match error {
-        RdbError::TooLarge => CommandError::invalid(
-            "the value is too large for one command; 'kvstore import' takes larger ones",
-        ),
+        RdbError::TooLarge => {
+            invalid("the value is too large for one command; 'kvstore import' takes larger ones")
+        }
         _ => bad(),
     })?;
     match value {
         Value::String(string) if string.len() > MAX_VALUE_BYTES => Err(CommandError::ValueTooLong),
-        Value::Other(what) => {
-            Err(CommandError::invalid(format!("the payload holds a {what}, which cannot be restored")))
-        }
+        Value::Other(what) => Err(invalid(format!("the payload holds a {what}, which cannot be restored"))),
         value if rest.is_empty() => Ok(value),
         _ => Err(bad()),
     }

@@ -1,14 +1,6 @@
 //! Commands that set or report the TTL of a key.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    commands::common::{TimeUnit, expire_at, integer, invalid_expire_time, remaining_ttl},
-    exec::{Classes, Context, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Record,
-};
+use crate::commands::prelude::*;
 
 operations! {
     group = "generic";
@@ -33,50 +25,17 @@ operations! {
     TTL = reads(270, ttl).named("ttl", 2, Keys::ONE).fast().timed();
 }
 
-/// The options `NX`, `XX`, `GT` and `LT`.
-#[derive(Clone, Copy, Debug, Default)]
-struct Conditions {
-    only_without_ttl: bool,
-    only_with_ttl: bool,
-    if_later: bool,
-    if_earlier: bool,
-}
-
-impl Conditions {
-    fn parse(operands: Operands<'_>) -> Result<Self, CommandError> {
-        let mut found = Self::default();
-        for option in operands {
-            let condition = [
-                ("NX", &mut found.only_without_ttl),
-                ("XX", &mut found.only_with_ttl),
-                ("GT", &mut found.if_later),
-                ("LT", &mut found.if_earlier),
-            ];
-            let condition = condition.into_iter().find(|(name, _)| is(option, name));
-            let (_, is_set) = condition.ok_or_else(|| {
-                CommandError::invalid(format!("Unsupported option {}", String::from_utf8_lossy(option)))
-            })?;
-            *is_set = true;
-        }
-        if found.only_without_ttl && (found.only_with_ttl || found.if_later || found.if_earlier) {
-            return Err(CommandError::invalid(
-                "NX and XX, GT or LT options at the same time are not compatible",
-            ));
-        }
-        if found.if_later && found.if_earlier {
-            return Err(CommandError::invalid("GT and LT options at the same time are not compatible"));
-        }
-        Ok(found)
+fn parse_conditions(operands: Operands<'_>) -> Outcome<Vec<Condition>> {
+    let unsupported = |option| invalid(format!("Unsupported option {}", String::from_utf8_lossy(option)));
+    let conditions = operands.map(|option| Condition::parse(option).ok_or_else(|| unsupported(option)));
+    let conditions = conditions.collect::<Outcome<Vec<_>>>()?;
+    if conditions.contains(&Condition::Nx) && conditions.iter().any(|other| *other != Condition::Nx) {
+        return Err(invalid("NX and XX, GT or LT options at the same time are not compatible"));
     }
-
-    /// No TTL counts as an infinite one.
-    fn allow(self, present: Option<u64>, unix_millis: i64) -> bool {
-        let present = present.map(|present| i64::try_from(present).unwrap_or(i64::MAX));
-        !(self.only_without_ttl && present.is_some()
-            || self.only_with_ttl && present.is_none()
-            || self.if_later && present.is_none_or(|present| unix_millis <= present)
-            || self.if_earlier && present.is_some_and(|present| unix_millis >= present))
+    if conditions.contains(&Condition::Gt) && conditions.contains(&Condition::Lt) {
+        return Err(invalid("GT and LT options at the same time are not compatible"));
     }
+    Ok(conditions)
 }
 
 fn expire_in(
@@ -87,16 +46,15 @@ fn expire_in(
     reply: &mut BytesMut,
 ) -> Outcome {
     let (key, amount) = (operands.required()?, operands.required()?);
-    let conditions = Conditions::parse(operands)?;
+    let conditions = parse_conditions(operands)?;
     let amount = integer(amount)?;
     let unix_millis = unit.unix_millis(ctx, amount)?.ok_or_else(|| invalid_expire_time(command))?;
-    let record = ctx.get(key);
-    let allowed = record.is_some_and(|record| conditions.allow(record.expires_at(), unix_millis));
+    let allows = |record: &Record| conditions.iter().all(|it| it.allows(record.expires_at(), unix_millis));
+    let allowed = ctx.get(key).is_some_and(allows);
     if allowed {
         expire_at(ctx, key, u64::try_from(unix_millis).unwrap_or_default());
     }
-    write::integer(reply, i64::from(allowed));
-    Ok(())
+    reply_integer(reply, allowed)
 }
 
 fn expire(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -122,8 +80,7 @@ fn persist(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
         ctx.set_expiry(key, None);
         ctx.notify(Classes::GENERIC, "persist", key);
     }
-    write::integer(reply, i64::from(has_deadline));
-    Ok(())
+    reply_integer(reply, has_deadline)
 }
 
 /// Replies with the converted expiry time, -1 if the key has no TTL, or -2 if it does not exist.
@@ -134,11 +91,10 @@ fn reply_expiry(
     convert: impl FnOnce(u64) -> u64,
 ) -> Outcome {
     match ctx.get(operands.required()?).map(Record::expires_at) {
-        None => write::integer(reply, -2),
-        Some(None) => write::integer(reply, -1),
-        Some(Some(expires_at)) => write::count(reply, convert(expires_at)),
+        None => reply_integer(reply, -2),
+        Some(None) => reply_integer(reply, -1),
+        Some(Some(expires_at)) => reply_count(reply, convert(expires_at)),
     }
-    Ok(())
 }
 
 fn in_seconds(millis: u64) -> u64 {

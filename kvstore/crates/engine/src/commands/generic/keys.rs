@@ -1,14 +1,6 @@
 //! Commands that inspect, delete, copy and rename keys of any type.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    commands::common::{database_index, ok},
-    exec::{Classes, Context, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Record,
-};
+use crate::commands::prelude::*;
 
 operations! {
     group = "generic";
@@ -39,21 +31,12 @@ operations! {
 }
 
 fn del(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let mut removed = 0;
-    for key in operands {
-        if ctx.remove(key).is_some() {
-            ctx.notify(Classes::GENERIC, "del", key);
-            removed += 1;
-        }
-    }
-    write::count(reply, removed);
-    Ok(())
+    reply_count(reply, operands.filter(|key| ctx.delete(key)).count() as u64)
 }
 
 fn exists(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let found = operands.filter(|key| ctx.get(key).is_some()).count();
-    write::count(reply, found as u64);
-    Ok(())
+    reply_count(reply, found as u64)
 }
 
 fn kind(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -64,8 +47,7 @@ fn kind(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 
 fn revision(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let record = ctx.get(operands.required()?);
-    write::count(reply, record.map_or(0, Record::revision));
-    Ok(())
+    reply_count(reply, record.map_or(0, Record::revision))
 }
 
 /// Stores the value and TTL of `record` at `key`. As in Redis, this emits `new` even if the key existed.
@@ -88,7 +70,7 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         }
     }
     if from == to && target == ctx.database() {
-        return Err(CommandError::invalid("source and destination objects are the same"));
+        return Err(invalid("source and destination objects are the same"));
     }
     let record = ctx.get(from).cloned();
     let is_copied = record.is_some_and(|record| {
@@ -101,12 +83,11 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
             may_write
         })
     });
-    write::integer(reply, is_copied.into());
-    Ok(())
+    reply_integer(reply, is_copied)
 }
 
 /// Renames a key. Returns false if the destination exists and may not be replaced.
-fn moved(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> Result<bool, CommandError> {
+fn moved(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> Outcome<bool> {
     let (from, to) = (operands.required()?, operands.required()?);
     let is_free = ctx.get(to).is_none();
     if ctx.get(from).is_none() {
@@ -125,20 +106,19 @@ fn moved(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> R
 
 fn rename(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     moved(ctx, operands, true)?;
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn renamenx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let is_moved = moved(ctx, operands, false)?;
-    write::integer(reply, is_moved.into());
-    Ok(())
+    reply_integer(reply, is_moved)
 }
 
 fn move_key(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let to = database_index(operands.required()?)?;
     if to == ctx.database() {
-        return Err(CommandError::invalid("source and destination objects are the same"));
+        return Err(invalid("source and destination objects are the same"));
     }
     let moved = ctx.get(key).cloned();
     let moved = moved.filter(|record| {
@@ -156,6 +136,5 @@ fn move_key(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
         ctx.notify(Classes::GENERIC, "move_from", key);
         ctx.in_database(to, |ctx| ctx.notify(Classes::GENERIC, "move_to", key));
     }
-    write::integer(reply, i64::from(moved.is_some()));
-    Ok(())
+    reply_integer(reply, moved.is_some())
 }

@@ -1,15 +1,7 @@
 //! `OBJECT`.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use crate::{
-    commands::common::write_help,
-    exec::{Context, operations, reads},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::{Kind, Record},
-    types::set::Set,
-};
+use crate::commands::prelude::*;
+use crate::types::Set;
 
 operations! {
     group = "generic";
@@ -55,32 +47,16 @@ fn encoding(record: &Record) -> &'static str {
 }
 
 fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let name = operands.required()?;
-    let known = ["encoding", "freq", "help", "idletime", "refcount"];
-    let Some(known) = known.into_iter().find(|known| is(name, known)) else {
-        let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
-        return Err(CommandError::invalid(format!("unknown subcommand '{name}'. Try OBJECT HELP.")));
-    };
-    let key = operands.next();
-    if key.is_some() == (known == "help") || operands.next().is_some() {
-        return Err(CommandError::WrongArity(format!("object|{known}")));
-    }
-    let Some(key) = key else {
-        write_help(reply, HELP);
-        return Ok(());
-    };
-    let Some(record) = ctx.get(key) else {
-        write::null(reply);
-        return Ok(());
-    };
-    match known {
+    let known = [("encoding", 2), ("freq", 2), ("help", 1), ("idletime", 2), ("refcount", 2)];
+    let name = subcommand("object", &known, &operands)?;
+    let Some(key) = operands.nth(1) else { return reply_help(reply, HELP) };
+    let Some(record) = ctx.get(key) else { return reply_null(reply) };
+    match name {
         "encoding" => write::bulk(reply, encoding(record).as_bytes()),
         "refcount" => write::integer(reply, 1),
         "idletime" => write::integer(reply, 0),
         _ => {
-            return Err(CommandError::invalid(
-                "An LFU maxmemory policy is not selected, access frequency not tracked.",
-            ));
+            return Err(invalid("An LFU maxmemory policy is not selected, access frequency not tracked."));
         }
     }
     Ok(())

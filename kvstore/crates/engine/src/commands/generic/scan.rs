@@ -1,16 +1,8 @@
 //! Commands that iterate over keys.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use crate::{
-    commands::common::{
-        DEFAULT_SCAN_COUNT, MAX_PAGE_BYTES, MAX_SCAN_COUNT, integer, matches_pattern, write_optional,
-    },
-    exec::{Context, cost, operations, reads},
-    spec::{CommandError, HASH_SLOTS, Keys, MAX_REPLY_BYTES, Operands, Outcome},
-    store::{Cursor, POSITION_BITS, Record, mix},
-};
+use crate::commands::prelude::*;
+use crate::spec::{HASH_SLOTS, MAX_REPLY_BYTES};
+use crate::store::{Cursor, POSITION_BITS, mix};
 
 operations! {
     group = "generic";
@@ -33,17 +25,14 @@ pub(crate) struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    pub(crate) fn parse(mut operands: Operands<'a>) -> Result<Self, CommandError> {
+    pub(crate) fn parse(mut operands: Operands<'a>) -> Outcome<Self> {
         let mut found = Self { pattern: None, count: DEFAULT_SCAN_COUNT, kind: None };
         while let Some(option) = operands.next() {
             let argument = operands.next().ok_or(CommandError::Syntax)?;
             if is(option, "MATCH") {
                 found.pattern = Some(argument);
             } else if is(option, "COUNT") {
-                let count = integer(argument)?;
-                let count =
-                    u64::try_from(count).ok().filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
-                found.count = count.min(MAX_SCAN_COUNT);
+                found.count = scan_count(argument)?;
             } else if is(option, "TYPE") {
                 found.kind = Some(argument);
             } else {
@@ -53,7 +42,7 @@ impl<'a> ScanOptions<'a> {
         Ok(found)
     }
 
-    fn accepts(&self, ctx: &Context<'_>, record: &Record) -> Result<bool, CommandError> {
+    fn accepts(&self, ctx: &Context<'_>, record: &Record) -> Outcome<bool> {
         let is_other = self.kind.is_some_and(|kind| !is(kind, record.kind().name()));
         match self.pattern {
             _ if is_other || record.is_expired(ctx.clock()) => Ok(false),
@@ -72,15 +61,15 @@ pub(crate) fn scan_page<'a>(
     mut next: Cursor,
     end: u16,
     options: &ScanOptions<'_>,
-) -> Result<(Cursor, Vec<&'a [u8]>), CommandError> {
+) -> Outcome<(Cursor, Vec<&'a [u8]>)> {
     let (mut seen, mut bytes, mut found) = (0, 0, Vec::new());
-    'scan_page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
+    'page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
         for record in ctx.keyspace().walk(next.slot, next.position) {
             // Records with the same position must be on the same page.
             if record.position() > next.position {
                 next.position = record.position();
                 if seen >= options.count || bytes >= MAX_PAGE_BYTES {
-                    break 'scan_page;
+                    break 'page;
                 }
             }
             seen += 1;
@@ -98,31 +87,28 @@ pub(crate) fn scan_page<'a>(
         next = Cursor::at(next.slot + 1);
     }
     if bytes > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the keys at one place have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}"
         )));
     }
     Ok((next, found))
 }
 
-fn write_keys(reply: &mut BytesMut, keys: &[&[u8]]) {
+fn reply_keys(reply: &mut BytesMut, keys: &[&[u8]]) -> Outcome {
     write::array(reply, keys.len());
-    for key in keys {
-        write::bulk(reply, key);
-    }
+    keys.iter().for_each(|key| write::bulk(reply, key));
+    Ok(())
 }
 
 fn scan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let first = Cursor::parse(operands.required()?).ok_or(CommandError::InvalidCursor)?;
-    let end = number::integer(operands.required()?)
-        .and_then(|slot| u16::try_from(slot).ok())
+    let end = integer_in::<u16>(operands.required()?)
         .filter(|slot| *slot <= HASH_SLOTS)
         .ok_or(CommandError::InvalidCursor)?;
     let (next, found) = scan_page(ctx, first, end, &ScanOptions::parse(operands)?)?;
     write::array(reply, 2);
     write::count(reply, next.number());
-    write_keys(reply, &found);
-    Ok(())
+    reply_keys(reply, &found)
 }
 
 /// `SCAN` as clients know it: the cursor is a string, and 0 after the last page.
@@ -135,8 +121,7 @@ fn scan_all(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.number() };
     write::array(reply, 2);
     number::digits(next as i64, |digits| write::bulk(reply, digits));
-    write_keys(reply, &found);
-    Ok(())
+    reply_keys(reply, &found)
 }
 
 /// The most keys that `KEYS` visits in a transaction or a script.
@@ -147,7 +132,7 @@ fn keys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     ctx.charge(cost::SLOT_SWEEP, 1);
     ctx.charge(cost::KEY_VISIT, ctx.keyspace().len() as usize);
     if ctx.keyspace().len() > MAX_KEYS_VISITED {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "there are more than {MAX_KEYS_VISITED} keys; use SCAN, or KEYS outside of transactions and scripts"
         )));
     }
@@ -159,12 +144,11 @@ fn keys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     }
     let bytes: usize = found.iter().map(|key| key.len()).sum();
     if bytes > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the keys that match have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; use SCAN"
         )));
     }
-    write_keys(reply, &found);
-    Ok(())
+    reply_keys(reply, &found)
 }
 
 /// `RANDOMKEY` chooses among this many consecutive keys, so that a key after a large gap is not favored.
@@ -175,12 +159,8 @@ const MAX_KEYS_TRIED: usize = 1_000;
 
 /// The seed is the optional operand, or else the revision, so that all replicas choose the same key.
 fn randomkey(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let number = match operands.next() {
-        Some(number) => integer(number)? as u64,
-        None => ctx.store().revision(),
-    };
-    write_optional(reply, random_key(ctx, number));
-    Ok(())
+    let seed = operands.next().map(integer).transpose()?;
+    reply_optional(reply, random_key(ctx, seed.map_or(ctx.store().revision(), i64::cast_unsigned)))
 }
 
 /// A key that is selected by `seed`.
@@ -188,12 +168,9 @@ pub(crate) fn random_key<'a>(ctx: &'a Context<'_>, seed: u64) -> Option<&'a [u8]
     ctx.charge(cost::SLOT_SWEEP, 1);
     let (first, choice) = (mix(seed), mix(!seed) as usize);
     let (slot, position) = ((first % u64::from(HASH_SLOTS)) as u16, first >> (64 - POSITION_BITS));
-    let after = (slot + 1..HASH_SLOTS).chain(0..=slot).flat_map(|slot| ctx.keyspace().walk(slot, 0));
-    let keys = ctx
-        .keyspace()
-        .walk(slot, position)
-        .chain(after)
-        .take(MAX_KEYS_TRIED.min(ctx.keyspace().len() as usize));
+    let keyspace = ctx.keyspace();
+    let after = (slot + 1..HASH_SLOTS).chain(0..=slot).flat_map(|slot| keyspace.walk(slot, 0));
+    let keys = keyspace.walk(slot, position).chain(after).take(MAX_KEYS_TRIED.min(keyspace.len() as usize));
     let live = keys.filter(|record| !record.is_expired(ctx.clock()));
     let live: Vec<&Record> = live.take(CANDIDATES).collect();
     live.get(choice % live.len().max(1)).map(|record| record.key())

@@ -2,22 +2,9 @@
 
 use std::{cmp::Ordering, ops::Range};
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    commands::common::{check_reply_size, integer, write_optional},
-    exec::{Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key, tagged_slot},
-    store::{Kind, Record},
-    types::{
-        float,
-        hash::Hash,
-        list::{self, List},
-        set::Set,
-        zset::SortedSet,
-    },
-};
+use crate::commands::prelude::*;
+use crate::spec::tagged_slot;
+use crate::types::{Hash, List, Set, SortedSet, float, list};
 
 operations! {
     group = "generic";
@@ -42,18 +29,16 @@ enum Pattern<'a> {
 
 impl<'a> Pattern<'a> {
     /// Parses a pattern. The keys that it can form must belong to the same group as `key`.
-    fn parse(ctx: &Context<'_>, key: &[u8], option: &str, text: &'a [u8]) -> Result<Self, CommandError> {
+    fn parse(ctx: &Context<'_>, key: &[u8], option: &str, text: &'a [u8]) -> Outcome<Self> {
         if text == b"#" {
             return Ok(Self::Member);
         }
-        let Some(star) = text.iter().position(|byte| *byte == b'*') else {
-            return Ok(Self::Nothing);
-        };
+        let Some(star) = text.iter().position(|byte| *byte == b'*') else { return Ok(Self::Nothing) };
         let (prefix, suffix) = (&text[..star], &text[star + 1..]);
         let shards = ctx.store().shards;
         let group = tagged_slot(prefix).map(|slot| shards.group_of_slot(slot));
         if shards.groups() > 1 && group != Some(shards.group_of(key)) {
-            return Err(CommandError::invalid(format!(
+            return Err(invalid(format!(
                 "{option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots."
             )));
         }
@@ -62,7 +47,7 @@ impl<'a> Pattern<'a> {
         Ok(Self::Key { prefix, suffix, field })
     }
 
-    fn find(self, ctx: &'a Context<'_>, member: &'a [u8]) -> Result<Option<&'a [u8]>, CommandError> {
+    fn find(self, ctx: &'a Context<'_>, member: &'a [u8]) -> Outcome<Option<&'a [u8]>> {
         let Self::Key { prefix, suffix, field } = self else {
             return Ok(matches!(self, Self::Member).then_some(member));
         };
@@ -81,6 +66,7 @@ impl<'a> Pattern<'a> {
 }
 
 /// The options of `SORT`.
+#[derive(Default)]
 struct Request<'a> {
     /// The sort key, or `None` to keep the stored order.
     by: Option<Pattern<'a>>,
@@ -95,21 +81,8 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(
-        ctx: &Context<'_>,
-        key: &[u8],
-        mut options: Operands<'a>,
-        may_store: bool,
-    ) -> Result<Self, CommandError> {
-        let mut found = Self {
-            by: Some(Pattern::Member),
-            is_alpha: false,
-            is_descending: false,
-            offset: 0,
-            count: usize::MAX,
-            gets: Vec::new(),
-            destination: None,
-        };
+    fn parse(ctx: &Context<'_>, key: &[u8], mut options: Operands<'a>, may_store: bool) -> Outcome<Self> {
+        let mut found = Self { by: Some(Pattern::Member), count: usize::MAX, ..Self::default() };
         while let Some(option) = options.next() {
             if is(option, "ASC") || is(option, "DESC") {
                 found.is_descending = is(option, "DESC");
@@ -122,9 +95,9 @@ impl<'a> Request<'a> {
             let argument = options.next().ok_or(CommandError::Syntax)?;
             if is(option, "LIMIT") {
                 let count = options.next().ok_or(CommandError::Syntax)?;
-                let number = |text| integer(text);
-                found.offset = usize::try_from(number(argument)?).unwrap_or_default();
-                found.count = usize::try_from(number(count)?).unwrap_or(usize::MAX);
+
+                found.offset = usize::try_from(integer(argument)?).unwrap_or_default();
+                found.count = usize::try_from(integer(count)?).unwrap_or(usize::MAX);
             } else if is(option, "BY") {
                 let pattern = Pattern::parse(ctx, key, "BY", argument)?;
                 found.by = Some(pattern).filter(|pattern| matches!(pattern, Pattern::Key { .. }));
@@ -140,10 +113,8 @@ impl<'a> Request<'a> {
     }
 
     /// The members within `LIMIT`, sorted.
-    fn members(&self, ctx: &'a Context<'_>, key: &[u8]) -> Result<Vec<&'a [u8]>, CommandError> {
-        let Some(record) = ctx.get(key) else {
-            return Ok(Vec::new());
-        };
+    fn members(&self, ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Vec<&'a [u8]>> {
+        let Some(record) = ctx.get(key) else { return Ok(Vec::new()) };
         let length = match record.kind() {
             Kind::List | Kind::Set | Kind::Zset => record.element_count(),
             _ => return Err(CommandError::WrongType),
@@ -170,7 +141,7 @@ impl<'a> Request<'a> {
         record: &'a Record,
         by: Pattern<'a>,
         wanted: Range<usize>,
-    ) -> Result<Vec<&'a [u8]>, CommandError> {
+    ) -> Outcome<Vec<&'a [u8]>> {
         let mut weighed = weighed(ctx, record, by)?;
         weighed.sort_by(|one, other| self.directed(one.0.cmp(&other.0)));
         Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
@@ -182,15 +153,15 @@ impl<'a> Request<'a> {
         record: &'a Record,
         by: Pattern<'a>,
         wanted: Range<usize>,
-    ) -> Result<Vec<&'a [u8]>, CommandError> {
+    ) -> Outcome<Vec<&'a [u8]>> {
         let weigh = |(weight, member): Weighed<'a>| {
             let weight = weight.map_or(Some(0.0), float::parse_weight)?;
             // Normalize negative zero.
             Some((weight + 0.0, member))
         };
         let weighed: Option<Vec<(f64, &[u8])>> = weighed(ctx, record, by)?.into_iter().map(weigh).collect();
-        let mut weighed = weighed
-            .ok_or_else(|| CommandError::invalid("One or more scores can't be converted into double"))?;
+        let mut weighed =
+            weighed.ok_or_else(|| invalid("One or more scores can't be converted into double"))?;
         weighed
             .sort_by(|one, other| self.directed(one.0.total_cmp(&other.0).then_with(|| one.1.cmp(other.1))));
         Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
@@ -201,11 +172,7 @@ impl<'a> Request<'a> {
     }
 
     /// Applies the `GET` patterns.
-    fn strings(
-        &self,
-        ctx: &'a Context<'_>,
-        members: Vec<&'a [u8]>,
-    ) -> Result<Vec<Option<&'a [u8]>>, CommandError> {
+    fn strings(&self, ctx: &'a Context<'_>, members: Vec<&'a [u8]>) -> Outcome<Vec<Option<&'a [u8]>>> {
         if self.gets.is_empty() {
             return Ok(members.into_iter().map(Some).collect());
         }
@@ -216,11 +183,7 @@ impl<'a> Request<'a> {
 }
 
 /// The members in a range of positions.
-fn members<'a>(
-    ctx: &Context<'_>,
-    record: &'a Record,
-    positions: Range<usize>,
-) -> Result<Vec<&'a [u8]>, CommandError> {
+fn members<'a>(ctx: &Context<'_>, record: &'a Record, positions: Range<usize>) -> Outcome<Vec<&'a [u8]>> {
     ctx.try_charge(cost::MEMBER_VISIT, positions.len())?;
     let value = record.tables();
     Ok(match record.kind() {
@@ -234,11 +197,7 @@ fn members<'a>(
 type Weighed<'a> = (Option<&'a [u8]>, &'a [u8]);
 
 /// All members with their sort keys.
-fn weighed<'a>(
-    ctx: &'a Context<'_>,
-    record: &'a Record,
-    by: Pattern<'a>,
-) -> Result<Vec<Weighed<'a>>, CommandError> {
+fn weighed<'a>(ctx: &'a Context<'_>, record: &'a Record, by: Pattern<'a>) -> Outcome<Vec<Weighed<'a>>> {
     let all = members(ctx, record, 0..record.element_count())?;
     ctx.try_charge(cost::SORT_ELEMENT, all.len())?;
     let weigh = |member| {
@@ -262,8 +221,7 @@ fn sort(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     ctx.try_charge(cost::MEMBER_BYTES, strings.clone().map(<[u8]>::len).sum())?;
     let list = list::build(strings);
     ctx.replace(destination, Kind::List, list, "sortstore");
-    write::count(reply, count as u64);
-    Ok(())
+    reply_count(reply, count as u64)
 }
 
 fn sort_ro(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -1,15 +1,8 @@
 //! Commands that add and look up members of a geo index.
 
-use bytes::BytesMut;
-use kvstore_resp::write;
-
 use super::shared::{parse_point, parse_unit, write_distance, write_point};
-use crate::{
-    commands::common::{set_scores, take_options},
-    exec::{Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    types::geohash::Point,
-};
+use crate::commands::prelude::*;
+use crate::types::Point;
 
 operations! {
     group = "geo";

@@ -1,20 +1,8 @@
 //! Commands that search a geo index by radius or bounding box.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
 use super::shared::{parse_point, parse_unit, write_distance, write_point};
-use crate::{
-    commands::common::{build_zset, check_reply_size},
-    exec::{Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::{
-        float,
-        geohash::{Area, Point, Shape},
-        zset::SortedSet,
-    },
-};
+use crate::commands::prelude::*;
+use crate::types::{Area, Point, Shape, SortedSet, float};
 
 operations! {
     group = "geo";
@@ -48,6 +36,7 @@ enum Form {
 }
 
 /// A parsed search.
+#[derive(Default)]
 struct Search<'a> {
     /// Meaningless if the key does not exist.
     center: Option<Point>,
@@ -69,23 +58,8 @@ struct Search<'a> {
 const EXTRAS: [&str; 3] = ["WITHDIST", "WITHHASH", "WITHCOORD"];
 
 impl<'a> Search<'a> {
-    fn parse(
-        zset: Option<SortedSet<'_>>,
-        mut operands: Operands<'a>,
-        form: Form,
-    ) -> Result<Self, CommandError> {
-        let mut found = Self {
-            center: None,
-            is_around_member: None,
-            shape: None,
-            unit: 1.0,
-            extras: Vec::new(),
-            is_descending: None,
-            count: None,
-            takes_any: false,
-            destination: None,
-            stores_distances: false,
-        };
+    fn parse(zset: Option<SortedSet<'_>>, mut operands: Operands<'a>, form: Form) -> Outcome<Self> {
+        let mut found = Self { unit: 1.0, ..Self::default() };
         match form {
             Form::Point { .. } => {
                 found.center = Some(parse_point(&mut operands)?);
@@ -131,7 +105,7 @@ impl<'a> Search<'a> {
     }
 
     /// Parses an option that all search commands have. Returns false if `option` is not one.
-    fn read_option(&mut self, option: &[u8], operands: &mut Operands<'_>) -> Result<bool, CommandError> {
+    fn read_option(&mut self, option: &[u8], operands: &mut Operands<'_>) -> Outcome<bool> {
         if let Some(extras) = EXTRAS.into_iter().find(|extras| is(option, extras)) {
             self.extras.push(extras);
         } else if is(option, "ANY") {
@@ -142,7 +116,7 @@ impl<'a> Search<'a> {
             let count = number::integer(operands.next().ok_or(CommandError::Syntax)?);
             let count =
                 usize::try_from(count.ok_or(CommandError::NotAnInteger)?).ok().filter(|count| *count > 0);
-            self.count = Some(count.ok_or_else(|| CommandError::invalid("COUNT must be > 0"))?);
+            self.count = Some(count.ok_or_else(|| invalid("COUNT must be > 0"))?);
         } else {
             return Ok(false);
         }
@@ -164,7 +138,7 @@ impl<'a> Search<'a> {
         option: &[u8],
         operands: &mut Operands<'_>,
         zset: Option<SortedSet<'_>>,
-    ) -> Result<bool, CommandError> {
+    ) -> Outcome<bool> {
         let names =
             |known, arguments: usize| is(option, known) && operands.clone().nth(arguments - 1).is_some();
         if names("FROMMEMBER", 1) && self.is_around_member != Some(false) {
@@ -187,7 +161,7 @@ impl<'a> Search<'a> {
     fn read_radius(&mut self, operands: &mut Operands<'_>) -> Outcome {
         let radius = parse_length(operands.required()?, "radius")?;
         if radius < 0.0 {
-            return Err(CommandError::invalid("radius cannot be negative"));
+            return Err(invalid("radius cannot be negative"));
         }
         self.unit = parse_unit(operands.required()?)?;
         self.shape = Some(Shape::Circle { radius: radius * self.unit });
@@ -198,7 +172,7 @@ impl<'a> Search<'a> {
         let (width, height) =
             (parse_length(operands.required()?, "width")?, parse_length(operands.required()?, "height")?);
         if width < 0.0 || height < 0.0 {
-            return Err(CommandError::invalid("height or width cannot be negative"));
+            return Err(invalid("height or width cannot be negative"));
         }
         self.unit = parse_unit(operands.required()?)?;
         self.shape = Some(Shape::Box { width: width * self.unit, height: height * self.unit });
@@ -210,34 +184,28 @@ impl<'a> Search<'a> {
         let stores = form == (Form::Options { stores: true });
         if (stores || self.destination.is_some()) && !self.extras.is_empty() {
             let command = if stores { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
-            return Err(CommandError::invalid(format!(
+            return Err(invalid(format!(
                 "{command} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
         let command = if stores { "geosearchstore" } else { "geosearch" };
         let has_options = matches!(form, Form::Options { .. });
         if has_options && self.center.is_none() {
-            return Err(CommandError::invalid(format!(
+            return Err(invalid(format!(
                 "exactly one of FROMMEMBER or FROMLONLAT can be specified for {command}"
             )));
         }
         if has_options && self.shape.is_none() {
-            return Err(CommandError::invalid(format!(
-                "exactly one of BYRADIUS and BYBOX can be specified for {command}"
-            )));
+            return Err(invalid(format!("exactly one of BYRADIUS and BYBOX can be specified for {command}")));
         }
         if self.takes_any && self.count.is_none() {
-            return Err(CommandError::invalid("the ANY argument requires COUNT argument"));
+            return Err(invalid("the ANY argument requires COUNT argument"));
         }
         Ok(())
     }
 
     /// Executes the search.
-    fn matches<'m>(
-        &self,
-        ctx: &Context<'_>,
-        zset: Option<SortedSet<'m>>,
-    ) -> Result<Vec<Match<'m>>, CommandError> {
+    fn matches<'m>(&self, ctx: &Context<'_>, zset: Option<SortedSet<'m>>) -> Outcome<Vec<Match<'m>>> {
         let (Some(zset), Some(center), Some(shape)) = (zset, self.center, self.shape) else {
             return Ok(Vec::new());
         };
@@ -280,17 +248,15 @@ struct Match<'a> {
     distance: f64,
 }
 
-fn parse_length(text: &[u8], what: &str) -> Result<f64, CommandError> {
-    float::parse(text).ok_or_else(|| CommandError::invalid(format!("need numeric {what}")))
+fn parse_length(text: &[u8], what: &str) -> Outcome<f64> {
+    float::parse(text).ok_or_else(|| invalid(format!("need numeric {what}")))
 }
 
-fn point_of(zset: SortedSet<'_>, member: &[u8]) -> Result<Point, CommandError> {
-    zset.score(member)
-        .map(Point::of)
-        .ok_or_else(|| CommandError::invalid("could not decode requested zset member"))
+fn point_of(zset: SortedSet<'_>, member: &[u8]) -> Outcome<Point> {
+    zset.score(member).map(Point::of).ok_or_else(|| invalid("could not decode requested zset member"))
 }
 
-fn geo_index<'a>(ctx: &'a Context<'_>, key: &[u8]) -> Result<Option<SortedSet<'a>>, CommandError> {
+fn geo_index<'a>(ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Option<SortedSet<'a>>> {
     Ok(ctx.find(key, Kind::Zset)?.map(|record| SortedSet::of(record.tables())))
 }
 

@@ -1,28 +1,22 @@
 //! Coordinates and distances in arguments and replies.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
+use crate::commands::prelude::*;
+use crate::types::{Point, float};
 
-use crate::{
-    spec::{CommandError, Operands},
-    types::{float, geohash::Point},
-};
-
-pub(super) fn parse_point(operands: &mut Operands<'_>) -> Result<Point, CommandError> {
+pub(super) fn parse_point(operands: &mut Operands<'_>) -> Outcome<Point> {
     let mut coordinate = || float::required(operands.required()?);
     let point = Point { longitude: coordinate()?, latitude: coordinate()? };
     if point.is_on_the_map() {
         return Ok(point);
     }
     let Point { longitude, latitude } = point;
-    Err(CommandError::invalid(format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}")))
+    Err(invalid(format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}")))
 }
 
 /// Parses a unit of distance into its length in meters.
-pub(super) fn parse_unit(name: &[u8]) -> Result<f64, CommandError> {
+pub(super) fn parse_unit(name: &[u8]) -> Outcome<f64> {
     let units = [("m", 1.0), ("km", 1_000.0), ("ft", 0.3048), ("mi", 1_609.34)];
-    let unit = units.into_iter().find(|(unit, _)| is(name, unit)).map(|(_, meters)| meters);
-    unit.ok_or_else(|| CommandError::invalid("unsupported unit provided. please use M, KM, FT, MI"))
+    keyword(name, units).ok_or_else(|| invalid("unsupported unit provided. please use M, KM, FT, MI"))
 }
 
 pub(super) fn write_distance(reply: &mut BytesMut, distance: f64) {

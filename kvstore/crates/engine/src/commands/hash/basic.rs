@@ -1,21 +1,7 @@
 //! Commands that read and write fields.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use crate::{
-    commands::common::{
-        MemberScan, check_reply_size, integer, negatable, ok, sample_positions, write_optional, write_page,
-        write_strings,
-    },
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::{
-        hash::{Field, Hash},
-        long_double::LongDouble,
-    },
-};
+use crate::commands::prelude::*;
+use crate::types::{Field, Hash, LongDouble};
 
 operations! {
     group = "hash";
@@ -55,7 +41,7 @@ operations! {
 }
 
 /// Sets fields and returns how many are new.
-fn set_all(ctx: &mut Context<'_>, mut operands: Operands<'_>, command: &str) -> Result<u64, CommandError> {
+fn set_all(ctx: &mut Context<'_>, mut operands: Operands<'_>, command: &str) -> Outcome<u64> {
     let key = operands.required()?;
     let words = operands.clone().count();
     if words % 2 == 1 {
@@ -76,13 +62,12 @@ fn set_all(ctx: &mut Context<'_>, mut operands: Operands<'_>, command: &str) -> 
 
 fn hset(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let added = set_all(ctx, operands, "hset")?;
-    write::count(reply, added);
-    Ok(())
+    reply_count(reply, added)
 }
 
 fn hmset(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     set_all(ctx, operands, "hmset")?;
-    ok(reply)
+    reply_ok(reply)
 }
 
 /// Sets a field, keeping its TTL.
@@ -101,23 +86,18 @@ fn hsetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     if is_free {
         update(ctx, key, field, value, "hset")?;
     }
-    write::integer(reply, is_free.into());
-    Ok(())
+    reply_integer(reply, is_free)
 }
 
 fn hincrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, field) = (operands.required()?, operands.required()?);
     let amount = integer(operands.required()?)?;
-    let present = match ctx.hash(key)?.get(field) {
-        Some(present) => number::integer(present.value)
-            .ok_or_else(|| CommandError::invalid("hash value is not an integer"))?,
-        None => 0,
-    };
+    let present = ctx.hash(key)?.get(field).map_or(Some(0), |field| number::integer(field.value));
+    let present = present.ok_or_else(|| invalid("hash value is not an integer"))?;
     let sum = present.checked_add(amount);
     let sum = sum.ok_or(CommandError::Overflow)?;
     number::digits(sum, |text| update(ctx, key, field, text, "hincrby"))?;
-    write::integer(reply, sum);
-    Ok(())
+    reply_integer(reply, sum)
 }
 
 fn hincrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -126,19 +106,14 @@ fn hincrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut B
     let amount = amount.ok_or(CommandError::NotAFloat)?;
     // Adding zero fails only if `amount` is not finite.
     if amount.plus(LongDouble::default()).is_none() {
-        return Err(CommandError::invalid("value is NaN or Infinity"));
+        return Err(invalid("value is NaN or Infinity"));
     }
-    let present = match ctx.hash(key)?.get(field) {
-        Some(present) => LongDouble::parse(present.value)
-            .ok_or_else(|| CommandError::invalid("hash value is not a float"))?,
-        None => LongDouble::default(),
-    };
+    let present = LongDouble::parse(ctx.hash(key)?.get(field).map_or(b"0", |field| field.value));
+    let present = present.ok_or_else(|| invalid("hash value is not a float"))?;
     let sum = present.plus(amount);
-    let sum =
-        sum.ok_or_else(|| CommandError::invalid("increment would produce NaN or Infinity"))?.to_string();
+    let sum = sum.ok_or_else(|| invalid("increment would produce NaN or Infinity"))?.to_string();
     update(ctx, key, field, sum.as_bytes(), "hincrbyfloat")?;
-    write::bulk(reply, sum.as_bytes());
-    Ok(())
+    reply_bulk(reply, sum.as_bytes())
 }
 
 fn hdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -150,14 +125,12 @@ fn hdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         ctx.notify(Classes::HASH, "hdel", key);
         ctx.notify_if_deleted(key);
     }
-    write::count(reply, removed as u64);
-    Ok(())
+    reply_count(reply, removed as u64)
 }
 
 fn hget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
-    write_optional(reply, fields.get(operands.required()?).map(|field| field.value));
-    Ok(())
+    reply_optional(reply, fields.get(operands.required()?).map(|field| field.value))
 }
 
 fn hmget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -172,20 +145,17 @@ fn hmget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
 
 fn hexists(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
-    write::integer(reply, fields.get(operands.required()?).is_some().into());
-    Ok(())
+    reply_integer(reply, fields.get(operands.required()?).is_some())
 }
 
 fn hstrlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
     let length = fields.get(operands.required()?).map_or(0, |field| field.value.len());
-    write::count(reply, length as u64);
-    Ok(())
+    reply_count(reply, length as u64)
 }
 
 fn hlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.hash(operands.required()?)?.len() as u64);
-    Ok(())
+    reply_count(reply, ctx.hash(operands.required()?)?.len() as u64)
 }
 
 fn hgetall(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -224,8 +194,7 @@ fn hrandfield(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let Some(wanted) = operands.next() else {
         let fields = ctx.hash(key)?;
         let chosen = fields.at(&[ctx.random_below(fields.len())]);
-        write_optional(reply, chosen.first().map(|field| field.name));
-        return Ok(());
+        return reply_optional(reply, chosen.first().map(|field| field.name));
     };
     let wanted = negatable(wanted)?;
     let with_values = operands.next();
@@ -233,7 +202,7 @@ fn hrandfield(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         return Err(CommandError::Syntax);
     }
     if with_values.is_some() && wanted.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(CommandError::invalid("value is out of range"));
+        return Err(invalid("value is out of range"));
     }
     let fields = ctx.hash(key)?;
     if fields.expired() > 0 {

@@ -1,14 +1,6 @@
 //! Commands that set or report the TTL of fields.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
-use crate::{
-    commands::common::{TimeUnit, integer, remaining_ttl},
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-};
+use crate::commands::prelude::*;
 
 operations! {
     group = "hash";
@@ -44,55 +36,27 @@ const MAX_EXPIRY_TIME: i64 = (1 << 46) - 1;
 const MISSING: i64 = -2;
 
 /// Parses `FIELDS count` and returns the field names that follow.
-fn names<'a>(mut operands: Operands<'a>, count_error: &'static str) -> Result<Operands<'a>, CommandError> {
+fn names<'a>(mut operands: Operands<'a>, count_error: &'static str) -> Outcome<Operands<'a>> {
     if !operands.next().is_some_and(|word| is(word, "FIELDS")) {
-        return Err(CommandError::invalid(
-            "Mandatory argument FIELDS is missing or not at the right position",
-        ));
+        return Err(invalid("Mandatory argument FIELDS is missing or not at the right position"));
     }
     let count = operands.next().and_then(number::integer).filter(|count| *count > 0);
-    let count = count.ok_or_else(|| CommandError::invalid(count_error))?;
+    let count = count.ok_or_else(|| invalid(count_error))?;
     if usize::try_from(count) != Ok(operands.clone().count()) {
-        return Err(CommandError::invalid("The `numfields` parameter must match the number of arguments"));
+        return Err(invalid("The `numfields` parameter must match the number of arguments"));
     }
     Ok(operands)
 }
 
-/// The option `NX`, `XX`, `GT` or `LT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
-    None,
-    Any,
-    Later,
-    Earlier,
-}
-
-impl Condition {
-    fn parse(option: &[u8]) -> Option<Self> {
-        let conditions = [("NX", Self::None), ("XX", Self::Any), ("GT", Self::Later), ("LT", Self::Earlier)];
-        conditions.into_iter().find(|(name, _)| is(option, name)).map(|(_, condition)| condition)
-    }
-
-    /// No TTL counts as an infinite one.
-    fn allows(self, present: Option<u64>, expires_at: u64) -> bool {
-        match self {
-            Self::None => present.is_none(),
-            Self::Any => present.is_some(),
-            Self::Later => present.is_some_and(|present| expires_at > present),
-            Self::Earlier => present.is_none_or(|present| expires_at < present),
-        }
-    }
-}
-
 /// Parses an expiry time, which may be in the past.
-fn expires_at(ctx: &Context<'_>, unit: TimeUnit, amount: &[u8], command: &str) -> Result<u64, CommandError> {
+fn expires_at(ctx: &Context<'_>, unit: TimeUnit, amount: &[u8], command: &str) -> Outcome<u64> {
     let amount = integer(amount)?;
     if amount < 0 {
-        return Err(CommandError::invalid("invalid expire time, must be >= 0"));
+        return Err(invalid("invalid expire time, must be >= 0"));
     }
     let unix_millis = unit.unix_millis(ctx, amount)?.filter(|unix_millis| *unix_millis <= MAX_EXPIRY_TIME);
     let unix_millis = unix_millis.and_then(|unix_millis| u64::try_from(unix_millis).ok());
-    unix_millis.ok_or_else(|| CommandError::invalid(format!("invalid expire time in '{command}' command")))
+    unix_millis.ok_or_else(|| invalid(format!("invalid expire time in '{command}' command")))
 }
 
 fn expire(
@@ -122,7 +86,7 @@ fn expire(
         for name in names {
             let present = hash.view().get(name).map(|field| field.expires_at);
             let is_allowed =
-                |present| condition.is_none_or(|condition| condition.allows(present, expires_at));
+                |present| condition.is_none_or(|condition| condition.allows(present, expires_at as i64));
             results.push(match present {
                 None => MISSING,
                 Some(present) if !is_allowed(present) => CONDITION_NOT_MET,

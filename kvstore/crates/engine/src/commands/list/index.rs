@@ -2,16 +2,9 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::shared::{charge_search, remove_elements, write_elements};
-use crate::{
-    commands::common::{at_least, integer, negatable, ok, write_optional},
-    exec::{Classes, Context, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    types::list::{End, List},
-};
+use crate::commands::prelude::*;
+use crate::types::{End, List};
 
 operations! {
     group = "list";
@@ -49,15 +42,13 @@ fn resolved_range(first: i64, last: i64, length: usize) -> Range<usize> {
 }
 
 fn llen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.list(operands.required()?)?.len() as u64);
-    Ok(())
+    reply_count(reply, ctx.list(operands.required()?)?.len() as u64)
 }
 
 fn lindex(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (list, position) = (ctx.list(operands.required()?)?, operands.required()?);
     let resolved = if list.is_empty() { None } else { resolved(integer(position)?, list.len()) };
-    write_optional(reply, resolved.and_then(|resolved| list.at(resolved)));
-    Ok(())
+    reply_optional(reply, resolved.and_then(|resolved| list.at(resolved)))
 }
 
 fn lrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -73,33 +64,26 @@ fn lset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     if length == 0 {
         return Err(CommandError::NoSuchKey);
     }
-    let resolved =
-        resolved(integer(position)?, length).ok_or_else(|| CommandError::invalid("index out of range"))?;
+    let resolved = resolved(integer(position)?, length).ok_or_else(|| invalid("index out of range"))?;
     ctx.update_list(key, |list| list.replace(resolved, element))?;
     ctx.notify(Classes::LIST, "lset", key);
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn linsert(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, side) = (operands.required()?, operands.required()?);
     let (pivot, element) = (operands.required()?, operands.required()?);
-    let offset = match side {
-        _ if is(side, "AFTER") => 1,
-        _ if is(side, "BEFORE") => 0,
-        _ => return Err(CommandError::Syntax),
-    };
+    let offset = keyword(side, [("BEFORE", 0), ("AFTER", 1)]).ok_or(CommandError::Syntax)?;
     let list = ctx.list(key)?;
     let found = list.iter().position(|element| element == pivot);
     charge_search(ctx, found.unwrap_or(list.len()), pivot.len());
     let Some(resolved) = found else {
-        write::integer(reply, if list.is_empty() { 0 } else { -1 });
-        return Ok(());
+        return reply_integer(reply, if list.is_empty() { 0 } else { -1 });
     };
     let length = list.len() + 1;
     ctx.update_list(key, |list| list.insert(resolved + offset, element))?;
     ctx.notify(Classes::LIST, "linsert", key);
-    write::count(reply, length as u64);
-    Ok(())
+    reply_count(reply, length as u64)
 }
 
 /// The positions of matching elements, searching from one end: skips `skipped` matches, returns at most
@@ -135,7 +119,7 @@ fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         if is(option, "RANK") {
             rank = negatable(argument)?;
             if rank == 0 {
-                return Err(CommandError::invalid(
+                return Err(invalid(
                     "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative \
                      to start from the end of the list",
                 ));
@@ -148,20 +132,17 @@ fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
             return Err(CommandError::Syntax);
         }
     }
-    let or_unlimited = |limit: usize| if limit == 0 { usize::MAX } else { limit };
+
     let from = if rank < 0 { End::Right } else { End::Left };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let limits = (skipped, count.map_or(1, or_unlimited), or_unlimited(max));
     let found = find(ctx, ctx.list(key)?, element, from, limits);
-    if count.is_some() {
-        write::array(reply, found.len());
-        found.iter().for_each(|resolved| write::count(reply, *resolved as u64));
-    } else {
-        match found.first() {
-            Some(resolved) => write::count(reply, *resolved as u64),
-            None => write::null(reply),
-        }
+    if count.is_none() {
+        let Some(position) = found.first() else { return reply_null(reply) };
+        return reply_count(reply, *position as u64);
     }
+    write::array(reply, found.len());
+    found.iter().for_each(|resolved| write::count(reply, *resolved as u64));
     Ok(())
 }
 
@@ -169,8 +150,7 @@ fn lrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let key = operands.required()?;
     let (count, element) = (negatable(operands.required()?)?, operands.required()?);
     let from = if count < 0 { End::Right } else { End::Left };
-    let wanted =
-        if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    let wanted = or_unlimited(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
     let mut found = find(ctx, ctx.list(key)?, element, from, (0, wanted, usize::MAX));
     write::count(reply, found.len() as u64);
     if found.is_empty() {
@@ -190,5 +170,5 @@ fn ltrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         let kept = resolved_range(first, last, length);
         remove_elements(ctx, key, &[0..kept.start, kept.end..length], "ltrim")?;
     }
-    ok(reply)
+    reply_ok(reply)
 }

@@ -2,17 +2,10 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::shared::{charge_work, remove_elements, write_elements};
-use crate::{
-    commands::common::{at_least, check_timeout, multi_pop, write_optional},
-    exec::{Classes, Context, Timeout, operations, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::list::End,
-};
+use crate::commands::prelude::*;
+use crate::exec::Timeout;
+use crate::types::End;
 
 operations! {
     group = "list";
@@ -61,7 +54,7 @@ fn push_elements<'a>(
     key: &[u8],
     end: End,
     elements: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<usize, CommandError> {
+) -> Outcome<usize> {
     let (work, length) = ctx.update_list(key, |list| (list.push(end, elements), list.view().len()))?;
     charge_work(ctx, work);
     ctx.notify(Classes::LIST, if end == End::Left { "lpush" } else { "rpush" }, key);
@@ -86,8 +79,7 @@ fn push(
     let key = operands.required()?;
     let is_missing = ctx.list(key)?.is_empty();
     let length = if is_missing && !may_create { 0 } else { push_elements(ctx, key, end, operands)? };
-    write::count(reply, length as u64);
-    Ok(())
+    reply_count(reply, length as u64)
 }
 
 fn lpush(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -118,10 +110,9 @@ fn pop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, 
         write_optional(reply, list.at(positions.start));
         return pop_range(ctx, key, end, positions);
     };
-    let count = at_least(0, count, "value is out of range, must be positive")?;
+    let count = pop_count(count)?;
     if ctx.list(key)?.is_empty() {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     }
     pop_several(ctx, key, end, count, reply)
 }
@@ -145,7 +136,7 @@ fn pop_several(ctx: &mut Context<'_>, key: &[u8], end: End, count: usize, reply:
 fn first_with_elements<'a>(
     ctx: &Context<'_>,
     keys: impl IntoIterator<Item = &'a [u8]>,
-) -> Result<Option<&'a [u8]>, CommandError> {
+) -> Outcome<Option<&'a [u8]>> {
     for key in keys {
         if !ctx.list(key)?.is_empty() {
             return Ok(Some(key));
@@ -161,8 +152,7 @@ fn lmpop(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) ->
 
 fn pop_first(ctx: &mut Context<'_>, keys: &[&[u8]], end: End, count: usize, reply: &mut BytesMut) -> Outcome {
     let Some(key) = first_with_elements(ctx, keys.iter().copied())? else {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     };
     write::array(reply, 2);
     write::bulk(reply, key);
@@ -180,10 +170,7 @@ fn blmpop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 fn pop_blocking(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut, end: End) -> Outcome {
     let mut keys: Vec<&[u8]> = operands.collect();
     check_timeout(ctx, keys.pop().unwrap_or_default())?;
-    let Some(key) = first_with_elements(ctx, keys)? else {
-        write::null_array(reply);
-        return Ok(());
-    };
+    let Some(key) = first_with_elements(ctx, keys)? else { return reply_null_array(reply) };
     let list = ctx.list(key)?;
     let positions = end.positions(list.len(), 1);
     write::array(reply, 2);
@@ -211,9 +198,7 @@ fn move_element(
     let position = from.positions(list.len(), 1).start;
     let element = list.at(position).map(<[u8]>::to_vec);
     write_optional(reply, element.as_deref());
-    let Some(element) = element else {
-        return Ok(());
-    };
+    let Some(element) = element else { return Ok(()) };
     // Push before popping, so that rotating a list of one element keeps the key and its TTL.
     push_elements(ctx, target, to, [&element[..]].into_iter())?;
     let positions = from.positions(ctx.list(source)?.len(), 1);
@@ -221,7 +206,7 @@ fn move_element(
 }
 
 /// Parses the keys and the ends of `LMOVE`.
-fn parse_move<'a>(operands: &mut Operands<'a>) -> Result<([&'a [u8]; 2], [End; 2]), CommandError> {
+fn parse_move<'a>(operands: &mut Operands<'a>) -> Outcome<([&'a [u8]; 2], [End; 2])> {
     let keys = [operands.required()?, operands.required()?];
     Ok((keys, [parse_end(operands.required()?)?, parse_end(operands.required()?)?]))
 }
@@ -248,10 +233,6 @@ fn brpoplpush(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
     move_element(ctx, keys, [End::Right, End::Left], reply)
 }
 
-fn parse_end(word: &[u8]) -> Result<End, CommandError> {
-    match word {
-        _ if is(word, "LEFT") => Ok(End::Left),
-        _ if is(word, "RIGHT") => Ok(End::Right),
-        _ => Err(CommandError::Syntax),
-    }
+fn parse_end(word: &[u8]) -> Outcome<End> {
+    keyword(word, [("LEFT", End::Left), ("RIGHT", End::Right)]).ok_or(CommandError::Syntax)
 }

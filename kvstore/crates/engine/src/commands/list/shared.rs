@@ -2,14 +2,9 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-use kvstore_resp::write;
-
-use crate::{
-    exec::{Classes, Context, cost},
-    spec::{CommandError, MAX_REPLY_BYTES, Outcome},
-    types::list::{End, List, Work},
-};
+use crate::commands::prelude::*;
+use crate::spec::MAX_REPLY_BYTES;
+use crate::types::{End, List, Work};
 
 /// The estimated RESP overhead of an element.
 const FRAME_BYTES: usize = 6;
@@ -31,7 +26,7 @@ pub(super) fn write_elements(
     let bytes: usize = list.range(positions.clone()).map(|element| element.len() + FRAME_BYTES).sum();
     charge_search(ctx, positions.len(), 0);
     if bytes > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the elements have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer at once"
         )));
     }
@@ -51,12 +46,10 @@ pub(super) fn remove_elements(
     positions: &[Range<usize>],
     event: &'static str,
 ) -> Outcome {
-    let (work, is_empty) = ctx.update_list(key, |list| (list.remove(positions), list.view().is_empty()))?;
+    let work = ctx.update_list(key, |list| list.remove(positions))?;
     charge_work(ctx, work);
     ctx.notify(Classes::LIST, event, key);
-    if is_empty {
-        ctx.notify(Classes::GENERIC, "del", key);
-    }
+    ctx.notify_if_deleted(key);
     Ok(())
 }
 

@@ -1,22 +1,8 @@
 //! Commands that add, remove and look up members.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
 use super::reply::write_members;
-use crate::{
-    commands::common::{
-        MemberScan, negatable, sample_positions, set_scores, take_options, write_optional, write_page,
-        write_score,
-    },
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::{
-        float,
-        zset::{SCORE_BYTES, SortedSet},
-    },
-};
+use crate::commands::prelude::*;
+use crate::types::{SCORE_BYTES, SortedSet, float};
 
 operations! {
     group = "sorted-set";
@@ -66,13 +52,13 @@ fn add(
         return Err(CommandError::Syntax);
     }
     if has("NX") && has("XX") {
-        return Err(CommandError::invalid("XX and NX options at the same time are not compatible"));
+        return Err(invalid("XX and NX options at the same time are not compatible"));
     }
     if ["GT", "LT", "NX"].into_iter().filter(|option| has(option)).count() > 1 {
-        return Err(CommandError::invalid("GT, LT, and/or NX options at the same time are not compatible"));
+        return Err(invalid("GT, LT, and/or NX options at the same time are not compatible"));
     }
     if has("INCR") && count > 2 {
-        return Err(CommandError::invalid("INCR option supports a single increment-element pair"));
+        return Err(invalid("INCR option supports a single increment-element pair"));
     }
     let mut members = Vec::new();
     while let (Some(score), Some(member)) = (operands.next(), operands.next()) {
@@ -89,13 +75,11 @@ fn zrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         ctx.notify(Classes::ZSET, "zrem", key);
         ctx.notify_if_deleted(key);
     }
-    write::count(reply, removed as u64);
-    Ok(())
+    reply_count(reply, removed as u64)
 }
 
 fn zcard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::count(reply, ctx.zset(operands.required()?)?.len() as u64);
-    Ok(())
+    reply_count(reply, ctx.zset(operands.required()?)?.len() as u64)
 }
 
 fn zscore(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -136,19 +120,16 @@ fn reply_rank(
         return Err(CommandError::Syntax);
     }
     let zset = ctx.zset(key)?;
-    match (zset.rank(member), option) {
-        (None, None) => write::null(reply),
-        (None, Some(_)) => write::null_array(reply),
-        (Some((rank, score)), option) => {
-            if option.is_some() {
-                write::array(reply, 2);
-            }
-            write::count(reply, convert(rank, zset.len()) as u64);
-            if option.is_some() {
-                write::double(reply, score);
-            }
-        }
+    let Some((rank, score)) = zset.rank(member) else {
+        return if option.is_some() { reply_null_array(reply) } else { reply_null(reply) };
+    };
+    let rank = convert(rank, zset.len()) as u64;
+    if option.is_none() {
+        return reply_count(reply, rank);
     }
+    write::array(reply, 2);
+    write::count(reply, rank);
+    write::double(reply, score);
     Ok(())
 }
 
@@ -170,15 +151,14 @@ fn zrandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let (key, wanted, option) = (operands.required()?, operands.next(), operands.next());
     let Some(wanted) = wanted else {
         let zset = ctx.zset(key)?;
-        write_optional(reply, zset.at(ctx.random_below(zset.len())).map(|(member, _)| member));
-        return Ok(());
+        return reply_optional(reply, zset.at(ctx.random_below(zset.len())).map(|(member, _)| member));
     };
     let wanted = negatable(wanted)?;
     if operands.next().is_some() || option.is_some_and(|option| !is(option, "WITHSCORES")) {
         return Err(CommandError::Syntax);
     }
     if option.is_some() && wanted.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(CommandError::invalid("value is out of range"));
+        return Err(invalid("value is out of range"));
     }
     let zset = ctx.zset(key)?;
     let chosen = sample_positions(ctx, zset.len(), wanted)?;

@@ -2,21 +2,9 @@
 
 use std::collections::HashMap;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
 use super::reply::write_members;
-use crate::{
-    commands::common::{build_zset, integer},
-    exec::{Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::{
-        float,
-        set::Set,
-        zset::{Scored, SortedSet},
-    },
-};
+use crate::commands::prelude::*;
+use crate::types::{Scored, Set, SortedSet, float};
 
 operations! {
     group = "sorted-set";
@@ -48,7 +36,7 @@ enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    fn find(ctx: &'a Context<'_>, key: &[u8]) -> Result<Self, CommandError> {
+    fn find(ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Self> {
         match ctx.get(key) {
             Some(record) if record.kind() == Kind::Set => Ok(Self::Plain(Set::of(record.tables()))),
             _ => ctx.zset(key).map(Self::Scored),
@@ -97,20 +85,9 @@ impl Aggregate {
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
             Self::Sum => number_or_zero(one + other),
-            Self::Min => {
-                if other < one {
-                    other
-                } else {
-                    one
-                }
-            }
-            Self::Max => {
-                if other > one {
-                    other
-                } else {
-                    one
-                }
-            }
+            Self::Min if other < one => other,
+            Self::Max if other > one => other,
+            Self::Min | Self::Max => one,
         }
     }
 }
@@ -151,17 +128,16 @@ impl<'a> Request<'a> {
         combination: Combination,
         output: Output,
         command: &str,
-    ) -> Result<Self, CommandError> {
+    ) -> Outcome<Self> {
         let count = integer(operands.required()?)?;
         let count = usize::try_from(count).ok().filter(|count| *count > 0);
-        let count = count.ok_or_else(|| {
-            CommandError::invalid(format!("at least 1 input key is needed for '{command}' command"))
-        })?;
+        let count = count
+            .ok_or_else(|| invalid(format!("at least 1 input key is needed for '{command}' command")))?;
         if operands.clone().nth(count - 1).is_none() {
             return Err(CommandError::Syntax);
         }
         let sources = operands.by_ref().take(count).map(|key| Ok((Source::find(ctx, key)?, 1.0)));
-        let sources = sources.collect::<Result<_, CommandError>>()?;
+        let sources = sources.collect::<Outcome<_>>()?;
         let mut found =
             Self { combination, sources, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
         let has_scores = combination != Combination::Difference && output != Output::Count;
@@ -171,20 +147,15 @@ impl<'a> Request<'a> {
             } else if is(option, "WEIGHTS") && has_scores && operands.clone().nth(count - 1).is_some() {
                 for (source, weight) in found.sources.iter_mut().zip(operands.by_ref().take(count)) {
                     let weight = float::parse(weight);
-                    source.1 = weight.ok_or_else(|| CommandError::invalid("weight value is not a float"))?;
+                    source.1 = weight.ok_or_else(|| invalid("weight value is not a float"))?;
                 }
             } else if is(option, "AGGREGATE") && has_scores {
-                found.aggregate = match operands.next().ok_or(CommandError::Syntax)? {
-                    name if is(name, "SUM") => Aggregate::Sum,
-                    name if is(name, "MIN") => Aggregate::Min,
-                    name if is(name, "MAX") => Aggregate::Max,
-                    _ => return Err(CommandError::Syntax),
-                };
+                let known = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+                found.aggregate =
+                    operands.next().and_then(|name| keyword(name, known)).ok_or(CommandError::Syntax)?;
             } else if is(option, "LIMIT") && output == Output::Count {
-                let limit = number::integer(operands.next().ok_or(CommandError::Syntax)?);
-                let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-                let limit = limit.ok_or_else(|| CommandError::invalid("LIMIT can't be negative"))?;
-                found.limit = if limit == 0 { usize::MAX } else { limit };
+                let limit = operands.next().ok_or(CommandError::Syntax)?;
+                found.limit = or_unlimited(at_least(0, limit, "LIMIT can't be negative")?);
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -193,7 +164,7 @@ impl<'a> Request<'a> {
     }
 
     /// The members of the result, ordered by score.
-    fn members(mut self, ctx: &Context<'_>) -> Result<Vec<Scored<'a>>, CommandError> {
+    fn members(mut self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
         if self.combination != Combination::Difference {
             // Look up the members of the smallest input in the others. This order also affects floating-point
             // sums.
@@ -207,7 +178,7 @@ impl<'a> Request<'a> {
         Ok(found)
     }
 
-    fn union(&self, ctx: &Context<'_>) -> Result<Vec<Scored<'a>>, CommandError> {
+    fn union(&self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
         ctx.try_charge(cost::ZSET_UNION_MEMBER, self.sources.iter().map(|(source, _)| source.len()).sum())?;
         ctx.try_charge(cost::MEMBER_BYTES, self.sources.iter().map(|(source, _)| source.bytes()).sum())?;
         let mut found = HashMap::new();
@@ -223,10 +194,8 @@ impl<'a> Request<'a> {
     }
 
     /// The intersection or difference: the members of the first input that all or none of the others contain.
-    fn selection(&self, ctx: &Context<'_>) -> Result<Vec<Scored<'a>>, CommandError> {
-        let Some(((first, weight), others)) = self.sources.split_first() else {
-            return Ok(Vec::new());
-        };
+    fn selection(&self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
+        let Some(((first, weight), others)) = self.sources.split_first() else { return Ok(Vec::new()) };
         ctx.try_charge(cost::MEMBER_LOOKUP, first.len().saturating_mul(others.len() + 1))?;
         ctx.try_charge(cost::MEMBER_BYTES, first.bytes().saturating_mul(others.len() + 1))?;
         let chosen = |(member, score): Scored<'a>| {
@@ -272,8 +241,7 @@ fn zdiff(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 
 fn zintercard(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = Request::parse(ctx, operands, Combination::Intersection, Output::Count, "zintercard")?;
-    write::count(reply, request.members(ctx)?.len() as u64);
-    Ok(())
+    reply_count(reply, request.members(ctx)?.len() as u64)
 }
 
 fn store(
@@ -288,8 +256,7 @@ fn store(
     let count = members.len();
     let tables = build_zset(ctx, count, members.iter().copied())?;
     ctx.replace(destination, Kind::Zset, tables, command);
-    write::count(reply, count as u64);
-    Ok(())
+    reply_count(reply, count as u64)
 }
 
 fn zunionstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -1,16 +1,9 @@
 //! Commands that remove the members with the lowest or highest scores.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::reply::write_scored;
-use crate::{
-    commands::common::{at_least, check_reply_size, check_timeout, multi_pop},
-    exec::{Classes, Context, Timeout, cost, operations, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::zset::Scored,
-};
+use crate::commands::prelude::*;
+use crate::exec::Timeout;
+use crate::types::Scored;
 
 operations! {
     group = "sorted-set";
@@ -40,12 +33,8 @@ enum End {
 }
 
 impl End {
-    fn parse(word: &[u8]) -> Result<Self, CommandError> {
-        match word {
-            _ if is(word, "MIN") => Ok(Self::Min),
-            _ if is(word, "MAX") => Ok(Self::Max),
-            _ => Err(CommandError::Syntax),
-        }
+    fn parse(word: &[u8]) -> Outcome<Self> {
+        keyword(word, [("MIN", Self::Min), ("MAX", Self::Max)]).ok_or(CommandError::Syntax)
     }
 }
 
@@ -62,10 +51,7 @@ fn pop(ctx: &mut Context<'_>, mut operands: Operands<'_>, end: End, reply: &mut 
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }
-    let count = match wanted {
-        Some(wanted) => at_least(0, wanted, "value is out of range, must be positive")?,
-        None => 1,
-    };
+    let count = wanted.map_or(Ok(1), pop_count)?;
     let popped = popped(ctx, key, end, count)?;
     if wanted.is_some() {
         write::pairs(reply, popped.len());
@@ -84,8 +70,7 @@ fn zmpop(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) ->
 /// Pops from the first key that exists, and replies with that key and the members.
 fn pop_first(ctx: &mut Context<'_>, keys: &[&[u8]], end: End, count: usize, reply: &mut BytesMut) -> Outcome {
     let Some(key) = keys.iter().find(|key| ctx.get(key).is_some()) else {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     };
     let popped = popped(ctx, key, end, count)?;
     write::array(reply, 2);
@@ -99,12 +84,7 @@ fn pop_first(ctx: &mut Context<'_>, keys: &[&[u8]], end: End, count: usize, repl
 }
 
 /// Removes up to `count` members from one end and returns them, outermost first.
-fn popped(
-    ctx: &mut Context<'_>,
-    key: &[u8],
-    end: End,
-    count: usize,
-) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
+fn popped(ctx: &mut Context<'_>, key: &[u8], end: End, count: usize) -> Outcome<Vec<(Vec<u8>, f64)>> {
     let zset = ctx.zset(key)?;
     let len = zset.len();
     let count = count.min(len);
@@ -143,8 +123,7 @@ fn pop_one(ctx: &mut Context<'_>, operands: Operands<'_>, end: End, reply: &mut 
     let mut keys: Vec<&[u8]> = operands.collect();
     check_timeout(ctx, keys.pop().unwrap_or_default())?;
     let Some(key) = keys.into_iter().find(|key| ctx.get(key).is_some()) else {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     };
     let popped = popped(ctx, key, end, 1)?;
     write::array(reply, 1 + 2 * popped.len());

@@ -3,19 +3,8 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    commands::common::{build_zset, check_reply_size, integer},
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::{
-        float,
-        zset::{Scored, SortedSet},
-    },
-};
+use crate::commands::prelude::*;
+use crate::types::{Scored, SortedSet, float};
 
 operations! {
     group = "sorted-set";
@@ -80,12 +69,9 @@ enum Bounds<'a> {
 }
 
 impl<'a> Bounds<'a> {
-    fn parse(by: By, first: &'a [u8], last: &'a [u8]) -> Result<Self, CommandError> {
+    fn parse(by: By, first: &'a [u8], last: &'a [u8]) -> Outcome<Self> {
         Ok(match by {
-            By::Rank => {
-                let rank = |text| integer(text);
-                Self::Ranks(rank(first)?, rank(last)?)
-            }
+            By::Rank => Self::Ranks(integer(first)?, integer(last)?),
             By::Score => Self::Scores(score(first)?, score(last)?),
             By::Name => Self::Names(name(first)?, name(last)?),
         })
@@ -115,19 +101,19 @@ impl<'a> Bounds<'a> {
     }
 }
 
-fn score(text: &[u8]) -> Result<Bound<f64>, CommandError> {
+fn score(text: &[u8]) -> Outcome<Bound<f64>> {
     let (text, is_exclusive) = text.strip_prefix(b"(").map_or((text, false), |text| (text, true));
-    let at = float::parse_end(text).ok_or_else(|| CommandError::invalid("min or max is not a float"))?;
+    let at = float::parse_end(text).ok_or_else(|| invalid("min or max is not a float"))?;
     Ok(Bound { at, is_exclusive })
 }
 
-fn name(text: &[u8]) -> Result<Bound<Name<'_>>, CommandError> {
+fn name(text: &[u8]) -> Outcome<Bound<Name<'_>>> {
     let (at, is_exclusive) = match text {
         b"-" => (Name::Min, false),
         b"+" => (Name::Max, false),
         [b'[', name @ ..] => (Name::Is(name), false),
         [b'(', name @ ..] => (Name::Is(name), true),
-        _ => return Err(CommandError::invalid("min or max not valid string range item")),
+        _ => return Err(invalid("min or max not valid string range item")),
     };
     Ok(Bound { at, is_exclusive })
 }
@@ -151,7 +137,7 @@ impl<'a> Query<'a> {
         mut by: Option<By>,
         mut is_reversed: Option<bool>,
         is_stored: bool,
-    ) -> Result<Self, CommandError> {
+    ) -> Outcome<Self> {
         let (mut first, mut last) = (operands.required()?, operands.required()?);
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
         while let Some(option) = operands.next() {
@@ -172,14 +158,12 @@ impl<'a> Query<'a> {
         }
         let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or_default());
         if limit != -1 && by == By::Rank {
-            return Err(CommandError::invalid(
+            return Err(invalid(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
         if with_scores && by == By::Name {
-            return Err(CommandError::invalid(
-                "syntax error, WITHSCORES not supported in combination with BYLEX",
-            ));
+            return Err(invalid("syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         if is_reversed && by != By::Rank {
             (first, last) = (last, first);
@@ -276,15 +260,13 @@ fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
     let count = ranks.len();
     let tables = build_zset(ctx, count, zset.range(ranks))?;
     ctx.replace(destination, Kind::Zset, tables, "zrangestore");
-    write::count(reply, count as u64);
-    Ok(())
+    reply_count(reply, count as u64)
 }
 
 fn count(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, by: By) -> Outcome {
     let key = operands.required()?;
     let bounds = Bounds::parse(by, operands.required()?, operands.required()?)?;
-    write::count(reply, bounds.ranks(ctx.zset(key)?).len() as u64);
-    Ok(())
+    reply_count(reply, bounds.ranks(ctx.zset(key)?).len() as u64)
 }
 
 fn zcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -313,8 +295,7 @@ fn remove(
         ctx.notify(Classes::ZSET, event, key);
         ctx.notify_if_deleted(key);
     }
-    write::count(reply, count as u64);
-    Ok(())
+    reply_count(reply, count as u64)
 }
 
 fn zremrangebyrank(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

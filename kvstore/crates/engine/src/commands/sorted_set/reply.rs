@@ -1,9 +1,7 @@
 //! Replies with members and scores.
 
-use bytes::BytesMut;
-use kvstore_resp::write;
-
-use crate::{commands::common::check_reply_size, exec::Context, spec::Outcome, types::zset::Scored};
+use crate::commands::prelude::*;
+use crate::types::Scored;
 
 /// Writes members, each with its score.
 pub(super) fn write_scored<'a>(reply: &mut BytesMut, members: impl Iterator<Item = Scored<'a>>) {

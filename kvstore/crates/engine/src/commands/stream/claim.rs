@@ -1,16 +1,10 @@
 //! Commands that transfer pending entries to another consumer.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
-
 use super::shared::{
     charge_entries, exact_id, find_group, find_or_create_consumer, first_id, write_entry, write_id,
 };
-use crate::{
-    exec::{Classes, Context, cost, operations, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    types::stream::{Consumer, Delivery, Id, Pending},
-};
+use crate::commands::prelude::*;
+use crate::types::{Consumer, Delivery, Id, Pending};
 
 operations! {
     group = "stream";
@@ -23,11 +17,9 @@ operations! {
 }
 
 /// Parses `min-idle-time`.
-fn min_idle(text: &[u8], command: &str) -> Result<u64, CommandError> {
-    let idle = number::integer(text);
-    let idle =
-        idle.ok_or_else(|| CommandError::invalid(format!("Invalid min-idle-time argument for {command}")))?;
-    Ok(u64::try_from(idle).unwrap_or_default())
+fn min_idle(text: &[u8], command: &str) -> Outcome<u64> {
+    let idle = number::integer(text).map(|idle| idle.max(0) as u64);
+    idle.ok_or_else(|| invalid(format!("Invalid min-idle-time argument for {command}")))
 }
 
 /// The options of `XCLAIM`.
@@ -46,11 +38,7 @@ struct Claim {
 }
 
 impl Claim {
-    fn parse<'a>(
-        options: impl Iterator<Item = &'a [u8]>,
-        min_idle: u64,
-        now: u64,
-    ) -> Result<Self, CommandError> {
+    fn parse<'a>(options: impl Iterator<Item = &'a [u8]>, min_idle: u64, now: u64) -> Outcome<Self> {
         let mut found = Self { min_idle, at: now, ..Self::default() };
         let mut options = options.peekable();
         while let Some(option) = options.next() {
@@ -66,9 +54,8 @@ impl Claim {
                     found.last = exact_id(argument, 0)?;
                     continue;
                 }
-                let number = number::integer(argument).ok_or_else(|| {
-                    CommandError::invalid(format!("Invalid {known} option argument for XCLAIM"))
-                })?;
+                let number = number::integer(argument)
+                    .ok_or_else(|| invalid(format!("Invalid {known} option argument for XCLAIM")))?;
                 // A time in the future comes from a client whose clock is ahead.
                 let past = |time: i64| u64::try_from(time).ok().filter(|time| *time <= now).unwrap_or(now);
                 match known {
@@ -78,7 +65,7 @@ impl Claim {
                 }
             } else {
                 let option = String::from_utf8_lossy(option);
-                return Err(CommandError::invalid(format!("Unrecognized XCLAIM option '{option}'")));
+                return Err(invalid(format!("Unrecognized XCLAIM option '{option}'")));
             }
         }
         Ok(found)
@@ -161,7 +148,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
             && let Some(count) = operands.next()
         {
             let count = number::integer(count).filter(|count| (1..=i64::MAX / 16).contains(count));
-            max = count.ok_or_else(|| CommandError::invalid("COUNT must be > 0"))? as usize;
+            max = count.ok_or_else(|| invalid("COUNT must be > 0"))? as usize;
         } else {
             return Err(CommandError::Syntax);
         }

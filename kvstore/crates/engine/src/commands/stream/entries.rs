@@ -1,18 +1,11 @@
 //! Commands that add, remove and read entries.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::shared::{
-    ReadRequest, charge_entries, exact_id, first_id, invalid_id, last_id, write_entry, write_id,
+    ReadRequest, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id, write_entry, write_id,
 };
-use crate::{
-    commands::common::{integer, ok},
-    exec::{Classes, Context, Timeout, cost, operations, reads, writes},
-    spec::{CommandError, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::stream::{Id, Stream, encode_fields, unsigned},
-};
+use crate::commands::prelude::*;
+use crate::exec::Timeout;
+use crate::types::{Id, Stream, encode_fields, unsigned};
 
 operations! {
     group = "stream";
@@ -52,7 +45,7 @@ enum NewId {
 }
 
 impl NewId {
-    fn parse(text: &[u8]) -> Result<Self, CommandError> {
+    fn parse(text: &[u8]) -> Outcome<Self> {
         match text {
             b"*" => Ok(Self::Next),
             [millis @ .., b'-', b'*'] => unsigned(millis).map(Self::NextOf).ok_or_else(invalid_id),
@@ -61,11 +54,7 @@ impl NewId {
     }
 
     /// The resulting ID, or `None` if it would not be greater than `last`.
-    fn after(
-        self,
-        last: Id,
-        now: impl FnOnce() -> Result<u64, CommandError>,
-    ) -> Result<Option<Id>, CommandError> {
+    fn after(self, last: Id, now: impl FnOnce() -> Outcome<u64>) -> Outcome<Option<Id>> {
         let next = last.next();
         let id = match self {
             Self::Next => Some(Id::new(now()?, 0)).max(next),
@@ -104,7 +93,7 @@ struct Options {
 
 impl Options {
     /// Parses the options and, for `XADD`, the ID that follows them.
-    fn parse(operands: &mut Operands<'_>, adds: bool) -> Result<(Self, Option<NewId>), CommandError> {
+    fn parse(operands: &mut Operands<'_>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
         let (mut found, mut id) = (Self::default(), None);
         while let Some(option) = operands.next() {
             let has_argument = operands.clone().next().is_some();
@@ -112,8 +101,7 @@ impl Options {
                 found.threshold = Some(found.parse_threshold(is(option, "MAXLEN"), operands)?);
             } else if has_argument && is(option, "LIMIT") {
                 let limit = usize::try_from(integer(operands.required()?)?);
-                found.limit =
-                    Some(limit.map_err(|_| CommandError::invalid("The LIMIT argument must be >= 0."))?);
+                found.limit = Some(limit.map_err(|_| invalid("The LIMIT argument must be >= 0."))?);
             } else if adds && is(option, "NOMKSTREAM") {
                 found.no_mkstream = true;
             } else if adds {
@@ -123,7 +111,7 @@ impl Options {
                 return Err(CommandError::Syntax);
             }
         }
-        let fail = |message| Err(CommandError::invalid(message));
+        let fail = |message| Err(invalid(message));
         match found.threshold {
             None if found.limit.unwrap_or_default() > 0 => {
                 fail("syntax error, LIMIT cannot be used without specifying a trimming strategy")
@@ -136,13 +124,9 @@ impl Options {
         }
     }
 
-    fn parse_threshold(
-        &mut self,
-        is_length: bool,
-        operands: &mut Operands<'_>,
-    ) -> Result<Threshold, CommandError> {
+    fn parse_threshold(&mut self, is_length: bool, operands: &mut Operands<'_>) -> Outcome<Threshold> {
         if self.threshold.is_some() {
-            return Err(CommandError::invalid(
+            return Err(invalid(
                 "syntax error, MAXLEN and MINID options at the same time are not compatible",
             ));
         }
@@ -159,7 +143,7 @@ impl Options {
             return exact_id(threshold, 0).map(Threshold::Id);
         }
         let length = usize::try_from(integer(threshold)?);
-        length.map(Threshold::Length).map_err(|_| CommandError::invalid("The MAXLEN argument must be >= 0."))
+        length.map(Threshold::Length).map_err(|_| invalid("The MAXLEN argument must be >= 0."))
     }
 
     /// The number of entries to trim.
@@ -170,10 +154,7 @@ impl Options {
             Some(Threshold::Length(length)) => entries.saturating_sub(length),
             Some(Threshold::Id(id)) => stream.before(id),
         };
-        let limit = match self.limit.unwrap_or(DEFAULT_LIMIT) {
-            0 => usize::MAX,
-            limit => limit,
-        };
+        let limit = or_unlimited(self.limit.unwrap_or(DEFAULT_LIMIT));
         if !self.is_approximate || old == entries && old <= limit {
             return old;
         }
@@ -189,27 +170,22 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         return Err(CommandError::WrongArity("xadd".into()));
     };
     if matches!(new, NewId::Is(Id::MIN)) {
-        return Err(CommandError::invalid("The ID specified in XADD must be greater than 0-0"));
+        return Err(invalid("The ID specified in XADD must be greater than 0-0"));
     }
     let stream = ctx.stream(key)?;
     if stream.is_none() && options.no_mkstream {
-        write::null(reply);
-        return Ok(());
+        return reply_null(reply);
     }
     let last = stream.unwrap_or_default().metadata().last;
     if last == Id::MAX {
-        return Err(CommandError::invalid(
-            "The stream has exhausted the last possible ID, unable to add more items",
-        ));
+        return Err(invalid("The stream has exhausted the last possible ID, unable to add more items"));
     }
     let id = new.after(last, || ctx.time())?.ok_or_else(|| {
-        CommandError::invalid("The ID specified in XADD is equal or smaller than the target stream top item")
+        invalid("The ID specified in XADD is equal or smaller than the target stream top item")
     })?;
     let entry = encode_fields(operands);
     if ctx.is_metered() && entry.len() > MAX_ENTRY_BYTES {
-        return Err(CommandError::invalid(format!(
-            "an entry of a stream has at most {MAX_ENTRY_BYTES} bytes"
-        )));
+        return Err(invalid(format!("an entry of a stream has at most {MAX_ENTRY_BYTES} bytes")));
     }
     let removed = ctx.update_stream(key, |writer| {
         writer.add_entry(id, &entry);
@@ -233,20 +209,13 @@ fn xtrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         ctx.update_stream(key, |writer| writer.trim(removed))?;
         ctx.notify(Classes::STREAM, "xtrim", key);
     }
-    write::count(reply, removed as u64);
-    Ok(())
+    reply_count(reply, removed as u64)
 }
 
 fn xdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let Some(stream) = ctx.stream(key)? else {
-        write::integer(reply, 0);
-        return Ok(());
-    };
-    let ids = operands.map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let mut ids: Vec<_> = ids.into_iter().filter(|id| stream.entry(*id).is_some()).collect();
-    ids.sort_unstable();
-    ids.dedup();
+    let Some(stream) = ctx.stream(key)? else { return reply_integer(reply, 0) };
+    let ids = existing_ids(operands, |id| stream.entry(id).is_some())?;
     if let Some(greatest) = ids.last() {
         ctx.try_charge(cost::STREAM_WRITE, ids.len())?;
         ctx.update_stream(key, |writer| {
@@ -257,14 +226,12 @@ fn xdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         })?;
         ctx.notify(Classes::STREAM, "xdel", key);
     }
-    write::count(reply, ids.len() as u64);
-    Ok(())
+    reply_count(reply, ids.len() as u64)
 }
 
 fn xlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let stream = ctx.stream(operands.required()?)?.unwrap_or_default();
-    write::count(reply, stream.entries().len() as u64);
-    Ok(())
+    reply_count(reply, stream.entries().len() as u64)
 }
 
 fn xlast(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -297,8 +264,7 @@ fn range(ctx: &Context<'_>, mut operands: Operands<'_>, is_reversed: bool, reply
         return Ok(());
     };
     if max == 0 {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     }
     let (from, upto) = (stream.before(first), stream.up_to(last));
     let count = upto.saturating_sub(from).min(max);
@@ -324,7 +290,7 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
             // `+` includes the last entry.
             b"+" => stream.last_id().previous().unwrap_or_default(),
             b">" => {
-                return Err(CommandError::invalid(
+                return Err(invalid(
                     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 ));
             }
@@ -337,8 +303,7 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
     }
     charge_entries(ctx, found.iter().flat_map(|(_, entries)| entries.clone()))?;
     if found.is_empty() {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     }
     write::lists(reply, found.len());
     for (key, entries) in found {
@@ -352,14 +317,12 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, last) = (operands.required()?, exact_id(operands.required()?, 0)?);
     let (mut added, mut deleted) = (None, Id::MIN);
-    let fail = |message| Err(CommandError::invalid(message));
+    let fail = |message| Err(invalid(message));
     while let Some(option) = operands.next() {
         let argument = operands.next().ok_or(CommandError::Syntax)?;
         if is(option, "ENTRIESADDED") {
-            added = Some(u64::try_from(integer(argument)?));
-            if added.is_some_and(|added| added.is_err()) {
-                return fail("entries_added must be positive");
-            }
+            let count = u64::try_from(integer(argument)?);
+            added = Some(count.map_err(|_| invalid("entries_added must be positive"))?);
         } else if is(option, "MAXDELETEDID") {
             deleted = exact_id(argument, 0)?;
             if last < deleted {
@@ -369,7 +332,7 @@ fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
             return Err(CommandError::Syntax);
         }
     }
-    let added = added.and_then(Result::ok);
+
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
     let (mut metadata, entries) = (stream.metadata(), stream.entries().len() as u64);
     if last < metadata.deleted {
@@ -388,5 +351,5 @@ fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     }
     ctx.update_stream(key, |writer| writer.set_metadata(&metadata))?;
     ctx.notify(Classes::STREAM, "xsetid", key);
-    ok(reply)
+    reply_ok(reply)
 }

@@ -2,20 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::shared::{
-    ReadRequest, any_id, charge_entries, check_length, exact_id, find_group, find_or_create_consumer,
-    first_id, last_id, no_group, write_entry, write_id,
+    ReadRequest, any_id, charge_entries, check_length, exact_id, existing_ids, find_group,
+    find_or_create_consumer, first_id, last_id, no_group, write_entry, write_id,
 };
-use crate::{
-    commands::common::{integer, ok, subcommand, write_help, wrong_operands},
-    exec::{Classes, Context, Timeout, cost, operations, reads, writes},
-    spec::{CommandError, KeyFlags, Keys, Operands, Outcome, key_specs as key},
-    store::Kind,
-    types::stream::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut},
-};
+use crate::commands::prelude::*;
+use crate::exec::Timeout;
+use crate::spec::KeyFlags;
+use crate::types::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut};
 
 operations! {
     group = "stream";
@@ -64,8 +58,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let name = subcommand("xgroup", &known, &operands)?;
     let given = String::from_utf8_lossy(operands.required()?).into_owned();
     let (Some(key), Some(group)) = (operands.next(), operands.next()) else {
-        write_help(reply, HELP);
-        return Ok(());
+        return reply_help(reply, HELP);
     };
     let argument = operands.next().unwrap_or_default();
     let options = operands.clone().count();
@@ -78,7 +71,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         {
             read = match integer(count)? {
                 -1 => None,
-                ..-1 => return Err(CommandError::invalid("value for ENTRIESREAD must be positive or -1")),
+                ..-1 => return Err(invalid("value for ENTRIESREAD must be positive or -1")),
                 count => Some(count as u64),
             };
         } else {
@@ -87,7 +80,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     }
     let stream = ctx.stream(key)?;
     if stream.is_none() && !makes_stream {
-        return Err(CommandError::invalid(
+        return Err(invalid(
             "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
              to create an empty stream automatically.",
         ));
@@ -105,12 +98,11 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         }
         ctx.update_stream(key, |writer| writer.add_group(group, id, read))??;
         ctx.notify(Classes::STREAM, "xgroup-create", key);
-        return ok(reply);
+        return reply_ok(reply);
     }
     let Some(found) = found else {
         if name == "destroy" {
-            write::integer(reply, 0);
-            return Ok(());
+            return reply_integer(reply, 0);
         }
         return Err(no_group(key, group));
     };
@@ -120,13 +112,12 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
             let id = if argument == b"$" { last } else { any_id(argument, 0)? };
             ctx.update_stream(key, |writer| writer.set_group(group, &Group { last: id, read, ..found }))?;
             ctx.notify(Classes::STREAM, "xgroup-setid", key);
-            ok(reply)
+            reply_ok(reply)
         }
         "destroy" => {
             ctx.update_stream(key, |writer| writer.remove_group(group, &found))?;
             ctx.notify(Classes::STREAM, "xgroup-destroy", key);
-            write::integer(reply, 1);
-            Ok(())
+            reply_integer(reply, 1)
         }
         "createconsumer" => {
             let is_new = stream.consumer(&found, argument).is_none();
@@ -135,8 +126,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
                 ctx.update_stream(key, |writer| writer.add_consumer(&found, argument, now))??;
                 ctx.notify(Classes::STREAM, "xgroup-createconsumer", key);
             }
-            write::integer(reply, is_new.into());
-            Ok(())
+            reply_integer(reply, is_new)
         }
         _ => {
             let mut pending = 0;
@@ -146,8 +136,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
                 ctx.update_stream(key, |writer| writer.remove_consumer(&found, argument, &consumer))?;
                 ctx.notify(Classes::STREAM, "xgroup-delconsumer", key);
             }
-            write::count(reply, pending as u64);
-            Ok(())
+            reply_count(reply, pending as u64)
         }
     }
 }
@@ -156,19 +145,14 @@ fn xack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let (key, name) = (operands.required()?, operands.required()?);
     let Some((stream, group)) = ctx.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)))
     else {
-        write::integer(reply, 0);
-        return Ok(());
+        return reply_integer(reply, 0);
     };
-    let ids = operands.map(|id| exact_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let mut ids: Vec<_> = ids.into_iter().filter(|id| stream.delivery(&group, *id).is_some()).collect();
-    ids.sort_unstable();
-    ids.dedup();
+    let ids = existing_ids(operands, |id| stream.delivery(&group, id).is_some())?;
     ctx.try_charge(cost::STREAM_PENDING_WRITE, ids.len())?;
     if !ids.is_empty() {
         ctx.update_stream(key, |writer| ids.iter().for_each(|id| writer.acknowledge(&group, *id)))?;
     }
-    write::count(reply, ids.len() as u64);
-    Ok(())
+    reply_count(reply, ids.len() as u64)
 }
 
 fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -180,10 +164,7 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     }
     let (idle, range) = match &rest[..] {
         [_, _] | [_] | [_, _, _, _, _, _, _, ..] => return Err(CommandError::Syntax),
-        [option, idle, range @ ..] if is(option, "IDLE") => {
-            let idle = integer(idle)?;
-            (u64::try_from(idle).unwrap_or_default(), range)
-        }
+        [option, idle, range @ ..] if is(option, "IDLE") => (integer(idle)?.max(0) as u64, range),
         range => (0, range),
     };
     let [first, last, max, consumer @ ..] = range else { return Err(CommandError::Syntax) };
@@ -226,8 +207,7 @@ fn summarize(ctx: &Context<'_>, stream: Stream<'_>, group: &Group, reply: &mut B
     let first = stream.pending(group.owner, Id::MIN, Id::MAX).next().map(Pending::id);
     let (Some(first), Some(last)) = (first, stream.last_pending(group.owner)) else {
         (0..2).for_each(|_| write::null(reply));
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     };
     write_id(reply, first);
     write_id(reply, last);
@@ -245,7 +225,7 @@ fn summarize(ctx: &Context<'_>, stream: Stream<'_>, group: &Group, reply: &mut B
 }
 
 /// The number of entries that have not been delivered to a group.
-pub(crate) fn undelivered(ctx: &Context<'_>, key: &[u8], name: &[u8]) -> Result<usize, CommandError> {
+pub(crate) fn undelivered(ctx: &Context<'_>, key: &[u8], name: &[u8]) -> Outcome<usize> {
     let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
     Ok(stream.entries().len() - stream.up_to(group.last))
 }
@@ -308,8 +288,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         served += usize::from(is_served);
     }
     if served == 0 {
-        write::null_array(reply);
-        return Ok(());
+        return reply_null_array(reply);
     }
     write::lists(reply, served);
     reply.unsplit(lists);
@@ -318,7 +297,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
 
 fn meaningless_id(id: &[u8]) -> CommandError {
     let id = id.escape_ascii();
-    CommandError::invalid(format!(
+    invalid(format!(
         "The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
          specifying a proper ID, or use the > ID to get new messages. The {id} ID would just return an empty result set."
     ))
@@ -338,7 +317,7 @@ fn deliver_entries(
     read: StreamRead<'_>,
     now: u64,
     lists: &mut BytesMut,
-) -> Result<(bool, bool), CommandError> {
+) -> Outcome<(bool, bool)> {
     let (group_name, name) = request.group.unwrap_or_default();
     let mut group = writer.view().group(group_name).unwrap_or_default();
     let (mut consumer, is_new) = find_or_create_consumer(writer, &group, name, now)?;

@@ -1,15 +1,8 @@
 //! `XINFO`.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
 use super::shared::{charge_entries, check_length, no_group, write_entry, write_id};
-use crate::{
-    commands::common::{integer, subcommand, write_help, wrong_operands},
-    exec::{Context, cost, operations, reads},
-    spec::{CommandError, Keys, Operands, Outcome},
-    types::stream::{Consumer, Group, Id, ReadProgress, Stream},
-};
+use crate::commands::prelude::*;
+use crate::types::{Consumer, Group, Id, ReadProgress, Stream};
 
 operations! {
     group = "stream";
@@ -53,15 +46,10 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     let known = [("consumers", 3), ("groups", 2), ("stream", -2), ("help", 1)];
     let name = subcommand("xinfo", &known, &operands)?;
     let given = operands.required()?;
-    let Some(key) = operands.next() else {
-        write_help(reply, HELP);
-        return Ok(());
-    };
+    let Some(key) = operands.next() else { return reply_help(reply, HELP) };
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
     match name {
-        "stream" => {
-            return describe_stream(ctx, stream, shown(given, operands)?, reply);
-        }
+        "stream" => return describe_stream(ctx, stream, shown(given, operands)?, reply),
         "groups" => {
             let (progress, groups) = (ReadProgress::of(stream), stream.groups());
             ctx.try_charge(cost::STREAM_INFO_ITEM, groups.len())?;
@@ -104,7 +92,7 @@ const NODE_ENTRIES: usize = 100;
 
 /// Parses the options of `XINFO STREAM`. With `FULL`, returns the maximum length of each list. `given` is the
 /// subcommand as the client spelled it.
-fn shown(given: &[u8], mut options: Operands<'_>) -> Result<Option<usize>, CommandError> {
+fn shown(given: &[u8], mut options: Operands<'_>) -> Outcome<Option<usize>> {
     let options: [Option<&[u8]>; 4] = [(); 4].map(|()| options.next());
     Ok(match options {
         [None, ..] => None,

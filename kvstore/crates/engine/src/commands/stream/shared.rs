@@ -1,34 +1,30 @@
 //! What the stream commands share: IDs, entries in replies, and looking up groups.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, number, write};
+use std::collections::BTreeSet;
 
-use crate::{
-    commands::common::integer,
-    exec::{Context, cost},
-    spec::{CommandError, MAX_REPLY_BYTES, Operands, Outcome},
-    types::stream::{Consumer, Entry, Group, Id, Stream, StreamMut},
-};
+use crate::commands::prelude::*;
+use crate::spec::MAX_REPLY_BYTES;
+use crate::types::{Consumer, Entry, Group, Id, Stream, StreamMut};
 
 /// Fails if the reply already exceeds the size limit.
 pub(super) fn check_length(reply: &BytesMut) -> Outcome {
     if reply.len() <= MAX_REPLY_BYTES {
         return Ok(());
     }
-    Err(CommandError::invalid(format!("one reply may have {MAX_REPLY_BYTES} bytes; ask for less at once")))
+    Err(invalid(format!("one reply may have {MAX_REPLY_BYTES} bytes; ask for less at once")))
 }
 
 pub(super) fn invalid_id() -> CommandError {
-    CommandError::invalid("Invalid stream ID specified as stream command argument")
+    invalid("Invalid stream ID specified as stream command argument")
 }
 
 /// Parses an ID. `default_sequence` applies if it has no sequence number.
-pub(super) fn exact_id(text: &[u8], default_sequence: u64) -> Result<Id, CommandError> {
+pub(super) fn exact_id(text: &[u8], default_sequence: u64) -> Outcome<Id> {
     Id::parse(text, default_sequence).ok_or_else(invalid_id)
 }
 
 /// Like [`exact_id`], but also accepts `-` and `+`.
-pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Result<Id, CommandError> {
+pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Outcome<Id> {
     match text {
         b"-" => Ok(Id::MIN),
         b"+" => Ok(Id::MAX),
@@ -37,21 +33,21 @@ pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Result<Id, CommandEr
 }
 
 /// Parses the start of a range, which is exclusive after `(`.
-pub(super) fn first_id(text: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn first_id(text: &[u8]) -> Outcome<Id> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
-            exact_id(id, 0)?.next().ok_or_else(|| CommandError::invalid("invalid start ID for the interval"))
+            exact_id(id, 0)?.next().ok_or_else(|| invalid("invalid start ID for the interval"))
         }
         _ => any_id(text, 0),
     }
 }
 
 /// Parses the end of a range, which is exclusive after `(`.
-pub(super) fn last_id(text: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn last_id(text: &[u8]) -> Outcome<Id> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
             let id = exact_id(id, u64::MAX)?.previous();
-            id.ok_or_else(|| CommandError::invalid("invalid end ID for the interval"))
+            id.ok_or_else(|| invalid("invalid end ID for the interval"))
         }
         _ => any_id(text, u64::MAX),
     }
@@ -59,6 +55,12 @@ pub(super) fn last_id(text: &[u8]) -> Result<Id, CommandError> {
 
 pub(super) fn write_id(reply: &mut BytesMut, id: Id) {
     write::bulk(reply, id.to_string().as_bytes());
+}
+
+/// Parses IDs, and returns those that satisfy `exists`, sorted and without duplicates.
+pub(super) fn existing_ids(ids: Operands<'_>, exists: impl Fn(Id) -> bool) -> Outcome<Vec<Id>> {
+    let ids = ids.map(|id| exact_id(id, 0)).collect::<Outcome<BTreeSet<_>>>()?;
+    Ok(ids.into_iter().filter(|id| exists(*id)).collect())
 }
 
 /// Writes the ID of an entry, and its fields and values.
@@ -76,7 +78,7 @@ pub(super) fn charge_entries<'a>(ctx: &Context<'_>, entries: impl Iterator<Item 
     for entry in entries {
         (count, bytes) = (count + 1, bytes + entry.bytes());
         if bytes > MAX_REPLY_BYTES {
-            return Err(CommandError::invalid(format!(
+            return Err(invalid(format!(
                 "the entries have more than {MAX_REPLY_BYTES} bytes, the most of one reply; ask for fewer with COUNT"
             )));
         }
@@ -100,11 +102,7 @@ pub(crate) struct ReadRequest<'a> {
 
 impl<'a> ReadRequest<'a> {
     /// `BLOCK` is only validated, because blocking is up to the server.
-    pub(crate) fn parse(
-        ctx: &Context<'_>,
-        mut operands: Operands<'a>,
-        in_group: bool,
-    ) -> Result<Self, CommandError> {
+    pub(crate) fn parse(ctx: &Context<'_>, mut operands: Operands<'a>, in_group: bool) -> Outcome<Self> {
         let name = if in_group { "XREADGROUP" } else { "XREAD" };
         let mut found = Self { max: usize::MAX, ..Self::default() };
         while let Some(option) = operands.next() {
@@ -118,7 +116,7 @@ impl<'a> ReadRequest<'a> {
                 let all: Vec<_> = operands.collect();
                 let (keys, ids) = all.split_at(all.len() / 2);
                 if keys.len() != ids.len() {
-                    return Err(CommandError::invalid(format!(
+                    return Err(invalid(format!(
                         "Unbalanced '{}' list of streams: for each stream key an ID or '{}' must be specified.",
                         name.to_lowercase(),
                         if in_group { '>' } else { '$' }
@@ -126,7 +124,7 @@ impl<'a> ReadRequest<'a> {
                 }
                 found.streams = keys.iter().copied().zip(ids.iter().copied()).collect();
                 return if in_group && found.group.is_none() {
-                    Err(CommandError::invalid("Missing GROUP option for XREADGROUP"))
+                    Err(invalid("Missing GROUP option for XREADGROUP"))
                 } else {
                     Ok(found)
                 };
@@ -135,7 +133,7 @@ impl<'a> ReadRequest<'a> {
             } else if is(option, "NOACK") && in_group {
                 found.no_ack = true;
             } else if is(option, "GROUP") && arguments > 1 || is(option, "NOACK") {
-                return Err(CommandError::invalid(format!(
+                return Err(invalid(format!(
                     "The {} option is only supported by XREADGROUP. You called XREAD instead.",
                     option.to_ascii_uppercase().escape_ascii()
                 )));
@@ -149,7 +147,7 @@ impl<'a> ReadRequest<'a> {
 
 /// Validates the argument of `BLOCK`.
 fn check_block(ctx: &Context<'_>, millis: &[u8]) -> Outcome {
-    let fail = |message| Err(CommandError::invalid(message));
+    let fail = |message| Err(invalid(message));
     match number::integer(millis) {
         None => fail("timeout is not an integer or out of range"),
         Some(..0) => fail("timeout is negative"),
@@ -164,7 +162,7 @@ pub(super) fn find_group<'a>(
     key: &[u8],
     name: &[u8],
     suffix: &str,
-) -> Result<(Stream<'a>, Group), CommandError> {
+) -> Outcome<(Stream<'a>, Group)> {
     let found = ctx.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)));
     found.ok_or_else(|| {
         let [key, name] = [key, name].map(String::from_utf8_lossy);
@@ -178,7 +176,7 @@ pub(super) fn find_or_create_consumer(
     group: &Group,
     name: &[u8],
     now: u64,
-) -> Result<(Consumer, bool), CommandError> {
+) -> Outcome<(Consumer, bool)> {
     match writer.view().consumer(group, name) {
         Some(consumer) => Ok((Consumer { seen: now, ..consumer }, false)),
         None => Ok((writer.add_consumer(group, name, now)?, true)),

@@ -1,17 +1,10 @@
 //! Commands that read and write whole strings, ranges and counters.
 
-use bytes::{BufMut, BytesMut};
-use kvstore_resp::{is, number, write};
+use bytes::BufMut;
 
-use crate::{
-    commands::common::{TimeUnit, TtlOption, expire_at, integer, ok, write_optional},
-    exec::{Classes, Context, cost, operations, reads, writes},
-    spec::{
-        CommandError, KeyFlags, Keys, MAX_REPLY_BYTES, MAX_VALUE_BYTES, Operands, Outcome, key_specs as key,
-    },
-    store::{Kind, Record},
-    types::{long_double::LongDouble, string::substring},
-};
+use crate::commands::prelude::*;
+use crate::spec::{KeyFlags, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+use crate::types::{LongDouble, substring};
 
 operations! {
     group = "string";
@@ -64,15 +57,14 @@ operations! {
 }
 
 fn get(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write_optional(reply, ctx.string(operands.required()?)?);
-    Ok(())
+    reply_optional(reply, ctx.string(operands.required()?)?)
 }
 
 fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let values = operands.clone().filter_map(|key| ctx.get(key));
     let bytes: usize = values.map(|record| record.value().len()).sum();
     if bytes > MAX_REPLY_BYTES {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the values have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer keys at once"
         )));
     }
@@ -86,8 +78,7 @@ fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outc
 
 fn strlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let string = ctx.string(operands.required()?)?;
-    write::count(reply, string.map_or(0, |string| string.len() as u64));
-    Ok(())
+    reply_count(reply, string.map_or(0, |string| string.len() as u64))
 }
 
 fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -133,8 +124,7 @@ fn setnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         ctx.set(key, value);
         ctx.notify(Classes::STRING, "set", key);
     }
-    write::integer(reply, i64::from(free));
-    Ok(())
+    reply_integer(reply, free)
 }
 
 /// Checks that every key has a value.
@@ -145,24 +135,26 @@ fn check_pairs(command: &str, operands: &Operands<'_>) -> Outcome {
     Ok(())
 }
 
-fn mset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    check_pairs("mset", &operands)?;
+fn set_pairs(ctx: &mut Context<'_>, mut operands: Operands<'_>) {
     while let (Some(key), Some(value)) = (operands.next(), operands.next()) {
         ctx.set(key, value);
         ctx.notify(Classes::STRING, "set", key);
     }
-    ok(reply)
 }
 
-fn msetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+fn mset(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    check_pairs("mset", &operands)?;
+    set_pairs(ctx, operands);
+    reply_ok(reply)
+}
+
+fn msetnx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     check_pairs("msetnx", &operands)?;
     let are_free = operands.clone().step_by(2).all(|key| ctx.get(key).is_none());
-    while are_free && let (Some(key), Some(value)) = (operands.next(), operands.next()) {
-        ctx.set(key, value);
-        ctx.notify(Classes::STRING, "set", key);
+    if are_free {
+        set_pairs(ctx, operands);
     }
-    write::integer(reply, are_free.into());
-    Ok(())
+    reply_integer(reply, are_free)
 }
 
 fn append(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -173,8 +165,7 @@ fn append(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     }
     let len = ctx.keyspace_mut().append(key, suffix);
     ctx.notify(Classes::STRING, "append", key);
-    write::count(reply, len as u64);
-    Ok(())
+    reply_count(reply, len as u64)
 }
 
 fn incr(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -186,28 +177,22 @@ fn decr(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn incrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let key = operands.required()?;
-    let amount = integer(operands.required()?)?;
+    let (key, amount) = (operands.required()?, integer(operands.required()?)?);
     add(ctx, key, amount, reply)
 }
 
 fn decrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let key = operands.required()?;
-    let amount = integer(operands.required()?)?;
-    let amount = amount.checked_neg().ok_or_else(|| CommandError::invalid("decrement would overflow"))?;
+    let (key, amount) = (operands.required()?, integer(operands.required()?)?);
+    let amount = amount.checked_neg().ok_or_else(|| invalid("decrement would overflow"))?;
     add(ctx, key, amount, reply)
 }
 
 fn add(ctx: &mut Context<'_>, key: &[u8], amount: i64, reply: &mut BytesMut) -> Outcome {
-    let present = match ctx.string(key)? {
-        Some(string) => integer(string)?,
-        None => 0,
-    };
+    let present = ctx.string(key)?.map_or(Ok(0), integer)?;
     let sum = present.checked_add(amount).ok_or(CommandError::Overflow)?;
     number::digits(sum, |text| ctx.set_keeping_expiry(key, text));
     ctx.notify(Classes::STRING, "incrby", key);
-    write::integer(reply, sum);
-    Ok(())
+    reply_integer(reply, sum)
 }
 
 fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -217,16 +202,13 @@ fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
         ctx.set_keeping_expiry(key, new);
         ctx.notify(Classes::STRING, "set", key);
     }
-    write::integer(reply, i64::from(equal));
-    Ok(())
+    reply_integer(reply, equal)
 }
 
 fn getdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     write_optional(reply, ctx.string(key)?);
-    if ctx.remove(key).is_some() {
-        ctx.notify(Classes::GENERIC, "del", key);
-    }
+    ctx.delete(key);
     Ok(())
 }
 
@@ -243,19 +225,16 @@ fn incrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
     let number = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotAFloat);
     let present = number(ctx.string(key)?.unwrap_or(b"0"))?;
     let sum = present.plus(number(amount)?);
-    let sum =
-        sum.ok_or_else(|| CommandError::invalid("increment would produce NaN or Infinity"))?.to_string();
+    let sum = sum.ok_or_else(|| invalid("increment would produce NaN or Infinity"))?.to_string();
     ctx.set_keeping_expiry(key, sum.as_bytes());
     ctx.notify(Classes::STRING, "incrbyfloat", key);
-    write::bulk(reply, sum.as_bytes());
-    Ok(())
+    reply_bulk(reply, sum.as_bytes())
 }
 
 fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let key = operands.required()?;
-    let offset = integer(operands.required()?)?;
+    let (key, offset) = (operands.required()?, integer(operands.required()?)?);
     let part = operands.required()?;
-    let offset = usize::try_from(offset).map_err(|_| CommandError::invalid("offset is out of range"))?;
+    let offset = usize::try_from(offset).map_err(|_| invalid("offset is out of range"))?;
     let present = ctx.string(key)?.map_or(0, <[u8]>::len);
     let len = if part.is_empty() {
         // An empty write neither creates the key nor pads its value.
@@ -268,17 +247,14 @@ fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
         ctx.notify(Classes::STRING, "setrange", key);
         len
     };
-    write::count(reply, len as u64);
-    Ok(())
+    reply_count(reply, len as u64)
 }
 
 fn getrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let mut bound = || integer(operands.required()?);
-    let (first, last) = (bound()?, bound()?);
+    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
     let value = ctx.string(key)?.unwrap_or_default();
-    write::bulk(reply, substring(value, first, last));
-    Ok(())
+    reply_bulk(reply, substring(value, first, last))
 }
 
 fn set_expiring(
@@ -293,7 +269,7 @@ fn set_expiring(
     ctx.set_with_expiry(key, value, Some(expires_at));
     ctx.notify(Classes::STRING, "set", key);
     ctx.notify(Classes::GENERIC, "expire", key);
-    ok(reply)
+    reply_ok(reply)
 }
 
 fn setex(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -316,10 +292,7 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
             ttl = ttl.with(ctx, option, &mut operands)?;
         }
     }
-    let Some(record) = ctx.find(key, Kind::String)?.cloned() else {
-        write::null(reply);
-        return Ok(());
-    };
+    let Some(record) = ctx.find(key, Kind::String)?.cloned() else { return reply_null(reply) };
     if let TtlOption::Set(unit, amount) = ttl {
         let expires_at = unit.expires_at(ctx, amount, "getex")?;
         expire_at(ctx, key, expires_at);
@@ -327,8 +300,7 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         ctx.set_expiry(key, None);
         ctx.notify(Classes::GENERIC, "persist", key);
     }
-    write_optional(reply, Some(record.value()));
-    Ok(())
+    reply_optional(reply, Some(record.value()))
 }
 
 /// `SET` reads the key only with the `GET` option.

@@ -1,14 +1,7 @@
 //! `LCS`.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    commands::common::integer,
-    exec::{Context, cost, operations, reads},
-    spec::{CommandError, Keys, Operands, Outcome},
-    types::lcs::{Match, Subsequence},
-};
+use crate::commands::prelude::*;
+use crate::types::{Match, Subsequence};
 
 operations! {
     group = "string";
@@ -30,7 +23,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(mut operands: Operands<'_>) -> Result<Self, CommandError> {
+    fn parse(mut operands: Operands<'_>) -> Outcome<Self> {
         let mut found = Self::default();
         while let Some(option) = operands.next() {
             if is(option, "LEN") {
@@ -47,9 +40,7 @@ impl Options {
             }
         }
         if found.length && found.indexes {
-            return Err(CommandError::invalid(
-                "If you want both the length and indexes, please just use IDX.",
-            ));
+            return Err(invalid("If you want both the length and indexes, please just use IDX."));
         }
         Ok(found)
     }
@@ -58,15 +49,13 @@ impl Options {
 fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (one, other) = (operands.required()?, operands.required()?);
     let string = |key: &[u8]| {
-        let string = ctx
-            .string(key)
-            .map_err(|_| CommandError::invalid("The specified keys must contain string values"))?;
+        let string = ctx.string(key).map_err(|_| invalid("The specified keys must contain string values"))?;
         Ok::<_, CommandError>(string.unwrap_or_default())
     };
     let (one, other) = (string(one)?, string(other)?);
     let options = Options::parse(operands)?;
     if one.len().saturating_mul(other.len()) > MAX_COMPARED {
-        return Err(CommandError::invalid(format!(
+        return Err(invalid(format!(
             "the values have {} and {} bytes; LCS takes those whose lengths have a product of {MAX_COMPARED} at the most",
             one.len(),
             other.len()
@@ -75,8 +64,7 @@ fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
     ctx.charge(cost::LCS_COMPARISONS, one.len() * other.len());
     let common = Subsequence::of(one, other);
     if options.length {
-        write::count(reply, common.length);
-        return Ok(());
+        return reply_count(reply, common.length);
     }
     let matches = common.matches(one, other);
     if options.indexes {

@@ -2,15 +2,12 @@
 
 use std::borrow::Cow;
 
-use bytes::BytesMut;
 use kvstore_lua::{Host, Version};
-use kvstore_resp::is;
 
 use super::{grant::Grant, local};
-use crate::{
-    exec::{Context, Dispatch, KeyAccess, Operation, cost},
-    spec::{Command, CommandError, Flags, MAX_VALUE_BYTES, Outcome, codec, finish_reply, normalize_nulls},
-};
+use crate::commands::prelude::*;
+use crate::exec::{Dispatch, KeyAccess, Operation};
+use crate::spec::{Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
 
 /// Commands that Redis has and forbids in scripts. Other commands without an operation count as unknown.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
@@ -51,7 +48,7 @@ impl<'a, 's> Caller<'a, 's> {
     }
 
     /// Executes a call. Returns the number of bytes that it touched, excluding its reply.
-    fn execute(&mut self, arguments: &[&[u8]], reply: &mut BytesMut) -> Result<usize, CommandError> {
+    fn execute(&mut self, arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome<usize> {
         let (name, operands) = arguments.split_first().ok_or(UNKNOWN_COMMAND)?;
         // Clients cannot send anything longer, and snapshots rely on that.
         if arguments.iter().any(|argument| argument.len() > MAX_VALUE_BYTES) {
@@ -87,7 +84,7 @@ impl<'a, 's> Caller<'a, 's> {
     /// The order of the checks, here and in `check_data_access`, is that of Redis.
     fn check_command(&self, command: &Command, access: KeyAccess, arguments: &[&[u8]]) -> Outcome {
         if !command.takes(arguments.len()) {
-            return Err(CommandError::invalid("Wrong number of args calling Redis command from script"));
+            return Err(invalid("Wrong number of args calling Redis command from script"));
         }
         if command.flags.has(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
@@ -98,21 +95,21 @@ impl<'a, 's> Caller<'a, 's> {
     fn check_data_access(&self, operation: &Operation, keys: &[&[u8]]) -> Outcome {
         let Command { name, flags, .. } = operation.command;
         if operation.is_write() && self.ctx.is_read_only() {
-            return Err(CommandError::invalid("Write commands are not allowed from read-only scripts."));
+            return Err(invalid("Write commands are not allowed from read-only scripts."));
         }
         if flags.has(Flags::DENYOOM) && self.is_out_of_memory {
             return Err(CommandError::OutOfMemory);
         }
         let shards = self.ctx.store().shards;
         if operation.command.keys.is_none() && !flags.has(Flags::PUBSUB) && shards.groups() > 1 {
-            return Err(CommandError::invalid(format!(
+            return Err(invalid(format!(
                 "'{name}' is about all keys, and a script of this cluster sees those of one group; call it \
                  outside of scripts"
             )));
         }
         let Some(key) = keys.iter().find(|key| shards.group_of(key) != self.group) else { return Ok(()) };
         let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
-        Err(CommandError::invalid(format!(
+        Err(invalid(format!(
             "Script attempted to access the key '{key}', which another group serves than the first key in \
              KEYS; give keys that belong together one hash tag, as in {{tag}}{key}, and name one of them in \
              KEYS"

@@ -5,16 +5,12 @@
 
 use std::cell::RefCell;
 
-use bytes::BytesMut;
 use kvstore_lua::{Interpreter, Invocation, Limits, Script, sha1};
-use kvstore_resp::{number, write};
 
 use super::{caller::Caller, grant::Grant};
-use crate::{
-    commands::common::{integer, ok},
-    exec::{Context, Dispatch, cost, operations, reads, reads_nested, writes, writes_nested},
-    spec::{CommandError, Opcode, Operands, Outcome},
-};
+use crate::commands::prelude::*;
+use crate::exec::{Dispatch, reads_nested, writes_nested};
+use crate::spec::Opcode;
 
 operations! {
     group = "scripting";
@@ -64,11 +60,11 @@ fn eval_as(
     reply: &mut BytesMut,
 ) -> Outcome {
     let grant = Grant::parse(operands.required()?, ctx.version())?;
-    let code = number::integer(operands.required()?).and_then(|code| Opcode::try_from(code).ok());
+    let code = integer_in::<Opcode>(operands.required()?);
     let operation = code.and_then(|code| dispatch.by_opcode(code));
     let operation =
         operation.filter(|operation| operation.is_script() && operation.is_write() != ctx.is_read_only());
-    let operation = operation.ok_or_else(|| CommandError::invalid("this operation runs no script"))?;
+    let operation = operation.ok_or_else(|| invalid("this operation runs no script"))?;
     run(dispatch, ctx, operation.code, Some(&grant), operands, reply)
 }
 
@@ -83,11 +79,11 @@ fn run(
 ) -> Outcome {
     let source = operands.required()?;
     let count = usize::try_from(integer(operands.required()?)?);
-    let count = count.map_err(|_| CommandError::invalid("Number of keys can't be negative"))?;
+    let count = count.map_err(|_| invalid("Number of keys can't be negative"))?;
     let operands: Vec<_> = operands.collect();
     let (keys, arguments) = operands
         .split_at_checked(count)
-        .ok_or_else(|| CommandError::invalid("Number of keys can't be greater than number of args"))?;
+        .ok_or_else(|| invalid("Number of keys can't be greater than number of args"))?;
     let script = if [EVAL.code, EVAL_OOM.code, EVAL_RO.code].contains(&code) {
         load(ctx, source)?
     } else {
@@ -111,7 +107,7 @@ fn run(
 }
 
 /// The cached script with this SHA-1. Unless the context is read-only, marks it as recently used.
-fn cached(ctx: &mut Context<'_>, sha: &[u8]) -> Option<Result<Script, CommandError>> {
+fn cached(ctx: &mut Context<'_>, sha: &[u8]) -> Option<Outcome<Script>> {
     if !ctx.is_read_only() {
         let revision = ctx.store().revision();
         ctx.store_mut().scripts.touch(sha, revision);
@@ -120,7 +116,7 @@ fn cached(ctx: &mut Context<'_>, sha: &[u8]) -> Option<Result<Script, CommandErr
 }
 
 /// The script with this source. Unless the context is read-only, caches it.
-fn load(ctx: &mut Context<'_>, source: &[u8]) -> Result<Script, CommandError> {
+fn load(ctx: &mut Context<'_>, source: &[u8]) -> Outcome<Script> {
     if let Some(script) = cached(ctx, sha1::hex(source).as_bytes()) {
         return script;
     }
@@ -135,8 +131,7 @@ fn load(ctx: &mut Context<'_>, source: &[u8]) -> Result<Script, CommandError> {
 }
 
 fn script_load(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    write::bulk(reply, load(ctx, operands.required()?)?.sha().as_bytes());
-    Ok(())
+    reply_bulk(reply, load(ctx, operands.required()?)?.sha().as_bytes())
 }
 
 fn script_exists(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -147,5 +142,5 @@ fn script_exists(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut
 
 fn script_flush(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     ctx.store_mut().scripts.clear();
-    ok(reply)
+    reply_ok(reply)
 }

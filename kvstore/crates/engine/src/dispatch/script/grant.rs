@@ -16,9 +16,9 @@
 
 use kvstore_resp::is;
 
-use crate::{
-    exec::KeyAccess,
-    spec::{ClusterVersion, Command, CommandError, Denied, Flags, Outcome, Patterns, Permission},
+use crate::exec::KeyAccess;
+use crate::spec::{
+    ClusterVersion, Command, CommandError, Denied, Flags, Outcome, Patterns, Permission, invalid,
 };
 
 /// The commands with subcommands that scripts can call.
@@ -41,8 +41,8 @@ struct Selector<'a> {
 }
 
 impl<'a> Grant<'a> {
-    pub(super) fn parse(text: &'a [u8], version: ClusterVersion) -> Result<Self, CommandError> {
-        let malformed = || CommandError::invalid("malformed rights of a script");
+    pub(super) fn parse(text: &'a [u8], version: ClusterVersion) -> Outcome<Self> {
+        let malformed = || invalid("malformed rights of a script");
         let mut words = std::str::from_utf8(text).map_err(|_| malformed())?.split(' ').peekable();
         let user = words.next_if(|word| version >= ClusterVersion::V4 && word.starts_with("user="));
         let mut selectors: Vec<Selector<'_>> = Vec::new();
@@ -76,7 +76,7 @@ impl<'a> Grant<'a> {
 
     /// A write command requires write permission for all its keys, any other command read permission.
     fn check_legacy(&self, command: &Command, arguments: &[&[u8]]) -> Outcome {
-        let denied = |what| Err(CommandError::invalid(format!("The user executing the script can't {what}")));
+        let denied = |what| Err(invalid(format!("The user executing the script can't {what}")));
         let allowing = self.selectors.iter().filter(|selector| selector.allows(command.name, b""));
         let any = |allows: &dyn Fn(&Patterns<&str>) -> bool| allowing.clone().any(|it| allows(&it.patterns));
         if !any(&|_| true) {

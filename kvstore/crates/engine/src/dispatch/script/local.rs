@@ -1,12 +1,7 @@
 //! Commands that a server answers itself for clients, and that scripts may call too.
 
-use bytes::BytesMut;
-use kvstore_resp::{is, write};
-
-use crate::{
-    exec::Context,
-    spec::{Command, CommandError, Flags, Keys, Outcome},
-};
+use crate::commands::prelude::*;
+use crate::spec::{Command, Flags};
 
 /// Writes the reply for these operands.
 type LocalHandler = fn(&Context<'_>, &[&[u8]], &mut BytesMut) -> Outcome;
@@ -21,10 +16,7 @@ pub(crate) fn find(name: &[u8]) -> Option<(Command, LocalHandler)> {
 }
 
 fn echo(_: &Context<'_>, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {
-    for text in operands {
-        write::bulk(reply, text);
-    }
-    Ok(())
+    reply_optional(reply, operands.first().copied())
 }
 
 fn ping(_: &Context<'_>, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {
@@ -40,6 +32,5 @@ fn time(ctx: &Context<'_>, _: &[&[u8]], reply: &mut BytesMut) -> Outcome {
     let now = ctx.time()?;
     write::array(reply, 2);
     write::bulk(reply, (now / 1_000).to_string().as_bytes());
-    write::bulk(reply, (now % 1_000 * 1_000).to_string().as_bytes());
-    Ok(())
+    reply_bulk(reply, (now % 1_000 * 1_000).to_string().as_bytes())
 }

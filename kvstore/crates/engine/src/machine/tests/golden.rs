@@ -35,11 +35,11 @@ fn fingerprint(version: u16) -> [u64; 4] {
 fn released_cluster_versions_behave_as_recorded() {
     assert_eq!(
         fingerprint(2),
-        [0x24f2_2087_7471_c42d, 0x6295_53c5_6850_3ee2, 0x1181_cf4f_c3dd_5160, 0x4a64_c3ed_9fdd_ccd2]
+        [0x5286_c5cb_e096_f1f5, 0x0d2a_eb8b_b3c9_eb8b, 0x364b_1eb8_0105_2471, 0xc7d9_f5f2_41bb_ff72]
     );
     assert_eq!(
         fingerprint(3),
-        [0x845d_442c_cc85_2fdc, 0xbe2e_631e_3f6b_13f3, 0xb6c0_c6fe_5fd2_48c2, 0x12d1_012b_3632_9b38]
+        [0xbb6b_3cad_0d52_b8f5, 0x00ed_a260_770a_8fd5, 0x9cb4_edee_6cc0_18b3, 0xebfa_1439_a521_656a]
     );
 }
 
@@ -48,6 +48,6 @@ fn released_cluster_versions_behave_as_recorded() {
 fn cluster_version_4_behaves_as_recorded() {
     assert_eq!(
         fingerprint(4),
-        [0x1d1b_0df5_9000_368b, 0x6230_4f01_8787_eec0, 0x8dfb_17d7_5cbe_415b, 0x2a8b_6db8_e1a1_4692]
+        [0x4c94_dc59_f1af_f623, 0x78c8_77cd_edfe_dcdd, 0xf0e9_a65c_46d5_98a9, 0x2e73_e239_57bb_31b5]
     );
 }

@@ -384,7 +384,7 @@ proptest! {
         let mut store = new_store();
         let contents = |store: &Store| {
             let records = store.databases().flat_map(|(number, space)| {
-                let record = |record: &Record| (record.key().to_vec(), record.value().to_vec(), record.expires_at());
+                let record = |it: &Record| (it.key().to_vec(), it.value().to_vec(), it.expires_at());
                 space.iter().map(move |each| (number, record(each))).collect::<Vec<_>>()
             });
             let mut records: Vec<_> = records.collect();
@@ -397,7 +397,8 @@ proptest! {
                 seen.push(contents(&store));
                 savepoints.push(store.begin());
             }
-            store.advance(None); let (space, key, value) = (store.database_mut(database), key.as_bytes(), value.as_bytes());
+            store.advance(None);
+            let (space, key, value) = (store.database_mut(database), key.as_bytes(), value.as_bytes());
             match step {
                 0..=2 => space.set(key, value),
                 3 | 4 => space.set_with_expiry(key, value, Some(at as u64)),
@@ -409,8 +410,8 @@ proptest! {
         while let (Some(savepoint), Some(before)) = (savepoints.pop(), seen.pop()) {
             store.rollback(savepoint);
             prop_assert_eq!(contents(&store), before);
-            let deadlines = store.databases().flat_map(|(_, space)| space.iter()).filter_map(Record::expires_at);
-            prop_assert_eq!(store.next_expiry(), deadlines.min());
+            let records = store.databases().flat_map(|(_, space)| space.iter());
+            prop_assert_eq!(store.next_expiry(), records.filter_map(Record::expires_at).min());
         }
     }
 }

@@ -12,40 +12,57 @@ use crate::{
 /// Command templates. `a|b` is a choice, and `[a,b]` is an optional sequence. A lowercase letter is usually a
 /// key that holds one type; see [`Workload::expand`] for those and for the placeholders.
 const TEMPLATES: &str = "
-    SET s V [NX|XX] [GET] [EX|PX|EXAT|PXAT,T] ; SET s N [KEEPTTL] ; SETNX|APPEND|GETSET s V ; CAS s N V ; GET|GETDEL|STRLEN s
-    INCR|DECR s ; INCRBY|DECRBY s I ; INCRBYFLOAT s F ; MGET s s K ; MSET|MSETNX s V s N ; SETEX|PSETEX s N V
-    GETEX s [PERSIST] [PX,T] ; SETRANGE s T V ; GETRANGE|SUBSTR s I I ; LCS s s [IDX] [LEN] [WITHMATCHLEN] [MINMATCHLEN,N]
-    SETBIT s T 0|1 ; GETBIT s N ; BITCOUNT s [I,I] [BIT] ; BITPOS s 0|1 [I] [I] [BIT] ; BITOP AND|OR|XOR|NOT s s [s]
+    SET s V [NX|XX] [GET] [EX|PX|EXAT|PXAT,T] ; SET s N [KEEPTTL] ; SETNX|APPEND|GETSET s V ; CAS s N V
+    GET|GETDEL|STRLEN s ; INCR|DECR s ; INCRBY|DECRBY s I ; INCRBYFLOAT s F ; MGET s s K ; MSET|MSETNX s V s N
+    SETEX|PSETEX s N V ; GETEX s [PERSIST] [PX,T] ; SETRANGE s T V ; GETRANGE|SUBSTR s I I
+    LCS s s [IDX] [LEN] [WITHMATCHLEN] [MINMATCHLEN,N] ; SETBIT s T 0|1 ; GETBIT s N ; BITCOUNT s [I,I] [BIT]
+    BITPOS s 0|1 [I] [I] [BIT] ; BITOP AND|OR|XOR|NOT s s [s]
     BITFIELD|BITFIELD_RO s [GET,u8|i64,N] [OVERFLOW,SAT|FAIL] [SET|INCRBY,u4|i9,#1|7,I]
-    DEL|UNLINK|EXISTS|TOUCH K [K] ; TYPE|KV.REV|PERSIST|TTL|PTTL|EXPIRETIME|PEXPIRETIME K ; DUMP K ; RESTORE K 0|T PAYLOAD [REPLACE] [ABSTTL]
-    EXPIRE|PEXPIRE|EXPIREAT|PEXPIREAT K T [NX|XX|GT|LT] ; RENAME|RENAMENX K K ; COPY K K [DB,D] [REPLACE] ; MOVE K D
-    OBJECT ENCODING|FREQ|REFCOUNT|IDLETIME|HELP [K] ; SORT|SORT_RO l|e|z [BY,s*|h*->1|no] [GET,#|s*] [ALPHA] [DESC] [LIMIT,I,N] [STORE,l]
-    HSET|HMSET h PAIRS ; HSET h PAIRS ; HSETNX h M V ; HDEL|HMGET h SOME ; HGET|HEXISTS|HSTRLEN h M ; HGETALL|HKEYS|HVALS|HLEN h
-    HINCRBY h M I ; HINCRBYFLOAT h M F ; HRANDFIELD h [I] [WITHVALUES] ; HSCAN h 0|CURSOR [MATCH,*1*] [COUNT,N] [NOVALUES]
-    HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT h T [NX|XX|GT|LT] FIELDS 2 M M ; HPERSIST|HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME h FIELDS 2 M M
-    LPUSH|RPUSH|LPUSHX|RPUSHX l SOME ; LPOP|RPOP l [N] ; LLEN l ; LINDEX l I ; LRANGE|LTRIM l I I ; LSET|LREM l I M ; LINSERT l BEFORE|AFTER M V
-    LPOS l M [RANK,I] [COUNT,N] [MAXLEN,N] ; LMOVE l l LEFT|RIGHT LEFT|RIGHT ; BLMOVE l l LEFT RIGHT F ; RPOPLPUSH l l ; BRPOPLPUSH l l F
-    BLPOP|BRPOP l l F ; LMPOP 2 l l LEFT|RIGHT [COUNT,N] ; BLMPOP F 2 l l LEFT [COUNT,N]
-    SADD e SOME ; SADD|SREM|SMISMEMBER e SOME ; SCARD|SMEMBERS e ; SISMEMBER e M ; SMOVE e e M ; SPOP|SRANDMEMBER e [I]
-    SSCAN e 0|CURSOR [MATCH,?1] [COUNT,N] ; SDIFF|SINTER|SUNION|SDIFFSTORE|SINTERSTORE|SUNIONSTORE e e [e] ; SINTERCARD 2 e e [LIMIT,N]
-    ZADD z SCORES ; ZADD z [NX|XX] [GT|LT] [CH] [INCR] F M ; ZINCRBY z F M ; ZCARD z ; ZSCORE z M ; ZMSCORE|ZREM z SOME
-    ZRANK|ZREVRANK z M [WITHSCORE] ; ZPOPMIN|ZPOPMAX z [N] ; BZPOPMIN|BZPOPMAX z z F ; ZMPOP 2 z z MIN|MAX [COUNT,N] ; BZMPOP F 1 z MAX
-    ZRANDMEMBER z [I] [WITHSCORES] ; ZSCAN z 0|CURSOR [COUNT,N] ; ZRANGE|ZREVRANGE z I I [BYSCORE] [REV] [WITHSCORES]
-    ZCOUNT|ZREMRANGEBYSCORE z F|(1 F ; ZRANGEBYSCORE|ZREVRANGEBYSCORE z F F [LIMIT,I,I] ; ZREMRANGEBYRANK z I I ; ZRANGESTORE z z I I
+    DEL|UNLINK|EXISTS|TOUCH K [K] ; TYPE|KV.REV|PERSIST|TTL|PTTL|EXPIRETIME|PEXPIRETIME K ; DUMP K ; DEL K
+    RESTORE C 0|T PAYLOAD [REPLACE] [ABSTTL] ; EXPIRE|PEXPIRE|EXPIREAT|PEXPIREAT K T [NX|XX|GT|LT]
+    RENAME|RENAMENX K L ; COPY K L [DB,D] [REPLACE] ; MOVE K D
+    OBJECT ENCODING|FREQ|REFCOUNT|IDLETIME|HELP [K]
+    SORT|SORT_RO l|e|z [BY,s*|h*->1|no] [GET,#|s*] [ALPHA] [DESC] [LIMIT,I,N] [STORE,l] ; HSET|HMSET h PAIRS
+    HSET h PAIRS ; HSETNX h M V ; HDEL|HMGET h SOME ; HGET|HEXISTS|HSTRLEN h M ; HGETALL|HKEYS|HVALS|HLEN h
+    HINCRBY h M I ; HINCRBYFLOAT h M F ; HRANDFIELD h [I] [WITHVALUES]
+    HSCAN h 0|CURSOR [MATCH,*1*] [COUNT,N] [NOVALUES]
+    HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT h T [NX|XX|GT|LT] FIELDS 2 M M
+    HPERSIST|HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME h FIELDS 2 M M ; LPUSH|RPUSH|LPUSHX|RPUSHX l SOME
+    LPOP|RPOP l [N] ; LLEN l ; LINDEX l I ; LRANGE|LTRIM l I I ; LSET|LREM l I M ; LINSERT l BEFORE|AFTER M V
+    LPOS l M [RANK,I] [COUNT,N] [MAXLEN,N] ; LMOVE l l LEFT|RIGHT LEFT|RIGHT ; BLMOVE l l LEFT RIGHT F
+    RPOPLPUSH l l ; BRPOPLPUSH l l F ; BLPOP|BRPOP l l F ; LMPOP 2 l l LEFT|RIGHT [COUNT,N]
+    BLMPOP F 2 l l LEFT [COUNT,N] ; SADD e SOME ; SADD|SREM|SMISMEMBER e SOME ; SCARD|SMEMBERS e
+    SISMEMBER e M ; SMOVE e e M ; SPOP|SRANDMEMBER e [I] ; SSCAN e 0|CURSOR [MATCH,?1] [COUNT,N]
+    SDIFF|SINTER|SUNION|SDIFFSTORE|SINTERSTORE|SUNIONSTORE e e [e] ; SINTERCARD 2 e e [LIMIT,N]
+    ZADD z SCORES ; ZADD z [NX|XX] [GT|LT] [CH] [INCR] F M ; ZINCRBY z F M ; ZCARD z ; ZSCORE z M
+    ZMSCORE|ZREM z SOME ; ZRANK|ZREVRANK z M [WITHSCORE] ; ZPOPMIN|ZPOPMAX z [N] ; BZPOPMIN|BZPOPMAX z z F
+    ZMPOP 2 z z MIN|MAX [COUNT,N] ; BZMPOP F 1 z MAX ; ZRANDMEMBER z [I] [WITHSCORES]
+    ZSCAN z 0|CURSOR [COUNT,N] ; ZRANGE|ZREVRANGE z I I [BYSCORE] [REV] [WITHSCORES]
+    ZCOUNT|ZREMRANGEBYSCORE z F|(1 F ; ZRANGEBYSCORE|ZREVRANGEBYSCORE z F F [LIMIT,I,I]
+    ZREMRANGEBYRANK z I I ; ZRANGESTORE z z I I
     ZLEXCOUNT|ZRANGEBYLEX|ZREVRANGEBYLEX|ZREMRANGEBYLEX z -|(1 +|(5 ; ZINTERCARD 2 z e [LIMIT,N]
-    ZUNION|ZINTER|ZDIFF 2 z z|e [WEIGHTS,F,F] [WITHSCORES] ; ZUNIONSTORE|ZINTERSTORE|ZDIFFSTORE z 2 z z|e [AGGREGATE,MIN|MAX]
-    GEOADD g [NX|XX] F F M N N M ; GEODIST g M M [km] ; GEOHASH|GEOPOS g M M ; GEORADIUS|GEORADIUS_RO g N N T km [WITHDIST] [COUNT,N] [STORE,z]
-    GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO g M T km [WITHCOORD] [DESC] ; GEOSEARCH g FROMLONLAT N N BYBOX T T km [ASC] [WITHHASH]
+    ZUNION|ZINTER|ZDIFF 2 z z|e [WEIGHTS,F,F] [WITHSCORES]
+    ZUNIONSTORE|ZINTERSTORE|ZDIFFSTORE z 2 z z|e [AGGREGATE,MIN|MAX] ; GEOADD g [NX|XX] F F M N N M
+    GEODIST g M M [km] ; GEOHASH|GEOPOS g M M
+    GEORADIUS|GEORADIUS_RO g N N T km [WITHDIST] [COUNT,N] [STORE,z]
+    GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO g M T km [WITHCOORD] [DESC]
+    GEOSEARCH g FROMLONLAT N N BYBOX T T km [ASC] [WITHHASH]
     GEOSEARCHSTORE z g FROMMEMBER M BYRADIUS T mi [STOREDIST] ; PFADD p SOME ; PFCOUNT|PFMERGE p [p]
-    XADD x [MAXLEN,~|=,N] *|ID M V ; XADD x * PAIRS ; XDEL x ID ID ; XLEN x ; XRANGE|XREVRANGE x -|+|ID +|-|ID [COUNT,N] ; XTRIM x MAXLEN|MINID N
-    XREAD [COUNT,N] [BLOCK,I] STREAMS x x 0|$|+ ID ; XSETID x ID [ENTRIESADDED,N] ; XGROUP CREATE|SETID x G 0|$ [MKSTREAM] ; XGROUP CREATE x G 0
-    XGROUP DESTROY|CREATECONSUMER|DELCONSUMER x G [G] ; XREADGROUP GROUP G G [COUNT,N] [NOACK] STREAMS x >|0 ; XREADGROUP GROUP G G STREAMS x x > >
-    XACK x G ID ID ; XPENDING x G [-,+,N] ; XCLAIM x G G N ID ID [FORCE] [JUSTID] ; XAUTOCLAIM x G G N 0 [COUNT,N] [JUSTID]
+    XADD x [MAXLEN,~|=,N] *|ID M V ; XADD x * PAIRS ; XDEL x ID ID ; XLEN x
+    XRANGE|XREVRANGE x -|+|ID +|-|ID [COUNT,N] ; XTRIM x MAXLEN|MINID N
+    XREAD [COUNT,N] [BLOCK,I] STREAMS x x 0|$|+ ID ; XSETID x ID [ENTRIESADDED,N]
+    XGROUP CREATE|SETID x G 0|$ [MKSTREAM] ; XGROUP CREATE x G 0
+    XGROUP DESTROY|CREATECONSUMER|DELCONSUMER x G [G] ; XREADGROUP GROUP G G [COUNT,N] [NOACK] STREAMS x >|0
+    XREADGROUP GROUP G G STREAMS x x > > ; XACK x G ID ID ; XPENDING x G [-,+,N]
+    XCLAIM x G G N ID ID [FORCE] [JUSTID] ; XAUTOCLAIM x G G N 0 [COUNT,N] [JUSTID]
     XINFO STREAM|GROUPS x [FULL] ; XINFO CONSUMERS x G ; PUBLISH|SPUBLISH M V
 ";
 
 /// Commands on whole databases, which are slow or leave no data for the others.
-const RARE_TEMPLATES: &str = "DBSIZE ; RANDOMKEY ; KEYS *|s* ; SCAN 0 [MATCH,?1] [COUNT,N] [TYPE,list] ; SWAPDB D D ; FLUSHDB|FLUSHALL|DBSIZE";
+const RARE_TEMPLATES: &str = "
+    DBSIZE ; RANDOMKEY ; KEYS *|s* ; SCAN 0 [MATCH,?1] [COUNT,N] [TYPE,list] ; RENAME|COPY K K
+    SWAPDB D D ; FLUSHDB|FLUSHALL|DBSIZE
+";
 
 const SCRIPTS: [&str; 4] = [
     "return redis.pcall(unpack(ARGV))",
@@ -110,25 +127,63 @@ impl Workload {
         match self.below(100) {
             0..8 => self.transaction(),
             8..16 => {
-                let eval =
-                    self.pick(&[op::EVAL, op::EVAL, op::EVAL_RO, op::EVAL_OOM, op::EVALSHA, op::EVALSHA_RO]);
+                let eval = self.pick(&[
+                    op::EVAL,
+                    op::EVAL,
+                    op::EVAL_RO,
+                    op::EVAL_OOM,
+                    op::EVALSHA,
+                    op::EVALSHA_RO,
+                    op::EVALSHA_OOM,
+                ]);
                 let source = self.pick(&SCRIPTS);
                 let sha = kvstore_lua::sha1::hex(source.as_bytes());
-                let operands =
-                    [words(&[if eval.command.name.contains("sha") { &sha } else { source }, "0"]), args]
-                        .concat();
+                let operands = [
+                    words(&[
+                        if eval.command.name.contains("sha") || eval.code == op::EVALSHA_OOM.code {
+                            &sha
+                        } else {
+                            source
+                        },
+                        "0",
+                    ]),
+                    args,
+                ]
+                .concat();
                 if self.below(3) > 0 {
                     return (eval, operands);
                 }
                 let grant = words(&[self.pick(&GRANTS), &eval.code.to_string()]);
                 (if eval.is_write() { op::EVAL_AS } else { op::EVAL_RO_AS }, [grant, operands].concat())
             }
-            16..18 => {
-                (self.pick(&[op::TICK, op::TICK, op::NEXT_EXPIRY, op::SIZES, op::DATABASES]), Vec::new())
-            }
-            18..50 if operation.blocking.is_some() && operation.is_write() => (op::PROBE, args),
+            16..19 => self.internal(),
+            19..50 if operation.blocking.is_some() && operation.is_write() => (op::PROBE, args),
             _ => (operation, args[1..].to_vec()),
         }
+    }
+
+    fn internal(&mut self) -> (Operation, Vec<Vec<u8>>) {
+        let (operation, template) = self.pick(&[
+            (op::TICK, "0"),
+            (op::TICK, "0"),
+            (op::NEXT_EXPIRY, "0"),
+            (op::SIZES, "0"),
+            (op::DATABASES, "0"),
+            (op::ANNOUNCE, "N,V,M"),
+            (op::NODES, "0"),
+            (op::CHANGE_USERS, "N,M,V"),
+            (op::USERS, "N"),
+            (op::VERSION, "0"),
+            (op::MEMORY_USAGE, "K"),
+            (op::SCAN, "0,T"),
+            (op::XLAST, "x,K"),
+            (op::SCRIPT_LOAD, "return|("),
+            (op::SCRIPT_EXISTS, "M"),
+            (op::SCRIPT_FLUSH, "0"),
+        ]);
+        let mut operands = Vec::new();
+        self.expand(template, &mut operands);
+        (operation, operands)
     }
 
     fn transaction(&mut self) -> (Operation, Vec<Vec<u8>>) {
@@ -166,7 +221,7 @@ impl Workload {
             match word.strip_prefix('[') {
                 Some(_) if self.below(3) > 0 => {}
                 optional => {
-                    self.expand(optional.map_or(word, |words| words.trim_end_matches(']')), &mut args)
+                    self.expand(optional.map_or(word, |words| words.trim_end_matches(']')), &mut args);
                 }
             }
         }
@@ -186,13 +241,15 @@ impl Workload {
             let text = match word {
                 "K" => format!("{}{}", self.pick(&["s", "h", "l", "e", "z", "g", "p", "x"]), self.below(3)),
                 "s" | "h" | "l" | "e" | "z" | "g" | "p" | "x" => format!("{word}{}", self.below(3)),
+                "L" => format!("{}{}", char::from(args[1][0]), self.below(3)),
+                "C" => format!("copy{}", self.below(3)),
                 "D" | "G" => self.below(2).to_string(),
-                "N" => self.below(12).to_string(),
+
                 "I" => (self.below(40) as i64 - 20).to_string(),
                 "T" => self.below(6_000).to_string(),
                 "F" => self.pick(&["0", "1", "1.5", "-2.25", "3e1", "0.1", "inf", "-inf"]).into(),
                 "M" if self.below(20) == 0 => "m".repeat(300),
-                "M" => self.below(12).to_string(),
+                "M" | "N" => self.below(12).to_string(),
                 "V" => "v1".repeat(self.pick(&[0, 1, 2, 3, 30, 300])),
                 "ID" => format!("{}-0", self.now - self.below(300) as u64),
                 "CURSOR" => self.below(1 << 30).pow(2).wrapping_shr(7).to_string(),
