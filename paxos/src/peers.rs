@@ -280,7 +280,6 @@ impl Peers {
         // Do not count a stall of this node against its peers: their heartbeats may still be queued.
         let stalled = now.since(self.ticked_at).saturating_sub(self.interval * 2);
         self.ticked_at = now;
-        let mut beats = Vec::new();
         let mut changes = Vec::new();
         for (node, peer) in &mut self.watched {
             peer.quiet_since = peer.quiet_since.plus(stalled);
@@ -288,15 +287,21 @@ impl Peers {
                 peer.fell_silent();
                 changes.push(Change::Silent(*node));
             }
+        }
+        (self.beats(now), changes)
+    }
+
+    /// A heartbeat for each peer.
+    pub(crate) fn beats(&self, now: Time) -> Vec<(NodeId, Beat)> {
+        let beat = |(node, peer): (&NodeId, &Peer)| {
             let echo = peer.last.map(|(beat, came)| Echo {
                 incarnation: beat.incarnation,
                 sent_micros: beat.sent_micros,
                 held_micros: whole_micros(now.since(came)),
             });
-            let beat = Beat { incarnation: self.incarnation, sent_micros: micros(now), echo };
-            beats.push((*node, beat));
-        }
-        (beats, changes)
+            (*node, Beat { incarnation: self.incarnation, sent_micros: micros(now), echo })
+        };
+        self.watched.iter().map(beat).collect()
     }
 
     /// When [`tick`](Self::tick) is due.

@@ -332,8 +332,12 @@ fn routed_reply(reply: &[u8]) -> Bytes {
 /// Splits a command or query into its machine id and payload.
 fn split(bytes: &Bytes) -> (Option<MachineId>, Bytes) {
     let mut rest = &bytes[..];
-    let id = varint::take(&mut rest).and_then(|id| u32::try_from(id).ok());
-    (id.map(MachineId), bytes.slice(bytes.len() - rest.len()..))
+    let id = take_id(&mut rest);
+    (id, bytes.slice(bytes.len() - rest.len()..))
+}
+
+fn take_id(from: &mut &[u8]) -> Option<MachineId> {
+    u32::try_from(varint::take(from)?).ok().map(MachineId)
 }
 
 impl Routed {
@@ -381,6 +385,11 @@ impl StateMachine for Router {
 
     fn may_block(&self) -> bool {
         self.machines.values().any(|routed| routed.machine.may_block())
+    }
+
+    fn may_be_slow(&self, mut command: &[u8]) -> bool {
+        let routed = take_id(&mut command).and_then(|id| self.machines.get(&id));
+        routed.is_some_and(|routed| routed.machine.may_be_slow(command))
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {

@@ -149,10 +149,11 @@ impl DigestSource for u64 {
 ///
 /// # Concurrency
 ///
-/// Calls never overlap, and by default run in the group's event loop. `apply` and `query` should not block
-/// there, since they delay the whole group, and on a single-threaded runtime the whole node. A machine that
-/// has to block declares that with [`may_block`](Self::may_block). To answer queries in parallel, it provides
-/// a [`reader`](Self::reader).
+/// Calls never overlap, but may come from different threads. By default they run in the group's event loop,
+/// and move to a blocking thread for a while after a [slow
+/// one](crate::docs::service#slow-commands-and-queries). A machine that has to block declares that with
+/// [`may_block`](Self::may_block), and one with a few expensive commands with
+/// [`may_be_slow`](Self::may_be_slow). To answer queries in parallel, it provides a [`reader`](Self::reader).
 ///
 /// # Errors
 ///
@@ -206,6 +207,17 @@ pub trait StateMachine: Send + 'static {
     ///
     /// On that thread, `tokio::runtime::Handle::current().block_on(..)` can be used to wait for a future.
     fn may_block(&self) -> bool {
+        false
+    }
+
+    /// Whether applying this command may take more than a few milliseconds. If so, its run is applied on a
+    /// blocking thread, as if the machine [may block](Self::may_block). Other runs stay in the event loop.
+    ///
+    /// Called in the event loop for the commands of a run before any of them is applied, so it must be cheap
+    /// and accept arbitrary bytes. It is only a hint: replicas may answer differently. A machine that wraps
+    /// another one should forward it.
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        let _ = command;
         false
     }
 
@@ -287,6 +299,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn may_block(&self) -> bool {
         (**self).may_block()
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        (**self).may_be_slow(command)
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {

@@ -21,7 +21,11 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
+#[path = "node/doubles/gate.rs"]
+#[expect(dead_code, reason = "only the node tests use the gate")]
+mod doubles;
 #[path = "node/list.rs"]
+#[expect(dead_code, reason = "only the node tests use the gate")]
 mod list;
 
 /// The events of command spans, one line each.

@@ -30,8 +30,8 @@ pub struct Config {
     /// last batch is never split, so it may exceed the limit.
     pub max_turn_inputs: usize,
     /// How many bytes of chosen commands may wait for a slow state machine. A command counts as its payload
-    /// plus about 100 bytes. Above the limit the event loop only applies commands, which may delay
-    /// heartbeats. With 0, commands are always applied immediately.
+    /// plus about 100 bytes. Above the limit, applying them takes priority over all other work. With 0,
+    /// commands are always applied immediately.
     pub max_unapplied_bytes: usize,
     /// The maximum size of the entries in one merged storage write, across all groups. A single larger write
     /// is not split.
@@ -55,7 +55,8 @@ pub struct Config {
     pub slow_read: Duration,
     /// Whether the store runs on a dedicated thread, and snapshot work on the runtime's blocking threads (the
     /// default). If `false`, both run as tasks of the node's runtime, which each blocking call then stalls.
-    /// That suits in-memory stores and tests with a paused clock.
+    /// That suits in-memory stores and tests with a paused clock. It also disables the protection against
+    /// [slow commands and queries](crate::docs::service#slow-commands-and-queries), which needs threads.
     pub storage_thread: bool,
     /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited.
     pub max_snapshot_bytes_per_second: u64,

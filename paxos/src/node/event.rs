@@ -1,6 +1,6 @@
 //! A group's inputs other than commands and reads.
 
-use std::{boxed::Box, string::String, vec::Vec};
+use std::{boxed::Box, string::String, time::Duration, vec::Vec};
 
 use tokio::time::Instant;
 
@@ -61,6 +61,7 @@ pub(super) enum Event {
     Queried {
         executed: Vec<Executed>,
         postponed: Vec<Token>,
+        took: Duration,
     },
     /// A parallel read has ended.
     ViewClosed(Executed),

@@ -22,8 +22,8 @@ use super::{
     shared::{Routes, Shared},
 };
 use crate::{
-    peers::{self, Announcement, Change, Peers},
-    types::{Incarnation, NodeId},
+    peers::{self, Announcement, Beat, Change, Peers},
+    types::{Identity, Incarnation, NodeId},
     wire::{Frame, Outgoing, WireError},
 };
 
@@ -176,6 +176,32 @@ impl Liveness {
         Announcement { clock_millis, facts: lock(&self.metadata).clone() }
     }
 
+    /// Beats for a node whose runtime is stalled. No peer times out here, since no beats are being read.
+    pub(super) fn extra_beats(&self, identity: Identity) -> Vec<(NodeId, Outgoing)> {
+        let peers = lock(&self.peers);
+        self.encode(identity, &peers, peers.beats(self.clock.now()))
+    }
+
+    fn encode(
+        &self,
+        identity: Identity,
+        peers: &Peers,
+        beats: Vec<(NodeId, Beat)>,
+    ) -> Vec<(NodeId, Outgoing)> {
+        // Read the wall clock after timestamping the beats, so that receivers can bound the age of the
+        // reading.
+        let announcement = self.announcement();
+        let encode = |(peer, beat)| {
+            let frame = if peers.takes_announcements(peer) {
+                Outgoing::encode_announcing_beat(identity, &beat, announcement.clone())
+            } else {
+                Outgoing::encode_beat(identity, &beat)
+            };
+            Some((peer, frame.ok()?))
+        };
+        beats.into_iter().filter_map(encode).collect()
+    }
+
     pub(super) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
         let (health, mut announcements, mut wall_clocks) = {
@@ -211,25 +237,15 @@ pub(super) async fn monitor(environment: Arc<Environment>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        let beats: Vec<_> = {
+        let frames = {
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(environment.clock.now());
             liveness.notify(changes);
-            beats.into_iter().map(|(peer, beat)| (peer, beat, peers.takes_announcements(peer))).collect()
+            liveness.encode(environment.identity, &peers, beats)
         };
-        // Read the wall clock after timestamping the beats, so that receivers can bound the age of the
-        // reading.
-        let announcement = liveness.announcement();
-        for (peer, beat, takes_announcements) in beats {
-            let frame = if takes_announcements {
-                Outgoing::encode_announcing_beat(environment.identity, &beat, announcement.clone())
-            } else {
-                Outgoing::encode_beat(environment.identity, &beat)
-            };
-            if let Ok(frame) = frame {
-                // An unreachable peer misses the beat and notices the silence itself.
-                let _ = environment.transport.send(peer, &frame);
-            }
+        for (peer, frame) in frames {
+            // An unreachable peer misses the beat and notices the silence itself.
+            let _ = environment.transport.send(peer, &frame);
         }
     }
 }

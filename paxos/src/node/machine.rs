@@ -26,7 +26,15 @@ use crate::{
 const RUN_COMMANDS: usize = 256;
 
 /// A state machine whose concrete type can be recovered, for [`Group::inspect`](super::Group::inspect).
-pub(super) trait AnyMachine: StateMachine + Any {}
+pub(super) trait AnyMachine: StateMachine + Any {
+    /// Whether any of the commands [may be slow](StateMachine::may_be_slow). Being compiled for each machine
+    /// type, the loop costs nothing if the machine keeps the default.
+    fn declares_slow(&self, commands: &[ApplyCommand]) -> bool {
+        let any = || commands.iter().any(|command| self.may_be_slow(&command.payload));
+        // A panic in a hint must not halt the group, and the command is safe on either thread.
+        caught("may_be_slow panicked", any).unwrap_or(true)
+    }
+}
 
 impl<M: StateMachine> AnyMachine for M {}
 
@@ -36,8 +44,6 @@ pub(super) struct Machine {
     applied: Slot,
     /// The slot of the last entry that was pushed.
     last_pushed: Slot,
-    /// Whether runs are applied on a blocking thread.
-    pub(super) may_block: bool,
     reader: Reader,
     /// Jobs that read the state on other threads without having the machine. A restore waits for them.
     state_users: usize,
@@ -84,6 +90,8 @@ pub(super) struct Run {
     pub(super) tokens: Vec<Option<Token>>,
     /// One for each command, once it is applied.
     pub(super) replies: Vec<Bytes>,
+    /// The machine predicted that the run may be slow, so its duration says nothing about other runs.
+    pub(super) is_declared_slow: bool,
     bytes: usize,
 }
 
@@ -95,6 +103,10 @@ pub(super) struct Applied {
 }
 
 impl Run {
+    pub(super) const fn is_full(&self) -> bool {
+        self.commands.len() >= RUN_COMMANDS
+    }
+
     /// Applies the run. A machine that fails is dropped, because it must not be called again.
     pub(super) fn apply(mut self, mut machine: Box<dyn AnyMachine>, began: Instant) -> Applied {
         let machine = match self.apply_checked(&mut *machine) {
@@ -131,7 +143,6 @@ impl Machine {
     pub(super) fn new(machine: Box<dyn AnyMachine>) -> Self {
         let mut this = Self {
             applied: machine.applied(),
-            may_block: machine.may_block(),
             inner: Some(machine),
             reader: Reader::Unknown,
             state_users: 0,
@@ -142,6 +153,11 @@ impl Machine {
         };
         this.open_reader();
         this
+    }
+
+    /// Only meaningful while the machine is not lent out.
+    pub(super) fn may_block(&self) -> bool {
+        self.inner.as_deref().is_some_and(StateMachine::may_block)
     }
 
     pub(super) const fn applied(&self) -> Slot {
@@ -164,7 +180,7 @@ impl Machine {
         if entry.slot <= self.applied {
             return;
         }
-        let is_open = |step: &mut Step| matches!(step, Step::Apply(run) if run.commands.len() < RUN_COMMANDS);
+        let is_open = |step: &mut Step| matches!(step, Step::Apply(run) if !run.is_full());
         let mut run = match self.steps.pop_back_if(is_open) {
             Some(Step::Apply(run)) => run,
             _ => mem::take(&mut self.spare),
@@ -292,14 +308,13 @@ impl Machine {
         self.spare = Run { bytes: 0, ..run };
     }
 
-    /// Executes queries on this thread and appends their answers. `None` if the machine may block or is lent
-    /// out.
+    /// Executes queries on this thread and appends their answers. `None` if the machine is lent out.
     pub(super) fn query_inline(
         &self,
         queries: &Queries,
         answers: &mut Vec<Bytes>,
     ) -> Option<Result<(), Failure>> {
-        let machine = self.inner.as_deref().filter(|_| !self.may_block)?;
+        let machine = self.inner.as_deref()?;
         Some(match queries.inspection() {
             Some(inspection) => inspection.run(machine),
             None => query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers),

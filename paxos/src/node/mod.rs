@@ -5,9 +5,9 @@
 //! event loop. The loop never waits for the store, the network or a caller, so a slow disk does not stop
 //! heartbeats.
 //!
-//! By default the state machine also runs in the event loop, so a slow one delays its group. On tokio's
-//! current-thread runtime all groups share one worker, so it delays the other groups too. On a multi-thread
-//! runtime each group has its own worker.
+//! The state machine also runs in the event loop, unless it is
+//! [slow](crate::docs::service#slow-commands-and-queries). On tokio's current-thread runtime all groups share
+//! one worker. On a multi-thread runtime each group has its own.
 //!
 //! # The life of a write
 //!
@@ -43,6 +43,7 @@ mod inbox;
 mod liveness;
 mod load;
 mod machine;
+mod offload;
 mod outbox;
 mod prometheus;
 mod query;
@@ -58,6 +59,7 @@ mod status;
 mod storage;
 mod trace;
 mod waiting;
+mod watchdog;
 mod worker;
 
 use std::{

@@ -5,8 +5,7 @@
 //! one job. This amortizes the I/O cost across all commands in flight.
 //!
 //! On tokio's current-thread runtime all groups of a node share one worker, since they could not run in
-//! parallel anyway. On a multi-thread runtime each group has its own, so that a slow state machine delays no
-//! other group.
+//! parallel anyway. On a multi-thread runtime each group has its own.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +21,7 @@ use tokio::{
     runtime::{self, RuntimeFlavor},
     sync::mpsc,
     task::yield_now,
-    time::{Instant, Sleep, sleep_until},
+    time::{Instant, Sleep, sleep, sleep_until},
 };
 
 use super::{
@@ -34,6 +33,7 @@ use super::{
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
     storage::Job,
+    watchdog::Watchdog,
 };
 use crate::{
     core::Input,
@@ -42,6 +42,9 @@ use crate::{
 
 /// How far ahead the timer is set when nothing is due.
 const FAR: Duration = Duration::from_hours(1);
+
+/// How long a worker pauses after a stall, so that the transport delivers what has arrived in the meantime.
+const PAUSE_AFTER_STALL: Duration = Duration::from_millis(2);
 
 /// A group that is registered with a worker.
 pub(super) struct Registration {
@@ -71,7 +74,11 @@ pub(super) struct WorkerHandle {
 
 impl WorkerHandle {
     /// Starts a worker without groups. It holds `alive` until it has released all its resources.
-    fn spawn(environment: Arc<Environment>, alive: mpsc::Sender<Infallible>) -> Self {
+    fn spawn(
+        environment: Arc<Environment>,
+        alive: mpsc::Sender<Infallible>,
+        watchdog: Option<&Watchdog>,
+    ) -> Self {
         let (events, mail) = mpsc::unbounded_channel();
         let (requests, requested) = mpsc::unbounded_channel();
         let (groups, new_groups) = mpsc::unbounded_channel();
@@ -88,6 +95,9 @@ impl WorkerHandle {
             is_closing: false,
             _alive: alive,
         };
+        if let Some(watchdog) = watchdog {
+            watchdog.watch(&worker.iteration.activity);
+        }
         tokio::spawn(worker.run());
         Self { mailbox: Mailbox { events, requests }, groups }
     }
@@ -108,20 +118,30 @@ pub(super) struct Workers {
     /// Every worker holds a sender, so `ended` closes when the last one exits. Nothing is ever sent.
     alive: Option<mpsc::Sender<Infallible>>,
     ended: mpsc::Receiver<Infallible>,
+    /// `None` if the node does not use threads.
+    watchdog: Option<Watchdog>,
 }
 
 impl Workers {
     pub(super) fn start(environment: &Arc<Environment>) -> Self {
         let has_one_thread = runtime::Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         let (alive, ended) = mpsc::channel(1);
-        let shared = has_one_thread.then(|| WorkerHandle::spawn(environment.clone(), alive.clone()));
-        Self { shared, alive: Some(alive), ended }
+        let watchdog = environment.config.storage_thread.then(|| Watchdog::start(environment.clone()));
+        let watchdog = watchdog.transpose().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot start the watchdog thread; slow commands may cause elections");
+            None
+        });
+        let shared = has_one_thread
+            .then(|| WorkerHandle::spawn(environment.clone(), alive.clone(), watchdog.as_ref()));
+        Self { shared, alive: Some(alive), ended, watchdog }
     }
 
     /// The worker for a new group.
     pub(super) fn for_group(&self, environment: &Arc<Environment>) -> WorkerHandle {
         let alive = self.alive.clone().expect("no group is added to a node that is shut down");
-        self.shared.clone().unwrap_or_else(|| WorkerHandle::spawn(environment.clone(), alive))
+        self.shared
+            .clone()
+            .unwrap_or_else(|| WorkerHandle::spawn(environment.clone(), alive, self.watchdog.as_ref()))
     }
 
     /// Stops accepting groups, and waits until all workers have released the store and their other resources.
@@ -129,6 +149,7 @@ impl Workers {
         self.alive = None;
         self.shared = None;
         self.ended.recv().await;
+        self.watchdog = None;
     }
 }
 
@@ -170,8 +191,15 @@ impl Worker {
             }
             // Let other tasks deliver their input first, so that this iteration includes it.
             yield_now().await;
+            self.iteration.activity.toggle();
             self.run_iteration(first_mail);
+            self.iteration.activity.toggle();
             self.arm(timer.as_mut(), &mut armed);
+            if self.iteration.activity.take_stall() {
+                // The replicas must hear from their peers before they check their timeouts. Yielding is not
+                // enough: a pending wake-up resumes this task before the runtime has polled its sockets.
+                sleep(PAUSE_AFTER_STALL).await;
+            }
         }
     }
 
@@ -368,6 +396,7 @@ impl Worker {
         let id = group.shared.id;
         self.groups.remove(&id);
         self.deadlines.remove(id);
+        self.iteration.activity.forget_heartbeats(id);
         match caught("ending a group panicked", || driver.end(end)) {
             Ok(rest) => _ = tokio::spawn(rest),
             Err(why) => tracing::error!(group = %id, why),

@@ -331,6 +331,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.may_block()
     }
 
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        wire::payload(command).is_some_and(|payload| self.machine.may_be_slow(payload))
+    }
+
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let mut commands = chosen.commands;
         let held = self.machine.reaches().min(chosen.upto);

@@ -146,6 +146,22 @@ impl Command {
     }
 }
 
+/// The payload of an encoded command, if it has one. Unlike [`Command::decode`], this does not validate the
+/// header. It is inlined so that it costs nothing if the caller ignores the result.
+#[inline]
+pub(super) fn payload(command: &[u8]) -> Option<&[u8]> {
+    let skip_varint = |bytes: &[u8]| bytes.iter().position(|byte| byte & 0x80 == 0).map(|last| last + 1);
+    match command.split_first()? {
+        (&CALL, rest) => {
+            let rest = rest.get(8..)?;
+            let rest = rest.get(skip_varint(rest)?..)?;
+            rest.get(skip_varint(rest)? + 8..)
+        }
+        (&BARE, payload) => Some(payload),
+        _ => None,
+    }
+}
+
 fn word(from: &mut &[u8]) -> Option<u64> {
     let (word, rest) = from.split_first_chunk()?;
     *from = rest;

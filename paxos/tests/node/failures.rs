@@ -215,15 +215,18 @@ async fn a_halted_group_returns_its_reason_to_every_request() {
 async fn a_machine_that_blocks_delays_its_group_only() {
     let config = Config { storage_thread: true, ..config() };
     let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
-    let slow = node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
+    let (machine, gate) = List::gated();
+    let slow = node.add_group(GroupId(1), members([1]), machine).await.unwrap();
     let fast = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
     fast.propose(text("ready")).await.unwrap();
-    let blocked = tokio::spawn(slow.propose(text("block")));
+    let blocked = tokio::spawn(slow.propose(text("wait")));
+    gate.until_blocked().await;
     for index in 0..20 {
         fast.propose(text(&index.to_string())).await.unwrap();
     }
-    // No time is measured: this only checks that both groups complete their commands.
-    blocked.await.unwrap().unwrap();
+    assert!(!blocked.is_finished());
+    gate.open();
+    assert_eq!(blocked.await.unwrap().unwrap(), "1");
 }
 
 #[tokio::test(start_paused = true)]

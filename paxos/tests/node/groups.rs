@@ -245,16 +245,27 @@ async fn damage_found_while_applying_is_repaired_before_applying_continues() {
     cluster.group(1).propose(text("fine")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test]
 async fn a_machine_that_blocks_on_all_nodes_does_not_delay_other_groups() {
-    let cluster = with_two_groups(config()).await;
-    let other = cluster.nodes[&1].group(OTHER).unwrap();
-    other.propose(text("ready")).await.unwrap();
-    let blocked = tokio::spawn(cluster.group(1).propose(text("block")));
-    for index in 0..20 {
-        other.propose(text(&index.to_string())).await.unwrap();
+    let cluster = Cluster::start_with(Config { storage_thread: true, ..config() }).await;
+    let mut gates = Vec::new();
+    for node in cluster.nodes.values() {
+        let (machine, gate) = List::gated();
+        node.add_group(OTHER, members(1..=3), machine).await.unwrap();
+        gates.push(gate);
     }
-    blocked.await.unwrap().unwrap();
+    let blocked = tokio::spawn(cluster.nodes[&1].group(OTHER).unwrap().propose(text("declared wait")));
+    for gate in &gates {
+        gate.until_blocked().await;
+    }
+    for index in 0..20 {
+        cluster.group(1 + index % 3).propose(text(&index.to_string())).await.unwrap();
+    }
+    assert!(!blocked.is_finished());
+    for gate in &gates {
+        gate.open();
+    }
+    assert_eq!(blocked.await.unwrap().unwrap(), "1");
 }
 
 #[tokio::test]

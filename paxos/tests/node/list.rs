@@ -1,16 +1,46 @@
 //! A state machine for tests.
 
-use std::time::Duration;
+use std::{
+    sync::Arc,
+    thread::{self, ThreadId},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
+use crate::doubles::Gate;
+
+/// Ends a test that cannot open the gate because the waiting machine blocks it.
+const MAX_WAIT: Duration = Duration::from_secs(20);
+
 /// Records all commands in order and replies with each one's position. The commands `fail`, `panic`, `block`
-/// and `slow` inject faults.
+/// and `slow` inject faults. `wait` and `declared wait` block until the gate is opened, and only the latter
+/// is declared slow. `block` and `wait` also work as queries.
 #[derive(Default)]
 pub(crate) struct List {
     applied: Slot,
     pub(crate) commands: Vec<Bytes>,
+    /// The thread of the last run.
+    pub(crate) applied_on: Option<ThreadId>,
+    gate: Arc<Gate>,
+}
+
+impl List {
+    pub(crate) fn gated() -> (Self, Arc<Gate>) {
+        let list = Self::default();
+        let gate = list.gate.clone();
+        (list, gate)
+    }
+
+    fn delay(&self, request: &[u8]) {
+        match request {
+            b"block" => thread::sleep(Duration::from_millis(100)),
+            b"slow" => thread::sleep(Duration::from_millis(1)),
+            b"wait" | b"declared wait" => assert!(self.gate.pass_within(MAX_WAIT), "the gate stayed closed"),
+            _ => {}
+        }
+    }
 }
 
 impl StateMachine for List {
@@ -18,24 +48,28 @@ impl StateMachine for List {
         self.applied
     }
 
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        command == b"declared wait"
+    }
+
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for ApplyCommand { payload, .. } in chosen.commands {
             match &**payload {
                 b"fail" => return Err(MachineError::new("asked to fail")),
                 b"panic" => panic!("asked to panic"),
-                b"block" => std::thread::sleep(Duration::from_millis(500)),
-                b"slow" => std::thread::sleep(Duration::from_millis(1)),
-                _ => {}
+                other => self.delay(other),
             }
             self.commands.push(payload.clone());
             replies.push(Bytes::from(self.commands.len().to_string()));
         }
         self.applied = chosen.upto;
+        self.applied_on = Some(thread::current().id());
         Ok(())
     }
 
     fn query(&self, query: Bytes) -> Bytes {
         assert_ne!(&*query, b"panic", "asked to panic");
+        self.delay(&query);
         Bytes::from(
             self.commands
                 .iter()

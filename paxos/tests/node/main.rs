@@ -15,6 +15,7 @@ mod failures;
 mod groups;
 mod leadership;
 mod list;
+mod long_work;
 mod machines;
 mod membership;
 mod overload;

@@ -1,4 +1,4 @@
-//! Applies chosen commands: in the event loop, or on a blocking thread if the state machine may block.
+//! Applies chosen commands: in the event loop, or on a blocking thread if they may be slow.
 
 use std::{boxed::Box, string::ToString, time::Duration};
 
@@ -31,9 +31,9 @@ impl Driver {
             }
             self.reads.yields_to_apply = false;
             match self.machine.next_step() {
-                Some(Step::Apply(run)) => self.apply(iteration, run)?,
+                Some(Step::Apply(run)) => self.apply(iteration, run, since)?,
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
-                Some(Step::Digest(round)) => self.take_digest(round),
+                Some(Step::Digest(round)) => self.take_digest(round, iteration.clock_read_at),
                 Some(Step::Restore(upto)) => {
                     self.audit.reverify(iteration.now);
                     self.requeue_reads();
@@ -47,18 +47,24 @@ impl Driver {
         Ok(())
     }
 
-    /// Lends the machine out until the run is applied. A machine that may block runs on another thread, while
-    /// the group keeps voting and answering heartbeats.
-    fn apply(&mut self, iteration: &mut Iteration, run: Run) -> Result<(), End> {
+    /// Lends the machine out until the run is applied. A run that may be slow is applied on another thread,
+    /// while the group keeps voting and answering heartbeats. `since` is when this iteration began to apply.
+    fn apply(&mut self, iteration: &mut Iteration, mut run: Run, since: Instant) -> Result<(), End> {
         let Some(machine) = self.machine.lend() else { return Ok(()) };
+        run.is_declared_slow = machine.declares_slow(&run.commands);
         let span = trace::apply(self.shared.id, self.shared.node, &run, |token| self.waiting.trace(token));
-        if self.machine.may_block {
+        // An entry cannot be split, so even moderately slow commands can add up to many election timeouts. A
+        // full run amortizes the thread switches.
+        let is_large = run.is_full() && self.environment.config.storage_thread;
+        if is_large || run.is_declared_slow || self.offload_applies.is_on(iteration.clock_read_at) {
             self.spawn_blocking(move || {
                 Event::Applied(Box::new(span.in_scope(|| run.apply(machine, Instant::now()))))
             });
         } else {
             iteration.clock_read_at =
                 self.applied(span.in_scope(|| run.apply(machine, iteration.clock_read_at)))?;
+            // Many short runs in one iteration block the event loop like one long run.
+            self.offload_applies.note(iteration.clock_read_at - since, iteration.clock_read_at);
         }
         Ok(())
     }
@@ -84,6 +90,9 @@ impl Driver {
         let metrics = &self.shared.metrics;
         let now = Instant::now();
         let took = now - began;
+        if !run.is_declared_slow {
+            self.offload_applies.note(took, now);
+        }
         let commands = run.commands.len();
         metrics.apply_duration.record(took);
         if let Some(suppressed) = self.slow.applies.note(took, now) {

@@ -130,7 +130,7 @@ impl Driver {
     }
 
     /// Freezes the machine where `apply` runs, and computes the digest on a blocking thread.
-    pub(super) fn take_digest(&mut self, round: Round) {
+    pub(super) fn take_digest(&mut self, round: Round, now: Instant) {
         if !self.machine.is_at(round.slot) || self.digest_computation.is_some() {
             return;
         }
@@ -139,7 +139,7 @@ impl Driver {
         let wanted = Arc::downgrade(&guard);
         self.digest_computation = Some(Computation { wanted: Some(guard) });
         self.machine.retain_state();
-        if self.machine.may_block {
+        if self.offload_applies.is_on(now) {
             let shared = self.shared.clone();
             self.spawn_blocking(move || {
                 let frozen = freeze(&*machine);

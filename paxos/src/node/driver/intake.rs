@@ -38,7 +38,10 @@ impl Driver {
             Event::Wake => self.note_durable(now),
             Event::Applied(applied) => _ = self.applied(*applied)?,
             Event::MachineReturned(machine) => self.machine.reclaim(machine, self.machine.applied()),
-            Event::Queried { executed, postponed } => self.queried(now, executed, &postponed),
+            Event::Queried { executed, postponed, took } => {
+                self.offload_queries.note(took, iteration.clock_read_at);
+                self.queried(now, executed, &postponed);
+            }
             Event::ViewClosed(executed) => self.view_closed(now, executed),
             Event::Loaded { from, loaded } => {
                 self.note_damage(now, &loaded);

@@ -30,11 +30,13 @@ use super::{
     audit::Audit,
     event::Event,
     machine::Machine,
+    offload::Offload,
     outbox::Outbox,
     shared::Shared,
     slow::{SlowLog, SlowLogs},
     storage,
     waiting::Waiting,
+    watchdog::Activity,
 };
 use crate::{
     core::{Input, PersistId, Replica},
@@ -72,6 +74,7 @@ pub(super) struct Iteration {
     /// Senders are indexes into the worker's list of busy groups.
     pub(super) outbox: Outbox<usize>,
     pub(super) writes: Vec<storage::Write>,
+    pub(super) activity: Arc<Activity>,
 }
 
 impl Iteration {
@@ -83,6 +86,7 @@ impl Iteration {
             answering_since: None,
             outbox: Outbox::default(),
             writes: Vec::new(),
+            activity: Arc::default(),
         }
     }
 }
@@ -94,6 +98,8 @@ pub(super) struct Driver {
     /// The last write that the replica knows to be durable.
     durable: PersistId,
     machine: Machine,
+    offload_applies: Offload,
+    offload_queries: Offload,
     /// Whether the replica has been asked to hold back chosen entries.
     holds_apply: bool,
     waiting: Waiting,
@@ -127,6 +133,7 @@ impl Driver {
         let config = &environment.config;
         let now = shared.clock.now();
         let limiter = |max| Limiter::new(config.target_delay, max, now);
+        let offload = Offload::new(machine.may_block(), config);
         let status = replica.status(now);
         let uses_checkpoints = replica.wants_checkpoint();
         if status.damaged > 0 {
@@ -147,6 +154,8 @@ impl Driver {
             replica,
             durable: PersistId(0),
             machine,
+            offload_applies: offload,
+            offload_queries: offload,
             holds_apply: false,
             waiting: Waiting::default(),
             reads: Reads::default(),

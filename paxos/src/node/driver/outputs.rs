@@ -23,7 +23,14 @@ impl Driver {
     pub(super) fn execute(&mut self, iteration: &mut Iteration, output: Output) -> Result<(), End> {
         match output {
             Output::Send { to, message } => {
+                let is_heartbeat = matches!(
+                    message,
+                    Message::Heartbeat { .. } | Message::Rest { .. } | Message::HeartbeatReply { .. }
+                );
                 if let Some(frame) = self.encode(message) {
+                    if is_heartbeat {
+                        iteration.activity.record_heartbeat(self.shared.id, &to, &frame);
+                    }
                     iteration.outbox.frames.extend(to.iter().map(|peer| (*peer, frame.clone())));
                 }
             }
@@ -67,7 +74,10 @@ impl Driver {
             Output::ReadReady { token, slot, lease } => self.waiting.note_read_slot(token, slot, lease),
             Output::Rejected { token, reason } => self.reject(token, reason),
             Output::Unknown { token } => self.fail(token),
-            Output::Leader(leader) => self.note_leader(leader),
+            Output::Leader(leader) => {
+                iteration.activity.forget_heartbeats(self.shared.id);
+                self.note_leader(leader);
+            }
             Output::Transferred { token, result } => {
                 if let Some(Waiter::Transfer(reply)) = self.waiting.remove(token, &self.shared.admissions) {
                     reply.answer(result.map_err(TransferError::Rejected));

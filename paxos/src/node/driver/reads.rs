@@ -1,9 +1,10 @@
 //! Answers reads once their slot is applied. A query runs in one of three places:
 //!
 //! - *Parallel*: on a blocking thread, against the machine's [`ParallelReader`](crate::ParallelReader).
-//! - *Serial*: on a blocking thread that has the machine to itself, if the machine may block. Batches of
-//!   queries alternate with runs of commands, so neither starves the other.
-//! - *Inline*: on the group's thread, for all other machines.
+//! - *Serial*: on a blocking thread that has the machine to itself, if queries are
+//!   [offloaded](crate::node::offload) or the machine is lent out. Batches of queries alternate with runs of
+//!   commands, so neither starves the other.
+//! - *Inline*: on the group's thread, in all other cases.
 //!
 //! A read stays in `Waiting` until it is answered, so it counts against the admission limits while it runs.
 
@@ -71,9 +72,12 @@ impl Driver {
             } else if queries.inspection().is_none() && self.machine.reader_accepts(queries.all()) {
                 self.waiting.dequeue_read(token);
                 self.reads.parallel.insert(token);
-            } else if let Some(result) = self.machine.query_inline(queries, &mut answers) {
-                iteration.clock_read_at =
-                    self.complete_read(token, result.map(|()| &mut answers), &mut completed);
+            } else if !self.offload_queries.is_on(iteration.clock_read_at)
+                && let Some(result) = self.machine.query_inline(queries, &mut answers)
+            {
+                let now = self.complete_read(token, result.map(|()| &mut answers), &mut completed);
+                self.offload_queries.note(now - iteration.clock_read_at, now);
+                iteration.clock_read_at = now;
             } else {
                 self.waiting.dequeue_read(token);
                 self.reads.serial.insert(token);
@@ -119,7 +123,7 @@ impl Driver {
                 }
             }
             shared.notify(Event::MachineReturned(machine));
-            Event::Queried { executed, postponed }
+            Event::Queried { executed, postponed, took: began.elapsed() }
         });
     }
 

@@ -1,12 +1,13 @@
 //! Test doubles for the disk, the snapshot store and the network, with fault injection.
 
+mod gate;
 mod network;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -20,7 +21,7 @@ use paxos::{
     storage::{IndexEntry, Recovered, RecoveredGroup},
 };
 
-pub(crate) use self::network::Network;
+pub(crate) use self::{gate::Gate, network::Network};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -229,30 +230,6 @@ impl Storage for Disk {
     async fn close(&mut self) -> Result<(), StorageError> {
         lock(&self.0).closed = true;
         Ok(())
-    }
-}
-
-/// Blocks callers of `pass` until it is opened.
-#[derive(Default)]
-pub(crate) struct Gate(Mutex<(bool, u32)>, Condvar);
-
-impl Gate {
-    pub(crate) fn pass(&self) {
-        let mut state = self.0.lock().unwrap();
-        state.1 += 1;
-        self.1.notify_all();
-        drop(self.1.wait_while(state, |(open, _)| !*open).unwrap());
-    }
-
-    pub(crate) fn open(&self) {
-        self.0.lock().unwrap().0 = true;
-        self.1.notify_all();
-    }
-
-    pub(crate) async fn until_blocked(&self) {
-        while self.0.lock().unwrap().1 == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
     }
 }
 
