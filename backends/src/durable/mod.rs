@@ -2,8 +2,8 @@
 //!
 //! An [`Engine`] only stores bytes under keys and commits sets of changes atomically. This module implements
 //! the rest of [`Storage`] for all engines: identity, locking and rollback detection ([`directory`]), the
-//! index and the checksums that detect missing and stale records ([`ledger`], [`verify`]), poisoning, and
-//! misuse checks.
+//! index and the checksums that detect missing and stale records ([`ledger`], [`verify`]), failing every call
+//! after a fatal error (poisoning), and misuse checks.
 
 mod changes;
 mod directory;
@@ -73,8 +73,8 @@ pub(crate) trait Engine: Send + 'static {
         visit: &mut Visit<'_>,
     ) -> impl Future<Output = Result<Vec<Finding>, StorageError>> + Send;
 
-    /// Ensures that there is disk space for a next commit no larger than `extent`. Otherwise returns an error
-    /// and leaves the stored data unchanged.
+    /// Ensures that there is disk space for the next commit, whose size is at most `extent`. Otherwise
+    /// returns an error and leaves the stored data unchanged.
     fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError>;
 
     /// Applies `changes` atomically with respect to crashes. If `sync` is set, this commit and all earlier
@@ -94,7 +94,7 @@ pub(crate) trait Engine: Send + 'static {
         slots: &[Slot],
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>, StorageError>> + Send;
 
-    /// Returns the space of deleted records to the filesystem, as far as possible.
+    /// Releases the space of deleted records to the filesystem, as far as possible.
     fn give_back(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
         async { Ok(()) }
     }
@@ -237,7 +237,7 @@ fn misuse(used: &str) -> StorageError {
     StorageError::Misuse(format!("a store can only be {used} after recover and before close"))
 }
 
-/// The error for a damaged record that was valid when the store was opened, or has been written since.
+/// The error for a record that was damaged while the store was open.
 fn damaged(group: GroupId, slot: Slot, what: impl fmt::Display) -> StorageError {
     StorageError::Corrupt(format!("group {group}, slot {slot}: {what}"))
 }

@@ -24,7 +24,7 @@ impl OpenFile {
     }
 }
 
-/// Performs file operations, optionally failing all of them from a given one onward.
+/// Performs file operations. In tests, it can fail every operation after the first `sound_calls`.
 #[derive(Debug)]
 pub(super) struct Disk {
     /// The number of operations that succeed before the injected fault.

@@ -21,8 +21,9 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REDIRECTS: usize = 5;
 
-/// Executes a command at the first endpoint that can, within the timeout. A write whose outcome is unknown is
-/// never retried. Reads, and writes that certainly did not happen, move on to the next endpoint.
+/// Tries the endpoints in turn until one executes the command or the timeout elapses. A write whose outcome
+/// is unknown is never retried. Reads, and writes that certainly did not happen, move on to the next
+/// endpoint.
 pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Value> {
     let writes = may_write(args);
     let deadline = Instant::now() + options.timeout;

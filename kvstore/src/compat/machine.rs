@@ -143,7 +143,8 @@ pub mod operations {
         };
     }
 
-    /// Defines each constant, and a module that re-exports it and the items after `+`.
+    /// Defines each constant, and a module that re-exports the constant along with any items listed after
+    /// `+`.
     macro_rules! released {
         ($($module:ident: $($name:ident)* $(+ $($item:ident)*)?;)*) => {
             $(

@@ -69,7 +69,8 @@ pub enum TlsConfigError {
 }
 
 impl TlsConfig {
-    /// Validates the settings against the installed certificates, and returns those of the peer transport.
+    /// Validates the settings against the installed certificates, and returns the security settings for the
+    /// peer transport.
     pub(crate) fn security(&self) -> Result<Security, TlsConfigError> {
         for (flag, listener) in [("--tls-resp", &self.resp), ("--tls-http", &self.http)] {
             if listener.is_some() && !certificates().is_some_and(Certificates::can_serve) {

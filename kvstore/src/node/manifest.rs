@@ -48,7 +48,8 @@ pub(super) struct Manifest {
 pub(super) struct RestoreState {
     /// The backup's id.
     pub(super) id: String,
-    /// On the first member: the backup is loaded. On the others: the node has become a voter.
+    /// Whether this node has finished its part: the member with the lowest id has loaded the backup, or any
+    /// other member has become a voter.
     pub(super) done: bool,
 }
 

@@ -66,7 +66,7 @@ fn echo() -> Vec<u8> {
     format!("*2\r\n$4\r\nECHO\r\n$1024\r\n{}\r\n", "x".repeat(1024)).into_bytes()
 }
 
-/// All replies to `commands`, without that to the final `QUIT`.
+/// Sends `commands` and `QUIT`, and returns all replies except the one to `QUIT`.
 async fn replies(address: SocketAddr, commands: &str) -> String {
     let (mut client, mut replies) = (connect(address).await, String::new());
     client.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes()).await.unwrap();

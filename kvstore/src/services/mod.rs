@@ -1,7 +1,7 @@
-//! The state that a node keeps for its clients, outside the replicated log. Each service owns its state and is
-//! given only the services that it uses; each module imports only those listed before it:
-//! `catalog`, `acl`, `clients`, `pubsub`, `auth`, `events`, `blocking`, `tracking`, `notifier`, and then the
-//! independent ones.
+//! The state that a node keeps for its clients, outside the replicated log. Each service owns its state and
+//! is given only the services that it uses. In this list, each module imports only earlier ones: `catalog`,
+//! `acl`, `clients`, `pubsub`, `auth`, `events`, `blocking`, `tracking`, `notifier`. None of these imports
+//! the remaining modules.
 
 pub(crate) mod acl;
 pub(crate) mod auth;

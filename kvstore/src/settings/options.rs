@@ -105,9 +105,9 @@ pub struct BufferLimits {
     pub all_clients: u64,
 }
 
-/// A long pipeline must fit.
+/// The lowest value of either buffer limit: a long pipeline must fit.
 const MIN_BUFFER_BYTES: u64 = 1 << 20;
-/// The parser stores offsets into a client's buffer in 32 bits.
+/// The highest per-client limit: the parser stores offsets into a client's buffer in 32 bits.
 const MAX_BUFFER_BYTES: u64 = 1 << 30;
 
 impl Default for BufferLimits {

@@ -20,8 +20,8 @@ pub struct Config {
     /// Maximum number of slots in flight above the commit index. The slots that a new leader inherits may
     /// exceed it.
     pub max_window_entries: usize,
-    /// Maximum bytes of entries in flight above the commit index. Also the maximum bytes waiting for the
-    /// local disk before this node stops accepting entries.
+    /// Maximum bytes of entries in flight above the commit index. This node also stops accepting entries
+    /// while this many bytes are waiting to be written to its disk.
     pub max_window_bytes: usize,
     /// Maximum number of commands in one entry.
     pub max_batch_commands: usize,
@@ -45,10 +45,10 @@ pub struct Config {
     /// separately. Nodes whose clients are waiting for it are notified immediately, and every heartbeat
     /// carries it.
     pub max_watermark_delay: Duration,
-    /// How long the leader may delay entries for peers outside the quorum, but never past the next heartbeat.
-    /// Entries go immediately to a quorum of fast voters and to nodes whose clients are waiting for them. The
-    /// other peers receive them in batches, which saves CPU time and syncs. Zero sends every entry to all
-    /// peers immediately.
+    /// How long the leader may delay entries for peers outside the quorum. They are sent with the next
+    /// heartbeat at the latest. Entries go immediately to a quorum of fast voters and to nodes whose clients
+    /// are waiting for them. The other peers receive them in batches, which saves CPU time and syncs. Zero
+    /// sends every entry to all peers immediately.
     pub max_copy_delay: Duration,
     /// How long the leader waits for the selected quorum to choose an entry before it sends to all peers.
     /// This is the one-time latency added when a selected voter turns out to be slow. Zero sends every entry
@@ -75,9 +75,9 @@ pub struct Config {
     /// Maximum bytes of a snapshot in one message.
     pub snapshot_chunk_bytes: usize,
     /// Whether to spread leadership of the groups over the voters with the highest
-    /// [priority](crate::types::Member::priority). The group id determines the preferred voter. Any other
-    /// leader transfers leadership once that voter has been ready for a while, unless a client explicitly
-    /// made it leader. Off by default.
+    /// [priority](crate::types::Member::priority). The group id determines the preferred voter. Once that
+    /// voter has been ready for a while, the current leader hands over to it, unless the current leader was
+    /// chosen by an explicit transfer. Off by default.
     pub balance_leaders: bool,
     /// Enables leader leases, which allow reads without a heartbeat round ([`Input::ReadByLease`]). Off by
     /// default. Leases rely on the clock assumptions described at [`Lease`], and a disconnected leader cannot

@@ -47,9 +47,10 @@ impl Group {
 
     /// Replicates a command and returns the state machine's reply.
     ///
-    /// The command is submitted by the *call*, not by the first poll. Commands that one node proposes to one
-    /// group are applied in call order. Dropping the future does not cancel the command. While there is no
-    /// leader the command waits; use [`propose_within`](Self::propose_within) to set a timeout.
+    /// The command is submitted when this method is called, not when the future is first polled. Commands
+    /// that one node proposes to one group are applied in call order. Dropping the future does not cancel the
+    /// command. While there is no leader the command waits; use [`propose_within`](Self::propose_within) to
+    /// set a timeout.
     pub fn propose(
         &self,
         command: Bytes,
@@ -254,12 +255,12 @@ impl Group {
     /// election timeouts.
     ///
     /// The leader waits until `to` has the whole log on disk, then asks it to start an election immediately.
-    /// Commands continue until `to` has nearly caught up, and then wait; none is lost, duplicated or
-    /// reordered. Writes pause for about two round trips and three disk writes. If `to` does not take over
-    /// within an election timeout, the old leader resumes.
+    /// New commands are processed until `to` has nearly caught up, and are then queued; none is lost,
+    /// duplicated or reordered. Writes pause for about two round trips and three disk writes. If `to` does
+    /// not take over within an election timeout, the old leader resumes.
     ///
-    /// The transfer overrides priorities and leader balancing until `to` fails or transfers leadership
-    /// itself, or the voters or their priorities change.
+    /// Afterwards `to` stays the leader regardless of priorities and leader balancing. This lasts until it
+    /// fails or transfers leadership, or until the voters or their priorities change.
     ///
     /// # Errors
     ///
@@ -272,8 +273,8 @@ impl Group {
     }
 
     /// If this node is the leader, transfers leadership to the live voter with the most complete log, at the
-    /// same cost as [`transfer_leadership`](Self::transfer_leadership). Returns the new leader, immediately
-    /// if another node already leads.
+    /// same cost as [`transfer_leadership`](Self::transfer_leadership). Returns the new leader. If another
+    /// node already leads, returns that node immediately.
     ///
     /// # Errors
     ///
@@ -383,9 +384,9 @@ impl Group {
         self.0.notify(Event::PauseTrimming(paused));
     }
 
-    /// Sets the nodes that this node, while it leads, notifies as soon as a command is chosen. Use it for
-    /// nodes whose clients wait for other clients' writes. The remaining nodes may find out only with the
-    /// next heartbeat, which is cheaper. Each call replaces the whole set.
+    /// While this node leads, it notifies `nodes` as soon as a command is chosen. Use it for nodes whose
+    /// clients wait for other clients' writes. The remaining nodes may find out only with the next heartbeat,
+    /// which is cheaper. Each call replaces the whole set.
     pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
         self.0.notify(Event::NotifyPromptly(nodes));
     }

@@ -1,7 +1,7 @@
 //! The session table: which sessions are open, and which of their sequence numbers have been executed.
 //!
-//! The table does not depend on the machine's replies, so a whole run can be deduplicated before any of it
-//! executes.
+//! The table does not depend on the machine's replies, so a whole run (the commands of one `apply` call) can
+//! be deduplicated before any of it executes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -128,10 +128,10 @@ pub(super) struct Table {
     /// The LRU counter.
     uses: u64,
     indexes: HashMap<SessionId, SessionIndex>,
-    /// Free places have the id zero, which is never assigned.
+    /// Unused indexes hold the id zero, which is never assigned.
     pub(super) sessions: Pages<Session>,
     free: Vec<SessionIndex>,
-    /// The lowest place that has never been used.
+    /// The lowest index that has never been used.
     next_index: SessionIndex,
     /// The open sessions, least recently used first.
     by_use: BTreeMap<u64, SessionIndex>,
@@ -190,7 +190,7 @@ impl Table {
         steps.push(Step::Forget(index));
     }
 
-    /// The place of a session that is still in the table. It may have expired.
+    /// The index of a session that is still in the table. It may have expired.
     fn index_of(&self, id: SessionId) -> Option<SessionIndex> {
         match self.recent {
             Some((recent, index)) if recent == id => Some(index),
@@ -210,7 +210,8 @@ impl Table {
         {
             self.remove(oldest, steps);
         }
-        // Deriving ids from the clock also keeps them above those of an earlier group with the same group id.
+        // Deriving ids from the clock also keeps them above the session ids of any earlier group that had the
+        // same group id.
         self.last_id = SessionId(self.clock_ms.max(self.last_id.0 + 1));
         self.insert(Session {
             id: self.last_id,

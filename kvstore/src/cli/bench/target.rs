@@ -6,7 +6,8 @@ use kvstore_engine::{HASH_SLOTS, hash_slot};
 
 use crate::resp::Value;
 
-/// How many random keys are tried before using one of another node. With very few keys, a node may own none.
+/// How many random keys are tried before settling for a key that another node owns. With very few keys, a
+/// node may own none.
 const MAX_DRAWS: usize = 1_000;
 
 /// The prefix of all keys.

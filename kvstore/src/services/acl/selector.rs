@@ -20,7 +20,7 @@ const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allk
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid \
     and does not have any effect. Try 'resetchannels' to start with an empty list of channels";
 
-/// A user's root permissions, or one pair of parentheses in its rules.
+/// A user's root permissions, or one parenthesized selector in its rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
     catalog: &'static Catalog,
@@ -28,7 +28,8 @@ pub(crate) struct Selector {
     command_rules: Vec<String>,
     /// Whether each entry of `catalog` is allowed.
     commands: Vec<bool>,
-    /// Subcommands and first arguments, in lower case, for which the opposite of `commands` holds.
+    /// Subcommands and first arguments, in lower case, that are denied although their command is allowed, or
+    /// the reverse.
     exceptions: BTreeSet<(usize, String)>,
     patterns: Patterns<String>,
 }
@@ -208,7 +209,7 @@ impl Selector {
         &self.patterns
     }
 
-    /// This selector's part of a script's grant.
+    /// Encodes this selector for a grant: the permissions that are sent with each of the user's scripts.
     pub(crate) fn grant(&self) -> String {
         let mut words = grant_commands(self.catalog, |index| self.commands[index]);
         let exceptions =
@@ -219,8 +220,9 @@ impl Selector {
         words.join(" ")
     }
 
-    /// The same for cluster versions 2 and 3, which cannot express subcommands or write-only keys. It errs on
-    /// the side of denying: a command needs all its subcommands, and write-only patterns are left out.
+    /// Like `grant`, for cluster versions 2 and 3, which cannot express subcommands or write-only keys. It
+    /// errs on the side of denying: a command is allowed only if all its subcommands are, and write-only
+    /// patterns are left out.
     pub(crate) fn legacy_grant(&self) -> String {
         let mut words = grant_commands(self.catalog, |index| match self.catalog[index].subcommands {
             [] => self.commands[index] && self.exceptions_of(index).next().is_none(),
@@ -303,8 +305,9 @@ fn key_rule((pattern, permission): &(String, Permission)) -> String {
     format!("{prefix}~{pattern}")
 }
 
-/// `+` and the denied commands, or `-` and the allowed ones, whichever is shorter: every script of the user
-/// carries the list. Commands that scripts cannot call are left out.
+/// Returns `+` (allow by default) followed by the denied commands, or `-` (deny by default) followed by the
+/// allowed ones. The shorter list is used, because it is sent with every script. Commands that scripts cannot
+/// call are left out.
 fn grant_commands(catalog: &Catalog, is_allowed: impl Fn(usize) -> bool) -> Vec<String> {
     let callable = catalog.iter().enumerate().filter(|(_, spec)| is_callable_from_scripts(spec.name));
     let (allowed, denied): (Vec<_>, Vec<_>) = callable.partition(|(index, _)| is_allowed(*index));

@@ -1,4 +1,4 @@
-//! The push messages that wait for a client.
+//! The queue of push messages for one client.
 //!
 //! Other tasks add to the outbox and never wait. The connection's task empties it between two replies, as fast
 //! as the client reads. A slow client therefore costs a bounded amount of memory, and delays nobody.
@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::replies::ReplyBuffer;
 
-/// A client is disconnected above `hard_bytes`, or after `soft_time` above `soft_bytes`.
+/// A client is disconnected if its queue exceeds `hard_bytes`, or stays above `soft_bytes` for `soft_time`.
 #[derive(Debug)]
 pub(crate) struct PushLimits {
     pub(crate) hard_bytes: usize,
@@ -51,7 +51,8 @@ impl Outbox {
         self.bytes.load(Relaxed)
     }
 
-    /// Returns false, now and from then on, if a limit is exceeded. The queue is dropped then.
+    /// Queues a message. If a limit is exceeded, drops the whole queue and returns false, as does every later
+    /// call.
     pub(crate) fn put(&self, push: &Bytes) -> bool {
         let mut queue = self.lock();
         let bytes = self.bytes() + push.len();
@@ -68,7 +69,7 @@ impl Outbox {
         true
     }
 
-    /// Moves messages to `replies` while that has capacity; returns whether any are left.
+    /// Moves messages to `replies` until it is full. Returns whether any messages are left.
     pub(crate) fn take(&self, resp3: bool, replies: &mut ReplyBuffer) -> bool {
         if self.bytes() == 0 {
             return false;

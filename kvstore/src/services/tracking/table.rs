@@ -96,7 +96,8 @@ impl Table {
         }
     }
 
-    /// The client stays among the readers of its keys until they change, and is skipped then.
+    /// Removes a client and its prefixes. Its entries in `readers` remain until each key changes, and are
+    /// ignored at that point.
     pub(crate) fn remove(&mut self, client: u64) {
         for prefix in self.clients.remove(&client).map(|tracked| tracked.prefixes).unwrap_or_default() {
             if let Some(clients) = self.prefixes.get_mut(&prefix) {

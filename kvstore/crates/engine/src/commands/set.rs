@@ -147,7 +147,8 @@ fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let count = wanted.map_or(Ok(1), pop_count)?;
     let members = ctx.set_members(key)?;
     let count = count.min(members.len());
-    // Removing many members rebuilds the set from the rest, so charge for the cheaper way.
+    // Members are either removed one by one, or the set is rebuilt without them. Charge for whichever is
+    // cheaper.
     let alternatives = [(cost::MEMBER_WRITE, count), (cost::SET_BUILD_MEMBER, members.len())];
     let [one_by_one, rebuilding] = alternatives.map(|(price, items)| ctx.cost(price, items));
     let (price, items) = alternatives[usize::from(rebuilding < one_by_one)];
@@ -193,7 +194,7 @@ fn charge_members(ctx: &Context<'_>, set: Set<'_>, price: Price, passes: usize) 
 enum SetOperation {
     Union,
     Difference,
-    /// With the maximum number of members.
+    /// Holds the maximum number of members in the result.
     Intersection(usize),
 }
 

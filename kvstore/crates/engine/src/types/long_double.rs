@@ -69,8 +69,8 @@ impl LongDouble {
         self.exponent <= 64
     }
 
-    /// The number times 1,000, rounded up. A result that exceeds 64 bits is not exact, but still exceeds
-    /// them.
+    /// The number times 1,000, rounded up. If the true result does not fit in 64 bits, the returned value is
+    /// inexact but does not fit either.
     pub(crate) fn thousandths(self) -> i128 {
         let magnitude = i128::from(self.mantissa) * 1_000;
         let thousandths = if self.negative { -magnitude } else { magnitude };
