@@ -22,7 +22,7 @@ use paxos::{
 use paxos_backends::Memory;
 use paxos_transports::Network;
 
-/// The number of commands in each batch of a client.
+/// The number of commands that a client sends per batch.
 const BATCH: usize = 100;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]

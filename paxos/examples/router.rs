@@ -69,7 +69,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let unknown = RoutedGroup::new(groups[2].clone(), routes.clone(), MachineId(3));
     println!("rejected by the handle: {}", unknown.map(drop).unwrap_err());
-    // Bypass the handle, to propose what a node of another version might.
+    // Bypass the handle to propose a command for the unknown machine, as a node of another version might.
     let answer = groups[2].propose(vec![3, 1].into()).await?;
     println!("skipped by all replicas: {}", routes.reply(&answer).unwrap_err());
     println!("the group continues: {:?}", account.propose(&[1]).await?);

@@ -4,8 +4,8 @@
 //! cargo run --release -p paxos --features testing --example simulate_your_machine
 //! ```
 //!
-//! The service here is a small bank, and the code between the two rules is all that the simulator needs. Add
-//! `-- --bug HashOrder`, or another [`Bug`], to plant a common mistake and see its failure report.
+//! The service here is a small bank, and the code between the two dashed lines is all that the simulator
+//! needs. Add `-- --bug HashOrder`, or another [`Bug`], to plant a common mistake and see its failure report.
 //! `-- --help` lists the other options.
 
 use std::{
@@ -51,7 +51,8 @@ fn main() -> ExitCode {
 
 // ----------------------------------------------------------------------------------------------------
 
-/// Runs the simulator with the bug named in `bug`, the arguments from `--bug` on.
+/// Runs the simulator with a planted bug. `bug` holds the command line from `--bug` on, and `before` holds
+/// the part before it.
 fn planted(bug: Vec<String>, before: &[String]) -> ExitCode {
     let known = [Bug::HashOrder, Bug::ForgottenField, Bug::Clock];
     let wanted = bug.get(1).and_then(|name| known.into_iter().find(|bug| format!("{bug:?}") == *name));

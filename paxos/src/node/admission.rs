@@ -27,11 +27,11 @@ pub(super) struct Weight {
 
 impl Weight {
     const BYTES_BITS: u32 = 40;
-    /// How many of those bits fit in a `usize`.
+    /// `BYTES_BITS`, capped at the width of a `usize`.
     const HELD_BITS: u32 = if usize::BITS < Self::BYTES_BITS { usize::BITS } else { Self::BYTES_BITS };
 
-    /// The highest configurable limit. It is half the counters' range, because a request is counted before it
-    /// is rejected.
+    /// The highest configurable limit. It is half the counters' range, which leaves room for requests that
+    /// are counted first and then rejected.
     pub(super) const MAX: Self =
         Self { count: 1 << (63 - Self::BYTES_BITS), bytes: 1 << (Self::HELD_BITS - 1) };
 
@@ -199,8 +199,8 @@ pub(super) struct Limiter {
     fastest: Duration,
     /// When the effect of the last change to `limit` becomes measurable.
     settled_at: Time,
-    /// Even the fastest request of the previous interval was too slow, so the throughput since then is the
-    /// group's capacity.
+    /// Whether even the fastest request of the previous interval was too slow. If so, the throughput since
+    /// then is the group's capacity.
     was_slow: bool,
     /// The best recent rate, in completions per second.
     throughput: f64,
@@ -243,8 +243,8 @@ impl Limiter {
         }
     }
 
-    /// Records `count` completions, the fastest of which had latency `took`. At the end of an interval,
-    /// updates `of` and returns the new limit.
+    /// Records `count` completions, the fastest of which had latency `took`. At the end of an interval, sets
+    /// the new limit on `of` and returns that limit.
     pub(super) fn completed(
         &mut self,
         of: &Admission,
@@ -269,7 +269,7 @@ impl Limiter {
     }
 
     fn adjust(&mut self, now: Time, fastest: Duration, open: usize) {
-        // Keep the baseline under overload, when a slower network cannot be distinguished from a queue.
+        // Do not let the baseline expire under overload, when a slower network looks the same as a queue.
         self.baseline.note(now, fastest, self.limit == self.max);
         let acceptable = self.target.max(self.baseline.least.saturating_mul(2));
         let is_slow = fastest > acceptable && open >= MIN_LIMIT;

@@ -1,10 +1,11 @@
 //! Compares the state digests of a group's replicas. The core's running hash shows that replicas applied the
-//! same log; this shows that they reached the same state. It does no I/O and reads no clock.
+//! same log; the digests show that they reached the same state. This module does no I/O and reads no clock.
 //!
 //! 1. The leader starts a round at its last slot, which no replica can have passed.
 //! 2. Each replica computes its digest at that slot and sends it to all members.
 //! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and quarantines itself
-//!    if a quorum of voters agrees on another digest and all of them, and it, declare their digests stable.
+//!    if a quorum of voters agrees on a different digest, provided that this replica and those voters all
+//!    declare their digests stable.
 //!
 //! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
@@ -24,7 +25,8 @@ use crate::{
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between periodic rounds, if digests are cheap.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a digest is this multiple of its cost: 0.5% of the slowest replica's time.
+/// The pause after a digest is this multiple of the time that it took to compute, so digests use at most 0.5%
+/// of the slowest replica's time.
 const COST_FACTOR: u32 = 200;
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// How many rounds are remembered, for replicas that lag.
@@ -46,7 +48,7 @@ pub struct DigestComparison {
 
 pub(super) struct Verdict {
     pub(super) comparison: DigestComparison,
-    /// A quorum agrees on another digest, and it and this replica's are stable.
+    /// A quorum agrees on a different digest, and both that digest and this replica's are declared stable.
     pub(super) is_outvoted: bool,
 }
 
@@ -59,7 +61,8 @@ pub(super) struct Audit {
     rounds: VecDeque<(Round, Reports)>,
     /// Rounds whose slot this replica has not reached.
     targets: VecDeque<Round>,
-    /// The members that have reported, with their disks. Any other member is new, and is served at once.
+    /// The members that have reported, with their disks. Any other member is new, so its request for a round
+    /// does not wait for the cost budget.
     reported: BTreeMap<NodeId, StorageId>,
     /// The peers whose digest differed when it was last compared.
     differing: BTreeSet<NodeId>,
@@ -117,13 +120,14 @@ impl Audit {
         self.requested_for.into_iter().chain(periodic).min().map(|at| at.max(self.earliest))
     }
 
-    /// The replica is busy computing a digest or catching up.
+    /// Delays requests and rounds, because the replica is computing a digest or catching up.
     pub(super) fn postpone(&mut self, now: Time) {
         self.earliest = now.plus(MIN_PAUSE);
         self.request_at = self.request_at.map(|at| at.max(self.earliest));
     }
 
-    /// There is nothing to compare: the group has one member, or the machine has no digest.
+    /// Cancels pending requests when there is nothing to compare: the group has one member, or the machine
+    /// has no digest.
     pub(super) fn skip(&mut self, now: Time) {
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
         (self.request_at, self.requested_for) = (None, None);
@@ -140,7 +144,7 @@ impl Audit {
         (self.request_at, self.backoff, self.is_urgent) = (Some(now), MIN_PAUSE, true);
     }
 
-    /// If a request is due: the leader to send it to, and whether it is urgent.
+    /// If a request for a round is due, returns the leader to send it to and whether it is urgent.
     pub(super) fn take_request(&mut self, now: Time) -> Option<(NodeId, bool)> {
         let leader = self.leader.filter(|_| self.request_at.is_some_and(|at| at <= now))?;
         self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
@@ -160,13 +164,14 @@ impl Audit {
         self.start_at().is_some_and(|at| at <= now).then_some(Round { slot: last, nonce })
     }
 
-    /// A round has started. Returns whether its slot is `queued`, the last one given to the machine.
+    /// Records the start of a round. Returns whether the digest is needed now, because the round's slot
+    /// equals `queued`, the last slot given to the machine.
     pub(super) fn on_start(&mut self, now: Time, round: Round, queued: Slot) -> bool {
         (self.requested_for, self.has_advanced) = (None, false);
         self.earliest = now.plus(MIN_PAUSE);
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
         if round.slot > queued {
-            // A round at the same or a later slot is superseded; this also keeps the targets sorted.
+            // The new round supersedes those at the same or a later slot. This also keeps `targets` sorted.
             self.targets.retain(|target| target.slot < round.slot);
             if self.targets.len() == MAX_ROUNDS {
                 self.targets.pop_front();
@@ -176,7 +181,8 @@ impl Audit {
         round.slot == queued
     }
 
-    /// The entry at `slot` was given to the machine. Returns the round that needs the digest after it.
+    /// Called when the entry at `slot` is given to the machine. Returns the round, if any, that needs a
+    /// digest right after that entry.
     pub(super) fn on_entry(&mut self, slot: Slot) -> Option<Round> {
         while let Some(round) = self.targets.pop_front_if(|round| round.slot <= slot) {
             if round.slot == slot {
@@ -187,7 +193,7 @@ impl Audit {
         None
     }
 
-    /// Records a digest, this replica's or a peer's. Returns the peers that it newly shows to differ.
+    /// Records this replica's or a peer's digest. Returns the peers newly found to differ from this replica.
     pub(super) fn on_report(
         &mut self,
         now: Time,
@@ -235,7 +241,8 @@ impl Audit {
         self.rounds.iter().find(|(known, _)| *known == round).map(|(_, reports)| reports)
     }
 
-    /// Judges this replica by the reports so far; `None` until its own and a peer's have arrived.
+    /// Judges this replica by the reports so far. Returns `None` until its own report and at least one peer's
+    /// have arrived.
     pub(super) fn evaluate(&mut self, now: Time, round: Round, members: &Membership) -> Option<Verdict> {
         let reports = self.reports(round).filter(|reports| reports.len() > 1)?;
         let (_, own) = *reports.get(&self.own)?;
@@ -256,7 +263,8 @@ impl Audit {
         if agreed.is_some() && !self.is_urgent {
             self.request_at = None;
         } else if !different.is_empty() && self.request_at.is_none() {
-            // Undecided: a lost report must not leave it so in a group that then stays idle.
+            // Digests differ but the result is undecided, perhaps because a report was lost. Request another
+            // round, since an idle group would not start one by itself.
             self.reverify(now);
         }
         let comparison = DigestComparison { slot: round.slot, digest: own.digest, equal, different };
@@ -279,7 +287,7 @@ mod tests {
         Membership::new([1, 2, 3].map(voter))
     }
 
-    /// Whether node 1 is outvoted by these reports of node, disk, digest and stability.
+    /// Whether node 1 is outvoted by these reports, each of the form `(node, disk, digest, is_stable)`.
     fn is_outvoted(reports: &[(u64, u64, u64, bool)]) -> bool {
         let mut audit = Audit::new(NodeId(1), at(0));
         for &(node, disk, digest, is_stable) in reports {

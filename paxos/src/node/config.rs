@@ -30,7 +30,7 @@ pub struct Config {
     /// last batch is never split, so it may exceed the limit.
     pub max_turn_inputs: usize,
     /// How many bytes of chosen commands may wait for a slow state machine. A command counts as its payload
-    /// plus about 100 bytes. Above the limit, applying them takes priority over all other work. With 0,
+    /// plus about 100 bytes. Above the limit, applying commands takes priority over all other work. With 0,
     /// commands are always applied immediately.
     pub max_unapplied_bytes: usize,
     /// The maximum size of the entries in one merged storage write, across all groups. A single larger write

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{GroupId, Time};
 
-/// Holds at most one deadline per group. Deadlines only move earlier: a postponed one costs a spurious wakeup
-/// instead of an update for every message.
+/// Holds at most one deadline per group. Deadlines only move earlier: ignoring a postponement costs one
+/// spurious wakeup, which is cheaper than updating the queue for every message.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     in_order: BTreeSet<(Time, GroupId)>,

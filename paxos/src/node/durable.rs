@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use crate::core::PersistId;
 
-/// No write is awaited.
+/// The value of `awaited` while the group is not waiting for a write.
 const NOTHING: u64 = u64::MAX;
 
 /// The last durable write, published by the storage thread. The group checks it whenever it runs, and is

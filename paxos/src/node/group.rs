@@ -418,8 +418,9 @@ impl Group {
         self.0.stopped.get().cloned()
     }
 
-    /// Waits until [`halted`](Self::halted) has a reason, and returns it: the state machine failed, the
-    /// replica was quarantined, the node halted or was shut down, or the group was removed.
+    /// Waits until the group stops or halts, and returns the same reason as [`halted`](Self::halted): the
+    /// state machine failed, the replica was quarantined, the node halted or was shut down, or the group was
+    /// removed.
     pub fn wait_halted(&self) -> impl Future<Output = String> + Send + use<> {
         let shared = self.0.clone();
         async move {
@@ -434,7 +435,7 @@ impl Group {
     }
 
     /// The latest comparison of this replica's state digest with its peers', updated as their digests arrive.
-    /// `None` before the first one, and while the group has one member or the machine has no digest.
+    /// `None` before the first comparison, and while the group has one member or the machine has no digest.
     pub fn digest_comparison(&self) -> watch::Receiver<Option<DigestComparison>> {
         self.0.comparison.subscribe()
     }

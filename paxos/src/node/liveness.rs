@@ -83,7 +83,7 @@ pub(super) struct Liveness {
     peers: Mutex<Peers>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
-    /// The service's metadata, sent with every beat.
+    /// The service's metadata, sent with every beat (node-level heartbeat).
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
 }
@@ -176,7 +176,8 @@ impl Liveness {
         Announcement { clock_millis, facts: lock(&self.metadata).clone() }
     }
 
-    /// Beats for a node whose runtime is stalled. No peer times out here, since no beats are being read.
+    /// The beats to send while this node's runtime is stalled. No peer is declared silent here, since
+    /// incoming beats are not being read.
     pub(super) fn extra_beats(&self, identity: Identity) -> Vec<(NodeId, Outgoing)> {
         let peers = lock(&self.peers);
         self.encode(identity, &peers, peers.beats(self.clock.now()))

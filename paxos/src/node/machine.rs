@@ -27,8 +27,8 @@ const RUN_COMMANDS: usize = 256;
 
 /// A state machine whose concrete type can be recovered, for [`Group::inspect`](super::Group::inspect).
 pub(super) trait AnyMachine: StateMachine + Any {
-    /// Whether any of the commands [may be slow](StateMachine::may_be_slow). Being compiled for each machine
-    /// type, the loop costs nothing if the machine keeps the default.
+    /// Whether any of the commands [may be slow](StateMachine::may_be_slow). The loop is compiled for each
+    /// machine type, so it costs nothing if the machine uses the default `may_be_slow`.
     fn declares_slow(&self, commands: &[ApplyCommand]) -> bool {
         let any = || commands.iter().any(|command| self.may_be_slow(&command.payload));
         // A panic in a hint must not halt the group, and the command is safe on either thread.
@@ -45,7 +45,8 @@ pub(super) struct Machine {
     /// The slot of the last entry that was pushed.
     last_pushed: Slot,
     reader: Reader,
-    /// Jobs that read the state on other threads without having the machine. A restore waits for them.
+    /// The number of jobs that read the state on other threads without holding the machine itself. A restore
+    /// waits for them.
     state_users: usize,
     /// Pending steps, oldest first.
     steps: VecDeque<Step>,
@@ -268,8 +269,9 @@ impl Machine {
         caught("accepts panicked", || reader.accepts(queries)).unwrap_or(false)
     }
 
-    /// The reader, for one more view; `None` if `open_views` is its limit or a restore is waiting. The caller
-    /// must call [`release_state`](Self::release_state) when the view is closed.
+    /// Returns the reader, so that the caller can open one more view. Returns `None` if `open_views` has
+    /// reached the reader's limit or a restore is waiting. The caller must call
+    /// [`release_state`](Self::release_state) when the view is closed.
     pub(super) fn share_reader(&mut self, open_views: usize) -> Option<Arc<dyn ParallelReader>> {
         let Reader::Present { reader, max_views } = &self.reader else { return None };
         if open_views >= *max_views || self.is_restore_next() {
@@ -300,7 +302,7 @@ impl Machine {
         caught("checkpoint panicked", || recovery::checkpoint(machine, own))?.map_err(|error| error.0)
     }
 
-    /// Keeps an answered run's allocations for reuse.
+    /// Keeps a finished run's allocations for reuse.
     pub(super) fn recycle(&mut self, mut run: Run) {
         run.commands.clear();
         run.tokens.clear();

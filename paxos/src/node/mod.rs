@@ -133,7 +133,7 @@ pub struct Node {
     workers: Workers,
     /// Groups that are being added or removed.
     changes: UnfinishedGroups,
-    /// How often each running group has been removed since the node started.
+    /// For each group, how many times it has been removed while running, since the node started.
     removals: Mutex<BTreeMap<GroupId, u64>>,
     is_down: bool,
 }
@@ -317,7 +317,7 @@ impl Node {
         &self.findings
     }
 
-    /// The health of each peer. The node sends every peer one beat per
+    /// The health of each peer. The node sends every peer one beat (a node-level heartbeat) per
     /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval), regardless of the number of groups.
     pub fn peers(&self) -> Vec<PeerHealth> {
         self.environment.liveness.health()

@@ -13,7 +13,7 @@ const SLOW: Duration = Duration::from_millis(50);
 /// How long calls stay on a blocking thread after a slow one.
 const COOLDOWN: Duration = Duration::from_secs(10);
 
-/// The placement of one kind of call: runs of commands, or queries.
+/// When to move calls of one kind (runs of commands, or queries) to a blocking thread.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Offload {
     /// The machine declares that it may block.

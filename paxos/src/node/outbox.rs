@@ -23,7 +23,7 @@ impl<S> Default for Outbox<S> {
 }
 
 impl<S: Clone> Outbox<S> {
-    /// Attributes all frames since the last call to `sender`.
+    /// Records `sender` as the sender of all frames added since the previous call.
     pub(super) fn attribute_to(&mut self, sender: S) {
         if self.frames.len() > self.signed() {
             self.senders.push((self.frames.len(), sender));

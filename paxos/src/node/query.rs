@@ -1,4 +1,4 @@
-//! Executes queries against a state machine or its parallel reader, on whichever thread the caller is.
+//! Executes queries against a state machine or its parallel reader, on the caller's thread.
 
 use std::{
     any::{Any, type_name},

@@ -206,7 +206,8 @@ impl Queries {
         }
     }
 
-    /// Sends the caller `answers`, which belong to the first queries. A barrier gets the `applied` slot.
+    /// Sends the caller `answers`, which may cover only a prefix of the queries. A barrier gets the `applied`
+    /// slot.
     pub(super) fn answer(self, answers: &mut Vec<Bytes>, applied: Slot) {
         match self {
             Self::One(_, reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
@@ -241,8 +242,8 @@ pub(super) struct ReadRequest {
 /// Answers an administrative request: status, leadership transfer, membership change or snapshot. If the
 /// group ends, this is dropped and the caller sees the channel close.
 pub(super) struct Responder<T> {
-    // Declared first so that it is released before the caller is woken, who may send another request
-    // immediately.
+    // Declared first so that it is released before the caller wakes, since the caller may send another
+    // request immediately.
     permit: OwnedSemaphorePermit,
     answer: oneshot::Sender<T>,
 }

@@ -138,8 +138,8 @@ pub(super) fn call<T>(call: impl FnOnce() -> Result<T, SnapshotError>) -> Result
         .unwrap_or_else(|why| Err(SnapshotError::Panicked(why)))
 }
 
-/// Saves a frozen state and verifies it by reading it back, since the log will be trimmed behind it. Returns
-/// its size in bytes.
+/// Saves a frozen state and verifies it by reading it back, since the log entries that it covers will be
+/// trimmed. Returns its size in bytes.
 pub(super) fn save(
     store: &dyn SnapshotStore,
     header: &SnapshotHeader,

@@ -71,8 +71,9 @@ impl From<OpenError> for NodeError {
     }
 }
 
-/// For a machine without a provenance that starts ahead of its log: obtains a read index, so that the driver
-/// halts the group if the machine is ahead of that too, even if no user ever calls this node.
+/// Checks a machine that starts ahead of its log and does not record which log it came from (its provenance).
+/// This obtains a read index, and the driver halts the group if the machine is ahead of that index too. The
+/// check thus happens even if no user ever reads from this node.
 async fn confirm_history(group: Group, pause: Duration) {
     while let Err(ReadError::Expired | ReadError::NotLeader { .. } | ReadError::Overloaded { .. }) =
         group.read_barrier().await
@@ -172,16 +173,17 @@ impl Node {
         })
     }
 
-    /// Starts a group on this node, first restoring `machine` from the newest snapshot if it is behind it.
+    /// Starts a group on this node, first restoring `machine` from the newest snapshot if that is more
+    /// recent.
     ///
     /// `membership` is the group's initial membership and must be the same on every node. Groups can be added
     /// at any time and in any order. Peer messages for a group are dropped until it is added.
     ///
     /// The log after [`StateMachine::applied`] is replayed in the background. The group accepts requests in
     /// the meantime, and linearizable reads wait for the replay. Damaged log entries and lost snapshots are
-    /// repaired from peers while the group participates as far as it can. So is a
-    /// [`Persistent`](crate::Persistent) machine's database that is missing, outdated, or has outlived this
-    /// node's log.
+    /// repaired from peers while the group participates as far as it can. The database of a
+    /// [`Persistent`](crate::Persistent) machine is also repaired from peers if it is missing or outdated, or
+    /// if it survived the loss of this node's log.
     ///
     /// # Errors
     ///
@@ -340,7 +342,7 @@ impl Node {
         if let Some(slot) = distrusted {
             replica.distrust_state(slot);
         }
-        // Remove it only now, because a retry after an error or cancellation needs it.
+        // Remove the recovered state only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
         let in_force = replica.status(now).membership;
         if in_force.members.is_empty() && !membership.members.is_empty() {
@@ -378,7 +380,8 @@ impl Node {
         !members.is_empty() && members.iter().all(|member| member.node == self.environment.identity.node)
     }
 
-    /// The database, at `slot`, was written from another log: that is an error, unless a peer can replace it.
+    /// Reports that the database, which is at `slot`, was written from another log. Fails if there is no peer
+    /// whose snapshot could replace it.
     fn report_distrusted_state(
         &self,
         group: GroupId,
@@ -449,8 +452,9 @@ impl Node {
         seed ^ place.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// Loads the membership in effect at the stored commit index. That is `first` if it has never changed,
-    /// the snapshot's if the snapshot covers the change, and an empty one if the entry is damaged or lost.
+    /// Loads the membership in effect at the stored commit index. Returns `first` if the membership has never
+    /// changed, the snapshot's membership if the snapshot covers the latest change, and an empty membership
+    /// if the change's log entry is damaged or lost.
     async fn load_membership(
         &self,
         group: GroupId,

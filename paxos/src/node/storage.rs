@@ -62,7 +62,8 @@ pub(super) struct Write {
     sync: bool,
     /// Sent once the write is durable.
     pub(super) messages: Vec<(NodeId, Outgoing)>,
-    /// Also sent then, unless a later acknowledgement of the group in the same merged write supersedes it.
+    /// Also sent once the write is durable, unless the same merged write holds a later acknowledgement from
+    /// this group.
     pub(super) acknowledgement: Option<(NodeId, Outgoing)>,
     done: Done,
 }
@@ -376,8 +377,8 @@ impl<S: Storage> Server<S> {
         }
     }
 
-    /// Until `until`, serves the reads that do not depend on unwritten data; other jobs wait. Closing the
-    /// store discards that data, which is safe because it was never reported as durable.
+    /// Serves reads that do not depend on the `unwritten` batch, up to the time `until`. Other jobs wait.
+    /// Closing the store discards the batch, which is safe because it was never reported as durable.
     async fn serve_reads(&mut self, unwritten: &WriteBatch, until: Instant) -> Result<(), Exit> {
         let mut received = Vec::new();
         loop {

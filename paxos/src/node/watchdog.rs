@@ -30,8 +30,8 @@ use crate::{
     wire::Outgoing,
 };
 
-/// A stall is detected within two checks. The last heartbeat is at most half an election timeout older than
-/// the stall, so the first repeat is sent before any peer times out.
+/// A stall is detected within two checks. The last heartbeat was sent at most half an election timeout before
+/// the stall began, so the first repeat is sent before any peer times out.
 const CHECKS_PER_ELECTION_TIMEOUT: u32 = 5;
 
 /// A worker that is stalled for longer is presumed hung, and its groups are left to elect other leaders.
@@ -78,7 +78,7 @@ struct Watched {
     activity: Weak<Activity>,
     /// `Activity::edges` at the last check.
     edges: u64,
-    /// The number of consecutive checks that found the worker in the same iteration as the one before.
+    /// The number of consecutive checks that found the worker still in the same iteration.
     stalled_checks: u32,
 }
 
@@ -140,8 +140,8 @@ impl Drop for Watchdog {
     }
 }
 
-/// Sends heartbeats if a worker is stalled. They cover the other workers too, because a blocked thread of a
-/// multi-thread runtime can hold up the runtime's timers and IO.
+/// Sends heartbeats if a worker is stalled. The heartbeats cover the other workers' groups too, because a
+/// blocked thread of a multi-thread runtime can hold up the runtime's timers and IO.
 fn check(environment: &Environment, workers: &Mutex<Vec<Watched>>) {
     let mut workers = lock(workers);
     workers.retain_mut(Watched::check);

@@ -203,8 +203,8 @@ impl Worker {
         }
     }
 
-    /// Resets the timer unless it already fires early enough. A deadline that moves with every message then
-    /// costs an occasional idle iteration instead of a timer operation per message.
+    /// Resets the timer unless it already fires early enough. This way, a deadline that moves with every
+    /// message costs an occasional idle iteration instead of a timer operation per message.
     fn arm(&self, timer: Pin<&mut Sleep>, armed: &mut Time) {
         let due = self.deadlines.next().unwrap_or_else(|| self.iteration.now.plus(FAR));
         if due < *armed || timer.is_elapsed() {
@@ -240,7 +240,7 @@ impl Worker {
         self.act(&busy);
         busy.retain(|group| self.finish(group));
         if !busy.is_empty() {
-            // Rotate, so that every group gets to use the time budget first.
+            // Rotate, so that the groups take turns at being first to use the time budget.
             busy.rotate_left(1);
         }
         self.busy = busy;

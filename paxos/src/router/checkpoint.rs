@@ -45,7 +45,8 @@ impl Routed {
         match tag {
             [SNAPSHOT] if self.machine.applied() < upto => self.machine.restore(upto, from),
             [SNAPSHOT] => Ok(()),
-            // A machine that is no longer persistent stays behind, and is restored from a peer.
+            // A machine that is no longer persistent cannot use its checkpoint. It stays at its current slot
+            // until it is restored from a peer.
             [CHECKPOINT] => self.machine.persistent().map_or(Ok(()), |database| database.reopen(upto, from)),
             [tag] => Err(MachineError(format!("its part of the checkpoint has the unknown kind {tag}"))),
         }

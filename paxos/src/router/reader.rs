@@ -15,12 +15,13 @@ impl ParallelReader for Readers {
         Ok(Box::new(View { readers: self, open: None }))
     }
 
-    /// Every open view may belong to the same machine.
+    /// The lowest limit of any machine, since all open views may belong to that machine.
     fn max_views(&self) -> usize {
         self.0.values().map(|reader| reader.max_views()).min().unwrap_or(1)
     }
 
-    /// Only queries to a single machine: the views of two machines could be at different slots.
+    /// Accepts queries only if they all go to one machine, because the views of two machines could be at
+    /// different slots.
     fn accepts(&self, queries: &[Bytes]) -> bool {
         let (ids, payloads): (Vec<_>, Vec<_>) = queries.iter().map(split).unzip();
         let Some(&Some(first)) = ids.first() else { return false };
@@ -29,7 +30,7 @@ impl ParallelReader for Readers {
     }
 }
 
-/// Opens the view of the machine that its first query names.
+/// A view of one machine, which the first query selects.
 struct View<'a> {
     readers: &'a Readers,
     open: Option<(MachineId, Box<dyn ReadView + 'a>)>,

@@ -138,8 +138,8 @@ fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
 }
 
 impl Router {
-    /// Gives each machine its part with `read`. An added machine without a part is emptied, unless it
-    /// `may_stay`.
+    /// Calls `read` with each machine and its part of the snapshot. A newly added machine that has no part is
+    /// reset to its empty state, unless `may_stay` returns true for it.
     pub(super) fn read_parts(
         &mut self,
         upto: Slot,

@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::wire::Answer;
 
-/// The size of an allocation that short answers share. One cached answer pins all of it, so it is only a
-/// small multiple of what the reply limits charge per answer.
+/// The size of an allocation that short answers share. One cached answer keeps the whole allocation alive, so
+/// the size is only a small multiple of the overhead that the reply cache charges per answer.
 const SHARED_BYTES: usize = 256;
 /// A longer answer gets its own allocation.
 const MAX_SHARED_ANSWER_BYTES: usize = 64;

@@ -57,8 +57,8 @@ pub enum SessionError {
     /// large or invalid. Holds the last error.
     #[error("the command was not executed: {0}")]
     NotExecuted(ProposeError),
-    /// The command may have been executed, or may still be. Its outcome becomes final once all earlier calls
-    /// have ended and a call made after that has been answered.
+    /// The command may have been executed, or may still be. It can no longer take effect once all earlier
+    /// calls have ended and a call started after that point has been answered.
     #[error("the outcome is unknown: the command may have been executed")]
     Unknown,
     /// The command was executed once, but its reply is unavailable: the group no longer caches it, it is too
@@ -83,7 +83,8 @@ impl SessionError {
 ///
 /// Any number of calls may run concurrently, and clones share the session. The first call opens the session.
 /// If it expires, a new one is opened, and only commands that were certainly not executed are retried in it.
-/// The client uses one proposer until it fails, then the leader's if the error names one, or else the next.
+/// The client uses one proposer until that fails. It then switches to the leader's proposer if the error
+/// names a leader, and otherwise to the next one in the list.
 ///
 /// Dropping a call's future abandons the call. The command may still be executed, as with
 /// [`SessionError::Unknown`].
@@ -100,7 +101,8 @@ impl<P> Clone for SessionClient<P> {
 struct Inner<P> {
     proposers: Vec<P>,
     options: ClientOptions,
-    /// Only increases. Modulo the number of proposers, it is the index of the current one.
+    /// A counter that only increases. Its value modulo the number of proposers is the index of the current
+    /// proposer.
     cursor: AtomicUsize,
     state: Mutex<State>,
     /// Wakes batches that wait for space in the window.
@@ -425,8 +427,8 @@ fn classify(
     match answer {
         Some(Answer::Reply(reply)) => settled(Ok(reply)),
         Some(Answer::ReplyDropped) => settled(Err(SessionError::ReplyDropped)),
-        // This attempt was not executed. If no earlier one can have been, a new session may retry the
-        // command.
+        // This attempt was not executed. If no earlier attempt can have been executed either, a new session
+        // may retry the command.
         Some(Answer::Expired) => {
             *expired = true;
             if item.maybe_executed { settled(Err(SessionError::Unknown)) } else { (Some(item), None) }

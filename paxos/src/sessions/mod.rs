@@ -14,9 +14,10 @@
 //! `acked .. acked + max_window`, and that number has not been executed before. Duplicates are answered from
 //! the reply cache.
 //!
-//! `acked` is the highest value that the client has sent. The client has received or abandoned all answers
-//! below it, and no command below it is executed any more. Abandoning a command is therefore final: once a
-//! command with an `acked` above it has been answered, a delayed copy cannot take effect.
+//! Each command carries an acknowledgement number, and `acked` is the highest that the client has sent. The
+//! client has received or abandoned all answers below it, and no command below it is executed any more.
+//! Abandoning a command is therefore final: once a command with an `acked` above it has been answered, a
+//! delayed copy cannot take effect.
 //!
 //! *Concurrent* commands execute in log order, which after a failure may differ from sequence order: command
 //! 7 may overtake the retry of command 6. A gap in the sequence never delays or rejects a command. A client
@@ -44,14 +45,14 @@
 //! # The inner machine
 //!
 //! It receives each command's payload with the original slot, ballot (the fencing token) and proposal id, and
-//! runs stay batched. Queries pass through unchanged. The limits must be the same on all replicas, and a
-//! snapshot taken with different limits is rejected.
+//! commands are still passed to it in batches. Queries pass through unchanged. The limits must be the same on
+//! all replicas, and a snapshot taken with different limits is rejected.
 //!
-//! A machine that keeps its state on disk must be [`Persistent`]; otherwise its state would survive a crash
-//! that the sessions do not, and [`apply`](StateMachine::apply) fails. The sessions are then saved with each
-//! checkpoint. After a restart, the commands between the checkpoint and the database's slot pass through the
-//! session table without being executed again. Their replies are lost, so this replica answers a retry of one
-//! with [`ReplyDropped`](Answer::ReplyDropped).
+//! A machine that keeps its state on disk must be [`Persistent`]; otherwise [`apply`](StateMachine::apply)
+//! fails, because a crash would lose the sessions but not the machine's state. The sessions of a persistent
+//! machine are saved with each checkpoint. After a restart, the commands between the checkpoint and the
+//! database's slot pass through the session table without being executed again. Their replies are lost, so
+//! this replica answers a retry of one with [`ReplyDropped`](Answer::ReplyDropped).
 
 mod answers;
 mod checkpoint;
@@ -378,7 +379,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Ok(())
     }
 
-    /// Covers the sessions and the inner machine. `None` if that has no digest.
+    /// Covers the sessions and the inner machine. `None` if the inner machine has no digest.
     fn digest(&self) -> Option<u64> {
         let sessions = self.table_digest()?;
         Some(combine_digests(self.machine.digest()?, sessions))

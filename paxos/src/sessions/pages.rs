@@ -7,10 +7,11 @@ use core::array;
 /// ends.
 pub(super) type SessionIndex = u32;
 
-/// How many places share a page.
+/// How many items share a page.
 const PAGE_PLACES: usize = 64;
 
-/// One item per place. Cloning takes microseconds, because a page is copied only when it is written to.
+/// One item per session index. Cloning takes microseconds, because a page is copied only when it is written
+/// to.
 #[derive(Clone, Debug)]
 pub(super) struct Pages<T>(Vec<Arc<[T; PAGE_PLACES]>>);
 
@@ -19,7 +20,7 @@ impl<T: Clone + Default> Pages<T> {
         Self(Vec::new())
     }
 
-    /// `None` if nothing was ever written to the place's page.
+    /// `None` if nothing was ever written to the page that holds `index`.
     pub(super) fn get(&self, index: SessionIndex) -> Option<&T> {
         let index = index as usize;
         self.0.get(index / PAGE_PLACES)?.get(index % PAGE_PLACES)
@@ -40,7 +41,7 @@ impl<T: Clone + Default> Pages<T> {
         self.0.resize_with(pages, empty);
     }
 
-    /// The items of all pages, by place.
+    /// The items of all pages, in index order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SessionIndex, &T)> {
         (0..).zip(self.0.iter().flat_map(|page| page.iter()))
     }

@@ -14,7 +14,7 @@ use super::{
     pages::{Pages, SessionIndex},
 };
 
-/// The overhead that each cached reply is charged, in addition to its length.
+/// The bytes charged for each cached reply, in addition to its length.
 pub(super) const OVERHEAD_BYTES: usize = 64;
 
 /// A global eviction frees an extra `1 / SLACK` of the limit, because finding the oldest replies is too

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Numbers are little-endian. Each checksum is the CRC-32C of all preceding bytes except earlier checksums.
-//! Each block can therefore be verified as it is read, lost, repeated or reordered blocks are detected, and
-//! the last checksum covers the whole file.
+//! Each block can therefore be verified as it is read, and the last checksum covers the whole file. Lost,
+//! repeated or reordered blocks are detected too.
 
 use alloc::{boxed::Box, format, string::String, vec, vec::Vec};
 use std::io::{self, Read, Write};

@@ -21,8 +21,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// A [`SnapshotSource`] that is read back while it is written.
 ///
-/// If reading fails, the snapshot fails, the log is not trimmed, and the group reports the reason. Otherwise,
-/// trimming the log behind an unreadable snapshot would lose the state.
+/// If reading fails, the snapshot fails, the log is not trimmed, and the group reports the reason. Without
+/// this check, the log could be trimmed up to an unreadable snapshot, which would lose the state.
 ///
 /// `check` receives the bytes that `source` writes, and should parse them as
 /// [`restore`](crate::StateMachine::restore) does. The two run concurrently, each on a thread with a 256 MiB

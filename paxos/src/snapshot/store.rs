@@ -27,8 +27,8 @@ use crate::{
 /// # Crash safety
 ///
 /// A snapshot survives a crash (`kill -9` or power failure) once its [`save`](Self::save) or last
-/// [`store_chunk`](Self::store_chunk) has returned. Any other snapshot is afterwards either complete or never
-/// returned.
+/// [`store_chunk`](Self::store_chunk) has returned. After a crash, any other snapshot must either be complete
+/// or never be returned by the store.
 ///
 /// # Errors
 ///
@@ -79,7 +79,7 @@ pub trait SnapshotStore: Send + Sync + 'static {
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError>;
 
     /// A store that implements [`CheckpointStore`] returns `Some(self)`. With any other store, a
-    /// [`Persistent`](crate::Persistent) machine is copied periodically, like one in memory.
+    /// [`Persistent`](crate::Persistent) machine gets periodic full snapshots, like an in-memory machine.
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         None
     }
@@ -101,8 +101,8 @@ pub trait CheckpointStore {
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError>;
 
-    /// The header and the machine's bytes of the group's checkpoint, after verifying all of it:
-    /// [`SnapshotError::Damaged`] if that fails.
+    /// Verifies the group's whole checkpoint, and returns its header and the machine's bytes. Fails with
+    /// [`SnapshotError::Damaged`] if the verification fails.
     #[allow(clippy::type_complexity)]
     fn open_checkpoint(
         &self,

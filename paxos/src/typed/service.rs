@@ -42,8 +42,8 @@ impl<M: TypedStateMachine> Service for M {
 }
 
 /// Decodes the commands and queries of a [`Service`] and encodes their results, inside a hand-written
-/// [`StateMachine`](crate::StateMachine). The format and the treatment of unknown commands are those of
-/// [`Typed`](super::Typed).
+/// [`StateMachine`](crate::StateMachine). It uses the same format, and treats unknown commands in the same
+/// way, as [`Typed`](super::Typed).
 ///
 /// ```
 /// use paxos::{ApplyCommand, MachineError, typed::{Dispatcher, Service}};

@@ -26,7 +26,7 @@ impl TypedStateMachine for Sum {
     }
 }
 
-/// Makes a service without commands of any state type.
+/// Turns any state type into a service that has no commands.
 macro_rules! state_only {
     ($state:ident) => {
         impl TypedStateMachine for $state {
@@ -227,7 +227,7 @@ fn replicas_can_be_compared_by_their_digests() {
 
 #[test]
 fn commands_logged_by_release_0_2_0_are_still_decoded() {
-    // That release encoded 1.5 in 32 bits, where ciborium uses 16.
+    // Release 0.2.0 encoded 1.5 in 32 bits, where ciborium uses 16.
     let logged = b"\x82\xfa\x3f\xc0\x00\x00\x61a";
     assert_eq!(decode_command(logged), Ok((1.5_f32, 'a')));
     assert_eq!(encode_command(&(1.5_f32, 'a')).unwrap(), b"\x82\xf9\x3e\x00\x61a"[..]);

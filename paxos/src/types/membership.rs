@@ -39,7 +39,7 @@ pub struct Member {
     /// Voter or learner.
     pub role: Role,
     /// The lowest round that the member may use for its own ballots. An earlier disk of this node, or a copy
-    /// of its disk at its old address, may have used lower rounds of which there is no record.
+    /// of its disk at its old address, may have used lower rounds without leaving a record of them.
     #[serde(default)]
     pub first_round: u64,
     /// Leadership is transferred, after a delay, to a voter with a higher priority that is alive and caught
@@ -141,8 +141,8 @@ impl Membership {
     }
 
     /// Whether the two memberships belong to different histories of the group. Readmitting a member with a
-    /// new disk always changes its `first_round`. If a quorum has different disks with the same
-    /// `first_round`, the group was therefore bootstrapped twice.
+    /// new disk always changes its `first_round`. So if a quorum of members has a different disk but the same
+    /// `first_round` in each membership, the group was bootstrapped twice.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         let has_other_disk = |voter: &Member| {
             let other_voter =

@@ -38,7 +38,8 @@ impl Driver {
                     self.audit.reverify(iteration.now);
                     self.requeue_reads();
                     self.install_snapshot(upto);
-                    // The restore is skipped if the machine is already past `upto`.
+                    // If the machine was already past `upto`, the restore was skipped and the reader can open
+                    // now.
                     self.machine.open_reader();
                 }
                 None => {}
@@ -47,8 +48,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Lends the machine out until the run is applied. A run that may be slow is applied on another thread,
-    /// while the group keeps voting and answering heartbeats. `since` is when this iteration began to apply.
+    /// Applies a run of commands, which has exclusive use of the machine until it is done. A run that may be
+    /// slow is applied on another thread, while the group keeps voting and answering heartbeats. `since` is
+    /// when this iteration began to apply.
     fn apply(&mut self, iteration: &mut Iteration, mut run: Run, since: Instant) -> Result<(), End> {
         let Some(machine) = self.machine.lend() else { return Ok(()) };
         run.is_declared_slow = machine.declares_slow(&run.commands);
@@ -81,8 +83,7 @@ impl Driver {
         }
     }
 
-    /// Reclaims the machine after a run and replies to the proposers. Returns the time at which it was
-    /// called.
+    /// Reclaims the machine after a run and replies to the proposers. Returns the time of this call.
     pub(super) fn applied(&mut self, Applied { machine, mut run, began }: Applied) -> Result<Instant, End> {
         // If the run failed, its proposers get `Unknown` when the group ends, since their commands were
         // chosen.

@@ -21,7 +21,8 @@ use crate::{
     },
 };
 
-/// A replica that lags by more slots does not request a comparison yet: a snapshot might skip its slot.
+/// A replica that lags by more slots than this does not request a comparison yet, because it might catch up
+/// through a snapshot and skip the slot being compared.
 const MAX_LAG_SLOTS: u64 = 1_024;
 
 /// A digest that is being computed.

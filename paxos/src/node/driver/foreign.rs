@@ -13,12 +13,13 @@ use crate::{
     types::Slot,
 };
 
-/// What the log has not confirmed of the state that the machine started with.
+/// The part of the machine's initial state that the log has not confirmed yet.
 #[derive(Default)]
 pub(in crate::node) struct Unconfirmed {
     /// The machine's slot at the start, if that was above everything known to be chosen; otherwise zero.
     slot: Slot,
-    /// A distrusted machine, kept out of reach until a snapshot replaces its state.
+    /// A machine whose database was written from another log. It is not used until a snapshot replaces its
+    /// state.
     pub(super) distrusted: Option<Box<dyn AnyMachine>>,
 }
 
@@ -40,8 +41,9 @@ impl Unconfirmed {
 }
 
 impl Driver {
-    /// A slot that the machine held at the start was chosen before the start. It can therefore neither hold a
-    /// command proposed since, nor lie above a read index.
+    /// Halts the group if `output` shows that the machine's initial state came from another log. Every slot
+    /// in that state must have been chosen before the group started on this node, so it cannot contain a
+    /// command proposed since then, or lie above a read index.
     pub(super) fn check_history(&self, output: &Output) -> Result<(), End> {
         let held = self.unconfirmed.slot;
         let contradicts = match output {

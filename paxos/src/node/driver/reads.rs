@@ -36,13 +36,15 @@ pub(super) struct Reads {
     serial: BTreeSet<Token>,
     running: BTreeSet<Token>,
     open_views: usize,
-    /// A serial batch had the machine last, so a pending step goes next.
+    /// Whether a serial batch was the last to use the machine. If so, the machine's next queued step runs
+    /// before another batch.
     pub(super) yields_to_apply: bool,
-    /// Empty; kept so that a single inline query allocates nothing.
+    /// An empty buffer, reused so that a single inline query allocates nothing.
     spare_answers: Vec<Bytes>,
 }
 
-/// Reads that a quorum confirmed and that were answered together: the input of the read limiter.
+/// Statistics for the read limiter on reads that were answered together. Only reads that a quorum confirmed
+/// are counted.
 struct Completed {
     count: usize,
     fastest: Duration,
@@ -150,7 +152,7 @@ impl Driver {
         self.queried(now, [executed], &[]);
     }
 
-    /// Answers the reads that another thread has executed, and queues again those that it had no time for.
+    /// Answers the reads that another thread has executed, and requeues those that it had no time for.
     pub(super) fn queried(
         &mut self,
         now: Time,
@@ -176,14 +178,15 @@ impl Driver {
         }
     }
 
-    /// The machine was restored and may have another reader, or none: the queued reads are dispatched again.
+    /// Dispatches the queued reads again, because a restored machine may have a different reader, or none.
     pub(super) fn requeue_reads(&mut self) {
         for token in mem::take(&mut self.reads.parallel) {
             self.waiting.enqueue_read(token);
         }
     }
 
-    /// The deadline of a read whose slot is known has passed. A query that has started is left to finish.
+    /// Expires a read whose slot is known and whose deadline has passed. A query that has started is left to
+    /// finish.
     pub(super) fn expire_read(&mut self, token: Token) {
         if !self.reads.running.contains(&token) {
             self.reads.parallel.remove(&token);
@@ -236,7 +239,7 @@ impl Driver {
     fn query_failed(&self, failure: Failure) -> ReadError {
         self.shared.metrics.rejected.failed.increment();
         match failure {
-            // Clients can cause these at will, so they must not fill the log.
+            // Clients can cause these errors at will, so they must not fill the log.
             Failure::Error(error) => {
                 log!(debug, self, why = %error, "a query failed");
                 ReadError::Failed(error.0)

@@ -28,11 +28,11 @@ use crate::{
     types::{Slot, Time},
 };
 
-/// Snapshots up to this size are cheap enough to need no minimum gap.
+/// Snapshots up to this size are cheap enough to need no minimum amount of log between them.
 const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 
-/// The log bytes required between a snapshot of this size and the next. Half its size limits snapshot writes
-/// to twice the volume of user writes.
+/// How many bytes must be logged after a snapshot of this size before the next one is taken. Requiring half
+/// the snapshot's size limits snapshot writes to twice the volume of user writes.
 const fn gap_after(bytes: u64) -> u64 {
     if bytes > SMALL_SNAPSHOT_BYTES { bytes / 2 } else { 0 }
 }
@@ -244,8 +244,8 @@ impl Driver {
         self.snapshot_failed(upto, error);
     }
 
-    /// Deletes the full snapshots that have served their transfers. After a failure, the next deletion or the
-    /// next start removes them.
+    /// Deletes the full snapshots that are no longer needed for transfers to peers. If that fails, the next
+    /// deletion or the next start removes them.
     pub(super) fn remove_obsolete_snapshots(&mut self) {
         let Some(upto) = self.replica.take_obsolete_snapshots() else { return };
         let Some(snapshots) = self.environment.snapshots.clone() else { return };
@@ -297,7 +297,7 @@ impl Driver {
     ) {
         let ChunkRequest { to, upto, offset, .. } = request;
         let Chunk { total, data } = chunk.unwrap_or_else(|error| {
-            // A newer snapshot may have replaced it, in which case the peer requests that one.
+            // A missing snapshot may have been replaced by a newer one, which the peer then requests.
             if !matches!(error, SnapshotError::Missing { .. }) {
                 self.note_snapshot_failure(now, upto, &error, "a snapshot cannot be read for a peer");
             }

@@ -22,21 +22,21 @@ impl Node {
     /// Starts a new group from the state that `machine` already holds: the database of a service that was not
     /// replicated so far, a backup, or state loaded into memory.
     ///
-    /// This node, reachable at `address`, becomes the only member, and the log begins behind that state, so
-    /// every later member receives it as a snapshot. Start the others with empty machines and
+    /// This node, reachable at `address`, becomes the only member, and the log begins after that state, so
+    /// every later member receives the state as a snapshot. Start the others with empty machines and
     /// [`join_group`](Self::join_group), and add them with [`Group::change_membership`]. Restart this node
     /// with `join_group` too.
     ///
     /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
     /// data directories and databases away.
     ///
-    /// Slots continue after the machine's, but ballots start again. A machine that stores ballots as fencing
-    /// tokens must not compare those of the old group with those of the new one.
+    /// Slot numbers continue from the machine's last slot, but ballots start over. A machine that stores
+    /// ballots as fencing tokens must not compare those of the old group with those of the new one.
     ///
     /// # Errors
     ///
     /// If the node has no snapshot store, if its log already knows the group, or if the state cannot be
-    /// saved. After an error or a crash, the group has either been created or the call can be repeated.
+    /// saved. After an error or a crash, either the group has been created or the call can be repeated.
     pub async fn bootstrap_group<M: StateMachine>(
         &self,
         group: GroupId,
@@ -57,7 +57,7 @@ impl Node {
             )));
         }
         let identity = self.environment.identity;
-        // The slot after the state stands for the entry of the first membership.
+        // The slot after the machine's last one stands in for the log entry of the initial membership.
         let upto = machine.reaches().next();
         let membership = Membership::new([Member::voter(identity.node, address)]);
         let header = SnapshotHeader {
@@ -65,7 +65,8 @@ impl Node {
             upto,
             membership: ChosenMembership { at: upto, ballot: Ballot::ZERO, membership: membership.clone() },
             origins: Origins::default(),
-            // Differs between two bootstraps, so that their logs never pass for one. Zero would mean unknown.
+            // The hash differs between bootstraps, so that their logs are never mistaken for each other. It
+            // must not be zero, which means unknown.
             hash: identity.storage.0 | 1,
         };
         let own = Provenance::new(identity, group);
@@ -88,8 +89,8 @@ impl Node {
     }
 }
 
-/// Advances the machine to the header's slot, and saves the checkpoint or snapshot that the log begins
-/// behind.
+/// Advances the machine to the header's slot, and saves the checkpoint or snapshot after which the log
+/// begins.
 fn save_first(
     store: &dyn SnapshotStore,
     own: Provenance,

@@ -4,14 +4,15 @@ use std::{thread, time::Duration};
 
 use tokio::time::Instant;
 
-/// A yield that takes longer gave the CPU to unrelated work, not to a thread that submits writes.
+/// A yield that takes longer than this has given the CPU to unrelated work, not to a thread that submits
+/// writes.
 const QUICK_YIELD: Duration = Duration::from_millis(1);
 /// The maximum number of consecutive writes without a yield.
 const MAX_PAUSE: u32 = 1_023;
 
 /// Yields to the thread that the storage thread preempted when it woke up. That thread is usually submitting
-/// writes, which can then share the next sync. If other programs keep the CPU busy, yields are slow and back
-/// off exponentially.
+/// writes, which can then share the next sync. If other programs keep the CPU busy, yielding is slow, so the
+/// policy backs off exponentially.
 #[derive(Debug, Default)]
 pub(super) struct YieldPolicy {
     /// Writes until the next yield.

@@ -18,7 +18,7 @@ use crate::{
 const CHECKPOINT: &str = "checkpoint";
 
 impl FileSnapshots {
-    /// The new checkpoint is read back before it replaces the only other one.
+    /// Verifies the new checkpoint by reading it back before it replaces the old one, since no other is kept.
     fn replace_checkpoint(
         &self,
         files: &GroupFiles,

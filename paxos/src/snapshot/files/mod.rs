@@ -125,9 +125,9 @@ impl FileSnapshots {
 
     /// Sets how many snapshots to keep per group (at least 1; the default is 2).
     ///
-    /// Older snapshots serve peers that are still fetching them. One can replace a damaged newest snapshot
-    /// only while the log reaches back to it, and the log is trimmed to
-    /// [`keep_entries`](crate::core::Config::keep_entries) before the newest.
+    /// Older snapshots serve peers that are still fetching them. If the newest snapshot is damaged, an older
+    /// one can stand in only if the log still reaches back to it. The log keeps just
+    /// [`keep_entries`](crate::core::Config::keep_entries) entries before the newest snapshot.
     #[must_use]
     pub fn keep(mut self, count: usize) -> Self {
         self.keep = count.max(1);

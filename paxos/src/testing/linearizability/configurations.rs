@@ -1,4 +1,5 @@
-//! Sets of configurations from which dominated ones are removed.
+//! Sets of search configurations. One configuration dominates another if it allows every continuation that
+//! the other does, so dominated configurations are removed.
 
 use std::{
     collections::HashMap,

@@ -155,8 +155,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Values fixed by the options are drawn anyway, so that fixing one to the drawn value gives the same
-    /// run.
+    /// Draws every value, even those that the options override, so that overriding a parameter with the value
+    /// that it would have had gives the same run.
     pub(super) fn draw(random: &mut Random, options: &Options) -> Self {
         let drawn = random.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 5]);
         let nodes = options.nodes.unwrap_or(drawn).max(1);
@@ -171,8 +171,9 @@ impl Plan {
         }
         let takes_nodes = faults.has(Fault::Reconfiguration) || faults.has(Fault::LostDisk);
         if faults.has(Fault::Damage) && takes_nodes {
-            // Combined, these faults are often skipped, because they must not destroy the last copy of an
-            // entry. So two thirds of the runs keep only one kind.
+            // When damage is combined with faults that remove nodes or disks, injections must often be
+            // skipped to preserve the last copy of an entry. Two thirds of these runs therefore keep only one
+            // of the two kinds.
             faults = match absent % 3 {
                 0 => faults.without(Fault::Reconfiguration).without(Fault::LostDisk),
                 1 => faults.without(Fault::Damage),
@@ -237,7 +238,8 @@ impl Plan {
         plan
     }
 
-    /// Scales the byte limits, which are small so that runs reach them, to admit commands of this size.
+    /// Scales the byte limits to admit commands of this size. The limits are otherwise small, so that runs
+    /// reach them.
     pub(super) fn fit_commands(&mut self, bytes: usize) {
         let config = &mut self.config;
         let factor = (2 * bytes).div_ceil(config.max_command_bytes).max(1);

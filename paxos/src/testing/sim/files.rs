@@ -64,12 +64,12 @@ impl Files {
         self.whole.retain(|slot, _| *slot > upto);
     }
 
-    /// The header and the machine's bytes of the newest snapshot.
+    /// The newest snapshot's header and serialized machine state.
     pub(super) fn open_newest(&self) -> Option<(SnapshotHeader, Bytes)> {
         self.whole.values().next_back().and_then(unseal)
     }
 
-    /// The machine's bytes of a snapshot.
+    /// The serialized machine state in a snapshot.
     pub(super) fn open(&self, upto: Slot) -> Option<Bytes> {
         self.whole.get(&upto).and_then(unseal).map(|(_, machine)| machine)
     }

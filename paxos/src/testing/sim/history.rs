@@ -201,7 +201,8 @@ impl History {
         Ok(())
     }
 
-    /// A command takes effect only if it is next in sequence in its origin's latest incarnation.
+    /// A command takes effect only if it is next in sequence for the latest incarnation of the node that
+    /// proposed it.
     fn is_next(&mut self, id: ProposalId) -> bool {
         let (incarnation, last) = self.origins.get(&id.node).copied().unwrap_or_default();
         let expected = if id.incarnation > incarnation { 1 } else { last + 1 };

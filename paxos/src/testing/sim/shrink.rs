@@ -33,7 +33,7 @@ pub struct Progress<'a> {
 }
 
 /// Searches for the smallest set of faults, nodes, groups, clients and storms that still violates the same
-/// oracle as `seed`, using that seed or one shortly after it. Returns `None` if the seed passes.
+/// oracle as `seed`, using that seed or a slightly higher one. Returns `None` if the seed passes.
 ///
 /// Changing the options changes every random draw, so one passing seed proves little. A fault is considered
 /// necessary only if `tries` seeds pass without it. A few hundred are enough for a bug that many seeds find;

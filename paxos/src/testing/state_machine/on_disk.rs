@@ -185,7 +185,7 @@ impl<M: StateMachine> OnDisk<'_, M> {
             expect("durable() of a newly opened machine", &applied, &machine.durable())?;
             self.matches_its_slot("after a crash", &machine)?;
             if applied <= start {
-                // It syncs less often than it is restarted, and would never make progress.
+                // The machine syncs less often than it is restarted, and would never make progress.
                 drop(machine);
                 return self.resumes_at_its_durable_slot(length * 2);
             }

@@ -65,7 +65,7 @@ fn large(slot: u64, round: u64) -> WriteOp {
 /// location does not support corruption.
 async fn damaged(fixture: &mut Fixture<'_>) -> Outcome<Option<(Opened, Model)>> {
     let mut model = Model::default();
-    // A store may keep the records of earlier runs in other files than those of the latest run.
+    // A store may keep records written before a restart in different files from those written after it.
     for slots in [1..=10, 11..=14] {
         let mut opened = fixture.open().await?;
         for slot in slots {

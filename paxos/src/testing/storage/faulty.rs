@@ -77,7 +77,8 @@ impl<S: Storage> FaultyStorage<S> {
         self
     }
 
-    /// Injects one of `faults` into one in `one_in` calls. The same seed selects the same calls.
+    /// Injects one of `faults` into each call with probability `1 / one_in`. The same seed selects the same
+    /// calls.
     #[must_use]
     pub fn at_random(mut self, seed: u64, one_in: u64, faults: &[Fault]) -> Self {
         self.random = Some(RandomFaults {

@@ -257,7 +257,8 @@ impl Membership {
             storage: None,
             address,
             role,
-            // Always set, because `removed` is bounded and the node may be a forgotten former member.
+            // Set this even for a node that seems new: it may be a former member that has dropped out of the
+            // bounded `removed` list.
             first_round,
             priority: 0,
         };

@@ -234,7 +234,8 @@ impl<W: Workload> Cluster<'_, W> {
     /// results from it. That is not the machine's fault: the node stops, as a halted node does in production,
     /// and the run continues. Every other violation is passed on.
     pub(super) fn halt_if_provoked(&mut self, node: usize, violation: Violation) -> Check {
-        // Panics of the protocol core unwind past this point, so both oracles refer to the state machine.
+        // Panics of the protocol core unwind past this point, so a `machine` or `panic` violation here always
+        // comes from the state machine.
         if !self.nodes[node].altered || !matches!(violation.oracle, "machine" | "panic") {
             return Err(violation);
         }

@@ -60,7 +60,8 @@ impl<W: Workload> Cluster<'_, W> {
         }
     }
 
-    /// Whether the other voters can replace the state that this node holds in place of its trimmed log.
+    /// Whether the other voters can restore this node's state for all the slots that it has trimmed from its
+    /// log.
     pub(super) fn can_spare_state(&self, victim: usize, group: usize) -> bool {
         let trimmed = self.nodes[victim].disk.durable.group(group_id(group)).trimmed;
         (1..=trimmed.0).all(|slot| self.can_spare(victim, group, Slot(slot)))
@@ -99,8 +100,9 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     /// Whether the group can recover if this node loses its record of a slot. The voters with undamaged
-    /// records must form a quorum, so that they find whatever was chosen there. If earlier voters chose the
-    /// slot, a quorum of the current ones must hold it. The same must be true of every proposed membership.
+    /// records must form a quorum, so that they find whatever was chosen in that slot. If the slot was chosen
+    /// under an earlier membership, a quorum of the current voters must hold it. The same must be true of
+    /// every proposed membership.
     fn can_spare(&self, victim: usize, group: usize, slot: Slot) -> bool {
         let oracle = &self.groups[group].oracle;
         let is_later = oracle.memberships().all(|(at, _)| at < slot);

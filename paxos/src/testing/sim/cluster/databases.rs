@@ -96,8 +96,8 @@ impl<W: Workload> Cluster<'_, W> {
         Ok((machine, opened))
     }
 
-    /// Ends the process of a crashing node. Its databases see part of the work that was in progress, and then
-    /// a power failure.
+    /// Ends the process of a crashing node. Any checkpoint or restore in progress is partly executed, and
+    /// then the databases suffer a power failure.
     pub(super) fn crash_databases(&mut self, node: usize, process: Process<W::Machine>) -> Check {
         if !self.nodes[node].is_on_disk() {
             return Ok(());

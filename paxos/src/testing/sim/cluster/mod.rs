@@ -78,7 +78,8 @@ struct Leaderships {
 #[derive(Default)]
 struct Storm {
     epoch: u64,
-    /// A storm either changes memberships or destroys disks. Doing both could leave a group without a quorum.
+    /// A storm either changes memberships (`true`) or destroys disks. Doing both could leave a group without
+    /// a quorum.
     reconfigures: bool,
 }
 

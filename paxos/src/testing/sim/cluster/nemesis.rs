@@ -14,7 +14,8 @@ use crate::testing::sim::{
 
 pub(super) type Check = Result<(), Violation>;
 
-/// The faults that are injected as discrete events, weighted by repetition. The others act continuously.
+/// The faults that are injected as discrete events, each listed more or less often to weight its probability.
+/// The other faults act continuously.
 const STRIKES: &[Fault] = &[
     Fault::Clog,
     Fault::Partition,

@@ -252,8 +252,8 @@ impl<W: Workload> Cluster<'_, W> {
         let Some((since, _)) = since.copied() else {
             return false;
         };
-        // A node that still uses a membership from before the disk was pinned would count the new disk's
-        // votes.
+        // A node that still uses a membership from before this disk's storage id was recorded would count the
+        // new disk's votes.
         let is_unaware = |node: NodeId| {
             let disk = self.node(node).map(|node| node.disk.durable.group(group_id(group)));
             node == id || disk.is_none_or(|disk| disk.hard.membership < since)

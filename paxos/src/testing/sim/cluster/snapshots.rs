@@ -145,7 +145,7 @@ impl<W: Workload> Cluster<'_, W> {
         Ok(())
     }
 
-    /// Sometimes crashes a node while its database does work that takes about `mean`.
+    /// Sometimes crashes a node during a database operation that takes about `mean` microseconds.
     fn crash_during(&mut self, node: usize, mean: u64, permille: u64) {
         if self.nodes[node].is_on_disk() && self.goes_wrong(permille) {
             let delay = self.random.below(mean / 2);

@@ -39,7 +39,7 @@ fn first_failure(bug: Bug) -> Failure {
     failure.unwrap_or_else(|| panic!("{bug:?} is not detected"))
 }
 
-/// Runs the conformance suite on a ledger, with or without sessions as `M` says.
+/// Runs the conformance suite on a ledger, with or without sessions depending on `M`.
 fn conformance<M: StateMachine>(bug: Option<Bug>, encode: fn(Bytes) -> Bytes) -> Result<(), String>
 where
     Journal: Database<M>,

@@ -147,8 +147,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// A leader proposes only what its promises allow: for some quorum of them, the value with the highest
-    /// reported ballot, or any value if none is reported.
+    /// A leader proposes only what some quorum of its promises allows: the value with the highest ballot that
+    /// they report, or any value if they report none.
     fn adopted(&self, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
         if self.decided(slot) == Some(entry) || ballot < self.in_force(slot).floor {
             return Ok(());

@@ -83,7 +83,7 @@ struct Claims {
     held: BTreeMap<Ballot, BTreeMap<Slot, Option<Ballot>>>,
     /// The newest snapshot that it has reported.
     snapshot: Slot,
-    /// It lost its newest snapshots, and has not yet reported one that covers its trimmed log.
+    /// The acceptor lost its newest snapshots, and has not yet reported one that covers its trimmed log.
     lost_snapshots: bool,
 }
 

@@ -230,7 +230,7 @@ impl Rig {
         &self.alarms
     }
 
-    /// Requests a change to the currently chosen membership at this node.
+    /// Asks this node to change the currently chosen membership.
     pub fn change(&mut self, node: u64, changes: &[Change], force: bool) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);

@@ -212,8 +212,8 @@ fn setup_failed(error: std::io::Error) -> Failure {
     Failure(format!("cannot set up the test: {error}"))
 }
 
-/// Used by [`storage_crash_conformance!`](crate::storage_crash_conformance). `test` is the full path of the
-/// test, including its crate, which the second copy of the test binary is asked to run.
+/// Used by [`storage_crash_conformance!`](crate::storage_crash_conformance). `test` is the test's full path,
+/// including its crate. The second copy of the test binary is asked to run that test.
 #[doc(hidden)]
 pub fn run_check<S: Storage>(
     property: &str,
