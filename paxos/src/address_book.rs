@@ -23,8 +23,9 @@ pub struct AddressBook {
     in_force: BTreeMap<GroupId, Membership>,
     /// Newer memberships that may still take effect.
     pending: BTreeMap<GroupId, Membership>,
-    /// Former members and their last addresses, oldest first: nodes that left, or that contacted this node
-    /// after leaving, since it started. They stay reachable so that they can learn of their removal.
+    /// Former members and their last addresses, oldest first: those that have left since this node started,
+    /// and those that have contacted it after leaving. They stay reachable so that they can learn of their
+    /// removal.
     departed: Vec<(NodeId, String)>,
     /// Addresses that override those in the memberships.
     hints: BTreeMap<NodeId, String>,

@@ -186,8 +186,8 @@ pub fn create_by(
 }
 
 /// Whether the error means that the directory belongs to another user or that its file system does not
-/// support the operation. An example is a data volume mounted in a container's read-only root. Whoever
-/// created the entry is then responsible for its durability.
+/// support the operation. An example is a data volume mounted in a container's read-only root. The
+/// directory's creator is then responsible for making it durable.
 fn is_not_permitted(error: &io::Error) -> bool {
     matches!(
         error.kind(),

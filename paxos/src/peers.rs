@@ -1,12 +1,13 @@
-//! The failure detector: one small heartbeat per pair of nodes and interval, however many groups they share.
+//! The failure detector: each node sends each peer one small heartbeat per interval, however many groups they
+//! share.
 //!
 //! Pure, like the [`core`](crate::core). A driver owns one [`Peers`] per node. It calls [`Peers::tick`] at
 //! [`Peers::deadline`], sends the returned heartbeats, passes in those that arrive, and forwards every
 //! [`Change`] to all of its replicas ([`Input::PeerAlive`], [`Input::PeerSilent`]). A replica that starts
 //! later is initialized from [`Peers::known`].
 //!
-//! A heartbeat can carry an [`Announcement`]. Release 0.1.0 does not understand those, so a peer is sent one
-//! only after its current incarnation has advertised support in its own heartbeats.
+//! A heartbeat can carry an [`Announcement`]. Release 0.1.0 does not understand announcements, so they are
+//! sent to a peer only after its current incarnation has advertised support in its own heartbeats.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -121,8 +122,8 @@ struct WallClock {
 const DRIFT: u32 = 2_000;
 
 impl WallClock {
-    /// The bounds from a heartbeat that was sent at `clock_millis`, arrived `now`, and took at most
-    /// `longest`.
+    /// The bounds from a heartbeat that was sent at `clock_millis`, arrived `now`, and was in transit for at
+    /// most `longest`.
     fn new(clock_millis: u64, now: Time, longest: Option<Duration>) -> Self {
         let earliest = i128::from(clock_millis) * 1_000 - i128::from(micros(now));
         // `clock_millis` was rounded down by up to a millisecond.
@@ -264,8 +265,8 @@ impl Peers {
     }
 
     /// Bounds on each peer's wall clock at `now`, since the Unix epoch, for the peers with which a round trip
-    /// has completed. Unlike the estimate in [`announcements`](Self::announcements), they hold however long
-    /// the heartbeats were delayed.
+    /// has completed. Unlike the estimate in [`announcements`](Self::announcements), the bounds hold no
+    /// matter how long the heartbeats were delayed.
     pub fn wall_clocks(&self, now: Time) -> BTreeMap<NodeId, RangeInclusive<Duration>> {
         let bounds = |(node, peer): (&NodeId, &Peer)| Some((*node, peer.announced.as_ref()?.1.bounds(now)?));
         self.watched.iter().filter_map(bounds).collect()

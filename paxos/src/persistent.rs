@@ -11,9 +11,9 @@ use crate::{
 /// A state machine whose state is in a database; see
 /// [`StateMachine::persistent`](crate::StateMachine::persistent).
 ///
-/// The log of such a machine is trimmed behind *checkpoints*, which sync the database but do not copy it. A
-/// full [snapshot](crate::StateMachine::snapshot) is taken only when a peer needs one, and is deleted
-/// afterwards. A restart reopens the database where it is.
+/// The log of such a machine is trimmed up to its *checkpoints*, which sync the database but do not copy it.
+/// A full [snapshot](crate::StateMachine::snapshot) is taken only when a peer needs one, and is deleted
+/// afterwards. A restart reopens the database in place.
 ///
 /// # Contract
 ///
@@ -98,7 +98,7 @@ impl Provenance {
         (self.identity.cluster, self.group) == (other.identity.cluster, other.group)
     }
 
-    /// The same group and node, but none of its logs.
+    /// A provenance with the same cluster, group and node that matches none of the node's logs.
     pub(crate) const fn detached(mut self) -> Self {
         self.identity.storage = NO_LOG;
         self

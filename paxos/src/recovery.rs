@@ -37,8 +37,8 @@ pub(crate) struct Opened {
     /// The checkpoint or snapshot that the machine has reached, and the damaged ones that were skipped.
     pub(crate) found: Found,
     pub(crate) is_checkpoint: bool,
-    /// The machine holds state up to this slot that came from another log of the group. It must not be read
-    /// or applied to until a peer's snapshot has replaced it.
+    /// Set if the machine's state, which reaches this slot, came from another log of the group. The machine
+    /// must not be queried or given commands until a peer's snapshot has replaced that state.
     pub(crate) distrusted: Option<Slot>,
 }
 
@@ -84,8 +84,9 @@ pub(crate) fn open(
             Err(error) => return Err(error),
         }
         if let Some(header) = &checkpoint {
-            // No transfer survives a restart. A newer snapshot stays: the crash interrupted its installation,
-            // or came before the checkpoint that follows it.
+            // Full snapshots exist only for transfers, which do not survive a restart. Keep any that is newer
+            // than the checkpoint: the crash happened while it was being installed, or before the next
+            // checkpoint.
             checkpoints.remove_snapshots(own.group, header.upto)?;
         }
     }
@@ -151,7 +152,7 @@ fn open_distrusted(
     let Some(store) = store else {
         return Err(foreign(own, "was written from another log, and the node has no snapshot store"));
     };
-    // A crash interrupted the installation of this snapshot.
+    // If a snapshot is at or above the database's slot, a crash interrupted its installation.
     let found = store.newest(own.group)?;
     if let Some(header) = found.newest.as_ref().filter(|header| header.upto >= reaches) {
         restore_from(store, own, header.upto, machine)?;
@@ -165,7 +166,8 @@ fn open_distrusted(
             return Err(foreign(own, &what));
         }
         if stored == Some(own) {
-            // The group was removed from this disk. The next start will find a log that is not empty.
+            // The group was removed from this disk. Detach the database, or the next start would find a
+            // non-empty log with a matching provenance and trust it.
             database.set_provenance(own.detached())?;
         }
     }
@@ -217,7 +219,8 @@ pub(crate) fn restore(
     machine.persistent().map_or(Ok(()), |database| database.set_provenance(own))
 }
 
-/// Starts a checkpoint. It begins with the provenance, because it may outlive the log that it was taken for.
+/// Starts a checkpoint. Its data is prefixed with the provenance, because a checkpoint may outlive the log
+/// that it was taken for.
 pub(crate) fn checkpoint(
     machine: &mut dyn StateMachine,
     own: Provenance,

@@ -26,9 +26,9 @@ const MAX_READ_BYTES: usize = 4 << 20;
 pub struct Replayed {
     /// The last slot applied to the machine.
     pub upto: Slot,
-    /// The stored commit index. Entries above it were accepted by this node and usually chosen too. If one
-    /// was not, the state includes commands that were never acknowledged, and lacks any value that the group
-    /// chose in that slot instead.
+    /// The stored commit index. Entries above it were accepted by this node and usually chosen too. If such
+    /// an entry was not chosen, the state includes commands that were never acknowledged, and lacks any value
+    /// that the group chose in that slot instead.
     pub chosen: Slot,
     /// The last slot that the store has an entry for.
     pub last: Slot,
@@ -114,7 +114,7 @@ pub async fn replay(
     Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
 }
 
-/// Brings the machine to the checkpoint or snapshot behind which the log continues, and returns its header.
+/// Brings the machine to the checkpoint or snapshot from which the log continues, and returns its header.
 fn start(
     snapshots: &impl SnapshotStore,
     group: GroupId,

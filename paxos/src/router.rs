@@ -1,8 +1,8 @@
 //! Runs several state machines in one group, addressed by machine id.
 //!
 //! The machines share the group's log, leader, snapshot and disk writes. For small machines that is cheaper
-//! than a group each, and a reader sees them all at the same slot. A slow machine delays the others, so
-//! machines that should fail or scale independently belong in separate groups.
+//! than one group per machine, and a reader sees them all at the same slot. A slow machine delays the others,
+//! so machines that should fail or scale independently belong in separate groups.
 //!
 //! ```
 //! # use paxos::{StateMachine, router::{MachineId, Router, RouterError}};
@@ -158,7 +158,7 @@ const MALFORMED: u8 = 2;
 /// An on-disk machine applied this command before the restart, and its reply is no longer available.
 const BEFORE: u8 = 3;
 
-/// A machine and its share of the current run.
+/// A machine, and its commands and replies in the batch that is being applied.
 struct Routed {
     machine: Box<dyn StateMachine>,
     /// A snapshot of the empty machine, restored if a router snapshot lacks this machine.
@@ -286,7 +286,8 @@ impl Router {
         not_routed(id)
     }
 
-    /// Distributes the run's commands to their machines, and answers those that no machine will apply.
+    /// Distributes the chosen commands to their machines, and replies to the commands that no machine will
+    /// apply.
     fn sort(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) {
         for (index, command) in (replies.len()..).zip(chosen.commands) {
             let (id, payload) = split(&command.payload);

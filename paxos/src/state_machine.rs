@@ -152,7 +152,7 @@ impl DigestSource for u64 {
 /// Calls never overlap, but may come from different threads. By default they run in the group's event loop,
 /// and move to a blocking thread for a while after a [slow
 /// one](crate::docs::service#slow-commands-and-queries). A machine that has to block declares that with
-/// [`may_block`](Self::may_block), and one with a few expensive commands with
+/// [`may_block`](Self::may_block), and a machine with only a few expensive commands identifies them with
 /// [`may_be_slow`](Self::may_be_slow). To answer queries in parallel, it provides a [`reader`](Self::reader).
 ///
 /// # Errors
@@ -265,16 +265,17 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Freezes the state as of [`applied`](Self::applied), for the digest that replicas compare. Called where
-    /// [`apply`](Self::apply) is called, between two runs; the slow part belongs in
-    /// [`DigestSource::compute`].
+    /// Freezes the state as of [`applied`](Self::applied), for the digest that replicas compare. Called
+    /// between two runs, in the same context as [`apply`](Self::apply) (the event loop or a blocking thread);
+    /// the slow part belongs in [`DigestSource::compute`].
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         Some(Box::new(self.digest()?))
     }
 
-    /// Promises that all versions of this machine that say so have equal digests at equal slots. A replica
-    /// whose digest differs from a quorum's is then [quarantined](crate::Quarantine). Without the promise, a
-    /// mismatch only raises an alarm, since an upgrade that adds a field may have caused it.
+    /// Whether digests are stable across versions: all versions of this machine that return `true` must have
+    /// equal digests at equal slots. If so, a replica whose digest differs from a quorum's is
+    /// [quarantined](crate::Quarantine). Otherwise a mismatch only raises an alarm, since an upgrade that
+    /// adds a field may have caused it.
     fn digest_is_stable(&self) -> bool {
         false
     }

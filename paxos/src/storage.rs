@@ -47,7 +47,7 @@ pub struct IndexEntry {
     pub bytes: u32,
 }
 
-/// A problem found during recovery. A store never repairs or truncates data without reporting one.
+/// A problem found during recovery. A store never repairs or truncates data without reporting a finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {

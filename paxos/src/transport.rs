@@ -176,7 +176,7 @@ pub struct TransportCounters {
 /// affect the others. When a connection breaks, frames in flight are lost. The protocol needs these
 /// guarantees only for performance: it is safe under any loss, duplication or reordering.
 ///
-/// `paxos::testing::transport` (feature `testing`) checks all of it.
+/// `paxos::testing::transport` (feature `testing`) checks these guarantees.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Starts listening and delivering. On return, this node is reachable.

@@ -1,8 +1,8 @@
 //! Typed commands, replies and queries, encoded as CBOR.
 //!
-//! The state of a service is a plain serializable value, so snapshots need no code. A service with a large
-//! state or its own wire format implements [`StateMachine`] directly. To keep typed commands, it also
-//! implements [`Service`] and uses a [`Dispatcher`].
+//! The state of a service is a plain serializable value, so it needs no snapshot code. A service with a large
+//! state or its own wire format implements [`StateMachine`] directly. Such a service can still have typed
+//! commands if it also implements [`Service`] and uses a [`Dispatcher`].
 //!
 //! ```
 //! use paxos::typed::{Typed, TypedStateMachine};
@@ -50,9 +50,9 @@
 //!   `Some(Some(None))` is rejected everywhere.
 //! - *Nesting* is limited to 4,096 levels in states and 256 levels elsewhere. A value must also be shallow
 //!   enough to clone and drop on a normal thread, whose stack is usually 2 MiB.
-//! - *Strings* may have any length, except that in a command, those that are deserialized by reference
-//!   (`deserialize_str`, which types like `Url` use) are limited to 4,096 bytes. `String` and `Vec<u8>` are
-//!   not.
+//! - *Strings* may have any length, with one exception: in a command, a string that is deserialized by
+//!   reference (`deserialize_str`, which types like `Url` use) is limited to 4,096 bytes. This limit does not
+//!   apply to `String` or `Vec<u8>`.
 //! - Map keys may have any type, and floats keep every bit.
 //!
 //! These rules are checked at run time. A *command* that does not round-trip is rejected when it is proposed.
@@ -144,8 +144,8 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
     /// A digest of the state, for comparing replicas at the same slot. The default is the [`digest`] of the
     /// whole state, computed when replicas compare digests or the [status](crate::Group::status) is
-    /// requested. The group waits for it, so a large state should maintain one incrementally, or return
-    /// `None`.
+    /// requested. The group waits for it, so a service with a large state should maintain its digest
+    /// incrementally, or return `None`.
     fn digest(&self) -> Option<u64> {
         digest(self)
     }
@@ -341,7 +341,8 @@ fn compare<M: TypedStateMachine>(state: &M, read_back: &M) -> io::Result<()> {
     Ok(())
 }
 
-/// A clone of the state. After it is written, it is passed on for comparison with what was read back.
+/// A clone of the state. Once written, it is sent through `written` to be compared with the state that is
+/// read back from the snapshot.
 struct Frozen<M> {
     state: M,
     written: mpsc::Sender<M>,

@@ -355,7 +355,8 @@ pub struct WriteBatch {
 
 /// An instant on a monotonic clock chosen by the driver, with nanosecond resolution. Only differences are
 /// meaningful.
-// Stores the nanoseconds since the origin plus one, so that `Option<Time>` is no larger. A replica has many.
+// Stores the nanoseconds since the origin plus one, so that `Option<Time>`, of which a replica has many, is
+// no larger than `Time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(NonZeroU64);
 

@@ -35,8 +35,8 @@ impl Base {
     /// Answers a pre-vote request.
     pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none();
-        // A candidate that needs entries trimmed here would first have to fetch a snapshot, whereas this node
-        // could lead immediately.
+        // Refuse a candidate that needs entries that this node has trimmed: it would first have to fetch a
+        // snapshot, whereas this node could lead immediately.
         let granted = is_free && ballot > self.min_ballot() && self.log.trimmed() <= chosen;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
@@ -105,7 +105,7 @@ impl Base {
 
     /// The commit index to report to a candidate that needs the slots from `first` on. If this node cannot
     /// supply a chosen entry, it reports a lower index so that the candidate does not wait to learn that
-    /// entry. Other voters may hold it as accepted without knowing that it is chosen.
+    /// entry. Other voters may hold the entry as accepted without knowing that it is chosen.
     fn claimed_commit_index(&self, first: Slot) -> Slot {
         let chosen = self.log.chosen();
         let is_gone = self.lacks_snapshot() && first <= self.log.trimmed();
@@ -185,7 +185,8 @@ impl Base {
         self.on_leader_commit_index(ballot, chosen);
         let Followed { received, durable, .. } = self.log.followed();
         if received > durable {
-            // Nothing else acknowledges entries of this ballot that were recovered from disk or learned.
+            // Acknowledge entries of this ballot that were recovered from disk or learned from a peer, since
+            // no `Accept` will prompt that.
             self.acknowledge();
         }
     }

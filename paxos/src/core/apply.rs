@@ -20,7 +20,8 @@ pub(super) struct Applying {
     origins: Origins,
     /// The running hash of all applied entries.
     pub(super) history: History,
-    /// An entry is missing from storage or is impossible, so applying has stopped permanently.
+    /// An entry is missing from storage or reveals a reused incarnation number, so applying has stopped
+    /// permanently.
     is_stuck: bool,
     /// Applying is suspended while the state machine is restored.
     is_held: bool,

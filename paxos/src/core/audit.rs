@@ -31,7 +31,8 @@ use super::{
 };
 use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
 
-/// A checkpoint is recorded every `HASH_INTERVAL_SLOTS` slots, and the last `MAX_CHECKPOINTS` are retained.
+/// The running hash is recorded every `HASH_INTERVAL_SLOTS` slots, and the last `MAX_CHECKPOINTS` of these
+/// hash checkpoints are retained. They are unrelated to a state machine's checkpoints.
 const HASH_INTERVAL_SLOTS: u64 = 32;
 const MAX_CHECKPOINTS: usize = 128;
 
@@ -70,7 +71,7 @@ impl History {
         self.latest = LogHash { slot, hash: hash::extend(self.latest.hash, slot, entry, commands) };
     }
 
-    /// The checkpoint at `slot`, or an unknown one if none is retained.
+    /// The running hash at `slot`, or the unknown (zero) hash if it is not retained.
     pub(super) fn at(&self, slot: Slot) -> LogHash {
         self.newest_upto(slot).filter(|checkpoint| checkpoint.slot == slot).unwrap_or_default()
     }
@@ -94,8 +95,8 @@ impl super::Replica {
 }
 
 impl Base {
-    /// Compares the checkpoint in a heartbeat with the local hash at that slot, and returns the latter for
-    /// the reply.
+    /// Compares the leader's hash in a heartbeat with the local hash at the same slot, and returns the local
+    /// hash for the reply.
     pub(super) fn compare_with_leader(&mut self, leader: Ballot, theirs: LogHash) -> LogHash {
         let history = &mut self.applying.history;
         let own = history.at(theirs.slot);

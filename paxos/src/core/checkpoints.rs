@@ -3,10 +3,10 @@
 //! A checkpoint is a snapshot header without the state. It allows trimming, but cannot be sent to a peer. A
 //! full snapshot exists only for a transfer:
 //!
-//! 1. A peer asks for a snapshot. While it is being written, the peer is answered [`NoChunk::Preparing`].
-//! 2. The log behind the snapshot is pinned until the peer has fetched both.
-//! 3. A checkpoint follows every full snapshot, whether taken or installed. When that is durable and no peer
-//!    is fetching, the snapshot is obsolete.
+//! 1. A peer asks for a snapshot. While it is being written, this node replies with [`NoChunk::Preparing`].
+//! 2. The log after the snapshot is *pinned*: it is not trimmed until the peer has fetched both.
+//! 3. A checkpoint follows every full snapshot, whether taken or installed. When that checkpoint is durable
+//!    and no peer is fetching, the snapshot is obsolete.
 
 use alloc::{boxed::Box, collections::BTreeMap};
 use core::{mem, time::Duration};
@@ -14,15 +14,15 @@ use core::{mem, time::Duration};
 use super::{Base, Replica, catch_up::NoChunk};
 use crate::types::{NodeId, Slot, Time};
 
-/// Further peers are served without pinning the log.
+/// Maximum number of transfers that pin the log. Further peers are served without pinning it.
 const MAX_TRANSFERS: usize = 64;
 
-/// A transfer may pin this many bytes of log, or [`PINNED_PER_SNAPSHOT_BYTE`] times its snapshot if that is
-/// more. A peer that falls further behind is too slow ever to catch up.
+/// A transfer may pin this many bytes of log, or [`PINNED_PER_SNAPSHOT_BYTE`] times the snapshot's size if
+/// that is more. A peer that falls further behind is too slow ever to catch up.
 const MIN_PINNED_BYTES: u64 = 1 << 30;
 const PINNED_PER_SNAPSHOT_BYTE: u64 = 4;
 
-/// Election timeouts between a failed save and the next one that is not periodic.
+/// How many election timeouts to wait before retrying a failed save. Periodic saves are not delayed.
 const RETRY_TIMEOUTS: u32 = 8;
 
 /// The state of a replica that takes checkpoints.
@@ -32,13 +32,14 @@ pub(super) struct Checkpoints {
     last: Slot,
     /// The newest full snapshot in the store.
     full: Option<Full>,
-    /// A peer waits for a full snapshot that has not been started.
+    /// A peer is waiting for a full snapshot that has not been started.
     wants_full: bool,
     /// The save in progress is a full snapshot.
     saves_full: bool,
     retry_at: Time,
     transfers: BTreeMap<NodeId, Transfer>,
-    /// Not yet reported by [`Replica::take_obsolete_snapshots`].
+    /// The slot of an obsolete snapshot that has not yet been returned by
+    /// [`Replica::take_obsolete_snapshots`].
     obsolete: Option<Slot>,
 }
 
@@ -49,7 +50,7 @@ struct Full {
     bytes: Option<u64>,
 }
 
-/// A peer that fetches a snapshot from this node, and then the log behind it.
+/// The progress of a peer that is fetching a snapshot from this node, and then the log after it.
 #[derive(Clone, Debug, Hash)]
 struct Transfer {
     /// The peer needs the log above this slot.
@@ -62,15 +63,17 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// Before it installs the snapshot, the peer is silent while it syncs and verifies it. That takes time in
-    /// proportion to the snapshot's size, as the transfer did.
+    /// When the transfer times out. The peer is silent while it syncs and verifies the snapshot before
+    /// installing it. That time grows with the snapshot's size, so the timeout is extended by the duration of
+    /// the transfer so far.
     fn expires_at(&self, election_timeout: Duration) -> Time {
         let verification =
             if self.is_installed { Duration::ZERO } else { self.heard_at.since(self.began_at) };
         self.heard_at.plus(election_timeout * 4 + verification)
     }
 
-    /// Estimates the size of the log above `has`, from the average entry since the transfer began.
+    /// Estimates the size of the log above `has`, from the average size of the entries applied since the
+    /// transfer began.
     fn pinned_bytes(&self, applied: Slot, applied_bytes: u64) -> u64 {
         let (slot, bytes) = self.began_with;
         let per_entry = (applied_bytes - bytes) / applied.since(slot).max(1);
@@ -79,12 +82,12 @@ impl Transfer {
 }
 
 impl Checkpoints {
-    /// The log above this slot is needed by a transfer. Transfers that need trimmed entries are beyond help.
+    /// The slot above which transfers need the log. Ignores transfers that need already trimmed entries.
     pub(super) fn pinned(&self, trimmed: Slot) -> Option<Slot> {
         self.transfers.values().map(|transfer| transfer.has).filter(|has| *has >= trimmed).min()
     }
 
-    /// The full snapshot, if the log continues behind it.
+    /// The slot of the full snapshot, if no entry after it has been trimmed.
     pub(super) fn usable_full(&self, trimmed: Slot) -> Option<Slot> {
         self.full.map(|full| full.upto).filter(|upto| *upto >= trimmed)
     }
@@ -94,7 +97,7 @@ impl Checkpoints {
         self.wants_full || (now >= self.retry_at && self.uncovered_full().is_some_and(|upto| upto <= applied))
     }
 
-    /// The full snapshot, if no checkpoint has followed it yet.
+    /// The slot of the full snapshot, if no checkpoint has followed it yet.
     fn uncovered_full(&self) -> Option<Slot> {
         self.full.map(|full| full.upto).filter(|upto| *upto > self.last)
     }
@@ -111,15 +114,15 @@ impl Checkpoints {
         self.retry_at = now.plus(election_timeout * RETRY_TIMEOUTS);
     }
 
-    /// A full snapshot is durable in the store.
+    /// Records that a full snapshot is durable in the store.
     pub(super) fn note_full(&mut self, upto: Slot) {
         if self.full.is_none_or(|full| full.upto <= upto) {
             self.full = Some(Full { upto, bytes: None });
         }
     }
 
-    /// A chunk of a snapshot of `total` bytes was read. Zero means that the snapshot is unreadable, so the
-    /// next request makes a new one.
+    /// Records the snapshot's size, `total`, after a chunk was read. Zero means that the snapshot is
+    /// unreadable, so the next request creates a new snapshot.
     pub(super) fn note_chunk(&mut self, upto: Slot, total: u64) {
         match &mut self.full {
             Some(full) if full.upto == upto && total > 0 => full.bytes = Some(total),
@@ -128,7 +131,8 @@ impl Checkpoints {
         }
     }
 
-    /// A peer that has everything up to `has` asks for entries.
+    /// Records that `peer` has requested the entries after `has`. This shows that it has installed the
+    /// snapshot, unless `has` is below the snapshot's slot.
     pub(super) fn note_learner(&mut self, peer: NodeId, has: Slot, now: Time) {
         if let Some(transfer) = self.transfers.get_mut(&peer).filter(|transfer| has >= transfer.has) {
             *transfer = Transfer { has, is_installed: true, heard_at: now, ..*transfer };
@@ -144,7 +148,8 @@ impl Checkpoints {
         let bytes = self.full.and_then(|full| full.bytes).filter(|_| !self.saves_full);
         match bytes {
             Some(bytes) => bytes.saturating_mul(PINNED_PER_SNAPSHOT_BYTE).max(MIN_PINNED_BYTES),
-            // The size is not known yet; the time to write the snapshot bounds the log.
+            // The snapshot's size is not known yet. The pinned log grows only for as long as it takes to
+            // write the snapshot.
             None if self.transfers.values().any(|transfer| !transfer.is_installed) => u64::MAX,
             None => MIN_PINNED_BYTES,
         }
@@ -152,14 +157,14 @@ impl Checkpoints {
 }
 
 impl Base {
-    /// Decides which snapshot serves a peer that asked for the one at `upto`, or for any if that is zero.
-    /// `None` if there is none yet: the peer has then been answered.
+    /// Selects the snapshot to send to a peer that requested slot `upto`, where zero means any snapshot. If
+    /// none is available yet, replies to the peer and returns `None`.
     pub(super) fn snapshot_on_demand(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
         let (applied, trimmed, lacks_state) =
             (self.applying.applied(), self.log.trimmed(), self.lacks_snapshot());
         let checkpoints = self.snapshots.checkpoints.as_mut()?;
         let served = match checkpoints.full {
-            // The store says whether it still has an older one.
+            // An older snapshot may still be in the store. If not, reading the chunk reports that.
             Some(full) if upto > Slot::ZERO => Some(upto).filter(|upto| *upto <= full.upto),
             _ => checkpoints.usable_full(trimmed),
         };
@@ -176,7 +181,8 @@ impl Base {
         served
     }
 
-    /// A peer fetches the snapshot at this slot, or waits for one.
+    /// Records that `peer` is fetching the snapshot at `upto`, or is waiting for a snapshot if that is
+    /// `None`.
     fn note_transfer(&mut self, peer: NodeId, upto: Option<Slot>) {
         let (now, applied) = (self.now, self.applying.applied());
         let began_with = (applied, self.snapshots.applied_bytes());
@@ -190,7 +196,8 @@ impl Base {
         }
     }
 
-    /// Ends transfers, gives up a full snapshot that is no longer needed, and starts a save that is due.
+    /// Ends expired and slow transfers, marks the full snapshot as obsolete if it is no longer needed, and
+    /// starts a save if one is due.
     pub(super) fn poll_checkpoints(&mut self) {
         if self.snapshots.checkpoints.is_none() {
             return;
@@ -219,16 +226,16 @@ impl Base {
     }
 }
 
-/// The calls of a driver whose state machine is [`Persistent`](crate::Persistent).
+/// Methods for a driver whose state machine is [`Persistent`](crate::Persistent).
 impl Replica {
-    /// Makes this replica apply nothing while its store holds nothing of the group. Otherwise a crash could
-    /// leave a database next to an empty log, which looks like a database from another log. To be called before
-    /// the first [`step`](Self::step).
+    /// Defers applying until the store holds durable state for this group. Otherwise a crash could leave a
+    /// database next to an empty log, which looks like a database from another log. Call this before the
+    /// first [`step`](Self::step).
     pub const fn apply_after_first_write(&mut self) {
         self.base.applying.needs_log = true;
     }
 
-    /// Makes this replica trim its log behind checkpoints, and take full snapshots only for peers. To be called
+    /// Makes this replica trim its log up to checkpoints, and take full snapshots only for peers. Call this
     /// before the first [`step`](Self::step); `starts_from_checkpoint` says whether
     /// [`Start::snapshot`](super::Start::snapshot) was the header of a checkpoint.
     pub fn use_checkpoints(&mut self, starts_from_checkpoint: bool) {
@@ -241,8 +248,8 @@ impl Replica {
         }
     }
 
-    /// Whether the open [`Output::TakeSnapshot`](super::Output::TakeSnapshot) asks for a checkpoint. If so, it
-    /// is answered by [`checkpoint_taken`](Self::checkpoint_taken) or
+    /// Whether the outstanding [`Output::TakeSnapshot`](super::Output::TakeSnapshot) asks for a checkpoint.
+    /// If so, it is answered by [`checkpoint_taken`](Self::checkpoint_taken) or
     /// [`Input::SnapshotFailed`](super::Input::SnapshotFailed).
     pub fn wants_checkpoint(&self) -> bool {
         self.base.snapshots.checkpoints.as_ref().is_some_and(|checkpoints| !checkpoints.saves_full)
@@ -262,8 +269,8 @@ impl Replica {
         base.on_saved(upto);
     }
 
-    /// The full snapshots up to the returned slot are no longer needed, and the driver should delete them. To
-    /// be asked after polling; each slot is returned once.
+    /// Returns the slot up to which full snapshots are no longer needed, so that the driver can delete them.
+    /// Call this after polling; each slot is returned once.
     pub fn take_obsolete_snapshots(&mut self) -> Option<Slot> {
         self.base.snapshots.checkpoints.as_mut()?.obsolete.take()
     }

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
 
-/// How far above its commit index a replica may plausibly hold entries, in addition to its window. The stored
-/// commit index lags after a crash.
+/// How far above its commit index a replica may plausibly hold entries, in addition to its window. This
+/// allows for the stored commit index lagging after a crash.
 const MAX_PLAUSIBLE_TAIL: u64 = 1 << 20;
 
 /// A pre-vote in progress.
@@ -32,8 +32,8 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Starts a pre-vote if this node is eligible to lead. `is_retry` means that the previous pre-vote did not
-    /// produce a leader.
+    /// Starts a pre-vote if this node is eligible to lead. `is_retry` means that the previous pre-vote did
+    /// not produce a leader.
     pub(super) fn begin(base: &mut Base, is_retry: bool) -> Option<Self> {
         if !base.is_voter() {
             base.announce_membership();
@@ -89,8 +89,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Starts phase 1 at a new ballot, unless a granted lease forbids it. `released` and `by_hand` are as in
-    /// the fields.
+    /// Starts phase 1 at a new ballot, unless a granted lease forbids it. For `released` and `by_hand`, see
+    /// the fields of the same names.
     pub(super) fn campaign(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
         if base.bound_until(released).is_some() {
             return None;
@@ -154,7 +154,8 @@ impl Candidate {
     /// Retries missing promises or chunks. Starts a new pre-vote if the election timer has expired.
     pub(super) fn on_time(&mut self, base: &mut Base) -> Transition {
         if !self.promises.has(base.identity.node) {
-            // The own promise is not durable yet, and a new ballot would only queue behind it.
+            // This node's own promise is not durable yet, and a new ballot would only queue behind that
+            // write.
             return Transition::Stay;
         }
         if base.is_election_due() {
@@ -205,7 +206,7 @@ impl Base {
         }
     }
 
-    /// Whether the reported slots are within reach of the acceptor's commit index. Raises an alarm if not.
+    /// Whether the reported slots are plausibly close to the acceptor's commit index. Raises an alarm if not.
     pub(super) fn is_plausible(&mut self, from: NodeId, chosen: Slot, reported: &Reported) -> bool {
         let last = chosen.plus(MAX_PLAUSIBLE_TAIL + 4 * self.config.max_window_entries as u64);
         let beyond = reported.slots().find(|slot| *slot > last);

@@ -38,10 +38,10 @@ pub struct Start {
     pub trimmed: Slot,
     /// All stored entries above `hard_state.chosen`, in slot order.
     pub tail: Vec<(Slot, Accepted)>,
-    /// The slots whose records are damaged. Their entries are requested from peers, and promises do not count
-    /// for them until they are repaired. If they include `hard_state.membership` and no snapshot has that
-    /// membership, `membership` must be version 0 at that slot; the replica then does not vote until it has
-    /// learned the members.
+    /// The slots whose records are damaged. Their entries are requested from peers, and this node's promises
+    /// do not count for these slots until they are repaired. If they include `hard_state.membership` and no
+    /// snapshot has that membership, `membership` must be version 0 at that slot; the replica then does not
+    /// vote until it has learned the members.
     pub damaged: Vec<Slot>,
     /// The header of the newest intact, durable local snapshot. Required if any slot is trimmed. The replica
     /// starts from it even if it is above `hard_state.chosen`, which happens after a crash between storing
@@ -244,8 +244,8 @@ pub enum Output {
     Apply(ChosenEntry),
     /// Snapshot the state machine, with this header, after executing all earlier outputs; it is then at the
     /// header's slot. Freeze the state now and write it in the background while applying continues. Then step
-    /// [`Input::SnapshotTaken`] or [`Input::SnapshotFailed`]; the latter also applies if the machine started
-    /// ahead of the log and is not at that slot. At most one is outstanding.
+    /// [`Input::SnapshotTaken`] or [`Input::SnapshotFailed`]; also report a failure if the machine is not at
+    /// that slot because it started ahead of the log. At most one such request is outstanding.
     TakeSnapshot(SnapshotHeader),
     /// Restore the state machine from the snapshot last reported by [`Input::SnapshotReceived`], before
     /// applying any later entry. The snapshot is ahead of the applied index. The driver must retain it until
@@ -269,7 +269,7 @@ pub enum Output {
     /// Store a chunk of a peer's snapshot. Append it if `offset` equals the stored length; otherwise only
     /// report that length. A chunk at offset 0 with a different slot or total discards the stored data and
     /// starts over. Then step [`Input::ChunkStored`]. After the last chunk, instead verify the snapshot, make
-    /// it durable, and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. Only a few are
+    /// it durable, and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. Only a few chunks are
     /// outstanding at a time, all for the same snapshot.
     StoreChunk {
         /// The slot of the snapshot.
@@ -346,7 +346,7 @@ pub enum Output {
     Departed {
         /// The removed node.
         node: NodeId,
-        /// Its address when it was a member.
+        /// The address that it had as a member.
         address: String,
     },
     /// The replica has detected a fault. Each [`Alarm`] variant describes the consequences.

@@ -76,8 +76,8 @@ impl Base {
         false
     }
 
-    /// Sends chosen entries from `first` on. An empty list only reports the commit index, and the peer asks
-    /// another node.
+    /// Sends chosen entries from `first` on. With no entries, the message only reports the commit index, and
+    /// the peer then asks another node.
     pub(super) fn send_learned(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
         self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }

@@ -13,8 +13,8 @@ use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
 pub(super) struct MembershipHints {
     /// The slot of a later membership that bars this node from voting, and this node's standing in it.
     barred: Option<(Slot, Standing)>,
-    /// The newest membership that a peer has sent, and its slot. A lagging or joining node finds its peers
-    /// with it.
+    /// The newest membership that a peer has sent, and its slot. A lagging or joining node uses it to find
+    /// its peers.
     members: (Slot, Membership),
     /// The voters known to have the latest membership. A removed node no longer needs to send it to them.
     informed: BTreeSet<NodeId>,
@@ -48,14 +48,15 @@ impl Base {
     /// Whether this node is eligible to lead. A node that is replaying its log could not serve commands, and
     /// one that cannot read its log must never lead.
     pub(super) fn could_lead(&self) -> bool {
-        // Peers may need the chosen entries or the snapshot that this node has lost, so one of them should
-        // lead instead. That does not apply to a sole member.
+        // Peers may need the chosen entries or the snapshot that this node has lost, so a peer should lead
+        // instead. That does not apply to a sole member.
         let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
         self.is_voter() && !self.is_replaying() && (!has_lost || self.other_members().next().is_none())
     }
 
-    /// Resets the driver's peer addresses to the newest known chosen membership, because an accepted one may
-    /// never be chosen. A leader that re-proposes it emits its addresses again.
+    /// Resets the driver's peer addresses to the newest known chosen membership, because a membership that is
+    /// only accepted may never be chosen. If a leader re-proposes the accepted membership, its addresses are
+    /// emitted again.
     pub(super) fn reset_peer_addresses(&mut self) {
         let (at, hinted) = &self.hints.members;
         let members = if *at > self.log.membership().at { hinted } else { self.log.members() };
@@ -147,7 +148,7 @@ impl Base {
         true
     }
 
-    /// Sends the current membership to a node that it bars from leading.
+    /// Sends the current membership to a node that may not lead under it.
     pub(super) fn send_membership(&mut self, to: NodeId) {
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         self.send(to, Message::NotAdmitted { at, membership });
@@ -156,8 +157,8 @@ impl Base {
 
 /// Membership hints exchanged with peers.
 impl Base {
-    /// Records this node's standing in a membership that it has not learned yet. Returns whether it is a
-    /// voter there.
+    /// Records this node's standing in a membership that it has not learned yet. Returns whether this node is
+    /// a voter in that membership.
     pub(super) fn on_later_membership(&mut self, from: NodeId, at: Slot, membership: &Membership) -> bool {
         self.log.note_commit_index(from, at);
         let standing = standing_in(membership, self.own());
@@ -185,8 +186,8 @@ impl Base {
         self.send_learned(to, self.log.chosen().next(), Vec::new());
     }
 
-    /// The peers that can be asked for entries: the members, the leader and `source`. After all members were
-    /// replaced, only the last two may have them.
+    /// The peers that can be asked for entries: the members, the leader and `source`. If all the members
+    /// known here have since been replaced, only the leader and `source` may have the entries.
     pub(super) fn catch_up_sources(&self, source: Option<NodeId>) -> Vec<NodeId> {
         let mut catch_up_sources: Vec<NodeId> = match self.log.members().version {
             0 => self.hints.members.1.members.iter().map(|member| member.node).collect(),
@@ -199,8 +200,9 @@ impl Base {
         catch_up_sources
     }
 
-    /// Sends the membership to the voters when there is no leader and this node cannot become one. They may
-    /// not know yet that they are voters, or this node may have been removed without being told.
+    /// Sends the membership to the voters when there is no leader and this node cannot become leader. The
+    /// receivers may not know yet that they are voters, or this node may have been removed without being
+    /// told.
     pub(super) fn announce_membership(&mut self) {
         let ChosenMembership { at, membership, .. } = self.log.membership();
         let own = self.identity.node;

@@ -151,8 +151,8 @@ pub enum Message {
     SnapshotChunk {
         /// The slot of the snapshot.
         upto: Slot,
-        /// The size of the snapshot in bytes, or zero if the sender no longer has it.
-        /// Two more values come without data: `u64::MAX` while the sender is writing a snapshot, and
+        /// The size of the snapshot in bytes, or zero if the sender no longer has it. Two other reserved
+        /// values are sent without data: `u64::MAX` while the sender is writing a snapshot, and
         /// `u64::MAX - 1` if its log ends below `upto`.
         total: u64,
         /// The byte offset of the chunk.
@@ -282,8 +282,8 @@ pub enum Message {
         /// The sequence number of the drain.
         number: u64,
     },
-    /// Tells the receiver that it may not lead: it was removed, is not a voter, or does not have its admitted
-    /// disk.
+    /// Tells the receiver that it may not lead: it was removed, is not a voter, or no longer has the disk
+    /// with which it was admitted.
     NotAdmitted {
         /// The slot at which the membership was chosen.
         at: Slot,
@@ -304,7 +304,7 @@ pub enum Message {
     Diverged {
         /// The leader's ballot. A receiver that does not follow it ignores the message.
         ballot: Ballot,
-        /// The quorum's checkpoint.
+        /// The quorum's running hash.
         right: LogHash,
     },
     /// Tells the receiver that its disk was rolled back. The receiver verifies this and quarantines itself.

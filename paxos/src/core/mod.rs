@@ -328,7 +328,7 @@ impl Replica {
     /// again. Returns `None` when none is left. `id` must be the write that [`Self::poll`] has just returned.
     /// Messages that the driver does not take are emitted as [`Output::Send`] after [`Input::Persisted`].
     ///
-    /// These messages remain valid whatever happens in the meantime: promises and acceptances are never
+    /// These messages remain valid no matter what happens in the meantime: promises and acceptances are never
     /// retracted, and a later promise reports everything accepted before it.
     pub fn message_after(&mut self, id: PersistId) -> Option<(NodeId, Message)> {
         self.base.log.gate.message_after(id, self.base.identity.node, self.base.log.chosen())

@@ -1,4 +1,4 @@
-//! What this replica knows about the other nodes. Unlike a leader's view of its peers, it survives role changes.
+//! This replica's view of the other nodes. Unlike a leader's view of its peers, it survives role changes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -9,16 +9,18 @@ use crate::types::{Membership, NodeId};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Nodes {
-    /// Liveness, as reported by the driver. A node is in at most one of the two sets, and in neither until the
-    /// first report.
+    /// Liveness, as reported by the driver. A node is in at most one of the two sets, and in neither until
+    /// the first report.
     alive: BTreeSet<NodeId>,
     silent: BTreeSet<NodeId>,
-    /// Connected, but not heard from since. Such a node may not know this node's address, or that it exists.
+    /// The nodes that have not been heard from since the transport connected to them. Such a node may not
+    /// know this node's address, or even that this node exists.
     unheard: BTreeSet<NodeId>,
-    /// Failed leadership transfers to each member since it last led. Kept across ballots, because a failed
-    /// transfer can end this node's leadership.
+    /// The number of failed leadership transfers to each member since that member last led. Kept across
+    /// ballots, because a failed transfer can end this node's leadership.
     failed_transfers: BTreeMap<NodeId, u32>,
-    /// The nodes that must learn of each chosen entry immediately; see [`Input::HurryTo`](super::Input::HurryTo).
+    /// The nodes that must learn of each chosen entry immediately; see
+    /// [`Input::HurryTo`](super::Input::HurryTo).
     urgent: Vec<NodeId>,
 }
 
@@ -44,7 +46,7 @@ impl Nodes {
         self.unheard.remove(&node);
     }
 
-    /// Returns whether the node did not count as alive before.
+    /// Marks `node` as alive. Returns whether that is a change.
     pub(super) fn on_alive(&mut self, node: NodeId) -> bool {
         self.silent.remove(&node);
         self.unheard.remove(&node);
@@ -60,7 +62,7 @@ impl Nodes {
         self.failed_transfers.get(&to).copied().unwrap_or(0)
     }
 
-    /// Also forgets former members, which bounds the map.
+    /// Counts a failed transfer. Also drops the counts of former members, to keep the map bounded.
     pub(super) fn on_transfer_failed(&mut self, to: NodeId, members: &Membership) {
         self.failed_transfers.retain(|node, _| members.member(*node).is_some());
         *self.failed_transfers.entry(to).or_default() += 1;

@@ -30,8 +30,8 @@ struct Report {
     damaged: BTreeSet<Slot>,
 }
 
-/// Whether the participating nodes form a quorum, counting only voters with their admitted disk. `with`
-/// returns a node's storage id if it participates.
+/// Whether the participating nodes form a quorum, counting only voters that still have the disk with which
+/// they were admitted. `with` returns a node's storage id if it participates.
 pub(super) fn is_quorum(members: &Membership, with: impl Fn(NodeId) -> Option<StorageId>) -> bool {
     members.is_quorum(|member| with(member.node).is_some_and(|storage| member.admits(storage)))
 }

@@ -47,8 +47,8 @@ pub struct HeartbeatState {
     /// Whether the sender granted the lease, and so will not support another leader for the requested
     /// duration.
     pub leased: bool,
-    /// The sender's running hash at the slot of the leader's checkpoint. Unknown if the sender does not have
-    /// it or the leader sent none.
+    /// The sender's running hash at the same slot as the hash in the heartbeat. Unknown (zero) if the sender
+    /// does not have it or the leader sent no hash.
     pub checkpoint: LogHash,
     /// The sender's incarnation and durable state, for rollback detection.
     pub life: IncarnationState,
@@ -108,7 +108,7 @@ pub struct IncarnationState {
 }
 
 impl IncarnationState {
-    /// A copy with `held` joined into `holds`.
+    /// A copy in which `holds` is the field-wise maximum of `holds` and `held`.
     pub(super) fn with(self, held: DurableState) -> Self {
         Self { holds: self.holds.join(held), ..self }
     }

@@ -134,7 +134,8 @@ impl Base {
         self.snapshots.newest() < self.log.trimmed() || self.distrusts_state()
     }
 
-    /// The snapshot to offer a peer that needs trimmed entries. If it is a checkpoint, fetching it starts a full one.
+    /// The snapshot to offer a peer that needs trimmed entries. If it is only a checkpoint, the peer's fetch
+    /// triggers a full snapshot.
     pub(super) fn offered_snapshot(&self) -> Slot {
         let checkpoints = self.snapshots.checkpoints.as_ref();
         let full = checkpoints.and_then(|checkpoints| checkpoints.usable_full(self.log.trimmed()));
@@ -212,7 +213,7 @@ impl Base {
         }
     }
 
-    /// Which snapshot to read for a peer that asked for the one at `upto`, or for the newest if that is zero.
+    /// Selects the snapshot to read for a peer that requested slot `upto`, where zero means the newest.
     fn snapshot_for(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
         let is_on_disk = self.snapshots.checkpoints.is_some();
         if (is_on_disk || self.distrusts_state()) && self.is_beyond_log(upto) {
@@ -224,7 +225,8 @@ impl Base {
         }
         let newest = self.snapshots.newest;
         if newest < upto && upto <= self.applying.applied() && self.snapshots.saving.is_none() {
-            // The peer needs a newer snapshot than any here. Take one, which its retry will find.
+            // The peer needs a newer snapshot than any here. Take a new snapshot, which the peer will get
+            // when it retries.
             self.on_take_snapshot();
             return None;
         }
@@ -310,7 +312,8 @@ impl Base {
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
         let Some(membership) = self.log.memberships.as_of(applied).filter(known).cloned() else {
-            // The membership is unknown during replay below its slot, and on a joining node.
+            // The membership at `applied` is unknown on a joining node, and after a restart until replay
+            // reaches the slot of the latest membership.
             return;
         };
         let forgets = planted::is("origins_not_in_snapshot");
@@ -338,12 +341,12 @@ impl Base {
         self.config.snapshots && (is_wanted || self.snapshots.saving.is_some_and(|saving| slot <= saving))
     }
 
-    /// Whether a peer is fetching the newest snapshot. The next one is then postponed by up to
+    /// Whether a peer is fetching the newest snapshot. The next snapshot is then postponed by up to
     /// `max_laggard_entries`. Otherwise the peer could repeatedly finish a fetch only to find the following
     /// entries trimmed.
     fn is_newest_fetched(&self) -> bool {
         if self.snapshots.checkpoints.is_some() {
-            // A checkpoint displaces no snapshot.
+            // A checkpoint does not replace the snapshot that is being fetched, so it need not wait.
             return false;
         }
         let newest = self.snapshots.newest;
@@ -352,13 +355,14 @@ impl Base {
         bounded && readers.any(|reader| reader.fetches && reader.has == newest && self.is_recent(reader))
     }
 
-    /// A full snapshot of this node is durable.
+    /// Records that a full snapshot taken by this node is durable.
     pub(super) fn on_snapshot_taken(&mut self, upto: Slot) {
         self.snapshots.note_full(upto);
         self.on_saved(upto);
     }
 
-    /// A peer's snapshot is durable here, but is not installed, because the log has it all.
+    /// Handles a fetched snapshot that is durable but is not installed, because the local log already covers
+    /// it.
     pub(super) fn on_spare_snapshot(&mut self, upto: Slot) {
         match &mut self.snapshots.checkpoints {
             Some(checkpoints) => checkpoints.note_full(upto),
@@ -366,7 +370,7 @@ impl Base {
         }
     }
 
-    /// A snapshot or a checkpoint is durable.
+    /// Records that a snapshot or a checkpoint is durable.
     pub(super) fn on_saved(&mut self, upto: Slot) {
         if upto <= self.applying.applied() {
             self.snapshots.note_newest(upto);

@@ -40,8 +40,8 @@ pub struct Status {
     pub stranded: Option<Slot>,
     /// All slots up to this one are trimmed.
     pub trimmed: Slot,
-    /// Whether no local snapshot covers the trimmed part of the log, because all are damaged or missing.
-    /// Nothing is applied until one is fetched from a peer.
+    /// Whether no local snapshot covers the trimmed part of the log, because all snapshots are damaged or
+    /// missing. Nothing is applied until one is fetched from a peer.
     pub lacks_snapshot: bool,
     /// The number of damaged slots that are not repaired yet.
     pub damaged: usize,

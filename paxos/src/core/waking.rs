@@ -47,8 +47,8 @@ impl Replica {
         if planted::is("unheard_peer_is_excused") {
             return;
         }
-        // Even if the peer counts as alive: it may have restarted before the failure detector noticed, and
-        // may then stay silent.
+        // Mark the peer as unheard even if it counts as alive: it may have restarted before the failure
+        // detector noticed, and may then stay silent.
         self.base.nodes.on_connected(peer);
         if self.base.leads() && !self.base.nodes.is_alive(peer) {
             self.wake();
@@ -87,9 +87,9 @@ impl Replica {
         }
     }
 
-    /// Handles a pre-vote request. If this replica is quiesced, the sender is either its leader, which has
-    /// evidently stepped down, or a node that has lost contact with the leader, which must then wake and
-    /// respond.
+    /// Handles a pre-vote request. If this replica is quiesced, there are two cases. Either the sender is its
+    /// leader, which has evidently stepped down, or the sender has lost contact with the leader, and the
+    /// leader must wake and respond.
     pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         if self.is_quiesced() {
             if self.base.leader().is_some_and(|leader| leader.node == from && leader < ballot) {

@@ -38,7 +38,8 @@ pub(crate) struct Report {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AuditMessage {
-    /// A member asks the leader for a comparison. An urgent one ignores the cost budget.
+    /// A member asks the leader for a comparison. An urgent request bypasses the limit on time spent
+    /// computing digests.
     Request { is_urgent: bool },
     /// The leader asks all members for their digests.
     Start(Round),

@@ -244,8 +244,8 @@ impl<A: Field, B: Field> Field for (A, B) {
     }
 }
 
-/// Encoded as a `u32` count followed by the items. A count that overflows implies an oversized frame, which
-/// is rejected.
+/// Encoded as a `u32` count followed by the items. A count that overflows `u32` implies an oversized frame,
+/// which is rejected.
 impl<T: Field> Field for Vec<T> {
     #[inline]
     fn size_hint(&self) -> usize {
@@ -273,7 +273,7 @@ impl<T: Field> Field for Vec<T> {
 }
 
 /// Encoded as a `u32` length followed by the bytes, and decoded as a slice of the frame. A length that
-/// overflows implies an oversized frame, which is rejected.
+/// overflows `u32` implies an oversized frame, which is rejected.
 impl Field for Bytes {
     #[inline]
     fn size_hint(&self) -> usize {

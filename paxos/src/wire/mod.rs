@@ -142,7 +142,7 @@ pub struct Outgoing {
     bytes: usize,
 }
 
-/// Most frames have a single part, which avoids allocating a list.
+/// The buffers of a frame. Most frames have only one, so that case avoids allocating a list.
 #[derive(Clone, Debug)]
 enum Parts {
     One(Bytes),

@@ -1,9 +1,10 @@
-//! A state machine whose database was written from another log of the group.
+//! Handles a state machine whose database was written from another log of the group.
 //!
-//! Either this node has lost its log, and a peer's snapshot replaces the database; or the database is a backup
-//! and the group has no such history, and then it must not be overwritten. The peers decide: a snapshot is
-//! accepted only at or above the database's slot, and the database is foreign once the voters whose logs end
-//! below that slot intersect every quorum.
+//! There are two cases. If this node has lost its log, a peer's snapshot should replace the database. If the
+//! database is *foreign*, such as a backup of a history that this group never had, it must not be
+//! overwritten. The peers' replies distinguish the two. A snapshot is accepted only if it is at or above the
+//! database's slot. The database is declared foreign once so many voters' logs end below that slot that the
+//! remaining voters cannot form a quorum.
 
 use alloc::collections::BTreeSet;
 
@@ -12,15 +13,15 @@ use crate::{
     types::{NodeId, Slot, Time},
 };
 
-/// Election timeouts for which a replica with a foreign database keeps answering. Its peers may hold copies of
-/// the same database, and need its answer to find that out.
+/// How many election timeouts a replica keeps answering its peers after finding that its database is foreign.
+/// They may hold copies of the same database, and need its replies to reach the same conclusion.
 const LINGER_TIMEOUTS: u32 = 8;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Distrust {
     /// The database's slot.
     pub(super) slot: Slot,
-    /// Peers whose logs ended below it.
+    /// The peers that have reported that their logs end below `slot`.
     behind: BTreeSet<NodeId>,
     foreign_at: Option<Time>,
 }
@@ -30,7 +31,7 @@ impl Base {
         self.catch_up.distrust.is_some()
     }
 
-    /// The log of `peer` ends below `slot`.
+    /// Records that the log of `peer` ends below `slot`.
     pub(super) fn note_peer_behind(&mut self, peer: NodeId, slot: Slot) {
         let Some(distrust) = self.catch_up.distrust.as_mut().filter(|distrust| distrust.slot == slot) else {
             return;
@@ -39,7 +40,7 @@ impl Base {
         let members = self.log.members();
         if members.version > 0 && !members.is_quorum(|voter| !distrust.behind.contains(&voter.node)) {
             let linger = self.config.election_timeout * LINGER_TIMEOUTS;
-            // The verdict is about the past: the log may pass the slot later, with other commands.
+            // The verdict is final: the log may reach the slot later, but with different commands.
             if self.log.known() < slot {
                 distrust.foreign_at.get_or_insert(self.now.plus(linger));
             }
@@ -57,16 +58,16 @@ impl Base {
 }
 
 impl Replica {
-    /// Declares that the machine's state, which reaches `slot`, was not produced by this log. Nothing is applied
-    /// until an [`Output::InstallSnapshot`](crate::core::Output::InstallSnapshot) at or above that slot, which
-    /// the driver must execute whatever the machine has applied. To be called before the first
-    /// [`step`](Self::step), on a replica that was started without a snapshot.
+    /// Declares that the machine's state, which reaches `slot`, was not produced by this log. Nothing is
+    /// applied until an [`Output::InstallSnapshot`](crate::core::Output::InstallSnapshot) at or above that
+    /// slot, which the driver must execute regardless of the machine's applied slot. Call this before the
+    /// first [`step`](Self::step), on a replica that was started without a snapshot.
     pub fn distrust_state(&mut self, slot: Slot) {
         self.base.catch_up.distrust = Some(Distrust { slot, ..Distrust::default() });
     }
 
     /// Whether the peers have shown that the group never reached the slot of a
-    /// [distrusted](Self::distrust_state) state. The driver should then halt the replica. To be asked after
+    /// [distrusted](Self::distrust_state) state. The driver should then halt the replica. Call this after
     /// polling.
     pub fn is_state_foreign(&self) -> bool {
         self.base.foreign_at().is_some_and(|at| self.base.now >= at)

@@ -23,7 +23,7 @@ const MAX_DOUBLINGS: u32 = 7;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetching {
     pub(super) open: Option<Fetch>,
-    /// The last peer asked for a snapshot to replace lost local ones.
+    /// The peer that was last asked for a snapshot to replace this node's lost snapshots.
     sought: Option<NodeId>,
     /// The peer of the last failed fetch.
     failed: Option<NodeId>,
@@ -34,13 +34,14 @@ pub(super) struct Fetching {
     failures: u32,
     /// The slot of the last snapshot offered by a peer while this replica had no snapshot store.
     stranded: Slot,
-    /// The peer whose snapshot was installed last, and until when no other is fetched. That peer has pinned the
-    /// log behind its snapshot, while the others have trimmed it and would each copy their whole state if asked.
+    /// The peer whose snapshot was installed last, and the time until which no new fetch starts. That peer
+    /// retains the entries after its snapshot. Other peers may have trimmed them, and would each have to
+    /// write a full snapshot if asked.
     donor: Option<(NodeId, Time)>,
 }
 
-/// The partial snapshot that the driver may hold, and the peer last asked for it. A new fetch resumes from
-/// here, and a chunk that arrives after its fetch timed out is still accepted.
+/// The partial snapshot that the driver may hold, and the peer from which it was last requested. A new fetch
+/// resumes from here, and a chunk that arrives after its fetch timed out is still accepted.
 #[derive(Clone, Debug, Default, Hash)]
 struct Partial {
     peer: NodeId,
@@ -96,7 +97,7 @@ impl Base {
         }
     }
 
-    /// A peer has supplied missing entries.
+    /// Records that `peer` has supplied missing entries. If it is the donor, new fetches are postponed again.
     pub(super) fn note_learned_from(&mut self, peer: NodeId) {
         if self.catch_up.fetching.donor.is_some_and(|(donor, _)| donor == peer) {
             self.rely_on(peer);
@@ -119,8 +120,8 @@ impl Base {
     }
 
     /// Starts fetching a snapshot, after every peer asked for entries has either trimmed them or not replied.
-    /// `for_damage` holds additional offers from peers that were asked for repairs. Returns false if no
-    /// useful snapshot was offered or the backoff has not ended.
+    /// `for_damage` holds additional snapshot offers, from peers that were asked for damaged entries. Returns
+    /// false if no useful snapshot was offered or the backoff has not ended.
     pub(super) fn begin_fetch(&mut self, for_damage: BTreeMap<NodeId, Slot>) -> bool {
         let Fetching { not_before, donor, .. } = self.catch_up.fetching;
         if self.now < not_before || donor.is_some_and(|(_, until)| self.now < until) {
@@ -278,14 +279,15 @@ impl Base {
         self.ask_for_chunk();
     }
 
-    /// The peer is alive and writes its snapshot, which may take minutes: the fetch keeps asking.
+    /// Handles a peer's reply that it is still writing its snapshot. That may take minutes, so the fetch
+    /// keeps retrying instead of timing out.
     fn on_preparing(&mut self, from: NodeId) {
         if let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.peer == from) {
             fetch.unanswered = 0;
         }
     }
 
-    /// The peer's log ends below the snapshot that it was asked for: the next peer is asked.
+    /// Handles a peer's reply that its log ends below the requested slot. The fetch moves to the next peer.
     fn on_beyond_log(&mut self, from: NodeId, upto: Slot) {
         let fetching = &mut self.catch_up.fetching;
         if fetching.open.take_if(|fetch| (fetch.peer, fetch.upto) == (from, upto)).is_some() {

@@ -2,7 +2,7 @@
 //!
 //! When a peer reports a higher commit index, this replica immediately asks that peer for the missing
 //! entries. If the peer does not reply or has trimmed them, the next peer is asked. When no peer is left, a
-//! snapshot is fetched from one that has trimmed them: see [`fetching`].
+//! snapshot is fetched from a peer that has trimmed the entries: see [`fetching`].
 //!
 //! # Damaged records
 //!
@@ -18,9 +18,9 @@
 //!   arrives in a snapshot if they have trimmed it. Until then this node answers `Learn` for the slot with no
 //!   entries, and its state machine waits.
 //! - **At or below the newest local snapshot**, the slot is not needed, and the log is trimmed past it.
-//! - **If no snapshot covers the trimmed part of the log**, because all are damaged or missing, one is
-//!   fetched from a peer. Until then this node still votes on the slots in its log, but cannot serve the lost
-//!   ones, and its state machine waits.
+//! - **If no snapshot covers the trimmed part of the log**, because all snapshots are damaged or missing, one
+//!   is fetched from a peer. Until then this node still votes on the slots in its log, but cannot serve the
+//!   trimmed slots to peers, and its state machine waits.
 
 mod distrust;
 mod fetching;
@@ -52,7 +52,7 @@ pub(super) struct CatchUp {
 /// A request for entries that is sent to each peer in turn until one supplies them.
 #[derive(Clone, Debug, Default, Hash)]
 struct PeerRequest {
-    /// The peer asked last, and the retry time.
+    /// The peer that was asked most recently, and when to retry.
     open: Option<(NodeId, Time)>,
     /// The peers asked since the last progress.
     tried: BTreeSet<NodeId>,
@@ -154,8 +154,8 @@ impl Base {
         (newly, is_other)
     }
 
-    /// Requests missing chosen entries, first from the peer that announced them and after a timeout from the
-    /// next.
+    /// Requests missing chosen entries, first from the peer that announced them, and from the next peer after
+    /// each timeout.
     pub(super) fn ask_for_missing(&mut self) {
         self.go_on_fetching();
         if !self.log.lags() {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::{core::message::Message, types::Slot};
 
-/// Why a peer gets no chunk. Each is sent as an empty [`Message::SnapshotChunk`] with a reserved `total`.
-/// Releases up to 0.2.0 know `Gone` and ignore the others.
+/// Why a peer gets no chunk. Each reason is sent as an empty [`Message::SnapshotChunk`] with a reserved
+/// `total`. Releases up to 0.2.0 know `Gone` and ignore the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoChunk {
     /// The sender does not have that snapshot.

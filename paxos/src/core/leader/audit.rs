@@ -13,7 +13,8 @@ use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Quarantine};
 
 impl Leader {
-    /// The checkpoint to send in a heartbeat: the newest retained one that every live peer has reached.
+    /// The running hash to send in a heartbeat: the newest retained hash at a slot that every live peer has
+    /// reached.
     pub(super) fn hash_to_compare(&self, base: &Base) -> LogHash {
         let history = &base.applying.history;
         let peers = self.peers.iter().filter(|peer| peer.contact.is_alive(base));
@@ -22,7 +23,7 @@ impl Leader {
         common.filter(|common| common.is_known()).unwrap_or_default()
     }
 
-    /// Handles the checkpoint in a peer's heartbeat reply.
+    /// Handles the running hash in a peer's heartbeat reply.
     pub(super) fn compare_with_peer(&mut self, base: &mut Base, peer: NodeId, theirs: LogHash) -> Transition {
         let own = base.applying.history.at(theirs.slot);
         let Some(progress) = self.peers.get_mut(peer) else {

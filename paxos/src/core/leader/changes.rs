@@ -7,9 +7,9 @@ use crate::core::Base;
 use crate::planted;
 use crate::types::{ChangeRejection, Member, Membership, NodeId, Role, StorageId};
 
-/// How far above all known rounds a member with a new disk starts, so that it never reuses a ballot. It may
-/// have used rounds that no other node saw, but each one required a successful pre-vote and a failed
-/// election.
+/// How far above all known rounds a member with a new disk starts, so that it never reuses a ballot. With its
+/// old disk it may have used rounds that no other node saw, but not this many: each such round required a
+/// successful pre-vote and a failed election.
 const ROUND_GAP: u64 = 1 << 20;
 
 impl Leader {

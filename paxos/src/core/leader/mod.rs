@@ -163,8 +163,8 @@ impl Leader {
         members.is_quorum(|voter| self.voter_satisfies(base, voter, &holds, true))
     }
 
-    /// The progress of a voter whose vote counts: it has its admitted disk, and that disk was not rolled
-    /// back.
+    /// The progress of a voter whose vote counts: it runs on the disk that the membership admits for it, and
+    /// that disk was not rolled back.
     fn counting_voter(&self, voter: &Member) -> Option<&Progress> {
         self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter) && peer.counts())
     }

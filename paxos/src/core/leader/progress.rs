@@ -108,8 +108,8 @@ pub(super) struct Progress {
     pub(super) sent_commit_index: Slot,
     /// The peer's clients are waiting for the commit index, so it is sent without delay.
     pub(super) needs_commit_index: bool,
-    /// The peer's most recently compared checkpoint. `differs` records whether one ever mismatched the
-    /// leader's.
+    /// The peer's most recently compared running hash. `differs` records whether its hash has ever differed
+    /// from the leader's.
     pub(super) compared: LogHash,
     pub(super) differs: bool,
     /// The durable state that the peer has reported, for rollback detection.

@@ -9,9 +9,10 @@
 //! is unknown, so groups stay active under a driver without a failure detector.
 //!
 //! The leader quiesces only after every live peer has confirmed that it has quiesced, which implies that the
-//! peer knows the commit index. A silent peer does not keep the group active unless the driver is connected
-//! to it; such a peer may not know the membership yet, and the leader must send it. When a peer returns, the
-//! leader wakes and brings it up to date. For other wake-up causes, see [`waking`](crate::core::waking).
+//! peer knows the commit index. A silent peer counts as down and does not keep the group active. The
+//! exception is a silent peer that the driver is connected to: it may not know the membership yet, so the
+//! leader must keep sending it. When a peer returns, the leader wakes and brings it up to date. For other
+//! wake-up causes, see [`waking`](crate::core::waking).
 
 use super::Leader;
 use crate::core::Base;
@@ -47,7 +48,7 @@ impl Leader {
         self.has_quorum(base, base.log.members(), |peer| base.nodes.is_alive(peer.node))
     }
 
-    /// Whether every peer, except excused silent ones, is alive and has reached the commit index.
+    /// Whether every peer is either known to be down, or is alive and has reached the commit index.
     fn all_in_step(&self, base: &Base) -> bool {
         self.peers.iter().all(|peer| {
             let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
@@ -74,7 +75,7 @@ impl Leader {
         self.heartbeat(base);
     }
 
-    /// Quiesces if every peer, except excused silent ones, has confirmed that it has quiesced.
+    /// Quiesces if every peer that is not known to be down has confirmed that it has quiesced.
     fn quiesce_if_confirmed(&mut self, base: &Base) {
         let Some(asked_in) = self.quiescence.asked_in else { return };
         let mut awake = self.peers.iter().filter(|peer| peer.contact.quiesced_in < asked_in);

@@ -1,7 +1,7 @@
 //! Linearizable reads by read index (Ongaro, *Consensus: Bridging Theory and Practice*, section 6.4). The
 //! leader records its commit index and confirms with a heartbeat round that it was still leader at that
 //! point. The read then waits until the reading node has applied that index. All queued reads share one
-//! round, which goes to a quorum of fast voters, and to all peers if those are slow to reply.
+//! round, which goes to a quorum of fast voters, and to all peers if that quorum is slow to reply.
 
 use alloc::vec::Vec;
 
@@ -50,7 +50,7 @@ impl Leader {
         }
     }
 
-    /// Starts a round for the queued reads, or widens the current round if it is overdue.
+    /// Starts a round for the queued reads, or extends the current round to all peers if it is overdue.
     pub(crate) fn serve_reads(&mut self, base: &mut Base) {
         if let Some(round) = &mut self.reads.round {
             // The selected voters have not replied in time, so ask all peers.

@@ -151,7 +151,7 @@ impl Leader {
 
 /// Collecting promises at a barrier.
 impl Leader {
-    /// Handles the choice of the membership that this leader proposed.
+    /// Called when the membership that this leader proposed is chosen.
     pub(super) fn on_change_chosen(&mut self, base: &mut Base) {
         let own = base.own();
         let (before, latest) = (base.log.memberships.previous().clone(), base.log.membership().clone());

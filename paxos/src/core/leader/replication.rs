@@ -28,7 +28,7 @@ pub(super) struct Delays {
     commit_index_at: Option<Time>,
     /// When to send the delayed entries to the peers that were left out.
     delayed_entries_at: Option<Time>,
-    /// When to send the delayed entries early because nothing has been chosen.
+    /// When to send the delayed entries early, because the selected quorum has not chosen an entry in time.
     ask_all_at: Option<Time>,
     /// Bytes of entries proposed since peers were first left out.
     pub(super) copy_bytes: usize,
@@ -67,7 +67,7 @@ impl Delays {
 impl Leader {
     /// Selects a quorum and marks the other peers as `left_out`. No peer is left out if too few voters are
     /// nearly caught up. Peers that have already been sent every entry count towards the quorum; otherwise
-    /// each call would select more.
+    /// each call would select additional peers.
     fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
         let (members, own, now) = (base.log.members(), base.identity.node, base.now);
         let (chosen, end) = (base.log.chosen(), self.next);
@@ -207,8 +207,8 @@ impl Leader {
         }
     }
 
-    /// Sends the commit index to peers whose clients are waiting for it, and to all peers once `commit_index_at` has
-    /// passed.
+    /// Sends the commit index to peers whose clients are waiting for it, and to all peers once
+    /// `commit_index_at` has passed.
     pub(crate) fn send_commit_index(&mut self, base: &mut Base) {
         for node in base.applying.take_awaited() {
             self.notify_commit(node);

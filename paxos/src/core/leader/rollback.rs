@@ -20,7 +20,7 @@
 //!
 //! - if the current leader never received a report of the lost state;
 //! - on the leader itself, which never rejoins its own leadership as a peer;
-//! - if a VM restored with its memory has regained as much state by its next heartbeat reply;
+//! - if a VM restored with its memory has regained as much state as it lost by its next heartbeat reply;
 //! - before the peer's next heartbeat reply, so the peer can act on the older state until then.
 
 use crate::core::report::{DurableState, IncarnationState};
@@ -30,12 +30,14 @@ use crate::core::report::{DurableState, IncarnationState};
 pub(super) struct ReportedState {
     /// Replies up to this heartbeat round are ignored, because the peer was not a voter then.
     since: u64,
-    /// The peer's newest incarnation, with `holds` joined over the reports of all incarnations.
+    /// The peer's newest incarnation, with `holds` set to the field-wise maximum over the reports of all
+    /// incarnations.
     pub(super) state: IncarnationState,
-    /// A heartbeat round, and `life` when that round was the latest one sent. A reply to a later round is
-    /// newer than this state.
+    /// A heartbeat round, and the value of `state` when that round was the latest one sent. A reply to any
+    /// later round is therefore newer than that value.
     before: (u64, IncarnationState),
-    /// Replaces `before` when a later round than this one is answered.
+    /// The next value of `before`. It takes effect when the peer answers a round later than the one stored
+    /// here.
     next: (u64, IncarnationState),
     /// The state that the disk has lost. Once this is set, the peer no longer counts.
     pub(super) lost: Option<DurableState>,

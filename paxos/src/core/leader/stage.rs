@@ -10,8 +10,8 @@
 //!
 //! # Draining
 //!
-//! A node finishes its pending commands before it is removed. Afterwards it would never learn the outcome of
-//! the commands that it had forwarded.
+//! A node finishes its pending commands before it is removed. Once removed, it would never learn the outcome
+//! of the commands that it had forwarded.
 //!
 //! The leader sends `Drain` to the nodes being removed, and drains itself if it is one of them. A draining
 //! node rejects new and unsent commands, which are guaranteed not to take effect, and waits for those that
@@ -46,13 +46,13 @@ pub(super) enum Stage {
     /// The last proposed slot holds a membership that is not chosen yet. Any drain continues until it is.
     Proposed(Membership, Option<Drain>),
     /// The membership is chosen, and the leader is collecting promises from its voters, retrying at `ask_at`.
-    /// Until then, reads also need a quorum of `before`.
+    /// Until it has them, reads also need a quorum of `before`.
     Chosen { before: Membership, ask_at: Time },
     /// A value may have been chosen in the next slot, and too few voters have an intact record of it. The
     /// leader has been blocked since `since`, and asks for promises again at `ask_at`.
     Undecided { since: Time, ask_at: Time },
-    /// The chosen membership excludes this node from the voters. It leads until a quorum of them knows that
-    /// membership.
+    /// The chosen membership excludes this node from the voters. This node leads until a quorum of the new
+    /// voters knows that membership.
     Leaving { before: Membership },
 }
 

@@ -21,7 +21,7 @@ use crate::types::{Member, Membership, NodeId, Role, Slot, Time};
 
 /// How many election timeouts another node must remain preferred before leadership is transferred to it.
 const PREFERENCE_TIMEOUTS: u32 = 4;
-/// `PREFERENCE_TIMEOUTS` doubles after each failed transfer to a node, at most this many times.
+/// The wait of `PREFERENCE_TIMEOUTS` doubles after each failed transfer to a node, at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// The state of leadership transfer and leader preference.

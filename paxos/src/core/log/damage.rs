@@ -40,7 +40,8 @@ impl Damage {
         lost.map(|(slot, _)| *slot)
     }
 
-    /// The first and last slot of the first contiguous run of `lost_from` slots, up to `last`.
+    /// The first and last slot of the first contiguous run of damaged slots with no repair in progress, up to
+    /// `last`.
     pub(crate) fn first_run(&self, last: Slot) -> Option<(Slot, Slot)> {
         let mut lost = self.lost_from(Slot(1)).take_while(|slot| *slot <= last);
         let from = lost.next()?;

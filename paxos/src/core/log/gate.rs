@@ -61,7 +61,7 @@ pub(crate) struct Gate {
     pub(super) ops: Vec<WriteOp>,
     /// The id that the write of `ops` will have.
     pub(super) building: PersistId,
-    /// The last write that requires a sync.
+    /// The id of the last write that requires a sync.
     pub(super) needed: PersistId,
     pub(super) durable: PersistId,
     /// The writes that are not durable yet.

@@ -40,7 +40,7 @@ pub(super) struct Log {
     highest: Ballot,
     /// The commit index: every slot up to and including this one is known to be chosen.
     chosen: Slot,
-    /// The highest commit index reported by any node, and the peer to ask for it.
+    /// The highest commit index reported by any node, and the peer to ask for the missing entries.
     known: (Slot, Option<NodeId>),
     /// The commit index most recently passed to storage.
     chosen_written: Slot,
@@ -131,9 +131,9 @@ impl Log {
             .last()
     }
 
-    /// Whether `membership` would take effect in the next slot. Changes are compare-and-set on the version,
-    /// in the log as well: an entry derived from a superseded membership, which a later leader may
-    /// re-propose, is a no-op.
+    /// Whether `membership` would take effect in the next slot. Like a change request, a membership entry is
+    /// a compare-and-set on the version. A later leader may re-propose an entry that was derived from a
+    /// superseded membership, and such an entry is a no-op.
     pub(super) fn takes_effect(&self, membership: &Membership) -> bool {
         let present = self.members().version;
         present == 0 || membership.version == present + 1
@@ -199,8 +199,8 @@ impl Log {
 
 /// Promising, accepting and advancing the commit index.
 impl Log {
-    /// Rebuilds the log from recovered state. It starts after `snapshot` if that is ahead of the stored
-    /// commit index.
+    /// Rebuilds the log from recovered state. The log starts after `snapshot` if the snapshot is ahead of the
+    /// stored commit index.
     pub(super) fn recovered(start: Start, snapshot: &SnapshotHeader, now: Time) -> Self {
         let Start { group, membership, hard_state, trimmed, tail, damaged, .. } = start;
         assert!(trimmed <= hard_state.chosen, "only chosen slots are trimmed");
@@ -374,7 +374,7 @@ impl Log {
         self.gate.write(WriteOp::Trim { group: self.group, upto });
     }
 
-    /// Trims the log up to `upto`, which a snapshot covers. The write is lazy.
+    /// Trims the log up to `upto`, which a snapshot covers. The write is lazy: it does not force a sync.
     pub(super) fn trim(&mut self, upto: Slot) {
         self.trimmed = upto;
         self.damage.trimmed(upto);
@@ -424,8 +424,8 @@ impl Log {
         self.damage.persisted(id);
     }
 
-    /// The first write with a deferred action that satisfies `waits`. If `is_urgent` or a repair is in
-    /// progress, the first pending write instead.
+    /// Returns the first write with a deferred action that satisfies `waits`. If `is_urgent` is set or a
+    /// repair is in progress, returns the first pending write instead.
     pub(super) fn awaits(&self, is_urgent: bool, waits: impl Fn(&Deferred) -> bool) -> Option<PersistId> {
         if is_urgent || self.damage.is_being_repaired() {
             return self.gate.pending.front().map(|write| write.id);

@@ -44,7 +44,8 @@ impl Window {
         self.entries.get(self.index(slot)?)?.as_ref().map(|held| &held.accepted)
     }
 
-    /// Stores an entry at `slot`. The caller must bound the gap below it, which takes memory.
+    /// Stores an entry at `slot`. The caller must bound the gap below it, because empty slots also take
+    /// memory.
     pub(super) fn set(&mut self, slot: Slot, accepted: Accepted, persist: PersistId) {
         let Some(index) = self.index(slot) else { return };
         let held = Some(Held { accepted, persist });

@@ -33,8 +33,8 @@ impl Base {
         self.outputs.push_back(Output::MembershipChanged { token, result: Err(refusal) });
     }
 
-    /// Completes the requests sent to earlier leaders as unknown. This waits for a new leader, because a
-    /// leader that is removed by the change itself still replies.
+    /// Completes the requests sent to earlier leaders as unknown. Called only once a new leader is known,
+    /// because a leader that is removed by the change itself still replies.
     pub(super) fn give_up_changes(&mut self, leader: Ballot) {
         let lost = self.requests.changes.extract_if(.., |_, (_, asked)| *asked != leader);
         self.outputs.extend(lost.map(|(_, (token, _))| Output::Unknown { token }));
@@ -69,8 +69,8 @@ impl Base {
     }
 }
 
-/// A node stops draining after more than this many heartbeats without a `Drain`. One would be too few,
-/// because messages can be lost or reordered.
+/// A node stops draining after more than this many heartbeats without a `Drain`. A single heartbeat is not
+/// enough evidence, because messages can be lost or reordered.
 const MAX_HEARTBEATS_WITHOUT_DRAIN: u32 = 3;
 
 /// A drain requested by the current leader. Cleared when the leader changes.

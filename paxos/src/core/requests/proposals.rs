@@ -99,7 +99,8 @@ impl Proposals {
         self.numbered.extend(self.waiting.pop_front());
     }
 
-    /// Makes a new leader propose from `next` on, because the log already holds its lower-numbered commands.
+    /// Resumes proposing at sequence number `next` after this node becomes leader. The log already holds its
+    /// commands with lower numbers.
     pub(crate) fn propose_from(&mut self, next: u64) {
         self.propose_next = next.clamp(self.first, self.end());
     }

@@ -25,8 +25,8 @@ pub(super) struct TransferRequest {
 }
 
 impl Base {
-    /// Handles a local transfer request on a node that is not the leader. With `to` of `None`, it is already
-    /// satisfied.
+    /// Handles a local transfer request on a node that is not the leader. If `to` is `None`, meaning any
+    /// other node, the request is already satisfied.
     pub(crate) fn ask_for_transfer(&mut self, token: Token, to: Option<NodeId>) {
         let Some(leader) = self.leader() else {
             return self.end_transfer(token, Err(TransferRejection::NoLeader));
