@@ -56,7 +56,7 @@ impl SqlService for Orders {
     }
 }
 
-/// Runs a node until it halts. Only the first start of the first node bootstraps.
+/// Runs a node until it halts. Set `bootstrap` only on the first start of the first node.
 async fn serve(bootstrap: bool, id: NodeId, address: &str, directory: &Path) -> Fallible<String> {
     let open = if bootstrap { sql::import::<Orders> } else { sql::open::<Orders> };
     let (machine, database) = open(directory.join("orders.db"), Options::default())?;

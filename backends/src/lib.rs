@@ -17,8 +17,8 @@
 //!
 //! A full disk is not fatal: a batch that does not fit is returned to the caller
 //! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The
-//! exception is that `sqlite` and `leveldb` fail if another program uses up the space between their check and
-//! the write.
+//! exception is that `sqlite` and `leveldb` fail if another program uses up the space after they have checked
+//! for it and before they write.
 //!
 //! ```
 //! use paxos::{ClusterId, NodeId, storage::Owner};

@@ -18,8 +18,9 @@ use paxos::{
 /// In-memory storage, which is lost when the process exits.
 ///
 /// Intended for tests, and for services that can afford to lose all data. A restarted node has an empty store
-/// and has forgotten what it promised and accepted. The initial membership admits any disk, so such a node
-/// must not rejoin as a voter under its old id while the rest of the cluster is running.
+/// and has forgotten what it promised and accepted. The cluster may not notice, because the initial
+/// membership does not tie a member to a particular disk. Such a node must therefore not rejoin as a voter
+/// under its old id while the rest of the cluster is running.
 #[derive(Debug)]
 pub struct Memory {
     disk: MemoryDisk,

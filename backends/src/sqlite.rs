@@ -6,8 +6,8 @@
 //! hand-offs, which take longer than SQLite's own work.
 //!
 //! In WAL mode with full syncs, one sync makes a commit durable. This module runs checkpoints itself, because
-//! SQLite ignores errors in automatic checkpoints, and a failed sync of the database file must not be
-//! followed by a successful one.
+//! SQLite ignores errors in automatic checkpoints. A failed sync of the database file must be fatal: a later
+//! sync could succeed even though data was lost.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ const MAX_ROWS: usize = 512;
 const PAGE_ROWS: usize = 64;
 /// The number of record bytes committed between checkpoints.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
-/// On a small disk, the checkpoint interval is shortened so that this many intervals fit.
+/// On a small disk, the checkpoint interval is shortened so that this many intervals' worth of data fits.
 const CHECKPOINTS_ON_DISK: u64 = 32;
 const MIN_CHECKPOINT_BYTES: u64 = 256 << 10;
 const PAGE_BYTES: u64 = 4_096;
@@ -105,8 +105,8 @@ impl SqliteEngine {
             self.max_unchecked_bytes = share.clamp(MIN_CHECKPOINT_BYTES, CHECKPOINT_BYTES);
         }
         if is_new {
-            // SQLite would leave the permissions to the umask. Its other files inherit the permissions of
-            // this one.
+            // Create the file here, because SQLite would leave its permissions to the umask. SQLite's other
+            // files inherit the permissions of this one.
             let created = directory::private().append(true).create(true).open(&self.path);
             created.map_err(|error| StorageError::io(format!("creating {}", self.path.display()), error))?;
         }
@@ -117,7 +117,8 @@ impl SqliteEngine {
             .locking_mode(SqliteLockingMode::Exclusive)
             .journal_mode(SqliteJournalMode::Wal)
             .synchronous(SqliteSynchronous::Full)
-            // Applies only to new databases. An older one reuses its free pages but never shrinks.
+            // Applies only to new databases. One created without this setting reuses free pages but never
+            // shrinks.
             .auto_vacuum(SqliteAutoVacuum::Incremental)
             .foreign_keys(false)
             .pragma("wal_autocheckpoint", "0")
@@ -193,8 +194,8 @@ impl SqliteEngine {
         Ok(())
     }
 
-    /// Checks the B-trees, because writing to a damaged one would spread the damage. Damaged records are
-    /// handled by the shared layer.
+    /// Checks the B-trees, because writing to a damaged tree would spread the damage. Damaged records are
+    /// handled by the `durable` module.
     async fn check_structure(&mut self) -> Result<(), StorageError> {
         let row = sqlx::query("PRAGMA quick_check(1)").fetch_one(self.connection()?).await;
         let verdict: Result<String, _> = row.and_then(|row| row.try_get(0));
@@ -376,8 +377,8 @@ fn columns(key: Key) -> (i64, i64) {
     }
 }
 
-/// Returns `None` for an unknown key, which is skipped. If it is a corrupted valid key, the summaries reveal
-/// that its record is missing.
+/// Returns `None` for an unknown key, which the caller skips. If it was a valid key that got corrupted,
+/// verification later reports its record as missing.
 fn key((group, slot): (i64, i64)) -> Option<Key> {
     if (group, slot) == (STORE, 0) {
         return Some(Key::Store);

@@ -1,5 +1,5 @@
-//! Checks that commands need no more allocations than `costs.txt` allows, and no more messages and writes
-//! than one round.
+//! Checks that commands need no more allocations than `costs.txt` allows, and that a batch needs only one
+//! round of messages and writes.
 
 use allocation_counter::measure;
 use bytes::Bytes;

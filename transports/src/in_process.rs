@@ -116,7 +116,7 @@ impl Network {
         self.lock().losses.insert((from, to));
     }
 
-    /// Cuts a node from all others that have been started.
+    /// Disconnects a node from all other nodes that have been started.
     pub fn isolate(&self, node: NodeId) {
         let mut state = self.lock();
         let others: Vec<NodeId> = state.nodes.keys().copied().filter(|other| *other != node).collect();
@@ -124,7 +124,8 @@ impl Network {
         state.reconnect();
     }
 
-    /// Splits the network: nodes of different sides cannot reach each other, nodes of one side can. Heals other cuts.
+    /// Partitions the network so that nodes can reach each other only within a side. Replaces all earlier
+    /// cuts.
     pub fn partition(&self, sides: &[&[NodeId]]) {
         let mut state = self.lock();
         state.cuts.clear();
@@ -239,7 +240,7 @@ impl State {
         }
         let link = self.links.get_mut(&(from, to)).ok_or(SendError::NotConnected)?;
         let queue = &mut link.lanes[message.lane() as usize];
-        // An empty queue accepts any frame, or a large one could never be sent.
+        // An empty queue accepts any frame. Otherwise a frame larger than the limit could never be sent.
         if queue.bytes > 0 && queue.bytes + message.len() > self.queue_bytes {
             return Err(SendError::Full);
         }

@@ -72,7 +72,7 @@ impl Directory {
         self.identity
     }
 
-    /// The last commit known to have been durable.
+    /// The number of the last commit that is known to be durable.
     pub(super) fn last_synced(&self) -> u64 {
         self.last_synced
     }

@@ -26,7 +26,7 @@ impl Hasher for GroupHasher {
         self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// The high bits are the best mixed, but `HashMap` uses the low bits first.
+    /// Moves the high bits, which are the best mixed, to the low bits, which `HashMap` uses first.
     fn finish(&self) -> u64 {
         self.0.rotate_left(32)
     }

@@ -1,5 +1,7 @@
-//! The in-memory record of what the engine must contain: the index, and the checksums that make up the
-//! summaries.
+//! The in-memory record of what the engine must contain: the index and the summaries.
+//!
+//! A summary is a count and a digest of records. Each group record summarizes the group's slots, and the
+//! store record summarizes the groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

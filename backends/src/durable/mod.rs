@@ -197,8 +197,9 @@ impl<E: Engine> Store<E> {
         Ok(())
     }
 
-    /// Reclaims the space of trimmed and removed entries immediately if the disk is nearly full. They are
-    /// normally deleted incrementally by later writes, but those writes may be waiting for this very space.
+    /// If the disk is nearly full, immediately reclaims the space of trimmed and removed entries. Later
+    /// writes normally delete those entries incrementally, but may themselves be blocked by the lack of
+    /// space.
     async fn give_back(&mut self) -> Result<(), StorageError> {
         let State::Running(ledger) = &mut self.state else {
             return Ok(());

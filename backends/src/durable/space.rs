@@ -21,7 +21,8 @@ const RETRY_COMMITS: u64 = 1_024;
 
 /// Space is scarce when less than `1 / SCARCE_FRACTION` of the disk is free.
 const SCARCE_FRACTION: u64 = 2;
-/// When space is scarce, dropped data is reclaimed as soon as it takes `1 / RECLAIM_FRACTION` of the disk.
+/// When space is scarce, the space of trimmed and removed entries is reclaimed as soon as it reaches
+/// `1 / RECLAIM_FRACTION` of the disk.
 const RECLAIM_FRACTION: u64 = 32;
 /// Smaller amounts are never worth reclaiming immediately.
 const MIN_RECLAIM_BYTES: u64 = 256 << 10;
@@ -74,8 +75,8 @@ pub(super) struct Reserve {
 }
 
 impl Reserve {
-    /// Sizes the reserve for a store that needs `needed` bytes to open. If that much is not free, deletes the
-    /// reserve left by an earlier incarnation.
+    /// Sizes the reserve for a store that needs `needed` bytes to open. If less than the reserve's size is
+    /// free, deletes the reserve file that an earlier incarnation left.
     pub(super) fn open(store: &Path, needed: u64) -> Self {
         let path = store.join(RESERVE);
         let space = directory::disk_space(store);

@@ -31,8 +31,8 @@ type FoundSlot = Result<SlotState, Option<u32>>;
 
 pub(super) struct Verified {
     pub(super) ledger: Ledger,
-    /// Changes that persist the damage found, so that it is not forgotten, and delete slots that belong to no
-    /// group.
+    /// Changes that record the damage on disk, so that it is still known after a restart, and that delete
+    /// slots which belong to no group.
     pub(super) repairs: Changes,
     pub(super) findings: Vec<Finding>,
 }
@@ -137,7 +137,8 @@ impl Loaded {
         Ok(Verified { ledger, repairs, findings })
     }
 
-    /// Group records hold the promises, so the node must not vote if any of them is missing or stale.
+    /// Fails if a group record is damaged, missing or stale. These records hold the promises, and a node that
+    /// has lost a promise must not vote.
     fn verify_groups(&self, store: StoreRecord) -> Result<Vec<(GroupId, GroupRecord, u32)>, StorageError> {
         let mut digest = Digest::default();
         let mut groups = Vec::with_capacity(self.groups.len());
@@ -208,14 +209,16 @@ fn verify_slots(
     for slot in &damaged {
         forget(&mut group, *slot);
     }
-    // Nothing has been overwritten since the summary was written, so its marks still apply.
+    // No slot has been overwritten since the summary was written, so its `last` and `overwritten` still
+    // apply.
     group.record.contents.last = expected.contents.last.max(contents.last);
     group.record.contents.overwritten = expected.contents.overwritten;
     Ok((group, damaged))
 }
 
 /// Handles a summary mismatch by adding every slot that could have caused it to `damaged`. Treating a valid
-/// slot as damaged is safe, because it is fetched from a peer. The reverse is never safe.
+/// slot as damaged is safe, because the slot is then fetched from a peer. Treating a damaged slot as valid is
+/// never safe.
 fn suspect(
     id: GroupId,
     expected: &GroupRecord,

@@ -1,8 +1,8 @@
 //! Storage in LevelDB (the `rusty-leveldb` crate).
 //!
-//! On its own, that crate never syncs and continues after errors. [`env`] makes it durable by providing files
-//! that sync on flush and reject all operations after the first error. Missing, stale and damaged records are
-//! detected by the layer that all engines share.
+//! On its own, that crate never syncs, and it keeps running after errors. [`env`] makes it durable by
+//! providing files that sync on flush and reject all operations after the first error. Missing, stale and
+//! damaged records are detected by the `durable` module, which all engines share.
 //!
 //! The key of a group record is `group u32, 'h'`, that of a slot record is `group u32, 'a', slot u64`, and
 //! that of the store record is `0xFFFFFFFF, "store"`. Integers are big-endian, so that a group's slots sort
@@ -35,7 +35,7 @@ use crate::durable::{
 
 /// The amount of data that LevelDB buffers before writing it to a table.
 const MEMTABLE_BYTES: u64 = 8 << 20;
-/// On a small disk, the memtable is shrunk so that this many fit.
+/// On a small disk, the memtable is shrunk so that this many memtables fit on the disk.
 const MEMTABLES_ON_DISK: u64 = 32;
 const MIN_MEMTABLE_BYTES: u64 = 256 << 10;
 /// The most that one compaction writes before it deletes its inputs.
@@ -290,8 +290,8 @@ fn encode_key(key: Key) -> Vec<u8> {
     bytes
 }
 
-/// Returns `None` for an unknown key, which is skipped. If it is a corrupted valid key, the summaries reveal
-/// that its record is missing.
+/// Returns `None` for an unknown key, which the caller skips. If it was a valid key that got corrupted,
+/// verification later reports its record as missing.
 fn decode_key(key: &[u8]) -> Option<Key> {
     if key == STORE_KEY {
         return Some(Key::Store);

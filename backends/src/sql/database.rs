@@ -1,4 +1,4 @@
-//! Opening a database, and the handle that stays with the service.
+//! Opening a database, and the handle through which the application migrates, reads and backs it up.
 
 use std::{fmt, io, marker::PhantomData, path::Path, sync::Arc};
 
@@ -19,8 +19,8 @@ use super::{
 ///
 /// # Errors
 ///
-/// The file is in use by another replica, is damaged, or holds data that no group has written: see
-/// [`import`].
+/// The file is in use by another replica, is damaged, or holds data that was not written through a group (use
+/// [`import`] for such a file).
 pub fn open<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
@@ -30,8 +30,8 @@ pub fn open<S: SqlService>(
 
 /// Opens an existing file or a backup, for [`bootstrap_group`](paxos::Node::bootstrap_group) on one node.
 ///
-/// It reads every row once, switches the file to WAL mode, and adds two tables and three triggers per table,
-/// all named `paxos_*`. From then on other programs cannot change its rows.
+/// This reads every row once and switches the file to WAL mode. It adds two tables of its own, and three
+/// triggers to each existing table, all named `paxos_*`. From then on, other programs cannot change the rows.
 ///
 /// # Errors
 ///
@@ -50,7 +50,8 @@ fn open_with<S: SqlService>(
     options: Options,
     unreplicated: Unreplicated,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
-    // A restore renames a file into place, and must not replace a symbolic link instead.
+    // Resolve symbolic links: a restore renames a file over this path, and must replace the database rather
+    // than a link to it.
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let limits = options.sessions;
     let readers = Arc::new(Readers::new(&path, options));
@@ -74,9 +75,11 @@ pub struct Database<S> {
 }
 
 impl<S: SqlService> Database<S> {
-    /// Runs those of [`SqlService::MIGRATIONS`] that have not run yet, each at one slot on all replicas. Call
-    /// it on every node at every start, before serving. If one is pending here, it waits until this node has
-    /// caught up with a leader.
+    /// Runs the scripts in [`SqlService::MIGRATIONS`] that have not run yet, each at the same slot on all
+    /// replicas.
+    ///
+    /// Call this on every node at every start, before serving. If a migration has not been applied on this
+    /// node yet, the call waits until the node has caught up with a leader.
     ///
     /// # Errors
     ///
@@ -87,7 +90,7 @@ impl<S: SqlService> Database<S> {
                 .fetch_all(connection)
                 .await
         });
-        // Only a shortcut: proposing a migration again is harmless.
+        // Errors are ignored: this read only saves work, since proposing a migration again is harmless.
         let done: Vec<String> = done.await.unwrap_or_default();
         let current = S::MIGRATIONS.iter().zip(&done).take_while(|(script, done)| *script == done).count();
         for (version, script) in (1..).zip(S::MIGRATIONS).skip(current) {
@@ -108,9 +111,11 @@ impl<S: SqlService> Database<S> {
         self.with_view(|mut view| block_on(read(view.connection()))).await
     }
 
-    /// Copies what this node has applied to a new file at `path`, while commands continue, and returns the
-    /// slot. The backup is an ordinary, writable SQLite database. It appears only when it is complete and
-    /// durable.
+    /// Copies the state that this node has applied to a new file at `path`, and returns the last applied slot
+    /// in the copy.
+    ///
+    /// Commands continue meanwhile. The backup is an ordinary, writable SQLite database, and appears at
+    /// `path` only once it is complete and durable.
     pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<Slot> {
         let target = path.as_ref().to_owned();
         let backup = self.with_view(move |view| snapshot::back_up(view.for_copy(), &target));

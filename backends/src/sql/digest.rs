@@ -1,16 +1,19 @@
 //! The incremental digest: the wrapping sum of the hashes of all rows added, minus those of all rows removed.
 //!
 //! Triggers on every table report each change to an SQL function. The sum does not depend on the order of the
-//! changes, on batching or on the page layout. It is stored with the applied slot and compared between
-//! releases, so neither the hash nor the triggers may ever change.
+//! changes, on batching or on the page layout. It is stored with the applied slot, and replicas that run
+//! different releases compare it, so neither the hash nor the triggers may ever change.
 
 use std::fmt::Write;
 
 use sqlx::{Row, SqliteConnection};
 use xxhash_rust::xxh64::xxh64;
 
-/// The function that the triggers call, with a sign, a table name and column values. Only the write
-/// connection defines it. Any other writer fails with "no such function", followed by this name.
+/// The function that the triggers call, with a sign (1 for an added row, -1 for a removed one), a table name
+/// and column values.
+///
+/// Only the write connection defines it. Any other writer fails with "no such function" followed by this
+/// name, so the name doubles as the error message.
 pub(super) const FUNCTION: &str = "paxos_replicated_database_is_read_only";
 
 /// Keeps a call below SQLite's limit on function arguments.
@@ -29,7 +32,7 @@ pub(super) fn hash(seed: u64, value: &Value<'_>) -> u64 {
     match *value {
         Value::Null => xxh64(&[], seed),
         Value::Integer(integer) => xxh64(&integer.to_le_bytes(), seed ^ 1),
-        // SQLite may hold a whole number in a REAL column in either form.
+        // SQLite may hold a whole number in a `REAL` column as an integer or a float. Both must hash alike.
         Value::Real(real) if real.fract() == 0.0 && real.abs() < i64::MAX as f64 => {
             hash(seed, &Value::Integer(real as i64))
         }

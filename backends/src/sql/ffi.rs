@@ -37,8 +37,8 @@ pub(super) struct Hooks {
 }
 
 thread_local! {
-    /// The hooks of the connection that this sqlx worker thread serves: SQLite passes no connection to the
-    /// clock.
+    /// The hooks of the connection that this sqlx worker thread serves. The clock callback finds them here,
+    /// because SQLite does not pass it a connection.
     static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
 }
 
@@ -81,7 +81,8 @@ impl HookedConnection {
             this.define(name, forbidden)?;
         }
         let hooks = Arc::as_ptr(&this.hooks).cast_mut().cast();
-        // SAFETY: `handle` is open, and the functions above keep `hooks` alive until it is closed.
+        // SAFETY: `handle` is open, and the SQL functions defined above keep `hooks` alive until the
+        // connection is closed.
         unsafe {
             sys::sqlite3_wal_hook(handle.as_ptr(), Some(record_wal_size), hooks);
             check(sys::sqlite3_set_authorizer(handle.as_ptr(), Some(authorize), hooks))?;
@@ -176,7 +177,8 @@ impl HookedConnection {
         Ok(current != 0)
     }
 
-    /// Unlike the pragma, this works inside a transaction.
+    /// Turns foreign key enforcement on or off. Unlike `PRAGMA foreign_keys`, this works inside a
+    /// transaction.
     pub(super) fn enforce_foreign_keys(&mut self, enforce: bool) -> io::Result<()> {
         let (db, enforce) = (self.handle.as_ptr(), c_int::from(enforce));
         // SAFETY: `db` is open, and this option takes an `int` and a nullable `int *`.

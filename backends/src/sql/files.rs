@@ -19,7 +19,8 @@ pub(super) fn parent(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Keeps other replicas off the database until the lock is dropped, and removes what a crash left behind.
+/// Locks the database against other replicas until the lock is dropped, and removes temporary files that a
+/// crash left behind.
 pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
     directory::create(parent(database))?;
     let lock = directory::private().append(true).create(true).open(with_suffix(database, "-lock"))?;
@@ -33,8 +34,8 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
     Ok(lock)
 }
 
-/// Creates an empty file that only its owner can read, unless it exists. SQLite gives its own files the same
-/// permissions.
+/// Creates an empty file that only its owner can read, unless the file already exists. SQLite gives its
+/// auxiliary files the same permissions.
 pub(super) fn create(path: &Path) -> io::Result<()> {
     // An existing database is not opened: closing any descriptor of a file drops this process's SQLite locks
     // on it.
@@ -61,7 +62,7 @@ pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 pub(super) struct Temporary(PathBuf);
 
 impl Temporary {
-    /// Creates one in the directory that [`lock`] clears.
+    /// Creates an empty temporary file next to `database`, in the directory that [`lock`] clears.
     pub(super) fn next_to(database: &Path) -> io::Result<Self> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let directory = with_suffix(database, "-tmp");
@@ -79,12 +80,12 @@ impl Temporary {
         &self.0
     }
 
-    /// Durably replaces `database` by this file, which must be closed. A crash leaves the old database, none,
-    /// or this one.
+    /// Durably replaces `database` with this file, which must be closed. A crash leaves the old database, no
+    /// database, or the new one.
     pub(super) fn replace(self, database: &Path) -> io::Result<()> {
         File::options().write(true).open(&self.0)?.sync_all()?;
         remove(database)?;
-        // The old WAL must be gone for good before the new file appears.
+        // The removal of the old WAL must be durable before the new file appears.
         directory::sync(parent(database))?;
         fs::rename(&self.0, database)?;
         directory::sync(parent(database))

@@ -28,8 +28,9 @@ use super::{
 /// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside
 /// [`Sessions`](paxos::sessions::Sessions).
 ///
-/// As a [`Service`] it names the types for [`TypedSessionClient`](paxos::sessions::TypedSessionClient), which
-/// calls commands, and for [`TypedGroup`](paxos::typed::TypedGroup), which asks queries.
+/// It also implements [`Service`], which supplies the types for sending commands with
+/// [`TypedSessionClient`](paxos::sessions::TypedSessionClient) and queries with
+/// [`TypedGroup`](paxos::typed::TypedGroup).
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
@@ -103,7 +104,7 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         self.state().applied
     }
 
-    /// Commits survive a crash of the process; checkpoints make them survive a power failure.
+    /// Every commit survives a process crash. It survives a power failure after `Persistent::checkpoint`.
     fn durable(&self) -> Slot {
         self.applied()
     }
@@ -114,7 +115,8 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let first = replies.len();
-        // Commands that roll back the whole transaction. The batch starts again without them.
+        // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
+        // without those commands.
         let mut excluded = BTreeMap::new();
         'batch: loop {
             replies.truncate(first);
@@ -195,7 +197,8 @@ impl<S> fmt::Debug for SqlMachine<S> {
     }
 }
 
-/// A checkpoint without bytes. Commits that have left the WAL were synced to the database first.
+/// A checkpoint that writes no bytes and only syncs the WAL. That suffices, because commits that are no
+/// longer in the WAL have already been synced to the database file.
 struct SyncWal(Arc<File>);
 
 impl SnapshotSource for SyncWal {

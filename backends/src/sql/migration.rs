@@ -19,24 +19,24 @@ use super::{
     policy::Caller,
 };
 
-/// No CBOR value starts with 0xFF, so no typed command does.
+/// Marks a command as a migration. Typed commands cannot collide with it: no CBOR value starts with 0xFF.
 const PREFIX: &[u8] = b"\xffmigrate";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations
-/// stay in force.
+/// remain applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
     /// The migration was rolled back on every replica.
     #[error("migration {version} failed: {reason}")]
     Failed {
-        /// Its position in [`SqlService::MIGRATIONS`], from 1.
+        /// The migration's position in [`SqlService::MIGRATIONS`], counted from 1.
         version: u32,
         /// The error text.
         reason: String,
     },
-    /// This node cannot propose it.
+    /// This node cannot propose the migration.
     #[error("cannot propose a migration: {0}")]
     Propose(#[from] ProposeError),
 }
@@ -56,8 +56,8 @@ impl Migration {
         [PREFIX, &self.version.to_be_bytes(), self.script.as_bytes()].concat().into()
     }
 
-    /// Returns once this node has applied the migration. It is idempotent, so it needs no session. The reply
-    /// is empty on success, and the error text otherwise.
+    /// Returns once this node has applied the migration. Migrations are idempotent, so no session is needed.
+    /// The state machine replies with the error text, which is empty on success.
     pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
         let command = Command::Bare(self.encode()).encode();
         let reply = loop {
@@ -125,7 +125,7 @@ impl Migration {
         sqlx::raw_sql(AssertSqlSafe(triggers)).execute(&mut *connection).await?;
         let record = sqlx::query("INSERT INTO paxos_migrations VALUES (?, ?)").bind(version).bind(script);
         record.persistent(false).execute(connection).await?;
-        // Hashing the changed rows would take a scan of the database; the script stands in for them.
+        // Hashing the changed rows would require a full scan, so the script is hashed instead.
         let mut hooks = transaction.connection.hooks();
         hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
         Ok(())

@@ -14,9 +14,11 @@ pub struct Options {
     pub query_timeout: Duration,
     /// The page cache of the write connection. Default 16 MiB.
     pub cache_bytes: u64,
-    /// A read transaction keeps SQLite from resetting its WAL. At this size, running queries are interrupted
-    /// and commands wait for the reset. While a snapshot or backup is copied, the limit is higher by the size
-    /// of the database. Default 256 MiB.
+    /// The WAL size at which running queries are interrupted and commands wait until the WAL is reset.
+    /// Default 256 MiB.
+    ///
+    /// SQLite cannot reset its WAL while a read transaction is open. While a snapshot or backup is being
+    /// copied, the limit is raised by the size of the database.
     pub max_wal_bytes: u64,
     /// The limits of the exactly-once sessions.
     pub sessions: Limits,

@@ -11,8 +11,8 @@ pub(super) enum Caller {
     Migration,
 }
 
-/// Built-in functions whose result differs between replicas. They are replaced by one that fails, which also
-/// covers column defaults: the authorizer never sees those.
+/// Built-in functions whose result differs between replicas. Each is overridden with a function that fails.
+/// This also catches calls in column defaults, which the authorizer never sees.
 pub(super) const FORBIDDEN_FUNCTIONS: [&str; 9] = [
     "random",
     "randomblob",
@@ -35,7 +35,7 @@ pub(super) struct Action<'a> {
     pub(super) database: Option<&'a str>,
 }
 
-/// Returns why `caller` may not take `action`, if it may not.
+/// Returns the reason why `caller` may not take `action`, or `None` if it is allowed.
 pub(super) fn objection(caller: Caller, action: &Action<'_>) -> Option<&'static str> {
     if caller == Caller::Adapter {
         return None;
@@ -76,7 +76,7 @@ pub(super) fn uses_local_time(sql: &str) -> bool {
     sql.as_bytes().windows(MODIFIER.len()).any(|window| window.eq_ignore_ascii_case(MODIFIER))
 }
 
-/// Whether every replica gets this error for the same statement. Any other error is a fault of this machine.
+/// Whether every replica gets this error for the same statement. Any other error is a local fault.
 pub(super) fn is_deterministic(error: &sqlx::Error) -> bool {
     use sys::{SQLITE_AUTH, SQLITE_CONSTRAINT, SQLITE_ERROR, SQLITE_MISMATCH, SQLITE_RANGE, SQLITE_TOOBIG};
     match super::service::result_code(error) {

@@ -39,7 +39,7 @@ struct Pool {
 struct Reader {
     connection: SqliteConnection,
     generation: u64,
-    /// The schema version that its cached statements were prepared for.
+    /// The schema version for which the connection's cached statements were prepared.
     schema: i64,
     deadline: Arc<Mutex<Instant>>,
 }
@@ -115,7 +115,8 @@ impl View {
         &self.readers.path
     }
 
-    /// Lets the WAL grow by the size of the database while this view is open.
+    /// Marks this view as the source of a snapshot or backup. While it is open, the WAL size limit is raised
+    /// by the size of the database.
     pub(super) fn for_copy(mut self) -> Self {
         self.readers.copies.fetch_add(1, Ordering::Relaxed);
         self.is_copy = true;

@@ -29,7 +29,7 @@ pub trait SqlService: 'static {
     /// Whether foreign keys are enforced. Must be the same on all replicas.
     const FOREIGN_KEYS: bool = true;
 
-    /// Executes a command. An error rolls back this command only, and is its reply.
+    /// Executes a command. An error rolls back only this command, and becomes its reply.
     ///
     /// It runs on every replica, and may run again after a crash or a rollback. It must depend on nothing but
     /// `command` and the database, and change nothing but the database.
@@ -48,7 +48,7 @@ pub type Outcome<S> = Result<<S as SqlService>::Reply, Error<<S as SqlService>::
 
 /// Why a command was rolled back. Every replica reaches the same verdict.
 ///
-/// Faults of one machine, such as an I/O error or a full disk, are never reported this way: they halt the
+/// Faults local to one node, such as an I/O error or a full disk, are never reported this way: they halt the
 /// replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error<R> {

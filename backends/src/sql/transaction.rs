@@ -20,9 +20,9 @@ use super::{
 /// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to
 /// `execute`, `fetch_one` and the like.
 ///
-/// It sees every error, so a command cannot hide one: an I/O error halts the replica and non-deterministic
-/// SQL rolls the command back, whatever the command returns. `fetch` reads all rows before it yields the
-/// first.
+/// The transaction records every error, so a command cannot hide one: an I/O error halts the replica and
+/// non-deterministic SQL rolls the command back, whatever the command returns. `fetch` reads all rows before
+/// it yields the first.
 #[derive(Debug)]
 pub struct Transaction {
     pub(super) connection: HookedConnection,
@@ -32,7 +32,7 @@ pub struct Transaction {
 #[derive(Debug)]
 enum Status {
     Idle,
-    /// A statement is running; or its future was dropped, and its effects depend on timing.
+    /// A statement is running, or its future was dropped. In the latter case its effects depend on timing.
     Running,
     /// The command must be rolled back, on every replica.
     Failed(String),
@@ -52,8 +52,8 @@ impl Transaction {
         self.connection.hooks().now_ms = Some(unix_ms);
     }
 
-    /// Applies the rules for `caller` until [`leave`](Self::leave), and hides what earlier commands left on
-    /// the connection.
+    /// Enforces the SQL policy for `caller` until [`leave`](Self::leave). Also resets `last_insert_rowid()`
+    /// and `changes()`, so that they reveal nothing about earlier commands.
     pub(super) fn enter(&mut self, caller: Caller) -> io::Result<()> {
         self.connection.reset_last_insert_rowid();
         // Sets `changes()` to 0.
@@ -62,11 +62,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns why the command must be rolled back, if it must.
+    /// Ends the command. Returns the reason why it must be rolled back, or `None` if it may commit.
     ///
     /// # Errors
     ///
-    /// This replica must halt.
+    /// A local fault occurred, and this replica must halt.
     pub(super) fn leave(&mut self) -> io::Result<Option<sqlx::Error>> {
         {
             let mut hooks = self.connection.hooks();
@@ -85,7 +85,7 @@ impl Transaction {
         }
     }
 
-    /// Checks that a statement may start, and returns the digest before it.
+    /// Checks that a statement may start, and returns the digest as it is before the statement.
     fn start(&mut self, sql: &SqlStr) -> sqlx::Result<u64> {
         if matches!(self.status, Status::Idle) && policy::uses_local_time(sql.as_str()) {
             self.status = Status::Failed("'localtime' differs between replicas; store times in UTC".into());
@@ -106,7 +106,8 @@ impl Transaction {
         let in_transaction = self.connection.in_transaction();
         let mut hooks = self.connection.hooks();
         if result.is_err() {
-            // SQLite has undone the statement. Which rows it had reached depends on the query plan.
+            // SQLite has undone the statement, so undo its digest updates too. They depend on the query plan,
+            // which determines the rows that the statement reached before it failed.
             hooks.digest = digest_before;
         }
         self.status = match (&result, hooks.violation.take()) {
@@ -115,8 +116,8 @@ impl Transaction {
                 self.status = Status::Failed(violation.into());
                 return Err(sqlx::Error::InvalidArgument(violation.into()));
             }
-            // `OR ROLLBACK` or `RAISE(ROLLBACK)` ended the transaction; another statement would commit by
-            // itself.
+            // `OR ROLLBACK` or `RAISE(ROLLBACK)` ended the transaction. Fail the command, because any further
+            // statement would run in autocommit mode.
             (Err(error), None) if !in_transaction => Status::Failed(error.to_string()),
             _ => Status::Idle,
         };
@@ -124,7 +125,7 @@ impl Transaction {
     }
 }
 
-/// A query taken apart, because `Execute::sql` consumes it.
+/// The parts of a query, extracted up front because `Execute::sql` consumes the query.
 struct Statement {
     sql: SqlStr,
     arguments: Option<SqliteArguments>,
@@ -167,8 +168,8 @@ impl<'c> Executor<'c> for &'c mut Transaction {
         'c: 'e,
         E: 'q + Execute<'q, Sqlite>,
     {
-        // sqlx's worker runs ahead of the consumer, so how far a half-read stream gets would depend on
-        // timing.
+        // Collect all rows first. sqlx's worker runs ahead of the consumer, so the effects of a partially
+        // read stream would depend on timing.
         let all = async move {
             let statement = Statement::new(query)?;
             let digest = self.start(&statement.sql)?;

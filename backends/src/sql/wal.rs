@@ -24,12 +24,12 @@ use super::{
 
 /// How much the WAL grows between two background checkpoints.
 pub(super) const CHECKPOINT_BYTES: u64 = 2 << 20;
-/// How much the WAL grows between two attempts to reset it. Recovery after a crash reads all of it.
+/// How much the WAL grows between two attempts to reset it. Crash recovery reads the whole WAL.
 pub(super) const RESET_BYTES: u64 = 32 << 20;
 /// Long enough for short queries to end.
 const SHORT_WAIT: Duration = Duration::from_millis(5);
-/// How long each batch waits above the limit. Bounded, so that a reader in another process cannot hang the
-/// node.
+/// How long each batch waits for readers once the WAL exceeds its size limit. The wait is bounded, so that a
+/// reader in another process cannot hang the node.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -107,16 +107,17 @@ async fn checkpoint(path: &Path) -> sqlx::Result<()> {
     let options = SqliteConnectOptions::new().filename(path);
     let mut connection = options.disable_statement_logging().connect().await?;
     sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut connection).await?;
-    // SQLite syncs only after it has copied the whole WAL, which would leave all the I/O to `reset`.
+    // Sync explicitly. SQLite syncs only once the whole WAL is copied, which would leave all the I/O to
+    // `reset`.
     ffi::sync_database(&mut connection).await?;
     connection.close().await
 }
 
-/// Copies the rest of the WAL. Returns whether all readers left it within `wait`, so that the next
-/// commit resets it.
+/// Copies the rest of the WAL. Returns whether all readers stopped using the WAL within `wait`, in which case
+/// the next commit resets it.
 fn reset(connection: &mut HookedConnection, wait: Duration) -> sqlx::Result<bool> {
-    // SQLite's busy handler waits for one reader slot, which new readers can keep occupied; a retry looks at
-    // all again.
+    // Poll instead of using SQLite's busy handler. The handler waits on a single reader slot, which new
+    // readers can keep occupied, whereas each retry checks all slots again.
     connection.execute("PRAGMA busy_timeout = 0")?;
     let mut deadline = None;
     let is_reset = loop {

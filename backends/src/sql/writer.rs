@@ -27,7 +27,7 @@ const SCHEMA: &str = "
     CREATE TABLE paxos_state (format INTEGER NOT NULL, applied INTEGER NOT NULL, digest INTEGER NOT NULL, provenance BLOB);
     CREATE TABLE IF NOT EXISTS paxos_migrations (version INTEGER PRIMARY KEY, script TEXT NOT NULL);";
 
-/// What to do with a database that has tables, but not ours.
+/// What to do with a database that has tables, but not the adapter's `paxos_state`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unreplicated {
     Reject,
@@ -114,7 +114,8 @@ impl Writer {
         !self.transaction.connection.in_transaction()
     }
 
-    /// sqlx caches the columns of each statement, so this is needed whenever the schema may have changed.
+    /// Clears the statement cache. Call it whenever the schema may have changed, because sqlx caches the
+    /// columns of each statement.
     pub(super) fn forget_statements(&mut self) -> sqlx::Result<()> {
         block_on(sqlx::Connection::clear_cached_statements(self.connection().sqlx()))
     }
@@ -143,7 +144,8 @@ impl Writer {
         &mut self,
         migration: &Migration,
     ) -> sqlx::Result<Result<(), Error<String>>> {
-        // Rebuilding a table drops the old one, which would cascade. The keys are checked afterwards instead.
+        // Rebuilding a table drops the old table, which would trigger cascading deletes. Foreign keys are
+        // checked after the script instead.
         self.connection().enforce_foreign_keys(false)?;
         let outcome = self.in_savepoint(|transaction| match block_on(migration.run::<S>(transaction)) {
             Err(error) if policy::is_deterministic(&error) => Ok(Err(error.into())),

@@ -3,7 +3,7 @@
 //! A log is written once and rarely read, and copying it into newly allocated pages of the page cache takes
 //! more CPU time than the rest of a commit. Whole blocks are therefore written from aligned memory straight
 //! to the disk (`O_DIRECT`). Unaligned writes, and filesystems without direct I/O, use the page cache. The
-//! kernel keeps the two paths coherent, and on both it is the sync that makes a write durable.
+//! kernel keeps the two paths coherent. On either path, a write is durable only after a sync.
 
 use std::{
     fs::{File, OpenOptions},

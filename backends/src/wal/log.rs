@@ -270,8 +270,9 @@ impl Log {
         self.to_move.extend(found.into_iter().map(|(_, group, slot, _)| (group, slot)));
     }
 
-    /// Adds some of the records scheduled for moving to a frame. They may double the frame's size and fill
-    /// the rest of its last block, which costs nothing. At least one is added, so that compaction finishes.
+    /// Adds some of the records that compaction must move to the frame for `changes`. They may double the
+    /// frame's size, and may also fill the padding of its last block, which costs nothing. At least one
+    /// record is added, so that compaction always makes progress.
     fn add_moved(&mut self, changes: &mut Changes) -> Result<(), StorageError> {
         if self.to_move.is_empty() {
             return Ok(());

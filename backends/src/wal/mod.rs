@@ -8,9 +8,9 @@
 //! the log incrementally, as part of other commits. The log is thus always a complete history from its first
 //! frame onward.
 //!
-//! The layer that all engines share verifies that every expected record is present, intact and current. It
-//! also records the number of the last durable commit, which distinguishes a torn last frame from one that
-//! was acknowledged and damaged later. That number is synced when the store is closed.
+//! The `durable` module, which all engines share, verifies that every expected record is present, intact and
+//! current. It also records the number of the last durable commit, which distinguishes a torn last frame from
+//! one that was acknowledged and damaged later. That number is synced when the store is closed.
 //!
 //! ```text
 //! wal/segment-0000000000000001    the number is in every frame, too

@@ -13,7 +13,7 @@ use crate::durable::{Key, Opening, Visit};
 
 const SEGMENT_PREFIX: &str = "segment-";
 
-/// The most recently found frame. It is applied once a later frame is found, which proves that it is durable.
+/// The most recently found frame. It is applied only once a later frame proves that it was durable.
 struct Last {
     at: u64,
     /// An index into `Log::segments`.

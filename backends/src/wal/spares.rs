@@ -28,8 +28,8 @@ pub(super) const PREFIX: &str = "spare-";
 /// The maximum number of spare files kept. With the default settings, a snapshot releases four segments at
 /// once, and the log needs all of them again before the next snapshot.
 const MAX_READY: usize = 6;
-/// A new file, and all spares together, may each take at most `1 / MAX_DISK_FRACTION` of the free space. One file of
-/// the minimum size is always allowed.
+/// Limits both the size of a new file and the total size of all spares to `1 / MAX_DISK_FRACTION` of the free
+/// space. One file of the minimum size is always allowed.
 const MAX_DISK_FRACTION: u64 = 4;
 /// Files are filled in chunks of this size, with pauses in between, so that concurrent commits are not
 /// delayed for long.
@@ -95,10 +95,10 @@ impl Spares {
         self.keep(disk, spare, wanted)
     }
 
-    /// Ensures that there is a spare file for a frame of `frame` bytes. It normally has `wanted` bytes and
-    /// holds many frames, but when space is scarce it may hold only this one.
+    /// Ensures that there is a spare file for a frame of `frame` bytes. The file normally has `wanted` bytes
+    /// and holds many frames, but when space is scarce it may hold only this frame.
     pub(super) fn provide(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<(), StorageError> {
-        // Leave space for more than the group records in the first frame.
+        // A segment's first frame repeats all group records, so leave space for further frames after it.
         let enough = 2 * frame;
         if self.find(enough).is_none() {
             self.join_preparing();
@@ -217,7 +217,7 @@ impl Spares {
 }
 
 impl Drop for Spares {
-    /// Joins the thread, which must not touch the files once another store may have opened them.
+    /// Joins the background thread, so that it cannot touch the files after another store has opened them.
     fn drop(&mut self) {
         self.orders.stop.store(true, Ordering::Relaxed);
         if let Some(preparing) = self.preparing.take() {

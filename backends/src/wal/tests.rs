@@ -156,7 +156,7 @@ struct Torn {
 }
 
 impl Torn {
-    /// If `used` is set, the file is recycled, so the last frame overwrites stale frames.
+    /// If `used` is set, the segment is a recycled file, so the last frame overwrites stale frames.
     async fn new(used: bool) -> Self {
         let mut fixture = Fixture::new(16 << 10);
         let (mut wal, _) = fixture.open().await.expect("a new store");
@@ -402,7 +402,7 @@ async fn a_flipped_bit_in_any_frame_is_detected() {
         }
     }
     assert!(refused > 0 && reported > 100, "{refused} rejected, {reported} reported");
-    // For most frames, later frames reveal what was lost.
+    // Damage to most frames does not prevent opening, because later frames reveal which slots were lost.
     assert!(reported > refused, "{refused} rejected, {reported} reported");
 }
 

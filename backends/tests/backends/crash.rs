@@ -105,8 +105,8 @@ fn the_log_costs_one_write_and_one_sync_per_batch() {
     if !has_strace() {
         return;
     }
-    // Few enough to fit in the first segment. The next segment is prepared concurrently, at an unpredictable
-    // time.
+    // Few enough batches to fit in the first segment. The next segment is prepared concurrently, so its
+    // system calls would make the counts unpredictable.
     let batches = 25;
     let count = |batches: usize| {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -123,7 +123,7 @@ fn the_log_costs_one_write_and_one_sync_per_batch() {
     };
     let (idle, busy) = (count(0), count(batches));
     let cost: Vec<_> = idle.iter().zip(busy).map(|(idle, busy)| busy - idle).collect();
-    // The second write updates `last-commit`, without a sync.
+    // Each batch costs one sync and two writes. The second write updates `last-commit`, without a sync.
     assert_eq!(cost, [batches, 2 * batches, 0, 0, 0]);
 }
 

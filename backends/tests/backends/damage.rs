@@ -27,8 +27,8 @@ enum Left {
     Closed,
 }
 
-/// Creates a store with old tables, a live log, overwritten entries, trims and a removed group. Returns it
-/// with a model of its contents, all of which were acknowledged.
+/// Creates a store with data from earlier incarnations, a live log, overwritten entries, trims and a removed
+/// group. Returns it with a model of its contents, all of which were acknowledged.
 fn a_store(backend: Backend, left: Left) -> (TempDir, Model) {
     let live = tempfile::tempdir().expect("a temporary directory");
     let copied = tempfile::tempdir().expect("a temporary directory");

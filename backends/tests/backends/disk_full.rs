@@ -100,7 +100,8 @@ fn a_store_can_fill_the_disk_and_still_reopen() {
                 }
                 written += 20_000;
             }
-            // LevelDB needs the same amount again for a compaction.
+            // Expect only a third of the disk, because LevelDB keeps as much free for a compaction as it
+            // stores.
             assert!(written > 8 << 20, "{backend}: full with {written} bytes on 24 MiB");
             disk.fill();
             for incarnation in 0..3 {

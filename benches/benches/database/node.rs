@@ -53,8 +53,8 @@ impl SqlService for Accounts {
     }
 }
 
-/// Prints a line after the first linearizable read, and another for each line of input: a node to add
-/// (`ID ADDRESS`), or nothing. Each line is the leader's ballot. Ends with its input.
+/// Runs a node until its standard input ends. Each input line is either a node to add (`ID ADDRESS`) or
+/// empty. Prints the leader's ballot after the first linearizable read, and again after each input line.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run(bootstrap: bool, id: NodeId, address: &str, directory: &Path) {
     let open = if bootstrap { sql::import::<Accounts> } else { sql::open::<Accounts> };

@@ -108,7 +108,8 @@ impl Setup {
         }
     }
 
-    /// How long each of `CLIENTS` takes for `count` transactions on random accounts.
+    /// Runs `CLIENTS` concurrent clients that each make `count` deposits to random accounts. Returns the
+    /// elapsed time.
     pub(crate) async fn deposits(&self, replicated: bool, count: u64) -> Duration {
         let (began, mut clients, accounts) =
             (Instant::now(), JoinSet::new(), self.megabytes * ACCOUNTS_PER_MB);
@@ -131,7 +132,7 @@ impl Setup {
         began.elapsed()
     }
 
-    /// Kills node 3 after some writes. Returns the time from its start to its first linearizable read.
+    /// Kills node 3 after some writes and restarts it. Returns the time until its first linearizable read.
     pub(crate) async fn restart(&mut self) -> Duration {
         self.deposits(true, 4).await;
         self.nodes.pop();

@@ -172,7 +172,7 @@ pub(super) fn durable_writes<S: Storage>(
 ) -> Option<Figures> {
     let mut directories = Directories::default();
     let mut writer = None;
-    // The duration of each write, grouped by criterion call.
+    // The duration of each write, with one list for each time that criterion calls the benchmark.
     let mut calls = Vec::new();
     group.throughput(Throughput::Elements(entries)).bench_function(id, |bencher| {
         let writer =
@@ -200,7 +200,7 @@ pub(super) fn durable_writes<S: Storage>(
     })
 }
 
-/// Drops the warm-up calls. Criterion makes those first, followed by one call per sample.
+/// Drops criterion's warm-up calls, which precede the one call that it makes per sample.
 fn measured<T>(calls: &[T]) -> &[T] {
     &calls[calls.len().saturating_sub(SAMPLES)..]
 }

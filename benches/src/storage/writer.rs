@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 pub const GROUPS: u64 = 16;
 /// The size of an entry's payload, in bytes.
 pub const PAYLOAD_BYTES: usize = 256;
-/// The number of distinct payloads, which is more than any engine compresses together.
+/// The number of distinct payloads. It is large enough that no engine's compression window sees a repeat.
 const PAYLOADS: usize = 4_099;
 
 /// Writes to a store as a busy node does: it appends entries to the groups in round-robin order, and

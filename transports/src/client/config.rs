@@ -14,7 +14,7 @@ const MAX_COUNT: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Timeouts and session limits. `deadline` bounds each `connect`, `call` and `query`. `attempt` also
-    /// bounds each connection attempt, and the wait on a node that knows no leader.
+    /// bounds each connection attempt, and how long the client stays with a node that knows no leader.
     pub options: ClientOptions,
     pub(super) cluster: ClusterId,
     pub(super) group: GroupId,
@@ -50,14 +50,18 @@ impl ClientConfig {
 /// How a node serves clients; see [`Tcp::accept_clients`](crate::Tcp::accept_clients).
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// Further clients are refused and try another node. Established client connections do not count towards
-    /// [`TcpConfig::max_inbound_connections`](crate::TcpConfig::max_inbound_connections). Default 512.
+    /// The maximum number of connected clients. Further clients are refused and try another node. Default
+    /// 512.
+    ///
+    /// Established client connections do not count towards
+    /// [`TcpConfig::max_inbound_connections`](crate::TcpConfig::max_inbound_connections).
     pub max_connections: usize,
     /// The largest command (including a session header of about 20 bytes) or query. Default 4 MiB.
     pub max_request_bytes: usize,
     /// The largest reply or answer. The client gets an error in place of a larger one. Default 16 MiB.
     pub max_response_bytes: usize,
-    /// Unanswered requests per connection. Further requests wait in the client. Default 256.
+    /// The maximum number of unanswered requests per connection. Further requests wait in the client. Default
+    /// 256.
     pub max_requests_in_flight: usize,
     pub(super) tls: Option<MutualTls>,
 }
@@ -78,11 +82,11 @@ impl ServerConfig {
     /// Requires mutual TLS from clients. `credentials` hold this node's certificate and the CAs of the
     /// clients.
     ///
-    /// A client's certificate must not pass as a node's. Either issue client certificates from a separate
+    /// A client must not be able to authenticate as a node. Either issue client certificates from a separate
     /// CA, or give [`Security::tls`](crate::tcp::Security::tls) a name that only node certificates have.
     /// [`Tcp::accept_clients`](crate::Tcp::accept_clients) fails if neither is the case. Use the same
-    /// settings on every node: without such a name, only a node that knows the clients' CAs can recognize
-    /// their certificates.
+    /// settings on every node: without such a name, a node can recognize a client certificate only if it
+    /// knows the clients' CAs.
     ///
     /// # Errors
     ///

@@ -32,12 +32,13 @@ use crate::tcp::{
 
 /// A node that misses this many heartbeats is considered down.
 const STALL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(6);
-/// Requests that wait for the connection's task. Further callers wait for space.
+/// How many requests may be queued for the connection's task. Further callers wait for space.
 const QUEUE_LENGTH: usize = 256;
 
 type Responder = oneshot::Sender<Result<Bytes, Failure>>;
 
-/// Closes when dropped. Each request holds a reference, so a change of leader lets it finish.
+/// A connection that closes when dropped. Each request holds a reference to it, so requests in flight can
+/// finish after the client has switched to a new leader.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) address: String,
@@ -132,8 +133,8 @@ fn unsent() -> Failure {
 
 /// Performs the I/O of a [`Connection`].
 struct Task {
-    /// The node's limit on requests in flight. A slot stays taken until the node responds, even if the caller
-    /// gives up, so both sides count the same requests.
+    /// Enforces the node's limit on requests in flight. A permit is held until the node responds, even if the
+    /// caller gives up, so that both sides count the same requests.
     slots: Arc<Semaphore>,
     in_flight: Mutex<HashMap<u64, (Responder, OwnedSemaphorePermit)>>,
     max_response_bytes: usize,
@@ -151,7 +152,8 @@ impl Task {
             },
         };
         self.failure.send_replace(Some(error.to_string()));
-        // Queued requests were certainly not executed. Dropping `in_flight` reports the others as unknown.
+        // Queued requests were never sent, so they were not executed. Dropping `in_flight` reports an unknown
+        // outcome for those that were sent.
         queue.close();
         while let Ok(queued) = queue.try_recv() {
             let _ = queued.responder.send(Err(unsent()));

@@ -20,8 +20,9 @@ use super::{
     routing::{self, Route},
 };
 
-/// Extra time for a node to report how a proposal timed out. It must be less than what [`SessionClient`]
-/// allows, or the proposal would be cancelled before a silent node is abandoned.
+/// How long to wait beyond a proposal's timeout for the node to report the outcome. It must be shorter than
+/// the grace period of [`SessionClient`], which would otherwise cancel the proposal before this client
+/// abandons a silent node.
 const RESPONSE_GRACE: Duration = Duration::from_millis(50);
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(10);
 

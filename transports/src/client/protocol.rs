@@ -20,7 +20,8 @@ use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// Its first byte differs from that of the peer handshake and of TLS, so one peeked byte identifies a client.
+/// Opens a client connection. A peer handshake and a TLS handshake each start with a different byte, so
+/// peeking at one byte identifies a client.
 pub(super) const MAGIC: [u8; 4] = *b"\xC1PxC";
 pub(super) const VERSION: u8 = 1;
 
@@ -79,7 +80,8 @@ impl From<Read> for Operation {
         match read {
             Read::Lease => Self::LeaseRead,
             Read::Stale { at_least } => Self::StaleRead { at_least },
-            // The strongest level satisfies any level that is added later.
+            // A linearizable read is the strongest, so it satisfies any consistency level that is added
+            // later.
             _ => Self::LinearizableRead,
         }
     }

@@ -1,7 +1,8 @@
 //! Decides which node a client talks to.
 //!
-//! A background task keeps one connection current: to the leader if the client can reach it, otherwise to any
-//! member, which forwards. Nodes push their view of the group, so even an idle client follows the membership.
+//! A background task maintains one connection: to the leader if the client can reach it, otherwise to any
+//! member, which forwards requests. Nodes push their view of the group, so even an idle client learns of
+//! membership changes.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -78,7 +79,8 @@ impl Router {
         }
     }
 
-    /// Members and seeds in round-robin order, so that no faulty node can keep the client from the others.
+    /// The addresses of members and seeds, rotated so that `last_failed` comes last. A faulty node therefore
+    /// cannot keep the client from trying the others.
     fn candidates(&self, last_failed: Option<&str>) -> Vec<String> {
         let mut addresses: Vec<String> = Vec::new();
         let route = self.route.borrow();
@@ -129,7 +131,8 @@ impl Router {
             self.route.send_modify(|route| route.connection = Ok(connection.clone()));
             let leader = tokio::select! {
                 biased;
-                // First, so that the last view of a node that was removed and has stopped is not missed.
+                // Polled first, so that the final view from a node that was removed and has stopped is not
+                // missed.
                 Ok(()) = views.changed() => continue,
                 why = connection.failed() => break why,
                 leader = self.connect_to_leader(&view) => leader,
@@ -146,7 +149,8 @@ impl Router {
 
     fn learn_members(&self, view: &View) {
         self.route.send_modify(|route| {
-            // A leader overrides a higher version, which may predate a restore from backup.
+            // Trust the leader's view even if its version is lower: the higher version may predate a restore
+            // from backup.
             if view.version > route.membership_version || view.leader == Some(view.node) {
                 route.membership_version = view.version;
                 route.members.clone_from(&view.members);
@@ -154,8 +158,9 @@ impl Router {
         });
     }
 
-    /// Connects to the leader that `view` names; never returns if that is the node itself. Returns `None` if
-    /// the node knows no leader for so long that it may be partitioned from the others.
+    /// Connects to the leader that `view` names, and never returns if the client is already connected to it.
+    /// Returns `None` if the current node knows no leader for so long that it may be partitioned from the
+    /// others.
     async fn connect_to_leader(&self, view: &View) -> Option<Connection> {
         let Some(leader) = view.leader else {
             sleep(self.config.options.attempt).await;

@@ -182,8 +182,8 @@ impl Accepted {
     /// Serves requests until the connection ends. `InvalidData` means that the client broke the protocol.
     pub(crate) async fn run(self) -> io::Error {
         let config = &self.server.0.config;
-        // A request reserves its place in this channel before it is read, which bounds the requests in flight
-        // together with the responses that the client has not read yet.
+        // Each request reserves a place in this channel before it is read. The capacity therefore bounds the
+        // sum of requests in flight and responses that the client has not read yet.
         let (responses, outbox) = mpsc::channel(config.max_requests_in_flight);
         let Err(error) = tokio::select! {
             end = self.service.read_requests(self.reader, responses, config) => end,

@@ -16,7 +16,7 @@ pub(super) const KEEPALIVE: &[u8] = b"Px..";
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
 /// The buffer is extended before a read if it has less free space than this.
 const MIN_READ_BYTES: usize = 4 << 10;
-/// For a larger frame, the buffer grows to at most this multiple of the bytes received.
+/// For a frame larger than `BUFFER_BYTES`, the buffer grows to at most this multiple of the bytes received.
 const GROWTH: usize = 16;
 
 /// Yields all complete frames in the buffer at once, without copying.

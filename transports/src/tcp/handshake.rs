@@ -9,7 +9,8 @@
 //! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64
 //! ```
 //!
-//! Integers are little-endian. `to` is the node that the caller expects, which detects a wrong address. A
+//! The caller is the side that dials, and the acceptor is the side that listens. Integers are little-endian.
+//! `to` is the node that the caller expects to reach, which lets the acceptor detect a wrong address. A
 //! caller that does not know the cluster yet sends the question instead of a hello; the connection ends after
 //! the answer.
 //!
@@ -53,8 +54,8 @@ pub struct Introduction {
     pub text: String,
 }
 
-/// A random id of one incarnation of a node. It distinguishes processes that run from copies of one disk,
-/// whose other ids are equal.
+/// A random id for one incarnation of a node. It distinguishes processes started from copies of the same
+/// disk, which share all their other ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RunId(u64);
 

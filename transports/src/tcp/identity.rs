@@ -1,11 +1,13 @@
 //! Detects duplicate nodes. A process started from a copy of a node's disk has the same ids and may even use
 //! the same ballots, so members must never confuse it with the original:
 //!
-//! * A node dials a peer at its address in the membership, and accepts frames only from the process that
-//!   responds there, which it verifies by calling back. Only one process can listen on an address at a time.
-//! * If nothing responds there, the peer is down or has moved. The caller is then accepted only if it
-//!   *owns its address*: it has reached itself at the address in its own membership, which must be newer than
-//!   this node's. A copy does not own an address until the membership names it.
+//! * A node dials a peer at the peer's address in the membership, and accepts frames only from the process
+//!   that listens there. It verifies an incoming connection by calling that address back. Only one process
+//!   can listen on an address at a time.
+//! * If nothing responds there, the peer is down or has moved. The caller is then accepted only if it *owns
+//!   its address*, meaning that it has dialed the address that its own membership lists for it and reached
+//!   itself. This implies that its membership is newer than this node's. A copy does not own an address until
+//!   the membership lists that address.
 //! * A process that finds *another* process at its own address is the copy, and stops sending.
 
 use std::{
@@ -62,7 +64,8 @@ impl Identities {
         Me { identity, run: self.run, owns_address: self.owns_address.load(Ordering::Relaxed) }
     }
 
-    /// Records the address of `own`, and returns the peers that this process may contact.
+    /// Records the address that `peers` lists for this node (`own`), and returns the peers that this process
+    /// may contact.
     pub(super) fn members<'a>(&self, own: Option<NodeId>, peers: &'a [Peer]) -> Vec<&'a Peer> {
         let (itself, others): (Vec<&Peer>, Vec<&Peer>) =
             peers.iter().partition(|peer| Some(peer.node) == own);

@@ -84,7 +84,7 @@ async fn serve(
             serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await;
         }
         Ok(Ok(Admitted::Client(client))) => {
-            // Clients have their own limit, so that they cannot use up the connections of peers.
+            // Clients have their own limit, so release this slot to keep it available for peers.
             drop(slot);
             let error = client.run().await;
             if error.kind() == io::ErrorKind::InvalidData {

@@ -1,14 +1,15 @@
 //! TCP on tokio.
 //!
 //! Each node dials its peers, and a connection carries frames only from the node that dialed. There are two
-//! connections per peer: *control* for small, urgent frames and *bulk* for large ones. Nodes therefore never
-//! negotiate who dials, a node can be heard before its peers know it, and each direction fails independently.
+//! connections per peer, called lanes: *control* for small, urgent frames and *bulk* for large ones. Nodes
+//! therefore never negotiate who dials, a node can send to peers that do not know it yet, and each direction
+//! fails independently.
 //!
 //! * A connection starts with a handshake in which both sides check cluster, node and protocol version. A
 //!   refused caller is told why, counted, and logged at most once per second.
-//! * Processes that run from copies of one disk have the same ids. Members accept the one that responds at
-//!   the node's address in the membership. The other is refused, and stops sending once it notices
-//!   ([`Transport::doubles`]).
+//! * Processes started from copies of the same disk have the same ids. Members accept the process that
+//!   responds at the node's address in the membership. The other is refused, and stops sending once it
+//!   notices that it is a duplicate ([`Transport::doubles`]).
 //! * Frames wait in a queue per peer and lane, bounded in bytes. One task per peer writes everything queued
 //!   with one system call. [`Transport::send`] only queues and wakes that task, to avoid a system call per
 //!   frame. [`Transport::send_all`] has the whole batch, so it writes directly.
@@ -70,8 +71,8 @@ pub struct TcpConfig {
     pub max_inbound_connections: usize,
     /// How long connecting and the handshake may take.
     pub handshake_timeout: Duration,
-    /// A connection is closed after this long without data. Keepalives are sent four times as often, so all
-    /// nodes need about the same value.
+    /// A connection is closed after this long without data. Keepalives are sent four times per timeout, so
+    /// all nodes need about the same value.
     pub silence_timeout: Duration,
     /// The initial delay before redialing. It doubles with every failure.
     pub min_backoff: Duration,
@@ -190,8 +191,8 @@ impl Tcp {
     ///
     /// # Errors
     ///
-    /// A limit is out of range, this was called before, or the TLS settings are unsafe: clients must use TLS
-    /// if and only if peers must, and a client's certificate must not pass as a node's.
+    /// A limit is out of range, this was called before, or the TLS settings are unsafe. Clients must use TLS
+    /// if and only if peers are required to, and a client must not be able to authenticate as a node.
     pub fn accept_clients(&self, config: ServerConfig) -> Result<Server, TransportError> {
         let peers = self.shared.security.tls.as_ref();
         let server = Server::new(config, peers).map_err(TransportError::Configuration)?;

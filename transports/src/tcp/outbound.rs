@@ -130,7 +130,7 @@ async fn use_connection(
     let announced = AtomicBool::new(false);
     let closed = AtomicBool::new(false);
     let announce = async {
-        // Frames are written concurrently, so that a busy node does not delay its peers.
+        // The lanes already write frames while this waits, so that a full inbox here does not delay the peer.
         match inbox.deliver(Incoming::Connected(peer.node)).await {
             Ok(()) => announced.store(true, Ordering::Relaxed),
             Err(_) => closed.store(true, Ordering::Relaxed),

@@ -70,7 +70,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Waiting {
     parts: VecDeque<Bytes>,
-    /// Follows `parts`. Small parts are appended to it.
+    /// The bytes that come after `parts`. Small parts are copied into this buffer.
     last: BytesMut,
 }
 
@@ -196,7 +196,8 @@ impl Waiting {
 
     fn end_last(&mut self) {
         if !self.last.is_empty() {
-            // `split` keeps the spare capacity, and the rest is reused once it has been written.
+            // `split` leaves the spare capacity in `last`. The part that is split off is reused once it has
+            // been written.
             self.parts.push_back(self.last.split().freeze());
         }
     }

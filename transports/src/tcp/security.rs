@@ -21,7 +21,8 @@ use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, TlsError};
 
-/// How connections between nodes are secured. The default is plaintext. Clones share their counter.
+/// How connections between nodes are secured. The default is plaintext. Clones share one count of plaintext
+/// connections.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub(super) tls: Option<MutualTls>,

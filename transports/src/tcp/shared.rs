@@ -32,8 +32,8 @@ use super::{
 };
 use crate::client::Server;
 
-/// A removed peer keeps its state and only loses its address. Each peer therefore has exactly one task, which
-/// keeps its events in order.
+/// The state of one peer. Removing a peer only clears its address, so each peer has exactly one task even if
+/// it is added again. That keeps the peer's events in order.
 #[derive(Debug)]
 pub(super) struct PeerState {
     pub(super) node: NodeId,
@@ -43,7 +43,7 @@ pub(super) struct PeerState {
     lanes: [LaneQueue; 2],
     address: watch::Sender<Option<String>>,
     reached: Mutex<Reached>,
-    /// The run id that the last callback to the peer's address returned.
+    /// The run id that was found when this node last called the peer's address back to verify a caller.
     found: Mutex<Option<RunId>>,
     has_task: AtomicBool,
 }
@@ -97,7 +97,7 @@ impl PeerState {
     pub(super) fn set_reached(&self, reached: Reached) {
         *locked(&self.reached) = reached;
         if reached != Reached::Nobody {
-            // The last callback may have reached an earlier process.
+            // That verification call may have reached an earlier process, so forget its result.
             self.set_found(None);
         }
     }

@@ -16,9 +16,9 @@ use crate::tls::Session;
 
 /// A TCP connection, with TLS or without.
 ///
-/// Bytes reported as written have reached the operating system, even with TLS. In return, a write that would
-/// block must be retried with the same leading bytes, because TLS has already encrypted them. Any writer that
-/// sends a buffer from front to back does this.
+/// Bytes reported as written have reached the operating system, even with TLS. As a consequence, a write that
+/// would block must be retried with the same leading bytes, because TLS has already encrypted them. Any
+/// writer that sends a buffer from front to back does this.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,

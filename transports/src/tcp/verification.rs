@@ -1,4 +1,4 @@
-//! Verifies that a caller, and this process itself, is not a duplicate; see [`identity`](super::identity).
+//! Verifies that neither a caller nor this process is a duplicate; see [`identity`](super::identity).
 
 use std::{
     net::SocketAddr,
@@ -20,7 +20,7 @@ use super::{
 
 impl Shared {
     fn call_back_timeout(&self) -> Duration {
-        // The caller's own handshake timeout is running meanwhile.
+        // The call back must finish before the caller's own handshake timeout, which is already running.
         self.config.handshake_timeout / 2
     }
 
@@ -104,8 +104,8 @@ impl Shared {
         }
     }
 
-    /// Stops this process, a duplicate, from sending. It first contacts each member once, so that they report
-    /// it too.
+    /// Stops this process from sending, because it is a duplicate. It still contacts each member once, so
+    /// that the members report the duplicate too.
     async fn stop_as_duplicate(self: &Arc<Self>, own: Identity, address: &str) {
         let mut members = self.addresses();
         members.insert(0, (own.node, address.to_owned()));

@@ -143,7 +143,7 @@ impl Credentials {
         self.current().serves(callers).is_some()
     }
 
-    /// The own certificate, followed by its intermediate certificates.
+    /// This side's certificate, followed by its intermediate certificates.
     pub(super) fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.current().chain.clone()
     }

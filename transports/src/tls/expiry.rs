@@ -1,4 +1,5 @@
-//! Reads a certificate's expiry time. rustls checks the other side's, but does not expose our own.
+//! Reads a certificate's expiry time. rustls checks the expiry of the other side's certificate, but does not
+//! expose that of our own.
 
 use std::time::SystemTime;
 

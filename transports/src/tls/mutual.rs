@@ -59,7 +59,8 @@ impl MutualTls {
         }
     }
 
-    /// Whether [`check_is_node`](Self::check_is_node) can reject `clients` without rejecting this node too.
+    /// Whether [`check_is_node`](Self::check_is_node) can reject the certificates of `clients` without also
+    /// rejecting this node's certificate.
     pub(crate) fn distinguishes_nodes_from(&self, clients: &Self) -> bool {
         self.node_name.is_some() || !clients.credentials.trusts(&self.credentials.chain())
     }

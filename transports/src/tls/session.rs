@@ -51,8 +51,8 @@ impl Session {
         self.connection.peer_certificates().unwrap_or_default()
     }
 
-    /// Reads the available plaintext; reads nothing at end of stream. Returns `WouldBlock` only if the socket
-    /// did.
+    /// Reads the available plaintext, or nothing at end of stream. Returns `WouldBlock` only if the socket
+    /// itself would block.
     pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut ReadBuf<'_>) -> io::Result<()> {
         let before = into.filled().len();
         loop {

@@ -307,7 +307,7 @@ fn late(number: u64) -> Frames {
 /// Runs the suite on a transport with a fault and returns the scenario that noticed it.
 async fn noticed_by(fault: Fault) -> &'static str {
     let network = Network::new();
-    // Short, so that faults that cause a timeout end quickly.
+    // The timeout below is short, so that runs with a fault that causes a timeout end quickly.
     network.set_queue_bytes(2 << 20);
     let violation = conformance_within(Duration::from_secs(3), |node, _| {
         (Faulty::new(network.transport(node), fault), String::new())

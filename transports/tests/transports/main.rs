@@ -1,4 +1,4 @@
-//! The transports: the conformance suite, and what each adds to it.
+//! Tests of the transports: the conformance suite, and the features specific to each transport.
 
 mod conformance;
 #[cfg(feature = "in-process")]

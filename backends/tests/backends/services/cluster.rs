@@ -1,4 +1,4 @@
-//! Both on-disk machines in a cluster of one process, through the same library calls.
+//! Runs both on-disk state machines (SQLite and LevelDB) in a single-process cluster, through the same API.
 
 use std::{collections::BTreeMap, fs, marker::PhantomData, path::Path, time::Duration};
 
@@ -139,7 +139,7 @@ impl<M: Counter> Cluster<M> {
         }
     }
 
-    /// Checks the counter on every node, and waits until all vote and have the same digest.
+    /// Checks the counter on every node, and waits until all nodes are voters and have the same digest.
     async fn expect(&self, value: u64) {
         let settled = async {
             loop {

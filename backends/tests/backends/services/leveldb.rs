@@ -45,7 +45,7 @@ impl Counters {
         let (jobs, queue) = mpsc::channel::<Job>();
         let directory = path.to_owned();
         let worker = thread::spawn(move || {
-            // An old log may end in a torn record, after which nothing would be read.
+            // An old log may end in a torn record, and anything appended after it would be unreadable.
             let options = Options { reuse_logs: false, reuse_manifest: false, ..Options::default() };
             let mut db = DB::open(directory, options).unwrap();
             queue.into_iter().for_each(|job| job(&mut db));
@@ -53,7 +53,7 @@ impl Counters {
         Self { path: path.to_owned(), worker: Some((jobs, worker)) }
     }
 
-    /// Creates data as an unreplicated predecessor would have left it.
+    /// Creates a database as an earlier, unreplicated version of the service would have left it.
     pub(super) fn import(path: &Path, counter: u8, value: u64) -> Self {
         let mut counters = Self::open(path);
         counters.write(vec![(vec![counter], value)]);
@@ -183,8 +183,8 @@ impl<F: FnOnce(&mut dyn Write) -> io::Result<()> + Send> SnapshotSource for Defe
     }
 }
 
-/// `rusty-leveldb` never syncs by itself. The tests write too little for a compaction to remove a file
-/// meanwhile.
+/// Syncs every file, because `rusty-leveldb` never does. The tests write too little to trigger a compaction,
+/// which could remove a file during the loop.
 fn sync(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         File::open(entry?.path())?.sync_all()?;

@@ -1,7 +1,7 @@
-//! The example `orders` as three processes.
+//! Runs the `orders` example as a cluster of three processes.
 //!
-//! `PAXOS_CHAOS_ROUNDS` sets how often each fault is injected (default 1), and `PAXOS_CHAOS_SEED` their order
-//! and victims.
+//! `PAXOS_CHAOS_ROUNDS` sets how many times each fault is injected (default 1). `PAXOS_CHAOS_SEED` determines
+//! the order of the faults and the nodes that they hit.
 
 use std::{
     collections::BTreeMap,
@@ -92,7 +92,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes from the file that `create` makes.
+    /// Bootstraps a three-node cluster from the database file that `create` writes.
     fn bootstrap(create: impl FnOnce(PathBuf)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Self { processes: BTreeMap::new(), ports: BTreeMap::new(), directory };
@@ -124,8 +124,8 @@ impl Cluster {
         self.processes.insert(id, Process { child, lines });
     }
 
-    /// Repeats `line` at the oldest node until the answer is `ok`, or contains `done`: an earlier attempt
-    /// took effect.
+    /// Sends `line` to the oldest node's console until the answer is `ok` or contains `done`, which means
+    /// that an earlier attempt took effect.
     fn operate(&mut self, line: &str, done: &str) {
         let process = self.processes.values_mut().next().unwrap();
         eventually(|| match process.console(line) {
@@ -155,7 +155,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until all nodes vote and have the same slot and digest.
+    /// Waits until all nodes are voters and have the same slot and digest.
     fn wait_for_equal_digests(&mut self) {
         eventually(|| {
             let statuses = self.statuses();
@@ -212,8 +212,8 @@ impl Drop for Cluster {
 /// A free port, chosen by the kernel.
 struct Port {
     address: String,
-    /// Bound but not listening. Linux lets the node bind the port too, and gives it to no other socket while
-    /// the node is down.
+    /// A socket that is bound but not listening. Linux still lets the node bind the port, but does not assign
+    /// it to any other socket while the node is down.
     _reservation: Option<TcpSocket>,
 }
 
@@ -270,7 +270,7 @@ fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
     assert_eq!(sqlite(&backup, "SELECT count(*) FROM orders"), "1");
     assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
 
-    // A second bootstrap, and a backup put in the place of a node's database, would both fork the service.
+    // Bootstrapping again, or replacing a node's database with a backup, would fork the service's history.
     let (directory, address) = (cluster.path(1), cluster.ports[&1].address.clone());
     let start = |mode| orders(&[mode, "1", &address, directory.to_str().unwrap()]).unwrap_err();
     assert!(start("bootstrap").contains("already"));
@@ -286,7 +286,7 @@ fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Pause,
-    /// `kill -9`, the loss of these files, and a restart.
+    /// Kills a node with `kill -9`, deletes these files, and restarts it.
     Kill(&'static [&'static str]),
     KillAll,
     Replace,

@@ -1,4 +1,5 @@
-//! Both on-disk machines on real files in the simulator. `PAXOS_SEEDS` sets the number of runs.
+//! Runs both on-disk state machines (SQLite and LevelDB) in the simulator, on real files. `PAXOS_SEEDS` sets
+//! the number of runs.
 
 use std::path::Path;
 
@@ -26,7 +27,7 @@ struct OnFiles<M> {
 impl<M: StateMachine> Workload for OnFiles<M> {
     type Machine = M;
 
-    /// Needed only to explain a failure, whose files are worth keeping.
+    /// Called only to diagnose a failure, so the directory is kept for inspection.
     fn machine(&self) -> M {
         (self.open)(&tempfile::tempdir().unwrap().keep())
     }

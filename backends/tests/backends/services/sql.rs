@@ -75,7 +75,7 @@ pub(super) fn command(steps: impl Into<Vec<Step>>) -> Bytes {
     encode_command(&steps.into()).unwrap()
 }
 
-/// Spelled out, because logs keep this encoding.
+/// Encodes a migration independently of the adapter. Logs store this encoding, so it must not change.
 pub(super) fn migration(version: u32, script: &str) -> Bytes {
     [b"\xffmigrate", &version.to_be_bytes()[..], script.as_bytes()].concat().into()
 }
@@ -117,7 +117,7 @@ impl Replica {
         self.directory.path().join(name)
     }
 
-    /// Applies one run, with a slot for each payload.
+    /// Applies the payloads in one `apply` call, each at its own slot.
     fn try_apply(&mut self, payloads: &[Bytes]) -> Result<Vec<Bytes>, MachineError> {
         let command = |(slot, payload): (u64, &Bytes)| ApplyCommand {
             slot: Slot(slot),
@@ -312,7 +312,7 @@ fn virtual_tables_work_and_their_digest_does_not_depend_on_batching() {
     let commands: Vec<_> = (0..20).map(step).collect();
     let (mut together, mut apart) = (Replica::new(schema), Replica::new(schema));
     assert_eq!(together.batch(&commands), vec![Ok(String::new()); 20]);
-    // A fresh connection loads the modules inside a command.
+    // Reopen the database, so that a fresh connection must load the virtual table modules inside a command.
     let path = apart.path("db");
     drop(apart.machine);
     apart.machine = sql::open(path, Options::default()).unwrap().0;

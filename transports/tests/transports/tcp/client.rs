@@ -25,7 +25,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 const GROUP: GroupId = GroupId(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Counts commands. Commands and queries give the length of the padding in their response.
+/// Counts commands. Each command or query is a number: how many bytes of padding its response must have.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter(u64);
 
@@ -132,7 +132,8 @@ async fn until(condition: impl Fn() -> bool) {
     timeout(TIMEOUT, wait).await.unwrap();
 }
 
-/// Waits longer each time, because on a busy machine the deadline may pass before the node responds.
+/// Asserts that connecting fails with `expected`. Retries with longer deadlines, because on a busy machine
+/// the deadline may pass before the node responds.
 async fn assert_refused(mut config: ClientConfig, expected: &str) {
     let mut error = String::new();
     for millis in [100, 1_000, 10_000] {
@@ -323,7 +324,8 @@ mod tls {
     #[tokio::test]
     async fn a_client_certificate_is_not_accepted_from_a_peer() {
         let (nodes, clients) = (authority(), authority());
-        // A shared CA with a name for the nodes, and a peer CA file that also lists the clients' CA.
+        // Two setups: nodes and clients share a CA and only node certificates have the required name, or
+        // clients have their own CA, which the CA file for peers also lists.
         for (issuer, name, expected) in
             [(&nodes, Some("127.0.0.1".to_owned()), "is not for"), (&clients, None, "client certificate")]
         {

@@ -9,7 +9,7 @@ impl Node {
         self.tcp.set_peers(&members.iter().map(peer).collect::<Vec<Peer>>());
     }
 
-    /// The nodes that it reports as duplicated.
+    /// The nodes that this node reports as duplicated.
     fn doubles(&self) -> Vec<u64> {
         self.tcp.doubles().iter().map(|duplicate| duplicate.node.0).collect()
     }

@@ -125,7 +125,7 @@ async fn a_cluster_migrates_to_tls_node_by_node() {
     let plain = Security::default();
     let (mut one, mut two) = (start(1, &plain).await, start(2, &plain).await);
     connected(&mut one, &mut two).await;
-    // Two lanes, two directions, two ends.
+    // Each node dials the other on two lanes, and both ends of these four connections are counted.
     until(|| plain.plaintext_connections() == 8).await;
     drop((one, two));
 
