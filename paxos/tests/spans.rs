@@ -1,5 +1,5 @@
-//! The `tracing` spans of a command. This is a separate binary, because a subscriber that is installed while
-//! another test first reaches a span can miss that span permanently.
+//! The `tracing` spans of a command. This is a separate binary because, if another test reaches a span for
+//! the first time while the subscriber is being installed, the subscriber can miss that span permanently.
 
 use std::{
     collections::BTreeMap,

@@ -158,7 +158,7 @@ fn a_command_costs_few_allocations() {
     }
 }
 
-/// Small reads come first, to check that the server does not keep assuming small replies.
+/// The test first reads small values, to check that the server does not keep assuming that replies are small.
 #[test]
 fn many_large_replies_are_never_in_memory_at_once() {
     const VALUE_BYTES: usize = 4 << 20;

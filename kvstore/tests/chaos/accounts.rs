@@ -19,8 +19,8 @@ const MOVERS: usize = 3;
 const LOCKERS: usize = 3;
 /// The lock's TTL. Its holder relies on all of it, counted from when it sent the command.
 const LOCK_MILLIS: u64 = 400;
-/// How much earlier the lock may expire when a system clock is wrong: that node learns the time only from its
-/// peers.
+/// How much earlier the lock may expire when a node's system clock is wrong, because that node then learns
+/// the time only from its peers.
 const WRONG_CLOCK_MARGIN: Duration = Duration::from_millis(150);
 const PATIENCE: Duration = Duration::from_secs(3);
 
@@ -97,7 +97,7 @@ impl Users {
             task.await.expect("users do not panic");
         }
         let until = Instant::now() + Duration::from_secs(30);
-        // Some nodes may have left the cluster.
+        // Try the nodes in turn, because some may have left the cluster.
         let mut nodes = self.nodes.iter().cycle();
         let last = loop {
             let node = nodes.next().expect("there are nodes");

@@ -1,5 +1,5 @@
-//! The network between the nodes: one proxy per direction and pair, which can stall, delay, throttle or cut
-//! traffic.
+//! The network between the nodes. Each pair of nodes has one proxy per direction, which can stall, delay,
+//! throttle or cut traffic.
 //!
 //! A node sends frames only over connections that it dials, so a fault on one link affects one direction.
 

@@ -34,7 +34,7 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// The runtime's threads must outlive the nodes, because a node exits with the thread that spawned it.
+/// The runtime's threads must outlive the nodes, because a node exits when the thread that spawned it ends.
 fn block_on(scenario: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(scenario);

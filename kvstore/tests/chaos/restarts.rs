@@ -16,7 +16,7 @@ async fn restart_all(run: &mut Run, rounds: u64) -> Result<(), String> {
         sleep(Duration::from_secs(1)).await;
         run.nemesis.note(&format!("all nodes are killed, and {first} starts first"));
         run.nodes.ids().for_each(|node| run.nodes.kill(node));
-        // With these timeouts it rejects a command after 1.4 s.
+        // With these timeouts, the node rejects a command after 1.4 s.
         run.nodes.start_node_with(first, &["--election-timeout", "200ms", "--heartbeat-interval", "40ms"]);
         sleep(Duration::from_millis(1_600)).await;
         run.nodes.heal();

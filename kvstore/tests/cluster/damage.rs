@@ -144,7 +144,8 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     until_the_replicas_agree(&cluster);
     let leader = cluster.leader();
     let (victim, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // LevelDB cannot read its own log file past a corruption. Reopening converts that file to a table.
+    // LevelDB cannot read its own log file past a corruption, so restart the node first: reopening converts
+    // that file to a table.
     cluster.kill(victim);
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);

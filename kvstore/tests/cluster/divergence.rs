@@ -69,8 +69,8 @@ fn applied(status: &Value) -> Vec<Value> {
     groups.map(|group| group["hash"].clone()).collect()
 }
 
-/// Waits until nodes 1 and 3 report the same log hashes. Both may still advance, because recording a disk ID
-/// changes the membership.
+/// Waits until nodes 1 and 3 report the same log hashes. Their logs may still grow, because recording a disk
+/// ID is a membership change.
 fn until_both_have_applied_the_same(cluster: &Cluster) {
     until(cluster, 3, "n3 has applied what n1 has", |status| {
         let first = cluster.status(1);

@@ -243,7 +243,8 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
         std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
         cluster.start_node(node);
     }
-    // They are indistinguishable from two nodes that start for the first time, so they serve.
+    // The two wiped nodes are indistinguishable from nodes that start for the first time, so they bootstrap a
+    // new cluster and accept writes.
     write(&cluster, 1, "after");
     for node in [1, 2] {
         eventually("the node warns about possible data loss", || {
@@ -256,7 +257,8 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
         });
     }
     records_disks(&cluster, 1, 2);
-    // They use their newest cluster version, although the third node cannot report which one it supports.
+    // The two nodes use the newest cluster version that they support, although the third node is down and
+    // cannot report its own.
     eventually("a command of a later cluster version works", || {
         redis::cmd("LPUSH").arg("list").arg(1).exec(&mut cluster.client(1)?)
     });

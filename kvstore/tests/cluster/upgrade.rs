@@ -241,7 +241,7 @@ fn upgraded_under_load(storage: &str) {
             cluster.refuses(asked, &getdel("key1"), "older version");
         }
         cluster.refuses(3, &getdel("key1"), "unknown command");
-        // The old node does not support Pub/Sub, and must not see it as malformed frames.
+        // The old node does not support Pub/Sub, and must not count published messages as malformed frames.
         assert_eq!(cluster.ask::<i64>(node, cmd("PUBLISH").arg("news").arg("x")), 0);
         assert_eq!(cluster.misunderstood(3), "", "the old node understands all frames");
     }
@@ -268,7 +268,7 @@ fn upgraded_under_load(storage: &str) {
             let log = cluster.log(node);
             match cluster.status(node) {
                 Ok(status) if halted(&status) => Ok(()),
-                // It fails to start if its own snapshot has the newer version.
+                // The node fails to start if its own snapshot has the newer version.
                 Err(_) if log.contains("not a snapshot of this store, or one of another version") => Ok(()),
                 other => Err(format!("{other:?}\n{log}")),
             }

@@ -364,7 +364,7 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
 #[test]
 fn concurrent_backups_are_limited() {
     let cluster = Cluster::start(1, &[]);
-    // Store more than a backup buffers for a client that does not read.
+    // Store more data than a backup can buffer, so that it stays in progress while its client does not read.
     for key in 0..5 {
         redis::cmd("SET").arg(key).arg(vec![0_u8; 1 << 20]).exec(&mut cluster.connect(1)).expect("a write");
     }

@@ -19,7 +19,7 @@ fn base_port() -> u16 {
             .iter()
             .all(|offset| std::net::TcpListener::bind(("127.0.0.1", base + offset)).is_ok())
     };
-    // Reserve three at a time, so that the range of another test starts after them.
+    // Reserve three ports at a time, so that another test's range cannot overlap this one.
     (0..100)
         .map(|_| free_ports(3))
         .filter(|ports| ports[2] == ports[0] + 2)

@@ -148,7 +148,8 @@ fn keys_are_imported_from_redis_and_skipped_items_are_listed() {
     check(kvstore(&cluster, &["import", &file]));
     flush(&cluster);
 
-    // Redis 5 sends keepalives while it writes the snapshot, then its length, and later commands after it.
+    // Mimic Redis 5, which sends keepalives while it writes the snapshot, then the snapshot's length and
+    // contents, then any later commands.
     let listener = TcpListener::bind("127.0.0.1:0").expect("an address");
     let url = format!("redis://:secret@{}", listener.local_addr().expect("an address"));
     let snapshot =

@@ -164,7 +164,7 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     };
     assert_eq!(told(), "READY=1");
     wait_for("STATUS=waiting for a majority");
-    // The signal of the unit's `ExecReload`, which must not stop the node.
+    // The unit's `ExecReload` sends `SIGHUP`, which must not stop the node.
     assert!(include_str!("../../packaging/kvstore.service").contains("ExecReload=/bin/kill -HUP $MAINPID"));
     signal(node.id(), "-HUP");
     cluster.start_node(2);

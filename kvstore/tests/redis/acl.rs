@@ -27,7 +27,7 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
     ask(&mut admin, "ACL SETUSER app on >s3cret ~app:* +@all -@dangerous -@admin").unwrap();
     ask(&mut admin, "SET other 1").unwrap();
 
-    // The user reaches the other nodes asynchronously.
+    // The new ACL user reaches the other nodes asynchronously.
     let mut app = eventually("the user is known", || client(&cluster, 3, "app:s3cret@"));
     ask(&mut app, "SET app:1 x").unwrap();
     for (line, expected) in [

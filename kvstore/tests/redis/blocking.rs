@@ -290,7 +290,7 @@ fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
     assert!(waiting.join().unwrap().is_err());
 }
 
-/// Otherwise the client would stay blocked while clients of other nodes get the elements.
+/// Without the error, the client would stay blocked while clients of other nodes get the elements.
 #[test]
 fn blocking_on_a_partitioned_node_returns_an_error() {
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--quorum-loss-timeout", "0"]);

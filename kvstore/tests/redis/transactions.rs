@@ -136,7 +136,7 @@ fn unwatch_releases_the_watch_limit() {
     }
 }
 
-/// Sends `first` to a node that cannot serve it, and `later` once it can. Returns the reply to `first`.
+/// Sends `first` while the node cannot serve requests, and `later` once it can. Returns the reply to `first`.
 fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) -> String {
     let mut stream = eventually("the node listens", || TcpStream::connect(("127.0.0.1", cluster.resp[0])));
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();

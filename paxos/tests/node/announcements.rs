@@ -1,4 +1,4 @@
-//! A node's announcement reaches its peers and lasts as long as its incarnation.
+//! A node's announcement reaches its peers and lasts as long as the node's incarnation.
 
 use std::time::Duration;
 

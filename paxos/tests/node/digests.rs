@@ -35,7 +35,7 @@ impl<const STABLE: bool> TypedStateMachine for Shop<STABLE> {
         self.stock
     }
 
-    // Covers both threads on which the state can be captured for a digest.
+    // `may_block` selects the thread that captures the state for a digest. Varying it tests both cases.
     fn may_block(&self) -> bool {
         STABLE
     }

@@ -271,7 +271,7 @@ async fn a_machine_that_blocks_on_all_nodes_does_not_delay_other_groups() {
 #[tokio::test]
 async fn a_group_with_an_apply_backlog_yields_to_others_on_its_thread() {
     let mut config = config();
-    // The commands of one entry are applied without yielding.
+    // Keep entries small, because the commands of one entry are applied without yielding.
     config.replica.max_batch_commands = 64;
     let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
     let busy = node.add_group(GROUP, members([1]), List::default()).await.unwrap();

@@ -11,7 +11,7 @@ use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachi
 
 use crate::doubles::Gate;
 
-/// Ends a test that cannot open the gate because the waiting machine blocks it.
+/// The longest wait at the gate. It turns a deadlock into a failure if the machine blocks the test's thread.
 const MAX_WAIT: Duration = Duration::from_secs(20);
 
 /// Records all commands in order and replies with each one's position. The commands `fail`, `panic`, `block`
@@ -21,7 +21,7 @@ const MAX_WAIT: Duration = Duration::from_secs(20);
 pub(crate) struct List {
     applied: Slot,
     pub(crate) commands: Vec<Bytes>,
-    /// The thread of the last run.
+    /// The thread on which `apply` was last called.
     pub(crate) applied_on: Option<ThreadId>,
     gate: Arc<Gate>,
 }

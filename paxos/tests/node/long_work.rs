@@ -1,5 +1,5 @@
-//! Long commands, runs and queries of a machine that does not declare `may_block`, on current-thread runtimes
-//! and the real clock.
+//! Slow commands, `apply` calls and queries on a machine that does not declare `may_block`. These tests use
+//! current-thread runtimes and the real clock.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -35,7 +35,7 @@ fn threaded() -> Config {
     Config { storage_thread: true, ..config() }
 }
 
-/// A node with two groups, on a thread and a runtime of its own like a separate process.
+/// A node with two groups. Like a separate process, it has its own thread and runtime.
 struct Process {
     group: Group,
     other: Group,
@@ -111,7 +111,7 @@ async fn until_first_node_is_replaced(group: &Group) {
 async fn an_undeclared_long_command_causes_no_election() {
     let mut processes = processes(ELECTION_TIMEOUT).await;
     let before = ballots(&processes).await;
-    // A quiesced group relies on the node's beats, and an active one on its own heartbeats.
+    // Test both kinds of group: a quiesced one relies on node heartbeats, and an active one on its own.
     while !processes[0].other.status().await.replica.resting {
         sleep(Duration::from_millis(10)).await;
     }
@@ -163,7 +163,7 @@ async fn on_one_thread() -> (Node, Group, Arc<Gate>) {
     (node, group, gate)
 }
 
-/// Uses the node while the machine waits at the gate, and then opens it.
+/// Checks that the node responds while the machine waits at the gate, then opens the gate.
 async fn assert_responsive(node: &Node, gate: &Gate) {
     gate.until_blocked().await;
     assert_eq!(node.group(OTHER).unwrap().propose(text("a")).await.unwrap(), "1");

@@ -95,7 +95,7 @@ async fn without_a_quorum_every_request_ends_at_its_deadline() {
     assert_eq!(sent.await, Err(ProposeError::Unknown), "the leader had begun to replicate it");
     assert_eq!(read.await, Err(ReadError::Expired));
 
-    // The node has stepped down by now, so new proposals never leave it.
+    // The leader has stepped down by now, so new proposals are never sent to another node.
     let kept = group.propose_within(text("kept"), Duration::from_secs(1)).await;
     assert_eq!(kept, Err(ProposeError::Expired));
     let batch = group.propose_all(vec![text("a"), text("b")], Some(Duration::from_secs(1))).await;

@@ -1,4 +1,5 @@
-//! A router in a cluster: a command for an unknown machine never blocks the group (regression W6).
+//! A router in a cluster: a command for an unknown machine never blocks the group (bug W6 in
+//! `protocol/scenarios/regressions.rs`).
 
 use std::io;
 
@@ -71,7 +72,7 @@ async fn commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group()
         nodes.push(node);
     }
     for (group, routes) in groups.iter().zip(&routes) {
-        // Bypass the routed handle, to propose what a node of another version might.
+        // Bypass the routed handle, to propose commands that a node running another version might send.
         for bytes in [&[9_u8, 1][..], &[0xff; 12], &[]] {
             let answer = group.propose(Bytes::copy_from_slice(bytes)).await.unwrap();
             assert!(routes.reply(&answer).is_err());

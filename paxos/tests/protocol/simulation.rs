@@ -7,7 +7,8 @@ mod typed_services;
 
 use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};
 
-/// An unoptimized build runs a fifth of `default`; `.ci/planted` runs all of them with optimizations.
+/// The number of seeds to run. An unoptimized build runs a fifth of `default`; `.ci/planted` runs all of them
+/// with optimizations.
 fn seeds(default: u64) -> u64 {
     let default = if cfg!(debug_assertions) { default / 5 } else { default };
     std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
@@ -245,7 +246,8 @@ mod checkers {
         }
     }
 
-    /// With a single replica there is nothing to compare, so only the auditor can detect this.
+    /// With a single replica there is no peer to compare with, so only the workload's `Auditor` can detect
+    /// this.
     #[test]
     fn sessions_missing_from_snapshots_are_detected() {
         let options = Options { nodes: Some(1), ..Options::default() };

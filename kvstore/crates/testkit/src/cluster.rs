@@ -16,7 +16,7 @@ pub struct Cluster {
     pub peers: Vec<u16>,
     pub resp: Vec<u16>,
     pub http: Vec<u16>,
-    /// The nodes that bootstrapped the cluster, with their addresses at that time; the others joined later.
+    /// The nodes that bootstrapped the cluster, with their addresses at that time. Other nodes joined later.
     initial_members: Vec<String>,
     nodes: Vec<Option<Child>>,
 }

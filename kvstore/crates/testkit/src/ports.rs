@@ -5,8 +5,8 @@ use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-/// Unused ports below the ephemeral range: an outgoing connection could otherwise take a node's port before
-/// the node starts, or while it is down.
+/// Returns unused ports below the ephemeral range. Within that range, an outgoing connection could take a
+/// node's port before the node starts, or while it is down.
 pub fn free_ports(count: usize) -> Vec<u16> {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 22_000;

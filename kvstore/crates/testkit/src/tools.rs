@@ -1,4 +1,4 @@
-//! External tools that tests need. A missing one skips the test visibly, and fails it in CI.
+//! External tools that tests need. If a tool is missing, the test is reported as skipped, or fails in CI.
 
 use std::{env, fmt::Display, io::Write, path::Path};
 

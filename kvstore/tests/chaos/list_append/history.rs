@@ -28,7 +28,7 @@ impl Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// With the time of the reply.
+    /// Holds the time at which the reply arrived.
     Committed(Instant),
     Aborted,
     Unknown,
@@ -60,8 +60,7 @@ impl Transaction {
         })
     }
 
-    /// Whether each read contains exactly those of the transaction's own appends that precede it, in their
-    /// order.
+    /// Whether each read sees the transaction's own earlier appends, in order, and none of its later ones.
     fn reads_its_own_writes(&self) -> bool {
         let own: BTreeSet<_> = self.appends().collect();
         let mut appended: BTreeMap<Key, Vec<u64>> = BTreeMap::new();
@@ -156,8 +155,8 @@ fn writers(
     }
 }
 
-/// Orders transactions by real time with a linear number of edges: nodes from `history.len()` on are the
-/// completions, chained in their order.
+/// The edges that order transactions by real time. To keep their number linear, each completion gets its own
+/// graph node, numbered from `history.len()`, and these nodes are chained in time order.
 fn real_time_edges(history: &[Transaction]) -> Vec<(usize, usize)> {
     let completions = history.iter().enumerate().filter_map(|(index, each)| Some((each.completed()?, index)));
     let mut completions: Vec<(Instant, usize)> = completions.collect();

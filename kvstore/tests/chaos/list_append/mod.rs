@@ -30,13 +30,13 @@ use crate::{
 };
 
 const CLIENTS: u64 = 8;
-/// Lists in use at any time. They are replaced every second, which keeps them short.
+/// The number of lists in use at any time. They are replaced every second, which keeps them short.
 const KEYS_AT_ONCE: Key = 3;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest delay between a connection's first `MULTI` and the commands after it.
 const MAX_DELAY_MILLIS: u64 = 3_500;
 
-/// Reads `KEYS[i]` if `ARGV[i]` is empty, and otherwise appends to it.
+/// Reads the list `KEYS[i]` if `ARGV[i]` is empty, and otherwise appends `ARGV[i]` to the list.
 const SCRIPT: &str = "local replies = {} for i, key in ipairs(KEYS) do if ARGV[i] == '' then \
     replies[i] = redis.call('LRANGE', key, 0, -1) else replies[i] = redis.call('RPUSH', key, ARGV[i]) end end \
     return replies";
@@ -48,8 +48,8 @@ enum Form {
     Script,
 }
 
-/// Half of the lists are in database 1. The others need no `SELECT`, whose failure would mask that of
-/// `MULTI`.
+/// Half of the lists are in database 1. The others are in database 0 and need no `SELECT`, because a failed
+/// `SELECT` would mask a failed `MULTI`.
 fn database_of(key: Key) -> u64 {
     key % 2
 }
@@ -122,8 +122,8 @@ struct Worker {
     random: Rng,
     started: Instant,
     database: u64,
-    /// Whether it pauses within the first transaction of each connection, so that a starting node may become
-    /// ready meanwhile.
+    /// Whether the worker pauses within the first transaction of each connection, so that a starting node may
+    /// become ready during the pause.
     is_slow: bool,
     next_value: u64,
     history: Vec<Transaction>,

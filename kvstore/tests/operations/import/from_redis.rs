@@ -182,8 +182,8 @@ fn all_shards_of_a_cluster_are_imported_and_missing_slots_are_named() {
     check(&cluster, &seed, 1, "missing: slots 10000-16383, which no node", &remaining);
 }
 
-/// A server whose AOF has `EVERY_TYPE` in the base file and `CHANGES` in the incremental file, and the
-/// contents of the base file.
+/// Returns a server and the contents of its AOF base file. The base file has `EVERY_TYPE`, and the
+/// incremental file has `CHANGES`.
 fn redis_with_aof(config: &str) -> (Redis, Contents) {
     let redis =
         Redis::start(&format!("appendonly yes\nappendfsync always\nenable-debug-command local\n{config}"));
@@ -192,7 +192,8 @@ fn redis_with_aof(config: &str) -> (Redis, Contents) {
     redis.wait_for(&["INFO", "persistence"], "aof_rewrite_in_progress:0");
     let base = redis.contents();
     redis.run(CHANGES);
-    // The reference is Redis' own replay: version 7.0 does not log a consumer group's `entries-read`.
+    // Compare with Redis' own replay of the AOF, because Redis 7.0 does not log a consumer group's
+    // `entries-read`.
     redis.run("DEBUG LOADAOF");
     (redis, base)
 }

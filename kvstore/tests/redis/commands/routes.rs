@@ -90,7 +90,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     for (first, last, port) in ranges {
         assert_eq!(first, next, "the ranges have no gaps");
         next = last + 1;
-        // Any node other than the group's leader would redirect.
+        // The listed node must be the group's leader, since any other node would redirect this write.
         let key = (0..100_000)
             .map(|number| format!("key{number}"))
             .find(|key| (first..=last).contains(&kvstore::engine::hash_slot(key.as_bytes())))

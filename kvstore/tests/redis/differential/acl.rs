@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use kvstore_testkit::wire::{Client, Command, Reply, command};
 
-/// Calls with options or key counts, which repeating one argument cannot produce. `r`, `w`, `rw` and `no` are
-/// keys and channels; `K` stands for each of them in turn.
+/// Calls with options or key counts, which `shortest_calls` cannot generate. `r`, `w`, `rw` and `no` are the
+/// names of keys and channels; `K` stands for each of them in turn.
 const CALLS: &str = "set K v GET, bitfield K GET u8 0, bitfield K OVERFLOW SAT SET u8 0 1, sort K STORE K, \
     sort K BY w* GET x*, georadius K 0 0 1 km STORE K, georadiusbymember K m 1 km STOREDIST K, eval s 2 K K, \
     evalsha s 1 K, eval_ro s 2 K K, evalsha_ro s 1 K, xread COUNT 1 STREAMS K K 0 0, \
@@ -23,7 +23,7 @@ const USERS: &[&str] = &[
     "+select|0 +@stream -@write ~*",
 ];
 
-/// Redis 7.0 differs from 7.4 for these: their categories or their arity changed.
+/// Commands whose categories or arity changed between Redis 7.0 and 7.4.
 const CHANGED_SINCE_7_0: [&str; 4] = ["command|getkeys", "command|getkeysandflags", "wait", "waitaof"];
 
 fn text(reply: &Reply) -> String {
@@ -93,8 +93,8 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
         if has_movable_keys && !name.starts_with("sort") {
             assert!(calls.iter().any(|call| call.starts_with(&format!("{name} "))), "add {name} to CALLS");
         } else if name == "pfmerge" {
-            // Redis checks no key of `PFMERGE` without a source key, which is a bug. `CALLS` has the other
-            // form.
+            // If `PFMERGE` has no source key, Redis checks no key at all, which is a bug. `CALLS` covers the
+            // form with a source key.
         } else if is_7_4 || !CHANGED_SINCE_7_0.contains(&name.as_str()) {
             calls.extend(shortest_calls(name, entry));
         }

@@ -85,8 +85,8 @@ struct Comparison {
     is_recent: bool,
     /// The commands queued since `MULTI`.
     queued: Vec<Command>,
-    /// Whether a missing key is watched. Unlike Redis, `kvstore` sees no change if that key is created and
-    /// deleted again.
+    /// Whether a nonexistent key is being watched. Unlike Redis, `kvstore` sees no change if that key is
+    /// created and then deleted.
     watches_missing: bool,
     found: Differences,
 }

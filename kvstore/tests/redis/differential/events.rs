@@ -59,10 +59,10 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
             events.retain(|event| is_recent || !event.contains("consumer "));
             events
         });
-        // Replies are compared elsewhere.
+        // Compare events only if the replies match. Another test reports replies that differ.
         let are_in_step = same::are(&sent, &[], &their_reply, &our_reply);
-        // A write that overflows may still create or extend the string, but Redis sends no `setbit` event for
-        // it.
+        // A `BITFIELD` write that overflows may still create or extend the string, but Redis sends no
+        // `setbit` event for it.
         let has_overflowed =
             sent[0].eq_ignore_ascii_case(b"BITFIELD") && our_reply.items.iter().any(Reply::is_null);
         if are_in_step && !has_overflowed && theirs != ours {

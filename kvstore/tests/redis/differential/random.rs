@@ -267,7 +267,7 @@ impl Random {
             "millis" => self.time(1_000, 0),
             "moment" => self.time(1, now()),
             "moment-ms" => self.time(1_000, now()),
-            // Streams use separate keys, or nearly every command would fail with `WRONGTYPE`.
+            // Streams use separate keys, because otherwise nearly every command would fail with `WRONGTYPE`.
             "stream" => self.pick(&["s1", "s2", "s3"]).into(),
             // Streams on which `XDEL` is never called.
             "whole" => self.pick(&["w1", "w2"]).into(),

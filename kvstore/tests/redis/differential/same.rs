@@ -21,7 +21,7 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
     let subcommand = command.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let are_both = |error: &[u8]| [theirs, ours].iter().all(|reply| reply.line.starts_with(error));
     match &name[..] {
-        // The help texts are this project's own.
+        // `kvstore` has its own help texts.
         b"XGROUP" | b"XINFO" | b"OBJECT" if subcommand == b"HELP" && kinds == (b'*', b'*') => true,
         // `kvstore` gives a script the same error for an unknown subcommand as it gives a client.
         b"XGROUP" | b"XINFO" if are_errors && theirs.line.ends_with(b" from script\r\n") => true,
@@ -39,11 +39,11 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         b"KEYS" | b"HGETALL" | b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SDIFF" | b"SINTER" | b"SUNION" => {
             sorted(theirs) == sorted(ours)
         }
-        // Before Redis 7.4, a cursor ended at a zero byte and could be negative.
+        // Before 7.4, Redis parsed a cursor only up to a zero byte, and accepted negative cursors.
         b"HSCAN" | b"SSCAN" | b"ZSCAN" if ours.line == b"-ERR invalid cursor\r\n" => {
             command.get(2).is_some_and(|cursor| cursor.contains(&0) || cursor.starts_with(b"-"))
         }
-        // It could also be empty, which `kvstore` still accepts.
+        // Before 7.4, Redis also accepted an empty cursor, as `kvstore` still does.
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" if theirs.line == b"-ERR invalid cursor\r\n" => {
             command.get(if name == b"SCAN" { 1 } else { 2 }).is_some_and(Vec::is_empty)
         }
@@ -130,8 +130,8 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         }
         // Redis needs more memory for `LCS`.
         b"LCS" => theirs.line.starts_with(b"-ERR Insufficient memory"),
-        // Before Redis 7.2, these checked the key first, and validated the other arguments only if it
-        // existed.
+        // Before Redis 7.2, these commands checked the key first, and validated the other arguments only if
+        // the key existed.
         b"BITCOUNT" | b"BITPOS" => {
             kinds == (b':', b'-')
                 || are_errors && [theirs, ours].iter().any(|reply| reply.line.starts_with(b"-WRONGTYPE"))
@@ -147,7 +147,7 @@ pub(crate) fn must_differ(command: &Command, queued: &[Command], theirs: &Reply,
             .iter()
             .zip(theirs.items.iter().zip(&ours.items))
             .any(|(command, (theirs, ours))| must_differ(command, &[], theirs, ours)),
-        // `kvstore` treats numbers from 2^128 on as infinite.
+        // `kvstore` treats numbers of 2^128 or more as infinite.
         b"INCRBYFLOAT" | b"HINCRBYFLOAT" => theirs.text.len() > 38 && ours.is_error(),
         // After one score has overflowed, Redis rejects all later ones.
         b"SORT" | b"SORT_RO" => theirs.line.starts_with(b"-ERR One or more scores") && !ours.is_error(),

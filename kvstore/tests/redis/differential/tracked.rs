@@ -9,8 +9,8 @@ use super::{commands, random::Random};
 /// The `DUMP` payload and expiry time of each key.
 type Contents = BTreeMap<Vec<u8>, [Vec<u8>; 2]>;
 
-/// A marker key written after each command. When its invalidation arrives, those of the command have been
-/// delivered.
+/// A marker key written after each command. When the marker's invalidation arrives, all invalidations caused
+/// by the command have been delivered.
 const END: &[u8] = b"the end";
 
 /// As in Redis, reading and acknowledging entries does not count as a change to a stream.

@@ -36,7 +36,7 @@ fn monitor_output_matches_redis() {
     };
     let theirs = shown(&|| Client::of_redis(redis.connect()));
     let ours = shown(&|| Client::of_node(cluster.resp[0]));
-    // Redis redacts only passwords, so skip the redacted lines.
+    // `kvstore` redacts more than Redis, which redacts only passwords, so skip the redacted lines.
     let without_secrets = |shown: Vec<String>| -> Vec<String> {
         shown.into_iter().filter(|line| !line.contains("(redacted)")).collect()
     };

@@ -166,7 +166,8 @@ fn a_write_on_one_node_invalidates_caches_on_the_others() {
 fn noloop_suppresses_invalidations_for_own_writes() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
-    // `HSET` waits for cluster version 2. The first release did not record which client sent a command.
+    // `NOLOOP` needs cluster version 2, because the first release did not record which client sent a command.
+    // `HSET` waits for that version.
     writer.say("HSET hash field 1");
     for tracking in [" NOLOOP", " BCAST NOLOOP"] {
         let mut reader = Caching::connect(cluster.resp[0], tracking);

@@ -120,8 +120,8 @@ fn commands(text: &str) -> Vec<String> {
     commands
 }
 
-/// Rewords the ACL errors of Redis 7.0 for bob's `script`, whose first quoted word is the command that it
-/// calls.
+/// Converts ACL errors from the wording of Redis 7.0 to that of 7.4. `script` was run by the user `bob`, and
+/// its first quoted word is the command that it calls.
 fn with_acl_errors_of_7_4(reply: &str, script: &str) -> String {
     let called = script.split('\'').nth(1).unwrap_or_default();
     let command = format!("User bob has no permissions to run the '{called}' command");

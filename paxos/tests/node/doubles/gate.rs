@@ -1,11 +1,11 @@
-//! A gate at which a test holds another thread.
+//! A gate that lets a test block another thread.
 
 use std::{
     sync::{Condvar, Mutex},
     time::{Duration, Instant},
 };
 
-/// Blocks callers of `pass` until it is opened.
+/// Blocks callers of `pass` until the gate is opened.
 #[derive(Default)]
 pub(crate) struct Gate(Mutex<(bool, u32)>, Condvar);
 

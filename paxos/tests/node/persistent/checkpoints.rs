@@ -1,4 +1,4 @@
-//! Trimming behind checkpoints, and full snapshots on demand.
+//! Trimming the log up to a checkpoint, and taking full snapshots on demand.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::{
     doubles::{Disk, Network, Snapshots},
 };
 
-/// 300 rows, which take over ten seconds to send. Node 3 is down, and the others have trimmed what it lacks.
+/// A cluster with 300 rows, which take over ten seconds to send. Node 3 is down, and the other nodes have
+/// trimmed the entries that it lacks.
 async fn throttled_with_node_3_behind() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.config.max_snapshot_bytes_per_second = 200;

@@ -18,7 +18,7 @@ use crate::{
     doubles::{Disk, Network},
 };
 
-/// What outlives a node's process.
+/// The state that outlives a node's process.
 #[derive(Clone)]
 struct Host {
     disk: Disk,
@@ -112,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// Every running node reads exactly these rows, once it has caught up.
+    /// Asserts that every running node reads exactly these rows, once it has caught up.
     async fn assert_rows(&self, expected: Range<u32>) {
         for node in self.nodes.keys() {
             assert_eq!(

@@ -1,4 +1,5 @@
-//! Databases that do not match their log: rejected if they are foreign, repaired if they are the group's.
+//! Databases that do not match their log. A foreign database is rejected, and one that belongs to the group
+//! is repaired.
 
 use std::time::Duration;
 
@@ -193,7 +194,8 @@ async fn a_distrusted_database_is_compared_only_after_a_snapshot_has_replaced_it
     fail_snapshots(&cluster, false);
     eventually(async || group.digest_comparison().borrow().clone().filter(|it| it.equal.len() == 2)).await;
 
-    // The placeholder's digest was not stable, but the restored machine's is.
+    // While the database was distrusted, a placeholder without a stable digest stood in for it. The restored
+    // machine's digest is stable, so divergence is now detected.
     cluster.hosts[&3].database.file().contents.rows.push("diverged".into());
     cluster.write(1, 50..51).await;
     let why = eventually(async || group.halted()).await;

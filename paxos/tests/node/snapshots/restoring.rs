@@ -101,7 +101,7 @@ async fn shutdown_does_not_wait_for_a_restore() {
 async fn requests_to_a_stopping_group_complete_immediately() {
     let config = Config {
         storage_thread: true,
-        // The group does not dequeue requests that follow the stop.
+        // Keep the group from dequeuing requests that arrive after the stop request.
         max_turn_inputs: 1,
         ..eager()
     };

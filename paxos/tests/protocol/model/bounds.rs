@@ -8,8 +8,8 @@ pub(crate) struct Bounds {
     pub(crate) candidacies: [usize; 3],
     /// How many commands each of nodes 1, 2 and 3 proposes at the start.
     pub(crate) proposals: [usize; 3],
-    /// If set, node 1 requests a membership with this node as the only voter once it leads, and then proposes
-    /// a command.
+    /// If set, node 1 requests a membership change once it leads, and then proposes a command. The change
+    /// makes the given node the only voter.
     pub(crate) last_voter: Option<u64>,
     /// The total number of restarts across all nodes.
     pub(crate) restarts: usize,

@@ -10,7 +10,7 @@
 //! - time: a candidacy can start at any point;
 //! - the pre-vote, which always succeeds, as the worst case;
 //! - forwarded commands and reads;
-//! - separate writes of the commit index: a restart finds the one that was written with a promise.
+//! - separate writes of the commit index: a restart sees the index that was last stored with a promise.
 //!
 //! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
 //!
@@ -309,7 +309,7 @@ fn explore(bounds: Bounds) {
     let began = std::time::Instant::now();
     let checker = model.checker().threads(threads);
     if size() == Size::Quick {
-        // A partial search can find a violation, but need not reach the states that must be reachable.
+        // A partial search can find a violation, but may miss the states that a full search must reach.
         let checker = checker.target_state_count(QUICK_TRANSITIONS).spawn_bfs().join();
         return Exploration::safety().iter().for_each(|property| checker.assert_no_discovery(property.name));
     }
@@ -367,8 +367,8 @@ fn refusals_depose_leaders() {
     explore(small_or_large(small, large));
 }
 
-/// The new voter is in no quorum of the old voters that chose the change, so any later leader must get its
-/// promise.
+/// The new voter is not part of the old quorum that chose the change, so any later leader must get the new
+/// voter's promise.
 #[test]
 fn the_voters_change_to_a_node_outside_the_old_quorum() {
     let small = Bounds {

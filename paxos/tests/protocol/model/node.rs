@@ -361,7 +361,7 @@ impl ModelNode {
     }
 }
 
-/// The value that a vote for `entry` is for.
+/// The value recorded in a vote for `entry`.
 fn value(entry: &Entry) -> Bytes {
     entry.payload.clone()
 }

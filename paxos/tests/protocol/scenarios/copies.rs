@@ -187,7 +187,7 @@ fn all_peers_learn_of_a_membership_change_immediately() {
     }
 }
 
-/// As a result, all groups that a node leads prefer the same voters.
+/// With this order, all groups that a node leads prefer the same voters.
 #[test]
 fn the_next_nodes_after_the_leader_are_asked_first() {
     for (leader, nodes, next) in

@@ -1,5 +1,5 @@
-//! A leader confirms its leadership for a read with the fastest voters. These tests drive a single replica,
-//! because they need control over milliseconds.
+//! For a read, a leader confirms its leadership with the fastest voters. These tests drive a single replica,
+//! because they need to control time to the millisecond.
 
 use std::time::Duration;
 

@@ -162,8 +162,8 @@ fn a_member_that_first_starts_while_the_group_is_quiesced_receives_the_membershi
     assert_eq!(rig.status(4).standing, Standing::Learner);
 }
 
-/// The member restarted with an empty disk before it was reported silent. It is connected, but has no
-/// addresses to reply to.
+/// Models a member that restarted with an empty disk before it was reported silent. It is connected, but
+/// cannot reply because it does not know its peers' addresses.
 #[test]
 fn a_connected_member_that_cannot_reply_keeps_the_group_active() {
     let mut rig = watched(4);

@@ -6,8 +6,8 @@ use super::{seeds, short_runs};
 
 const MAX_SEEDS: u64 = 1_000;
 
-/// Runs seeds, which must all pass, until the faults below and the `specific` event have occurred. A crash inside
-/// a restore needs longer runs than these.
+/// Runs seeds, which must all pass, until the faults below and the `specific` event have occurred. These runs
+/// are too short to reach a crash during a restore.
 fn passes_with_database_faults(workload: &impl Workload, specific: MachineEvent) {
     let mut missing = vec![
         specific,

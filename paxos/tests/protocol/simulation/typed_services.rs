@@ -16,7 +16,8 @@ struct JobQueue {
     taken: u64,
 }
 
-/// The last byte of `Pop` and `Clear` is part of the variant's name, so altering it makes them undecodable.
+/// The last encoded byte of `Pop` and `Clear` is part of the variant's name, so altering that byte makes them
+/// undecodable.
 #[derive(Debug, Serialize, Deserialize)]
 enum JobCommand {
     Push(String),

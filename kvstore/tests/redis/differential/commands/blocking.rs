@@ -24,7 +24,7 @@ const COMMANDS: &[&str] = &[
     "XREADGROUP GROUP group consumer BLOCK 1 COUNT small STREAMS stream id",
 ];
 
-/// A blocking command with a short or invalid timeout, because no other client would unblock it.
+/// A blocking command. Its timeout is short or invalid, because no other client will unblock it.
 pub(crate) fn next(random: &mut Random) -> Command {
     let template = random.pick(COMMANDS);
     let mut command = random.whole_command(template);

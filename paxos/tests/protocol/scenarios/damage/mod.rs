@@ -139,7 +139,8 @@ fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_s
     rig.propose(1, b"chosen");
     rig.settle();
     let slot = rig.chosen();
-    // n1 knows that the slot is chosen but tells no peer. n2 has accepted it and loses the record.
+    // n1 knows that the slot is chosen but tells no peer. n2 has accepted the value and then loses its
+    // record.
     rig.pass_for_where(&[1], 150, |packet| packet.from != 1);
     rig.flush(1);
     rig.take(|_| true);

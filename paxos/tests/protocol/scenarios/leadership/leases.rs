@@ -56,7 +56,7 @@ fn an_unrenewed_lease_expires_before_its_grants_do() {
     assert!(!rig.holds_lease(1), "362 ms have passed");
 }
 
-/// Detects planted bug 15.
+/// Detects the planted bug `lease_from_arrival` (see `.ci/planted`).
 #[test]
 fn a_lease_starts_when_the_heartbeat_is_sent() {
     let mut rig = leased(3);
@@ -72,7 +72,7 @@ fn a_lease_starts_when_the_heartbeat_is_sent() {
     assert!(!rig.holds_lease(1), "the replies were delayed past the lease");
 }
 
-/// Regression W9.
+/// Guards against bug W9 in `regressions.rs`.
 #[test]
 fn a_duplicated_old_reply_does_not_renew_a_lease() {
     let mut rig = leased(3);

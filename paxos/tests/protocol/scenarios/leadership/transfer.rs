@@ -22,7 +22,7 @@ fn any_node_can_request_a_transfer() {
     assert_eq!((transferred(&rig, token), rig.leader()), (Some(Ok(2)), Some(2)));
 }
 
-/// Regression W13.
+/// Guards against bug W13 in `regressions.rs`.
 #[test]
 fn a_retired_leader_no_longer_leads() {
     let mut rig = led_by_1(3);

@@ -148,7 +148,7 @@ fn a_removed_learner_is_notified_although_it_never_runs_for_election() {
     rig.heal();
     rig.pass(3_000);
     assert_eq!(rig.status(4).standing, Standing::Removed);
-    // Restarted members may no longer know the learner's address, so it reports the address.
+    // Restarted members may no longer know the learner's address, so the learner sends it to them.
     assert!(rig.transcript().contains("departed n4"), "{}", rig.transcript());
     let asked = |rig: &Rig| rig.transcript().matches("departed n4").count();
     let before = asked(&rig);
@@ -216,8 +216,8 @@ fn a_forced_change_to_empty_nodes_succeeds() {
 
 #[test]
 fn a_leader_sends_nothing_after_a_membership_entry_that_it_adopts() {
-    // Node 1 holds entries from its first leadership in slots after a membership entry that node 2 proposed
-    // later.
+    // Node 1 still holds entries from its first period as leader. They are in slots that follow a membership
+    // entry, which node 2 proposed later.
     let mut rig = led_by(1, 3);
     rig.isolate(1);
     for command in [b"a", b"b", b"c"] {
@@ -253,8 +253,8 @@ fn only_one_of_two_changes_to_the_same_version_succeeds() {
     for node in [4, 5] {
         rig.join(node);
     }
-    // The first change is isolated with its leader. The next leader makes the second one from the same
-    // version.
+    // The leader is isolated while it proposes the first change. The next leader bases the second change on
+    // the same membership version.
     rig.isolate(1);
     let first = rig.change(1, &[add(4)], false);
     rig.settle();

@@ -12,7 +12,7 @@ fn no_takeover_is_sent_while_a_membership_change_is_undecided() {
 
 #[test]
 fn new_voters_promises_are_collected_after_a_change() {
-    // Regression W7: two of the three new voters choose a value that none of the old voters knows.
+    // Bug W7 in `regressions.rs`: two of the three new voters choose a value that no old voter knows.
     let mut rig = led_by(1, 3);
     for node in [4, 5] {
         rig.join(node);
@@ -47,9 +47,9 @@ fn new_voters_promises_are_collected_after_a_change() {
 
 #[test]
 fn an_old_leaders_later_slots_never_override_the_new_members() {
-    // Node 3 proposes for two slots under the old membership, and only learner 6 receives them. Its ballot is
-    // higher than the one at which the change was first proposed, and lower than the one at which it is
-    // chosen.
+    // Node 3 proposes values for two slots under the old membership, and only learner 6 receives them. Node
+    // 3's ballot is higher than the ballot at which the change was first proposed, and lower than the ballot
+    // at which the change is chosen.
     let mut rig = led_by(1, 5);
     for node in [6, 7, 8] {
         rig.join(node);
@@ -88,7 +88,7 @@ fn an_old_leaders_later_slots_never_override_the_new_members() {
 
 #[test]
 fn a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted() {
-    // Regression W8.
+    // Guards against bug W8 in `regressions.rs`.
     let mut rig = with_pinning(1, 3);
     rig.lose_disk(3);
     rig.crash(2);

@@ -1,4 +1,4 @@
-//! A full snapshot that a replica with checkpoints takes for a peer.
+//! A replica that normally takes only checkpoints takes a full snapshot when a peer needs one.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const CHECKPOINT: Slot = Slot(10);
 const DONOR: usize = 0;
 const FETCHER: usize = 1;
 
-/// A donor whose log is trimmed behind a checkpoint, and an empty peer. Only catch-up messages are delivered.
+/// A donor whose log is trimmed up to a checkpoint, and an empty peer. Only catch-up messages are delivered.
 struct Pair {
     replicas: [Replica; 2],
     now: Time,
