@@ -1,5 +1,5 @@
-//! The part of the API of `kvstore` 0.2.0 that has to be defined in this crate: former names of methods, and
-//! what they need. Nothing else in this crate uses it.
+//! The part of the API of `kvstore` 0.2.0 that has to be defined in this crate: former method names and their
+//! supporting code. Nothing else in this crate uses this module.
 
 #![allow(deprecated, missing_docs)]
 

@@ -86,7 +86,7 @@ mod tests {
         testing::run(store, operation, operands).trim_end().into()
     }
 
-    /// The counts are those of Redis after `PFADD k e0`, `PFADD k e1` and so on.
+    /// The expected counts are what Redis returns after `PFADD k e0`, `PFADD k e1` and so on.
     #[test]
     fn counts_are_those_of_redis() {
         const COUNTS: [(usize, u64); 9] = [

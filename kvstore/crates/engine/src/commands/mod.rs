@@ -1,4 +1,4 @@
-//! The commands, in one module per group of Redis' documentation.
+//! The commands, with one module for each command group in Redis' documentation.
 //!
 //! A handler parses its operands, uses a data type through the context, and writes its reply. Families share
 //! code through `common` and `types`, and never import each other. A new operation takes the next free opcode

@@ -1,4 +1,4 @@
-//! What nearly every handler needs.
+//! Imports that nearly every handler needs.
 
 pub(crate) use bytes::BytesMut;
 pub(crate) use kvstore_resp::{is, number, write};

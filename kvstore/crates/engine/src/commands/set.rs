@@ -189,7 +189,6 @@ fn charge_members(ctx: &Context<'_>, set: Set<'_>, price: Price, passes: usize) 
     ctx.try_charge(cost::COMPARED_BYTES.times(passes), set.bytes())
 }
 
-/// A set operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SetOperation {
     Union,

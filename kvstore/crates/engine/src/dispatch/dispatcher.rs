@@ -29,7 +29,7 @@ impl Dispatch for Dispatcher {
         if operation.is_write() && ctx.is_read_only() {
             return Err(CommandError::WriteInQuery);
         }
-        // Servers do not propose such an operation. If one did, all replicas would reject it alike.
+        // Servers never propose an operation that is too new. If one did, every replica would reject it.
         if operation.since > ctx.version() {
             return Err(CommandError::NotEnabled { required: operation.since, current: ctx.version() });
         }
@@ -45,7 +45,8 @@ impl Dispatch for Dispatcher {
 /// Applies one log entry and writes its reply to the empty buffer `reply`. Returns the cost units used.
 ///
 /// An entry that only a newer release understands is an error, which halts the replica: skipping it would
-/// diverge from the replicas that execute it. Garbage is garbage to every release, so it gets an error reply.
+/// diverge from the replicas that execute it. An entry that is malformed for every release gets an error
+/// reply instead.
 #[inline]
 pub(crate) fn apply_entry(
     store: &mut Store,

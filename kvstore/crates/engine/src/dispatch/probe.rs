@@ -1,8 +1,8 @@
 //! Support for blocking commands.
 //!
-//! Nothing blocks in the state machine: a blocking command takes what is there, or replies with a null.
-//! Transactions and scripts leave it at that. For a client, the server waits for a write to one of the keys,
-//! probes its local replica, and proposes the command only if it would find something.
+//! Nothing blocks in the state machine: a blocking command takes what is available, or replies with a null.
+//! In a transaction or script, that reply is final. For a blocked client, the server waits for a write to one
+//! of the keys, probes its local replica, and proposes the command only if it would find something.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub enum Awaited {
 pub struct Wait {
     /// `None` if it waits indefinitely. An invalid timeout is also `None`; executing the command reports it.
     pub timeout: Option<Duration>,
-    /// The argument positions of the keys that it waits for, which excludes a destination.
+    /// The argument positions of the keys that it waits for. A destination key is not included.
     pub keys: Vec<usize>,
     /// What it waits for.
     pub awaits: Awaited,
@@ -72,8 +72,8 @@ impl Wait {
     }
 }
 
-/// The argument after the last occurrence of an option of `XREAD` or `XREADGROUP`. Arguments of other options
-/// may look like that option.
+/// The value of the last occurrence of the `XREAD` or `XREADGROUP` option `name`. Skips the values of other
+/// options, which could be mistaken for `name`.
 fn stream_option<'a>(args: Args<'a>, name: &str) -> Option<&'a [u8]> {
     let (mut at, mut found) = (1, None);
     while at < args.len() && !is(args.get(at), "STREAMS") {
@@ -122,7 +122,7 @@ pub(crate) fn probe(
         let key = arguments[position];
         let elements = match (group, kind) {
             (Some((group, _)), _) => undelivered(ctx, key, group)?,
-            // A value of another type is reported by the dry run, if no other key is ready.
+            // Ignore a type error here. If no other key is ready, the dry run below reports it.
             (None, Some(Kind::List)) => ctx.list(key).map_or(0, List::len),
             (None, _) => ctx.zset(key).map_or(0, SortedSet::len),
         };

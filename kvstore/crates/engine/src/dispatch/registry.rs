@@ -58,7 +58,7 @@ pub fn by_opcode(code: Opcode) -> Option<&'static Operation> {
     *BY_OPCODE.get(code as usize)?
 }
 
-/// The operation of the command with this name, in any case.
+/// The operation for the command with this name, ignoring case.
 pub fn named(name: &[u8]) -> Option<&'static Operation> {
     static INDEX: LazyLock<(Names, Vec<&Operation>)> =
         LazyLock::new(|| (Names::of(all().map(|operation| &operation.command)), all().collect()));

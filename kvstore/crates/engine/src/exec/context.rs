@@ -1,4 +1,4 @@
-//! What a command works with: the store, and the state that lasts only for that command.
+//! The context of a command: the store, and the state that lasts only for that command.
 
 use std::{borrow::Cow, cell::Cell, mem};
 
@@ -16,7 +16,7 @@ use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedS
 #[allow(clippy::large_enum_variant, reason = "lives on the stack for the duration of one command")]
 enum Access<'a> {
     Exclusive(&'a mut Store),
-    /// Only a [dry run](Context::dry_run) can write through this, which makes a private copy.
+    /// Only a [dry run](Context::dry_run) can write through this. Its first write copies the store.
     Shared(Cow<'a, Store>),
 }
 
@@ -150,18 +150,18 @@ impl<'a> Context<'a> {
         self.version() >= ClusterVersion::METERED
     }
 
-    /// The time at which keys and fields count as expired.
+    /// The group's clock. Keys and fields count as expired once it reaches their expiry time.
     pub(crate) fn clock(&self) -> u64 {
         self.store().clock()
     }
 
-    /// The current millisecond, as far as it is known.
+    /// The best known current time in Unix milliseconds: the later of the group's time and the timestamp.
     pub(crate) fn now(&self) -> u64 {
         self.store().now().max(self.header.time.unwrap_or_default())
     }
 
-    /// The current millisecond, for computing an expiry time or an ID. Fails without a timestamp, because
-    /// the group's clock may have stood still for hours.
+    /// The current time, for computing an expiry time or a stream ID. Fails if the command has no timestamp,
+    /// because the group's clock may not have advanced for hours.
     pub(crate) fn time(&self) -> Outcome<u64> {
         self.header.time.map(|_| self.now()).ok_or(CommandError::ClockNotSet)
     }
@@ -181,7 +181,7 @@ impl<'a> Context<'a> {
 
     /// Removes the cost limit. Only for a store that no client waits for.
     pub(crate) fn lift_cost_limit(&self) {
-        // Commands multiply the remaining budget, so it stays far below `u64::MAX`.
+        // Commands multiply the remaining budget, so keep it far below `u64::MAX` to avoid overflow.
         self.meter.set_remaining(1 << 48);
     }
 
@@ -189,8 +189,8 @@ impl<'a> Context<'a> {
         price.total(items, self.version())
     }
 
-    /// Charges for work that is done regardless. An exhausted budget stops the enclosing script or
-    /// transaction.
+    /// Charges for work that is done even if the budget does not cover it. An exhausted budget stops the
+    /// enclosing script or transaction.
     #[inline]
     pub(crate) fn charge(&self, price: Price, items: usize) {
         let _ = self.meter.charge(price, items, self.version());
@@ -372,7 +372,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Emits `del` if the key was deleted with its last member.
+    /// Emits `del` if removing the last member deleted the key.
     pub(crate) fn notify_if_deleted(&mut self, key: &[u8]) {
         if self.has_subscribers() && self.get(key).is_none() {
             self.notify(Classes::GENERIC, "del", key);

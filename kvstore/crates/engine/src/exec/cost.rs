@@ -130,7 +130,7 @@ impl Meter {
     pub(crate) fn charge(&self, price: Price, items: usize, version: ClusterVersion) -> Result<(), Overrun> {
         let (cost, before) = (price.total(items, version), self.remaining());
         self.set_remaining(before.saturating_sub(cost));
-        // These differences have no deeper reason, but they are replicated behavior.
+        // The kinds of overrun differ for no good reason, but the differences are replicated behavior.
         let is_covered = match price.overrun {
             Overrun::Bytes => cost < before || version < price.since,
             _ => cost <= before,

@@ -119,8 +119,8 @@ impl Event {
 /// The most bytes of events that a buffer holds.
 const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
-/// A bounded list of events. On overflow it ends with [`Event::Reset`] and drops the rest, because a replica
-/// never waits for its subscribers.
+/// A bounded list of events. On overflow, it appends [`Event::Reset`] and drops further events, because a
+/// replica never waits for its subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct EventBuffer {
     /// The classes of keyspace events to record.

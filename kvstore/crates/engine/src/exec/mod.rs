@@ -1,4 +1,4 @@
-//! What a command runs in: its context, the cost table, events, and the declaration of an operation.
+//! The execution environment: the command context, the cost table, events, and operation declarations.
 
 pub(crate) mod context;
 pub(crate) mod cost;

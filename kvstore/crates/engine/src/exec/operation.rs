@@ -73,7 +73,7 @@ pub(crate) enum KeyAccess {
 }
 
 impl KeyAccess {
-    /// The specifications as far as they are known without the options.
+    /// The key specifications, as far as they can be determined without looking at the command's options.
     pub(crate) fn specs(self, subcommand: &[u8], flags: Flags) -> KeySpecs {
         match self {
             Self::Implied => KeySpecs::implied_by(flags),
@@ -184,7 +184,7 @@ impl Operation {
         }
     }
 
-    /// Makes it a command for clients. See [`Command`] for the parameters.
+    /// Exposes the operation to clients as a command. See [`Command`] for the parameters.
     pub(crate) const fn named(mut self, name: &'static str, arity: isize, keys: Keys) -> Self {
         (self.command.name, self.command.arity, self.command.keys) = (name, arity, keys);
         self
@@ -234,7 +234,7 @@ impl Operation {
         Self { read_only_variant: Some(variant), ..self.deny_oom() }
     }
 
-    /// It needs a timestamp.
+    /// Declares that the operation needs a timestamp.
     pub(crate) const fn timed(self) -> Self {
         self.timed_from(0)
     }

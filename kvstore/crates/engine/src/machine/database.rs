@@ -18,7 +18,7 @@ pub struct Database<'a> {
 /// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Where the next page starts. After the last page, this is the start of the end slot.
+    /// Where the next page starts. After the last page, this is the start of the scan's `end_slot`.
     pub next: Cursor,
     /// The keys that match.
     pub keys: Vec<Bytes>,
@@ -82,7 +82,7 @@ impl Database<'_> {
     }
 
     /// The keys from which a blocking write command could take something now, or the error with which it
-    /// would fail. `args` starts with the command's name. An empty result means that it would block.
+    /// would fail. `args` starts with the command's name. An empty result means that the command would block.
     pub fn probe(&self, args: &[impl AsRef<[u8]>]) -> Result<Vec<Ready>, CommandError> {
         codec::with_operands(args.iter().map(AsRef::as_ref), |args| {
             probe(&Dispatcher, &self.context(), args, &mut BytesMut::new())

@@ -35,8 +35,8 @@ struct Queue {
 pub struct Notification {
     /// The event.
     pub event: Event,
-    /// Whether the group had [caught up](crate::Machine::mark_caught_up) before the event. If not, it comes
-    /// from replaying old log entries, and other nodes may have published it long ago.
+    /// Whether the group had [caught up](crate::Machine::mark_caught_up) before the event. If not, the event
+    /// comes from replaying old log entries, and other nodes may have published it long ago.
     pub is_new: bool,
 }
 

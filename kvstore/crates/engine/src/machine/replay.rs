@@ -11,8 +11,8 @@ use crate::spec::{CommandError, Header, Reply, Shards, codec};
 use crate::store::{Kind, Store};
 use crate::types::parts;
 
-/// Executes commands as Redis does while it loads an append-only file: nothing expires, because the file has
-/// a `DEL` wherever a key expired, and a later command may extend a TTL that has passed by now.
+/// Executes commands as Redis does while it loads an append-only file. Nothing expires, because the file has
+/// a `DEL` wherever a key expired, and a later command may extend a TTL that would have run out by now.
 #[derive(Debug)]
 pub struct Replay {
     /// Its clock stays at 0.
@@ -54,7 +54,7 @@ impl Replay {
         codec::with_operands(args.iter().copied(), |operands| {
             Dispatcher.execute(&mut ctx, operation, operands, &mut self.reply)
         })?;
-        // A script's error is a reply.
+        // A script reports its error in the reply, not as an `Err`.
         match Reply::of(&self.reply) {
             Reply::Error(error) => Err(error),
             _ => Ok(&self.reply),
@@ -82,7 +82,8 @@ fn next_context(store: &mut Store, database: u8, now: u64) -> Context<'_> {
     ctx
 }
 
-/// Whether the command would delete a key or field at once if its expiry time has passed. It runs at time 0.
+/// Whether the command takes an absolute expiry time. Such a command runs at time 0, because it would
+/// otherwise delete the key or field immediately if that time has passed.
 fn has_absolute_expiry(name: &[u8], args: &[&[u8]]) -> bool {
     name.to_ascii_uppercase().ends_with(b"EXPIREAT")
         || is(name, "RESTORE") && args.iter().skip(3).any(|option| is(option, "ABSTTL"))

@@ -32,8 +32,8 @@ const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
 
 const FORMAT: &[u8; 8] = b"KVSTORE\x02";
 
-/// No key, value or row is this long. A row can exceed the maximum value size, as a stream entry with several
-/// fields does.
+/// An upper bound on the length of any key, value or row. It is above the maximum value size because a row,
+/// such as a stream entry with several fields, can exceed that size.
 const MAX_STRING_BYTES: usize = 1 << 30;
 
 /// A clone of the store that is waiting to be written.
@@ -130,7 +130,7 @@ fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads a snapshot. Returns nothing unless its checksum is valid.
+/// Reads a snapshot. Fails if its checksum is invalid.
 pub(super) fn read(from: &mut dyn Read) -> io::Result<Store> {
     let mut from = Checksummed::new(io::BufReader::with_capacity(256 << 10, from));
     let format = from.take(FORMAT.len())?;
@@ -281,7 +281,7 @@ impl<W: Write> Write for Checksummed<W> {
     }
 }
 
-/// The checksum is computed after buffering, because it is much faster on large blocks.
+/// Buffers writes before checksumming them, because the checksum is much faster on large blocks.
 struct Writer<W: Write>(BufWriter<Checksummed<W>>);
 
 impl<W: Write> Writer<W> {

@@ -13,7 +13,7 @@ use crate::spec::{Header, codec};
 use crate::store::{PREFETCH_BATCH, Store};
 
 /// The limits of each group's session table. They must be the same on all nodes and can never change. One
-/// session serves all clients of a process, so it holds the short replies to everything that is in flight.
+/// session serves all clients of a process, so it must hold a short reply for every command in flight.
 pub fn session_limits() -> paxos::sessions::Limits {
     let max_window = 1 << 18;
     paxos::sessions::Limits {
@@ -104,7 +104,7 @@ impl StateMachine for Machine {
                 apply_entry(&mut self.store, &mut self.events, &command.payload, buffer)
                     .map_err(MachineError::new)?;
                 replies.push(if buffer[..] == *write::OK {
-                    // The most common reply needs no memory.
+                    // `OK`, the most common reply, needs no allocation.
                     buffer.clear();
                     Bytes::from_static(write::OK)
                 } else {

@@ -14,7 +14,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::varint::{put_varint, take_varint};
 
-/// Identifies an operation. Those of the first release fit one byte; all later ones are larger.
+/// Identifies an operation. The opcodes of the first release fit in one byte; all later ones are larger.
 pub type Opcode = u32;
 
 /// The first byte of a command with a one-byte opcode and an empty [`Header`].
@@ -23,7 +23,7 @@ pub const FORMAT: u8 = 1;
 /// The first byte of any other command.
 pub const FORMAT_WITH_HEADER: u8 = 2;
 
-/// The highest format number that will ever be assigned. Any other first byte is garbage to every release.
+/// The highest format number that will ever be assigned. A first byte of 0 or above this is malformed.
 pub const LAST_FORMAT: u8 = 15;
 
 const HAS_TIME: u8 = 1;
@@ -32,7 +32,7 @@ const HAS_DATABASE: u8 = 1 << 1;
 
 const HAS_CLIENT: u8 = 1 << 2;
 
-/// The circumstances of a command.
+/// The context in which a command runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The current time in Unix milliseconds, for operations that need it.
@@ -55,7 +55,7 @@ pub fn is_newer(bytes: &[u8]) -> bool {
 /// Small commands share allocations of this size.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// A larger command has an allocation of its own.
+/// A command larger than this gets its own allocation.
 const MAX_SHARED_COMMAND_BYTES: usize = CHUNK_BYTES / 8;
 
 thread_local! {

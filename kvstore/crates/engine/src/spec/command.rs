@@ -9,7 +9,7 @@ use super::{flags::Flags, keys::Keys};
 pub struct Command {
     /// Its name, in lower case.
     pub name: &'static str,
-    /// How many arguments it takes, the name included; negative: at least that many.
+    /// The number of arguments, including the name. A negative arity `-n` means at least `n`.
     pub arity: isize,
     /// Where the keys are.
     pub keys: Keys,
@@ -48,13 +48,13 @@ impl Command {
         self.flags.names().collect()
     }
 
-    /// Redis' group of the command, for its documentation.
+    /// The command's group in Redis' documentation.
     pub const fn documentation_group(&self) -> &'static str {
         self.group
     }
 }
 
-/// Finds commands by their names, in any case.
+/// Finds commands by name, ignoring case.
 #[derive(Debug)]
 pub struct Names(Vec<(Number, usize)>);
 

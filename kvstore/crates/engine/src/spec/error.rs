@@ -113,7 +113,7 @@ impl CommandError {
         Self::Invalid(message.into())
     }
 
-    /// Whether the command had no effect and may succeed later without any change to the data.
+    /// Whether the command had no effect and a later retry may succeed even if the data stays the same.
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::ClockNotSet | Self::NotEnabled { .. })
     }

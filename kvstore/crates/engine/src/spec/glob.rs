@@ -38,7 +38,7 @@ pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut u64) -> Option<bo
     }
 }
 
-/// The length of the first element of `pattern`, which is not a star, if it matches `byte`.
+/// If the first element of `pattern`, which must not be a star, matches `byte`, returns its length.
 fn match_element(pattern: &[u8], byte: u8, steps: &mut u64) -> Option<usize> {
     match pattern {
         [] => None,
@@ -53,8 +53,8 @@ fn match_element(pattern: &[u8], byte: u8, steps: &mut u64) -> Option<usize> {
     }
 }
 
-/// Whether the character class that follows a `[` contains `byte`, and its length. As in Redis, an
-/// unterminated class ends with the pattern.
+/// Whether the character class that follows a `[` contains `byte`, and the length of the class. As in Redis,
+/// an unterminated class extends to the end of the pattern.
 fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);

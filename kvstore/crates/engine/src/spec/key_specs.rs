@@ -17,7 +17,7 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// Any matching pattern is enough: `EXISTS` and `STRLEN` return metadata only.
+    /// Any matching pattern is enough. For commands that return only metadata, like `EXISTS` and `STRLEN`.
     const ANY: Self = Self { read: false, write: false };
     /// `%R~`
     pub const READ: Self = Self { read: true, write: false };
@@ -90,7 +90,7 @@ impl KeySpecs {
         Self { first, others: None }
     }
 
-    /// The specifications of a command that declares none.
+    /// The default specifications, for a command that does not declare its own.
     pub(crate) const fn implied_by(flags: Flags) -> Self {
         Self::all(if flags.has(Flags::PUBSUB) {
             NOT_KEY
@@ -107,7 +107,7 @@ impl KeySpecs {
 #[derive(Debug)]
 pub struct Call<'c, A> {
     pub(crate) specs: KeySpecs,
-    /// For a subcommand: its keys and flags under the name of its container.
+    /// For a subcommand, this has the subcommand's keys and flags but the parent command's name.
     pub(crate) command: &'c Command,
     /// The number of arguments, including the name.
     pub(crate) len: usize,

@@ -19,7 +19,7 @@ pub struct Keys {
     pub step: usize,
     /// The position of the `numkeys` argument, which the keys follow; 0 if there is none.
     pub count_at: usize,
-    /// Where the options start if `STORE` can name another key, as in `SORT`; otherwise 0.
+    /// For a command like `SORT`, whose `STORE` option names another key, where the options start; else 0.
     pub options_at: usize,
     /// Whether the keys follow the `STREAMS` option, and are followed by as many IDs.
     pub has_streams: bool,
@@ -102,8 +102,8 @@ impl Keys {
     }
 }
 
-/// The position of the destination of `SORT` or `GEORADIUS`. Arguments of other options may look like
-/// `STORE`.
+/// The position of the destination key of `SORT` or `GEORADIUS`. Skips the values of other options, which
+/// could be mistaken for `STORE`.
 fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
     let (mut at, mut found) = (options_at, None);
     while at < len {
@@ -118,7 +118,7 @@ fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8
     found.filter(|at| *at < len)
 }
 
-/// The position of the first key of `XREAD`. Arguments of other options may look like `STREAMS`.
+/// The position of the first key of `XREAD`. Skips option values, which could be mistaken for `STREAMS`.
 fn streams<'a>(len: usize, argument: impl Fn(usize) -> &'a [u8]) -> usize {
     let mut at = 1;
     while at < len && !is(argument(at), "STREAMS") {

@@ -23,7 +23,7 @@ pub enum Denied {
 }
 
 impl Denied {
-    /// Redis' error, where `prefix` is `NOPERM` for a client. It names neither keys nor channels.
+    /// Redis' error message, which names neither keys nor channels. For a client, `prefix` is `NOPERM`.
     pub fn error(self, prefix: &str, user: &str, command: &str) -> String {
         match self {
             Self::Command => {
@@ -38,7 +38,7 @@ impl Denied {
     }
 }
 
-/// Glob patterns, owned by the server and borrowed from the log entry by the state machine.
+/// Glob patterns. The server owns their strings, while the state machine borrows them from the log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Patterns<P> {
     /// Key patterns, each with the access that it grants.
@@ -86,7 +86,7 @@ impl<P: AsRef<str>> Patterns<P> {
         self.keys.iter().any(|(pattern, granted)| pattern.as_ref() == "*" && granted.includes(required))
     }
 
-    /// A pattern subscription is allowed only if that same pattern is.
+    /// A subscription to a pattern is allowed only if `channels` contains that exact pattern or `*`.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let mut patterns = self.channels.iter().map(|pattern| pattern.as_ref().as_bytes());
         if is_pattern {

@@ -5,7 +5,7 @@ use kvstore_resp::{number, write};
 
 use super::error::CommandError;
 
-/// The result of a handler, which has written its reply to a buffer, or of one of its steps.
+/// The result of a handler or of one of its steps. The reply itself is written to a buffer.
 pub(crate) type Outcome<T = ()> = Result<T, CommandError>;
 
 /// If the command failed, replaces whatever it wrote with the error. `reply` holds one command's reply only.

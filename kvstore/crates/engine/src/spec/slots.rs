@@ -50,7 +50,7 @@ pub fn hash_slot(key: &[u8]) -> u16 {
     crc16(tag.unwrap_or(key)) % HASH_SLOTS
 }
 
-/// Every key is checked and few have a brace, so this compares eight bytes at a time.
+/// This runs for every key and few keys contain a brace, so it compares eight bytes at a time.
 #[allow(clippy::needless_bitwise_bool, reason = "short-circuiting prevents vectorization")]
 fn has_brace(key: &[u8]) -> bool {
     let (eights, rest) = key.as_chunks::<8>();

@@ -25,7 +25,7 @@ impl ClusterVersion {
     /// The newest version that this release knows.
     pub const NEWEST: Self = Self::V4;
 
-    /// The message with which a node halts if its group has this version and it does not know it.
+    /// The message with which a node halts if its group reaches this version and the node does not know it.
     pub(crate) fn unsupported(self) -> String {
         format!(
             "the group is at cluster version {self}, but this node knows versions up to {}: upgrade it",

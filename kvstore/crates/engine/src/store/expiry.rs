@@ -7,7 +7,7 @@ use super::table::{Row, Table};
 #[derive(Debug, Default)]
 pub(super) struct ExpiryIndex(Table);
 
-/// A cloned keyspace is only read, so it needs no index.
+/// A clone is empty: a cloned keyspace is only read, so it needs no index.
 impl Clone for ExpiryIndex {
     fn clone(&self) -> Self {
         Self::default()

@@ -15,7 +15,6 @@ use crate::spec::{HASH_SLOTS, hash_slot};
 /// Number of hash slots per page.
 const PAGE_SLOTS: usize = 128;
 
-/// A group of consecutive hash slots.
 type Page = [HashSlot; PAGE_SLOTS];
 
 /// All records, ordered by hash slot and then by key hash, so that iteration order is the same on every
@@ -146,9 +145,9 @@ impl Keyspace {
         self.slot(slot).walk(position << (64 - POSITION_BITS))
     }
 
-    /// Prefetches the first [`PREFETCH_BATCH`] keys into the CPU cache. Sequential lookups would each
-    /// stall on several cache misses; interleaved, the whole batch takes about as long as a few. Has no
-    /// observable effect.
+    /// Prefetches the first [`PREFETCH_BATCH`] keys into the CPU cache. Sequential lookups would each stall
+    /// on several cache misses. Interleaving them makes the whole batch take about as long as a few lookups.
+    /// Has no observable effect.
     pub(crate) fn prefetch<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
         if self.keys < MIN_PREFETCH_KEYS {
             return;
@@ -322,7 +321,7 @@ impl Keyspace {
                 expired.count += self.modify(&key, Kind::Hash, |tables| remove_fields(tables, left));
                 expired.hashes.push(key.clone());
             }
-            // Whatever exceeded the limit goes back into the index, for the next tick.
+            // If the key has anything left to expire, the index needs it again for a later tick.
             let next = self.stored(&key).and_then(Record::next_expiry);
             self.expiry_index.update(&key, None, next);
         }
@@ -403,8 +402,9 @@ impl Keyspace {
         self.undo_log.is_some()
     }
 
-    /// Saves the current record of `key` if the undo log is active. Once per scope is enough, and every saved
-    /// version forces the next write to copy part of the value.
+    /// Saves the current record of `key` if the undo log is active. Skips a key that this scope saved
+    /// recently: one version is enough, and each saved version forces the next write to copy part of the
+    /// value.
     fn save(&mut self, key: &[u8]) {
         let Some(undo_log) = &self.undo_log else { return };
         let mut recent = undo_log.iter().rev().take(RECENT_KEYS).map_while(|undo_log| match undo_log {
@@ -464,7 +464,6 @@ pub(crate) struct Expired {
     pub(crate) hashes: Vec<Box<[u8]>>,
 }
 
-/// An undo log entry.
 #[derive(Clone, Debug)]
 enum UndoEntry {
     /// The previous record of a key, or `None` if the key did not exist.

@@ -8,7 +8,7 @@ use super::{
     slot::HashSlot,
 };
 
-/// The number of keys prefetched together, just before use. More would evict each other from the cache.
+/// The number of keys prefetched together, just before use. In a larger batch, they would evict each other.
 pub(crate) const PREFETCH_BATCH: usize = 64;
 
 /// The next object that a lookup must read.
@@ -38,7 +38,7 @@ impl<'a> Lookup<'a> {
     /// Loads the memory that the next step needs. The return value is meaningless.
     fn touch(self) -> u64 {
         match self {
-            // The last entries are usually empty.
+            // Skip the last third of the array, which is usually empty.
             Self::Flat(flat) => {
                 lines(flat.get(..flat.len() * 2 / 3).unwrap_or_default(), |record| record.is_some().into())
             }

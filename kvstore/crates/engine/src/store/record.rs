@@ -18,7 +18,7 @@ pub(crate) const FIELD_EXPIRY_TABLE: usize = 1;
 /// use doubles for all numbers can represent it exactly.
 pub(crate) const POSITION_BITS: u32 = 39;
 
-/// The hardware prefetcher loads the rest of a longer record.
+/// The number of cache lines prefetched per record. The hardware prefetcher loads the rest.
 const PREFETCHED_LINES: usize = 8;
 
 const CACHE_LINE_BYTES: usize = 64;
@@ -300,8 +300,8 @@ impl Record {
         self.number(REVISION)
     }
 
-    /// Reads one byte from each of the first cache lines to prefetch them. All are needed, because an
-    /// overwrite usually reuses the record's memory.
+    /// Prefetches the record's first cache lines by reading one byte from each. All of these lines are
+    /// needed, because an overwrite usually reuses the record's memory.
     pub(super) fn first_bytes(&self) -> u8 {
         let lines = self.bytes().iter().step_by(CACHE_LINE_BYTES);
         lines.take(PREFETCHED_LINES).fold(0, |sum, byte| sum ^ byte)

@@ -19,7 +19,7 @@ const MAX_SCRIPTS: usize = 4_096;
 /// The SHA-1 of a source in lowercase hexadecimal.
 type Sha = [u8; 40];
 
-/// Accepts a SHA-1 in any case.
+/// Parses a SHA-1 in upper or lower case.
 fn parse_sha(sha: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(sha).ok()?;
     sha.make_ascii_lowercase();
@@ -64,7 +64,7 @@ impl Scripts {
         }
     }
 
-    /// Caches a source that was last used at the revision `used`, with its compiled form if that is at hand.
+    /// Caches a source that was last used at the revision `used`, with its compiled form if available.
     pub(crate) fn add(&mut self, source: &[u8], used: u64, script: Option<&Script>) {
         let Some(sha) = parse_sha(sha1::hex(source).as_bytes()) else {
             return;
@@ -95,7 +95,7 @@ impl Scripts {
         self.cached.values().map(|cached| (cached.used, &*cached.source))
     }
 
-    /// Covers the scripts and their eviction order.
+    /// A hash of the scripts and their eviction order.
     pub(crate) fn digest(&self) -> u64 {
         let digest =
             |(sha, cached): (&Sha, &Cached)| digest::record_digest(digest::key_hash(sha), b"", cached.used);

@@ -66,7 +66,7 @@ impl HashSlot {
         }
     }
 
-    /// Stores a string. Returns the sums of the new record and of the one it replaced, if any.
+    /// Stores a string. Returns the contributions of the new record and of the one it replaced, if any.
     pub(super) fn put<const PARTS: usize>(
         &mut self,
         scratch: &mut Vec<u8>,

@@ -49,7 +49,7 @@ pub struct Totals {
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     // The public fields and their names are part of the API of release 0.2.0.
-    /// Database 0. Every database has a copy of its clock and revision.
+    /// Database 0. Its clock and revision are copied to every other database.
     #[doc(hidden)]
     pub space: Keyspace,
     #[doc(hidden)]
@@ -116,7 +116,7 @@ impl Store {
         self.clock().saturating_add(self.clock_lag())
     }
 
-    /// From [`ClusterVersion::V4`] on, the clock shows the last millisecond that has completely passed.
+    /// From [`ClusterVersion::V4`] on, the clock lags by 1 ms: it shows the last fully elapsed millisecond.
     fn clock_lag(&self) -> u64 {
         u64::from(self.level >= ClusterVersion::V4)
     }
@@ -239,7 +239,7 @@ impl Store {
             ))
         });
         let first = mix(self.space.digest().wrapping_add(nodes) ^ mix(self.revision()));
-        // The first release computes exactly this.
+        // At cluster version 1, the digest must equal the one that the first release computes.
         if self.level == ClusterVersion::FIRST {
             return first;
         }

@@ -55,7 +55,7 @@ impl Users {
         true
     }
 
-    /// 0 if no user was ever stored.
+    /// A hash of the users, or 0 if no user was ever stored.
     pub(crate) fn digest(&self) -> u64 {
         if self.revision == 0 {
             return 0;

@@ -17,7 +17,7 @@ const MAX_SMALL_BYTES: usize = 16 << 10;
 /// The size of the hash prefix in the large encoding.
 const HASH_BYTES: usize = 8;
 
-/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53
+/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53 bits
 /// exactly.
 const POSITION_BITS: u32 = 53;
 
@@ -171,7 +171,7 @@ impl DictionaryMut<'_> {
 
     /// Removes the members at the given positions.
     pub(super) fn remove_at(&mut self, positions: &BTreeSet<usize>) {
-        /// Removing one row takes as long as writing this many in a bulk rebuild.
+        /// Removing one row takes as long as writing this many rows in a bulk rebuild.
         const COPIES_PER_REMOVAL: usize = 16;
         let members = self.view();
         let was_small = members.is_small;

@@ -119,7 +119,7 @@ impl Point {
         digits
     }
 
-    /// The distance in metres.
+    /// The distance in meters.
     pub(crate) fn distance(self, other: Self) -> f64 {
         let half_sine = |one: f64, other: f64| libm::sin((radians(other) - radians(one)) / 2.0);
         let (u, v) = (half_sine(self.latitude, other.latitude), half_sine(self.longitude, other.longitude));
@@ -171,7 +171,7 @@ impl Area {
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
         let north = degrees(half_height / RADIUS) * MARGIN;
-        // A degree of longitude is shortest at this latitude.
+        // The area's latitude farthest from the equator, where a degree of longitude is shortest.
         let highest = (self.center.latitude.abs() + north).min(LATITUDES.end);
         let sine = libm::sin((half_width / RADIUS / 2.0).min(FRAC_PI_2)) / libm::cos(radians(highest));
         let east = degrees(2.0 * libm::asin(sine.min(1.0))) * MARGIN;
@@ -190,8 +190,8 @@ impl Area {
         let mut cells = BTreeSet::new();
         for y in cells_spanned(self.center.latitude, north.min(180.0), &LATITUDES) {
             for x in cells_spanned(self.center.longitude, east, &LONGITUDES) {
-                // Longitudes wrap around. Points at exactly 180 degrees have their own column, next to the
-                // first.
+                // Longitudes wrap around. Points at exactly 180 degrees have their own column, which is
+                // searched along with the first.
                 let x = x.rem_euclid(count);
                 let columns = [Some(x), (x == 0).then_some(count)];
                 if (0..=count).contains(&y) {
@@ -231,7 +231,7 @@ mod tests {
             prop_assert_eq!(gather(spread(point.score() as u32)), point.score() as u32);
         }
 
-        /// Also across the antimeridian.
+        /// Includes areas that cross the antimeridian.
         #[test]
         fn the_score_ranges_of_an_area_cover_its_points(
             center in point(), shape in shape(), far in point(), nearer in 0.0..1.0_f64

@@ -108,7 +108,7 @@ impl Sketch {
         self.raise(index, value)
     }
 
-    /// Takes in the elements that `union` has seen.
+    /// Merges `union` into this sketch.
     pub(crate) fn merge(&mut self, union: Union) {
         if union.is_dense {
             self.runs = None;

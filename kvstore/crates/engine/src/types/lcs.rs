@@ -8,8 +8,8 @@ pub(crate) type Match = (Range<usize>, Range<usize>);
 /// The result of the dynamic program.
 pub(crate) struct Subsequence {
     pub(crate) length: u64,
-    /// The backtracking table, with one bit per pair of prefixes. If their last bytes differ, the bit says
-    /// whether to drop that of the first string.
+    /// The backtracking table, with one bit per pair of prefixes. If the prefixes end in different bytes, the
+    /// bit says whether to drop the last byte of the first string's prefix.
     drop_first: Vec<u64>,
 }
 

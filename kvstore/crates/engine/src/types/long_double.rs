@@ -76,7 +76,7 @@ impl LongDouble {
         let thousandths = if self.negative { -magnitude } else { magnitude };
         match self.exponent {
             0.. => thousandths,
-            // A shift rounds down.
+            // A right shift rounds down, so negate before and after it to round up.
             exponent => -(-thousandths >> exponent.unsigned_abs().min(127)),
         }
     }

@@ -10,7 +10,7 @@
 //! | pending | group, entry ID | [`Delivery`] |
 //! | | consumer, entry ID | |
 //!
-//! Pending entries refer to groups and consumers often, so these are identified by number; see [`Owner`].
+//! Pending entries often refer to groups and consumers, so both are identified by number; see [`Owner`].
 
 use std::{fmt, ops::Range, str};
 
@@ -219,7 +219,6 @@ pub(crate) fn encode_fields<'a>(fields: impl Iterator<Item = &'a [u8]> + Clone) 
     bytes
 }
 
-/// An entry of a stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a>(Row<'a>);
 
@@ -280,7 +279,7 @@ impl Pending<'_> {
         Id::of(self.0)
     }
 
-    /// Only the list of a group stores this. For a consumer's list, use [`Stream::delivery`].
+    /// Only a group's list stores the delivery state. For a consumer's list, use [`Stream::delivery`].
     pub(crate) fn delivery(self) -> Delivery {
         Delivery::decode(self.0.value)
     }

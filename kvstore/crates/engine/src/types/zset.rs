@@ -19,7 +19,7 @@ const RANKS: usize = 0;
 /// Index of the table that maps members to scores. Empty in the small encoding.
 const SCORES: usize = 1;
 
-/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53
+/// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53 bits
 /// exactly.
 const POSITION_BITS: u32 = 53;
 
@@ -307,7 +307,7 @@ mod tests {
         members
     }
 
-    /// The members returned by a full scan with pages of at least nine.
+    /// The members returned by a full scan whose pages have at least nine members.
     fn found_by_scan(zset: SortedSet<'_>) -> Model {
         let (mut found, mut from) = (Model::new(), 0);
         loop {

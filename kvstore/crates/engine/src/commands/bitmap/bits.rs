@@ -59,7 +59,6 @@ fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     reply_integer(reply, was)
 }
 
-/// The unit of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Byte,

@@ -15,7 +15,7 @@ pub(crate) fn integer_in<T: TryFrom<i64>>(text: &[u8]) -> Option<T> {
     T::try_from(number::integer(text)?).ok()
 }
 
-/// The value that belongs to `word`, which is compared in any case.
+/// Looks up `word` in `keywords`, ignoring case.
 pub(crate) fn keyword<T, const N: usize>(word: &[u8], keywords: [(&str, T); N]) -> Option<T> {
     keywords.into_iter().find(|(name, _)| is(word, name)).map(|(_, value)| value)
 }
@@ -39,7 +39,7 @@ pub(crate) fn negatable(text: &[u8]) -> Outcome<i64> {
     Ok(count)
 }
 
-/// Parses the number of a database, as `SELECT` takes it.
+/// Parses a database number, such as the argument of `SELECT`.
 pub fn database_index(operand: &[u8]) -> Result<u8, CommandError> {
     let number = i32::try_from(integer(operand)?);
     existing_database(
@@ -104,12 +104,12 @@ pub(crate) fn parse_timeout(seconds: &[u8], now: u64) -> Outcome<u64> {
     Ok(millis)
 }
 
-/// Validates the timeout of a blocking command, although nothing blocks here.
+/// Validates the timeout of a blocking command. The server does the actual blocking.
 pub(crate) fn check_timeout(ctx: &Context<'_>, seconds: &[u8]) -> Outcome {
     parse_timeout(seconds, ctx.clock()).map(drop)
 }
 
-/// Resolves a limit for which 0 means none.
+/// Converts a limit of 0, which means unlimited, to `usize::MAX`.
 pub(crate) const fn or_unlimited(limit: usize) -> usize {
     if limit == 0 { usize::MAX } else { limit }
 }

@@ -40,7 +40,7 @@ pub(crate) fn check_reply_size<'a>(
     Ok(count)
 }
 
-/// Writes `header`, which receives the number of strings, and then the strings. See [`check_reply_size`].
+/// Calls `header` with the number of strings, then writes the strings. See [`check_reply_size`].
 pub(crate) fn write_strings<'a>(
     ctx: &Context<'_>,
     reply: &mut BytesMut,

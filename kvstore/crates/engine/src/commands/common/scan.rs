@@ -10,7 +10,7 @@ use super::{
 use crate::exec::{Context, cost};
 use crate::spec::{CommandError, Operands, Outcome, glob, invalid};
 
-/// The `COUNT` of a scan without that option.
+/// The default `COUNT` of a scan.
 pub(crate) const DEFAULT_SCAN_COUNT: u64 = 10;
 
 /// The maximum effective `COUNT`, which bounds the latency of a page.
@@ -98,7 +98,7 @@ impl<'a> MemberScan<'a> {
     ) -> Outcome<MemberPage<'m, V>> {
         let (mut next, mut seen, mut bytes, mut found) = (self.from, 0, 0, Vec::new());
         for (position, (name, value)) in members {
-            // Members with the same position must be on the same page.
+            // The cursor cannot distinguish members with the same position, so they share a page.
             if position > next {
                 next = position;
                 if seen >= self.count || bytes >= MAX_PAGE_BYTES {

@@ -69,7 +69,7 @@ impl Condition {
         keyword(option, [("NX", Self::Nx), ("XX", Self::Xx), ("GT", Self::Gt), ("LT", Self::Lt)])
     }
 
-    /// Whether the expiry time `current` may become `new`. No TTL counts as an infinite one.
+    /// Whether the expiry time may change from `current` to `new`. A missing TTL counts as infinite.
     pub(crate) fn allows(self, current: Option<u64>, new: i64) -> bool {
         let current = current.map(|current| i64::try_from(current).unwrap_or(i64::MAX));
         match self {
@@ -113,7 +113,7 @@ impl<'a> TtlOption<'a> {
     }
 }
 
-/// The TTL in milliseconds of something that still exists, which is at least 1.
+/// The remaining TTL in milliseconds of an unexpired key or field. The result is at least 1.
 pub(crate) fn remaining_ttl(ctx: &Context<'_>, expires_at: u64) -> u64 {
     expires_at.saturating_sub(ctx.now()).max(1)
 }

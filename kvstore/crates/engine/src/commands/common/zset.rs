@@ -1,4 +1,4 @@
-//! What the sorted set and geo commands share, since a geo index is a sorted set.
+//! Helpers shared by the sorted set and geo commands, since a geo index is a sorted set.
 
 use bytes::BytesMut;
 use kvstore_resp::write;

@@ -65,7 +65,7 @@ fn restore(
 ) -> Outcome {
     let (key, ttl, payload) = (operands.required()?, operands.required()?, operands.required()?);
     let (mut replaces, mut is_absolute) = (false, false);
-    // `IDLETIME` and `FREQ` exclude each other. They are validated and then ignored.
+    // `IDLETIME` and `FREQ` are mutually exclusive. They are validated and then ignored.
     let (mut idle, mut frequency) = (None, None);
     while let Some(option) = operands.next() {
         if is(option, "REPLACE") {

@@ -17,7 +17,6 @@ operations! {
     SCAN_ALL = reads(314, scan_all).named("scan", -2, Keys::NONE);
 }
 
-/// The options of `SCAN`.
 pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
     count: u64,
@@ -111,7 +110,7 @@ fn scan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     reply_keys(reply, &found)
 }
 
-/// `SCAN` as clients know it: the cursor is a string, and 0 after the last page.
+/// The client-facing `SCAN`. The returned cursor is a string, and is 0 after the last page.
 fn scan_all(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let first = match operands.required()? {
         b"" => Cursor::at(0),
@@ -157,7 +156,7 @@ const CANDIDATES: usize = 16;
 /// The most keys that `RANDOMKEY` visits in search of unexpired ones.
 const MAX_KEYS_TRIED: usize = 1_000;
 
-/// The seed is the optional operand, or else the revision, so that all replicas choose the same key.
+/// The seed is the optional operand. It defaults to the revision, so that all replicas choose the same key.
 fn randomkey(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let seed = operands.next().map(integer).transpose()?;
     reply_optional(reply, random_key(ctx, seed.map_or(ctx.store().revision(), i64::cast_unsigned)))

@@ -21,14 +21,14 @@ operations! {
 enum Pattern<'a> {
     /// The member itself: `#`.
     Member,
-    /// A string or hash field whose key has the member in place of the `*`: `price_*`, `user_*->name`.
+    /// A string or hash field whose key is the pattern with the member as `*`: `price_*`, `user_*->name`.
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
     /// A pattern without `*`, which yields no string.
     Nothing,
 }
 
 impl<'a> Pattern<'a> {
-    /// Parses a pattern. The keys that it can form must belong to the same group as `key`.
+    /// Parses a pattern. Every key that it can expand to must belong to the same group as `key`.
     fn parse(ctx: &Context<'_>, key: &[u8], option: &str, text: &'a [u8]) -> Outcome<Self> {
         if text == b"#" {
             return Ok(Self::Member);
@@ -65,7 +65,6 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The options of `SORT`.
 #[derive(Default)]
 struct Request<'a> {
     /// The sort key, or `None` to keep the stored order.

@@ -35,17 +35,16 @@ enum Form {
     Options { stores: bool },
 }
 
-/// A parsed search.
 #[derive(Default)]
 struct Search<'a> {
     /// Meaningless if the key does not exist.
     center: Option<Point>,
-    /// Whether `FROMMEMBER` or `FROMLONLAT` was given, if either was.
+    /// `Some(true)` for `FROMMEMBER`, `Some(false)` for `FROMLONLAT`, and `None` if neither was given.
     is_around_member: Option<bool>,
     shape: Option<Shape>,
     /// The length of the client's unit in meters.
     unit: f64,
-    /// Of `WITHDIST`, `WITHHASH`, `WITHCOORD`.
+    /// The options among `WITHDIST`, `WITHHASH` and `WITHCOORD` that were given.
     extras: Vec<&'static str>,
     is_descending: Option<bool>,
     count: Option<usize>,
@@ -204,7 +203,6 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Executes the search.
     fn matches<'m>(&self, ctx: &Context<'_>, zset: Option<SortedSet<'m>>) -> Outcome<Vec<Match<'m>>> {
         let (Some(zset), Some(center), Some(shape)) = (zset, self.center, self.shape) else {
             return Ok(Vec::new());

@@ -66,7 +66,7 @@ fn expire(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    /// The replies for a field whose TTL was set, that failed the condition, or that was deleted.
+    /// The per-field replies: the TTL was set, the condition was not met, or the field was deleted.
     const SET: i64 = 1;
     const CONDITION_NOT_MET: i64 = 0;
     const REMOVED: i64 = 2;
@@ -112,7 +112,7 @@ fn expire(
     Ok(())
 }
 
-/// Changing the TTL of a field rewrites its value.
+/// Charges for rewriting the values of these fields, which a change of their TTLs requires.
 fn charge_rewrites<'a>(
     ctx: &Context<'_>,
     key: &[u8],
@@ -150,7 +150,7 @@ fn hpexpireat(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
 const COUNT_ERROR: &str = "Number of fields must be a positive integer";
 
 fn hpersist(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    /// The replies for a field whose TTL was removed, or that had none.
+    /// The per-field replies: the TTL was removed, or the field had no TTL.
     const PERSISTED: i64 = 1;
     const HAD_NONE: i64 = -1;
 

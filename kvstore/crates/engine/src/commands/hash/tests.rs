@@ -29,7 +29,7 @@ fn fields_can_be_given_a_ttl_and_expire() {
         ("HEXPIRE missing 10 FIELDS 1 a", "*1 :-2"),
     ]);
     replica.now += 5_000;
-    // A field survives the millisecond of its expiry time.
+    // A field still exists during the millisecond of its expiry time.
     replica.check(&[("SET other x", "+OK"), ("HGET h c", "$1 3")]);
     replica.now += 1;
     replica.check(&[

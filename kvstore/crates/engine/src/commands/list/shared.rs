@@ -1,4 +1,4 @@
-//! What the list commands share.
+//! Helpers shared by the list commands.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ pub(super) fn write_elements(
     Ok(())
 }
 
-/// Removes sorted ranges of elements and emits `event`. Deletes the key with its last element.
+/// Removes sorted ranges of elements and emits `event`. Deletes the key if the list becomes empty.
 pub(super) fn remove_elements(
     ctx: &mut Context<'_>,
     key: &[u8],

@@ -158,7 +158,7 @@ fn expected(model: &mut [VecDeque<String>], step: Step) -> (Operation, Vec<Strin
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// A list matches the model after any steps, an empty list has no key, and snapshots are unchanged.
+    /// After any steps, a list matches the model, an empty list has no key, and snapshots are unchanged.
     #[test]
     fn a_list_behaves_like_a_deque(steps in prop::collection::vec(step(), 0..60)) {
         let mut store = new_store();
@@ -206,7 +206,7 @@ fn elements_that_exceed_the_reply_size_are_rejected_and_kept() {
     assert_eq!(run(&mut store, LLEN, &["a"]), ":5\r\n");
 }
 
-/// This is their behavior in transactions and scripts.
+/// Blocking commands behave this way in transactions and scripts.
 #[test]
 fn blocking_commands_reply_immediately() {
     let mut store = new_store();

@@ -37,7 +37,7 @@ fn zincrby(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) 
     add(ctx, operands, vec!["INCR"], reply)
 }
 
-/// Parses a key, further options, and pairs of score and member, and executes `ZADD`.
+/// Parses a key, options and score-member pairs, and executes `ZADD`.
 fn add(
     ctx: &mut Context<'_>,
     mut operands: Operands<'_>,

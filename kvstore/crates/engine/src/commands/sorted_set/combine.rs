@@ -81,7 +81,7 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    /// The sum of opposite infinities is 0.
+    /// Combines two scores. The sum of opposite infinities is 0.
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
             Self::Sum => number_or_zero(one + other),
@@ -166,8 +166,8 @@ impl<'a> Request<'a> {
     /// The members of the result, ordered by score.
     fn members(mut self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
         if self.combination != Combination::Difference {
-            // Look up the members of the smallest input in the others. This order also affects floating-point
-            // sums.
+            // Sort by size, to look up the members of the smallest input in the others. The order also
+            // affects how floating-point sums are rounded.
             self.sources.sort_by_key(|(source, _)| source.len());
         }
         let mut found = match self.combination {

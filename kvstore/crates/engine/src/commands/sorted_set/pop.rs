@@ -83,7 +83,7 @@ fn pop_first(ctx: &mut Context<'_>, keys: &[&[u8]], end: End, count: usize, repl
     Ok(())
 }
 
-/// Removes up to `count` members from one end and returns them, outermost first.
+/// Removes up to `count` members from one end and returns them in the order in which they were popped.
 fn popped(ctx: &mut Context<'_>, key: &[u8], end: End, count: usize) -> Outcome<Vec<(Vec<u8>, f64)>> {
     let zset = ctx.zset(key)?;
     let len = zset.len();

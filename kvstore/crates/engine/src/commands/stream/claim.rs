@@ -22,7 +22,6 @@ fn min_idle(text: &[u8], command: &str) -> Outcome<u64> {
     idle.ok_or_else(|| invalid(format!("Invalid min-idle-time argument for {command}")))
 }
 
-/// The options of `XCLAIM`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Claim {
     min_idle: u64,
@@ -56,7 +55,7 @@ impl Claim {
                 }
                 let number = number::integer(argument)
                     .ok_or_else(|| invalid(format!("Invalid {known} option argument for XCLAIM")))?;
-                // A time in the future comes from a client whose clock is ahead.
+                // Clamp a future time to `now`: it comes from a client whose clock is ahead.
                 let past = |time: i64| u64::try_from(time).ok().filter(|time| *time <= now).unwrap_or(now);
                 match known {
                     "IDLE" => found.at = past((now as i64).saturating_sub(number)),
@@ -130,10 +129,10 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     Ok(())
 }
 
-/// The `COUNT` of `XAUTOCLAIM` without that option.
+/// The default `COUNT` of `XAUTOCLAIM`.
 const DEFAULT_COUNT: usize = 100;
 
-/// `XAUTOCLAIM` visits at most this many times `COUNT` pending entries.
+/// `XAUTOCLAIM` visits at most `COUNT * ATTEMPTS_FACTOR` pending entries.
 const ATTEMPTS_FACTOR: usize = 10;
 
 fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

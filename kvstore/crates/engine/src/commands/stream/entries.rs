@@ -31,7 +31,7 @@ operations! {
     XTRIM = writes(507, xtrim).named("xtrim", -4, Keys::ONE).access(key::DELETE);
 }
 
-/// Scripts can create larger entries than clients can send, but an entry must fit a reply and a backup block.
+/// An entry must fit in a reply and in a backup block. Clients cannot send a larger one, but scripts could.
 const MAX_ENTRY_BYTES: usize = 32 << 20;
 
 /// The ID argument of `XADD`.
@@ -75,10 +75,10 @@ enum Threshold {
     Id(Id),
 }
 
-/// With `~`, entries are trimmed in multiples of this.
+/// With `~`, entries are trimmed in blocks of this many.
 const BLOCK_ENTRIES: usize = 100;
 
-/// The `LIMIT` of approximate trimming without that option.
+/// The default `LIMIT` of approximate trimming.
 const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES;
 
 /// The options of `XADD` and `XTRIM`.

@@ -255,7 +255,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         let (stream, found) = find_group(ctx, key, group, IN_XREADGROUP)?;
         ctx.try_charge(cost::MEMBER_BYTES, group.len() + consumer.len())?;
         if ctx.is_metered() && !named.insert(key) {
-            // The result for a repeated key depends on its first occurrence, so charge for the whole stream.
+            // An earlier read of this key changes what this one returns, so charge for the whole stream.
             charge_entries(ctx, stream.entries().from(0))?;
             ctx.try_charge(cost::STREAM_PENDING_WRITE, stream.entries().len().min(request.max))?;
         }

@@ -1,4 +1,4 @@
-//! What the stream commands share: IDs, entries in replies, and looking up groups.
+//! Helpers shared by the stream commands: parsing IDs, writing entries, and looking up groups.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub(super) fn any_id(text: &[u8], default_sequence: u64) -> Outcome<Id> {
     }
 }
 
-/// Parses the start of a range, which is exclusive after `(`.
+/// Parses the start of a range. A `(` prefix makes it exclusive.
 pub(super) fn first_id(text: &[u8]) -> Outcome<Id> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
@@ -42,7 +42,7 @@ pub(super) fn first_id(text: &[u8]) -> Outcome<Id> {
     }
 }
 
-/// Parses the end of a range, which is exclusive after `(`.
+/// Parses the end of a range. A `(` prefix makes it exclusive.
 pub(super) fn last_id(text: &[u8]) -> Outcome<Id> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
@@ -101,7 +101,7 @@ pub(crate) struct ReadRequest<'a> {
 }
 
 impl<'a> ReadRequest<'a> {
-    /// `BLOCK` is only validated, because blocking is up to the server.
+    /// Only validates `BLOCK`, because the server does the actual blocking.
     pub(crate) fn parse(ctx: &Context<'_>, mut operands: Operands<'a>, in_group: bool) -> Outcome<Self> {
         let name = if in_group { "XREADGROUP" } else { "XREAD" };
         let mut found = Self { max: usize::MAX, ..Self::default() };
@@ -156,7 +156,7 @@ fn check_block(ctx: &Context<'_>, millis: &[u8]) -> Outcome {
     }
 }
 
-/// Looks up a stream and its group, or fails with `NOGROUP` and `suffix`.
+/// Looks up a stream and its group, or fails with a `NOGROUP` error that ends in `suffix`.
 pub(super) fn find_group<'a>(
     ctx: &'a Context<'_>,
     key: &[u8],

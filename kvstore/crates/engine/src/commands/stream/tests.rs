@@ -29,7 +29,7 @@ fn store() -> Store {
     Store::for_restore(Shards::default(), NOW - 1, 0)
 }
 
-/// Executes a command. Returns its reply on one line, without lengths.
+/// Executes a command. Returns its reply on one line, without the RESP length prefixes.
 fn run(store: &mut Store, line: &str) -> String {
     let mut reply = BytesMut::new();
     apply_entry(store, &mut EventBuffer::default(), &encoded(line), &mut reply).unwrap();
@@ -388,7 +388,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
-    /// This includes a replica that starts from a snapshot.
+    /// One of the replicas starts from a snapshot.
     #[test]
     fn replicas_with_streams_keep_the_contract_of_state_machines(
         steps in prop::collection::vec(step(), 1..12),

@@ -127,7 +127,7 @@ fn setnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     reply_integer(reply, free)
 }
 
-/// Checks that every key has a value.
+/// Checks that the operands form complete key-value pairs.
 fn check_pairs(command: &str, operands: &Operands<'_>) -> Outcome {
     if operands.clone().count() % 2 == 1 {
         return Err(CommandError::WrongArity(command.into()));

@@ -9,7 +9,7 @@ use crate::commands::prelude::*;
 use crate::exec::{Dispatch, KeyAccess, Operation};
 use crate::spec::{Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
 
-/// Commands that Redis has and forbids in scripts. Other commands without an operation count as unknown.
+/// Redis commands that are forbidden in scripts. Other commands without an operation are reported as unknown.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
@@ -50,7 +50,7 @@ impl<'a, 's> Caller<'a, 's> {
     /// Executes a call. Returns the number of bytes that it touched, excluding its reply.
     fn execute(&mut self, arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome<usize> {
         let (name, operands) = arguments.split_first().ok_or(UNKNOWN_COMMAND)?;
-        // Clients cannot send anything longer, and snapshots rely on that.
+        // Clients cannot send a longer argument, and snapshots rely on that limit.
         if arguments.iter().any(|argument| argument.len() > MAX_VALUE_BYTES) {
             return Err(CommandError::ValueTooLong);
         }

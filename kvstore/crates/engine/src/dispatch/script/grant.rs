@@ -7,9 +7,9 @@
 //! user=app + flushall xgroup|destroy ~app:* %R~shared:* &news - get ~*
 //! ```
 //!
-//! Each selector starts with `+` or `-`: whether commands are allowed by default. Commands follow for which
-//! the opposite holds, `command|argument` for first arguments that differ from their command, and key and
-//! channel patterns as in `ACL SETUSER`.
+//! Each selector starts with `+` or `-`, which allows or denies commands by default. Then come the commands
+//! that are exceptions to that default, `command|argument` for each first argument whose permission differs
+//! from its command's, and key and channel patterns as in `ACL SETUSER`.
 //!
 //! A grant without `user=` has the format of cluster versions 2 and 3. Logs contain such entries, so
 //! [`Grant::check_legacy`] must keep its results and its error messages.
@@ -104,7 +104,7 @@ impl<'a> Grant<'a> {
     }
 }
 
-/// The name for errors: `xgroup|destroy`, but `get`.
+/// The command name for error messages. It includes the subcommand, if any: `xgroup|destroy`.
 fn full_name(command: &str, first_argument: &[u8]) -> String {
     if CONTAINERS.contains(&command) && first_argument.iter().all(u8::is_ascii_alphabetic) {
         format!("{command}|{}", String::from_utf8_lossy(first_argument).to_ascii_lowercase())
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::op;
 
-    /// The error, or an empty string.
+    /// Returns the error message, or an empty string if the call is allowed.
     fn check(grant: &str, line: &str) -> String {
         let arguments: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let operation = op::named(arguments[0]).unwrap();

@@ -1,4 +1,4 @@
-//! Commands that a server answers itself for clients, and that scripts may call too.
+//! Commands that scripts may call but that have no operation, because the server answers them for clients.
 
 use crate::commands::prelude::*;
 use crate::spec::{Command, Flags};

@@ -61,7 +61,7 @@ fn a_dump_pays_for_each_copy_of_a_consumer_s_name() {
     assert!(replica.ask("DUMP s").starts_with("-ERR so many bytes take too long"));
 }
 
-/// Otherwise a long script could finish on one replica and be rolled back on the other.
+/// If the costs differed, a long script could finish on one replica and be rolled back on the other.
 #[test]
 fn a_write_to_a_list_that_has_shrunk_costs_the_same_on_a_restored_replica() {
     let mut replica = Replica::new();

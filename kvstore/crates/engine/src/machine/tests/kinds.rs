@@ -10,7 +10,7 @@ use crate::{
     testing::Replica,
 };
 
-/// A type's name, its encodings with few and with many members, and a command and arguments that build it.
+/// A type's name, its small and large encodings, and the command and arguments that build such a value.
 type Form = (&'static str, [&'static str; 2], &'static str, fn(u32) -> String);
 
 const FORMS: [Form; 8] = [

@@ -9,7 +9,7 @@ use crate::{
     testing::{Drive, encoded, new_store, saved},
 };
 
-/// With this many keys, the records of a batch are prefetched.
+/// The test uses enough keys to trigger prefetching.
 #[test]
 fn a_large_batch_has_the_same_effect_as_its_commands_one_by_one() {
     let mut payloads = vec![Bytes::from_static(b"garbage"), encoded(op::MSET, &[])];

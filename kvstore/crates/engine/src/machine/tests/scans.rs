@@ -85,7 +85,7 @@ fn a_scan_filters_and_stays_in_its_slots() {
     }
 }
 
-/// Pages respect `COUNT` however many keys share a hash tag, and a cursor fits a double.
+/// Pages respect `COUNT` no matter how many keys share a hash tag, and a cursor fits in a double.
 #[test]
 fn the_keys_of_one_hash_slot_are_split_into_pages() {
     let mut machine = Machine::default();

@@ -1,4 +1,4 @@
-//! A reproducible random workload: valid and invalid commands, directly, in transactions and in scripts.
+//! A reproducible random workload of valid and invalid commands, run alone, in transactions and in scripts.
 
 use bytes::Bytes;
 
@@ -58,7 +58,7 @@ const TEMPLATES: &str = "
     XINFO STREAM|GROUPS x [FULL] ; XINFO CONSUMERS x G ; PUBLISH|SPUBLISH M V
 ";
 
-/// Commands on whole databases, which are slow or leave no data for the others.
+/// Commands on whole databases. They are rare because they are slow or leave no data for other commands.
 const RARE_TEMPLATES: &str = "
     DBSIZE ; RANDOMKEY ; KEYS *|s* ; SCAN 0 [MATCH,?1] [COUNT,N] [TYPE,list] ; RENAME|COPY K K
     SWAPDB D D ; FLUSHDB|FLUSHALL|DBSIZE
@@ -86,8 +86,8 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    /// Passes `count` entries to `execute`, which returns the reply. Its second parameter says whether the
-    /// entry is a write.
+    /// Generates `count` entries and passes each to `execute`, along with whether it is a write. `execute`
+    /// returns the reply.
     pub(crate) fn run(seed: u64, version: u16, count: usize, mut execute: impl FnMut(&[u8], bool) -> Bytes) {
         let mut workload = Self { random: mix(seed), now: 1_000, payload: Vec::new() };
         execute(&codec::encoded(0, op::UPGRADE.code, [version.to_string().as_bytes()]), true);

@@ -129,7 +129,7 @@ impl Node {
         }
     }
 
-    /// Subtracts the number of unshared rows in this subtree from `budget`. Returns `None` if they exceed it.
+    /// Subtracts the number of unshared rows in this subtree from `budget`. Returns `None` on underflow.
     pub(super) fn deduct_own_rows(&self, rows: usize, budget: usize) -> Option<usize> {
         match self {
             Self::Leaf(run) if run.is_unique() => budget.checked_sub(rows),

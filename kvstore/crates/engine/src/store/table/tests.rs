@@ -63,8 +63,8 @@ fn an_earlier_version_of_a_table_owns_only_the_rows_that_were_copied() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// After any sequence of writes, a table matches a model vector, snapshots are unchanged, and the sums
-    /// are independent of history.
+    /// After any sequence of writes, a table matches a model vector, snapshots are unchanged, and the size
+    /// and digest are independent of history.
     #[test]
     fn a_table_is_a_sequence(steps in prop::collection::vec(step(), 0..40)) {
         let (mut table, mut model) = (Table::default(), Vec::<(Vec<u8>, Vec<u8>)>::new());
