@@ -34,7 +34,7 @@ pub(crate) fn return_memory() {
         unsafe { mi_collect(true) }
     };
     if thread::Builder::new().name("memory".into()).spawn(purge).is_ok() {
-        // Long enough that the thread always purges first.
+        // A delay this long ensures that our thread purges before mimalloc does so on its own.
         let delay = 60 * PERIOD.as_millis() as c_long;
         // SAFETY: this only stores a number, and ignores unknown options.
         unsafe { mi_option_set_default(PURGE_DELAY, delay) }

@@ -11,9 +11,9 @@ use paxos::{ClusterId, NodeId};
 use paxos_transports::tcp::{Answer, Introduction, Security};
 use tokio::time::{sleep, timeout};
 
-/// For name resolution, and for a node's handshake.
+/// The timeout for name resolution, and for a node's handshake.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Enough for a node that is restarting.
+/// Enough connection attempts to reach a node that is restarting.
 const ATTEMPTS: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -42,7 +42,7 @@ pub(super) struct NewAddress<'a> {
 }
 
 impl NewAddress<'_> {
-    /// `members` has the current addresses. With `force`, only a clash with one of them is an error.
+    /// Checks the new address. With `force`, it fails only if another of `members` has that address.
     pub(super) async fn check(
         self,
         members: &BTreeMap<NodeId, String>,
@@ -77,7 +77,7 @@ impl NewAddress<'_> {
         (answer.introduction.cluster, answer.introduction.node) == (self.cluster, self.node)
     }
 
-    /// The node's handshake at `address`, if it runs there or is restarting there.
+    /// The handshake of this node at `address`, if it answers there. Retries, in case it is restarting.
     async fn find_at(self, address: Option<&String>) -> Option<Answer> {
         for attempt in 1..=ATTEMPTS {
             match self.security.who_is_at(address?, TIMEOUT).await {

@@ -10,9 +10,9 @@ use super::report::{GroupReport, Report};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// It works, with its full fault tolerance.
+    /// The cluster works, with its full fault tolerance.
     Good,
-    /// It works, but needs attention.
+    /// The cluster works, but needs attention.
     Warning,
     /// Some keys can be neither read nor written.
     Down,
@@ -28,7 +28,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Judges by the reports of the nodes that answered.
+    /// Derives the health from the reports of the nodes that answered.
     pub fn of(reports: &[&Report]) -> Self {
         let mut groups: BTreeMap<u32, Vec<(u64, &GroupReport)>> = BTreeMap::new();
         for report in reports {
@@ -58,7 +58,7 @@ fn judge(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
         let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
         match replicas.iter().find(|(node, _)| node == voter) {
             Some((_, group)) if !group.halted => {}
-            // Its peers get its heartbeats, although its client port did not answer.
+            // The voter's client port did not answer, but its peers still get its heartbeats.
             None if members.any(|member| member.id == *voter && member.alive == Some(true)) => {
                 unreachable.push(*voter);
             }
@@ -97,7 +97,7 @@ fn judge(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
     })
 }
 
-/// As in "node 2", "node 2 or 3", "nodes 1, 2 and 3".
+/// Formats a list such as "node 2", "node 2 or 3" or "nodes 1, 2 and 3".
 fn list(nodes: &[u64], conjunction: &str) -> String {
     let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match &ids[..] {

@@ -1,8 +1,8 @@
 //! Membership changes on request.
 //!
-//! A request states a [`Goal`] and changes only what differs from it, so it is idempotent: repeated after a
-//! failure, it completes the rest. Each change is conditional on the version of the membership that it was
-//! derived from, so it cannot undo another operator's change.
+//! A request states a [`Goal`] and changes only what differs from it, so it is idempotent: repeating it after
+//! a failure makes the remaining changes. Each change is conditional on the version of the membership that it
+//! was derived from, so it cannot undo another operator's change.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) enum Goal {
     /// A member at this address.
     Added(String),
-    /// The same at the node's own request, which is rejected if it was removed.
+    /// Like `Added`, but requested by the node itself. Rejected if the node was removed earlier.
     Enrolled(String),
     Voter,
     Learner,
@@ -65,7 +65,7 @@ impl Goal {
             }
             (Self::Removed, None) if was_removed => Ok(None),
             (Self::Replaced(by, _), None) if was_removed && role(by) == Some(Role::Voter) => Ok(None),
-            // A replacement inherits the role, so either the old node was a learner or it was simply removed.
+            // A replacement inherits the old node's role, so the old node was a learner, or was not replaced.
             (Self::Replaced(by, _), None) if was_removed && role(by) == Some(Role::Learner) => Err((
                 Reason::Refused,
                 format!(
@@ -190,7 +190,7 @@ async fn change_group(
             Ok(Err(error)) => error,
             Err(_) => ChangeError::Unknown,
         };
-        // If the goal turns out to be reached, this request has most likely done it.
+        // If a later attempt finds the goal reached, this attempt most likely made the change.
         changed |= error == ChangeError::Unknown;
         let reason = reason(&error);
         if !matches!(reason, Reason::Unknown | Reason::Busy | Reason::NoLeader)

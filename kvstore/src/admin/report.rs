@@ -24,7 +24,7 @@ pub struct Report {
     /// The active cluster version.
     #[serde(default)]
     pub level: u16,
-    /// Why that is not the newest one that this node supports.
+    /// Why `level` is not the newest cluster version that this node supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level_obstacle: Option<String>,
     /// The time since the server started.
@@ -50,13 +50,13 @@ pub struct Report {
     /// The size of all keys and values.
     #[serde(default)]
     pub data_bytes: u64,
-    /// Free and used bytes on its disk; 0 with in-memory storage.
+    /// Free and used bytes on the node's disk; 0 with in-memory storage.
     #[serde(default)]
     pub disk: (u64, u64),
     /// The traffic of the last minute, oldest first.
     #[serde(default)]
     pub traffic: Vec<Second>,
-    /// The recent leader changes that it has seen, oldest first.
+    /// The recent leader changes that this node has seen, oldest first.
     #[serde(default)]
     pub leader_changes: Vec<LeaderChange>,
 }
@@ -78,7 +78,7 @@ pub struct GroupReport {
     /// Whether the replica has halted.
     #[serde(default)]
     pub halted: bool,
-    /// Whether the replica takes part and has nearly caught up.
+    /// Whether the replica participates in its group and has nearly caught up.
     #[serde(default)]
     pub in_sync: bool,
     /// Why it is not in sync.
@@ -189,7 +189,7 @@ impl Report {
         let login = user.map(|(name, password)| Login { user: name.into(), secret: Secret(password.into()) });
         match Self::fetch_as(address, login.as_ref(), timeout).await {
             Ok(report) => Ok(report),
-            // A node that started without a majority cannot authenticate anyone, and reports to everyone.
+            // A node that started without a majority cannot check logins, so it reports without one.
             Err(error) => Self::fetch_as(&without_default_login(&redact(address)), None, timeout / 5)
                 .await
                 .or(Err(error)),

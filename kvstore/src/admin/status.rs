@@ -16,10 +16,10 @@ use crate::{
     services::{Services, metrics::Metrics},
 };
 
-/// A replica that has more slots to apply is not ready.
+/// A replica with more unapplied slots than this is not ready.
 const MAX_READY_LAG_SLOTS: u64 = 1024;
 
-/// The groups that have halted on this node, and why. During a shutdown that is expected, and none is listed.
+/// The groups that have halted on this node, and why. Empty during a shutdown, when halting is expected.
 pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupId, String)> {
     let replicas = cluster.replicas.iter().filter(|_| metrics.stopping.get() == 0);
     replicas.filter_map(|replica| Some((replica.id(), replica.halted()?))).collect()
@@ -60,7 +60,7 @@ pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: Lis
     }
 }
 
-/// Each alarm continues the words "group N".
+/// The alarms of one group, each worded to follow the prefix "group N".
 fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item = String> {
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
     let alarms = [

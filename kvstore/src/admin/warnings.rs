@@ -40,7 +40,7 @@ pub(crate) async fn log_identity_warnings(cluster: &Cluster) {
     }
 }
 
-/// The initial members whose disks are unknown, although the leader has recorded those of the others.
+/// The initial members whose disk IDs the leader has not recorded, although it has recorded the others'.
 fn absent_initial_members(replica: &Replica) -> Vec<NodeId> {
     let membership = replica.membership().borrow().clone();
     if replica.leader().is_none() || membership.version < 2 {

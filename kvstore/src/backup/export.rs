@@ -44,7 +44,7 @@ pub fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Opti
 }
 
 /// Appends `commands`, preceded by `DEL` unless they continue a collection, and followed by `PEXPIREAT` if
-/// there is an expiry time. Returns the number of commands added to the given ones.
+/// there is an expiry time. Returns the number of `DEL` and `PEXPIREAT` commands added.
 pub fn write_collection(
     out: &mut BytesMut,
     key: &[u8],

@@ -35,7 +35,7 @@ const TRAILER: u8 = 3;
 /// Set in the type of a record that continues the previous one.
 const IS_MORE: u8 = 128;
 
-/// A block ends with the record that makes it at least this long.
+/// A block is closed after the record that brings it to at least this size.
 const BLOCK_BYTES: usize = 64 << 10;
 /// The largest block that is accepted: more than the longest key plus the longest value.
 const MAX_BLOCK_BYTES: usize = 64 << 20;
@@ -304,7 +304,7 @@ impl<R: Read> Reader<R> {
         if length > MAX_BLOCK_BYTES {
             return Err(self.damaged("a block is too long"));
         }
-        // Allocates only for bytes that exist, whatever the length claims.
+        // Allocate only for bytes actually read, because the length field may be corrupt.
         self.block.clear();
         if (&mut self.from).take(length as u64).read_to_end(&mut self.block)? < length {
             return Err(FileError::Cut { at: self.valid_bytes });

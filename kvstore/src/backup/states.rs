@@ -22,7 +22,7 @@ const FIRST_SLOT: Slot = Slot(1);
 pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
-    // Keys keep their revisions, and keys from several groups may end up in one.
+    // Keys keep their revisions and may change groups, so every group starts at the highest revision.
     let revision = groups.iter().map(|group| group.revision).max().unwrap_or_default();
     let mut states: Vec<Store> =
         (0..shards.groups()).map(|_| Store::for_restore(shards, clock, revision)).collect();

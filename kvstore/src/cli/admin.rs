@@ -45,13 +45,13 @@ impl GroupOptions {
             let is_retryable =
                 |outcome: &Outcome| matches!(outcome.reason, Some(Reason::NoLeader | Reason::Busy));
             client.timeout = deadline.saturating_duration_since(Instant::now());
-            // This answer is definite. Retry only if there is time for another one.
+            // Retry only if the retry has time to finish: this definite answer is better than a timeout.
             if !outcomes.iter().any(is_retryable) || client.timeout <= RETRY_DELAY + took {
                 return Ok(outcomes);
             }
             tokio::time::sleep(RETRY_DELAY).await;
             client.timeout -= RETRY_DELAY;
-            // This node may be partitioned from the others.
+            // Try the next endpoint, because this one may be partitioned from the others.
             client.endpoints.rotate_left(1);
         }
     }

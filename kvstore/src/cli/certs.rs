@@ -95,8 +95,8 @@ fn generate(directory: &Path, nodes: &[(String, &str)], days: u32) -> anyhow::Re
         let mut params = params(name, hosts, days)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes.to_vec();
-        // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject's
-        // only along with the basic constraints.
+        // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject key
+        // identifier only if it also writes the basic constraints.
         params.use_authority_key_identifier_extension = true;
         params.is_ca = IsCa::ExplicitNoCa;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;

@@ -1,8 +1,8 @@
 //! The configuration of `serve`. Every flag can also be set in a file, under the flag's name.
 //!
 //! From the highest precedence to the lowest: flags, `KVSTORE_<NAME>`, the file, `KVSTORE_DEFAULT_<NAME>`,
-//! and built-in defaults. clap knows only the first two and the last, so the others are passed to it as
-//! flags.
+//! and built-in defaults. clap does not read the file or `KVSTORE_DEFAULT_<NAME>`, so their values are passed
+//! to it as flags.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,7 @@ const FLAG: &str = "config";
 #[derive(Debug, Default)]
 pub(super) struct Resolved {
     pub(super) arguments: Vec<OsString>,
-    /// To be logged once logging is set up. They name settings but never contain values, which may be secret.
+    /// Warnings to log once logging is set up. They name settings but omit values, which may be secret.
     pub(super) warnings: Vec<String>,
     /// Where each appended argument came from, by the setting's name.
     sources: BTreeMap<String, String>,
@@ -106,7 +106,7 @@ impl Resolved {
             || variable(name).is_some_and(|value| value != "false")
     }
 
-    /// Catches settings that look as if they secured the node, but do not.
+    /// Warns about settings that appear to secure the node but do not.
     fn warn_of_missing_authentication(&mut self) {
         if std::env::var_os(PASSWORD_VARIABLE).is_some() && !self.is_set("password-file") {
             self.warnings.push(format!(
@@ -186,7 +186,6 @@ fn is_flag(given: &OsStr, name: &str) -> bool {
     given.strip_prefix("--").is_some_and(|given| given.split('=').next() == Some(name))
 }
 
-/// The value of a flag.
 fn flag(given: &[OsString], name: &str) -> Option<OsString> {
     let mut rest = given.iter().skip_while(|given| !is_flag(given, name));
     match rest.next()?.to_string_lossy().split_once('=') {
@@ -292,7 +291,7 @@ fn parse(file: Option<&Path>, command: &Command) -> Result<(ArgMatches, BTreeMap
     given.extend(file.map(|file| format!("--{FLAG}={}", file.display()).into()));
     let mut resolved = resolve(command, given)?;
     if !resolved.is_set("id") {
-        // All nodes may share one file.
+        // The file need not set an id, because all nodes may share one file.
         resolved.arguments.push("--id=1".into());
     }
     let Resolved { arguments, warnings, sources } = resolved;

@@ -7,7 +7,7 @@ use clap::Args;
 use super::failure::{Failure, Result};
 use crate::net::{self, Certificates, Login, PeerTls, Secret, TlsConfig};
 
-/// The variable that holds the password itself. There is no such flag: it would be visible in `ps`.
+/// The variable that holds the password itself. There is no flag for it, which would be visible in `ps`.
 pub(super) const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
 
 /// The certificate files of a client or a node.
@@ -27,7 +27,7 @@ pub struct CertificateOptions {
 }
 
 impl CertificateOptions {
-    /// Loads the certificates, if any are given, and makes them those of the process.
+    /// Loads the certificates, if any are given, and installs them process-wide.
     pub(crate) fn install(&self) -> Result<()> {
         let pair = match (&self.certificate, &self.key) {
             (None, None) if self.authorities.is_none() => return Ok(()),

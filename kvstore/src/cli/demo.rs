@@ -82,7 +82,6 @@ const MAX_LAST_LINE: u64 = 4 << 10;
 const KEYS: &str = "keys: k 2 kill node 2, s 2 start it, p 1 pause node 1 (s 1 resumes it),\n      \
                     t 3 make node 3 the leader, b benchmark, Enter status, q quit";
 
-/// The running cluster.
 struct Demo {
     options: DemoOptions,
     directory: PathBuf,
@@ -98,7 +97,7 @@ pub(super) async fn run(options: DemoOptions) -> Result {
     // The cluster must keep running even if nobody reads the output.
     stop_blocking();
     let mut signals = Signals::new()?;
-    // Otherwise each node would report the error, and only in its log.
+    // Validate here: otherwise each node would report the error, and only in its own log.
     storage_engine(options.storage.as_deref())?;
     check_ports(&options)?;
     let mut temporary = None;
@@ -182,7 +181,7 @@ impl Demo {
             (1..=self.options.nodes).map(|node| format!("{node}={}", self.options.peer(node))).collect();
         let mut command = Command::new(&program);
         for (name, _) in std::env::vars_os() {
-            // The flags are complete, and variables meant for another cluster must not apply.
+            // The flags below configure the node fully. Ignore variables meant for another cluster.
             if name.to_string_lossy().starts_with("KVSTORE_") && name != "KVSTORE_LOG" {
                 command.env_remove(name);
             }
@@ -384,7 +383,7 @@ fn read_lines() -> mpsc::Receiver<String> {
     receiver
 }
 
-/// Whether this is a background job, as after `kvstore demo &`. Reading the terminal would then stop it.
+/// Whether this is a background job (`kvstore demo &`), which reading the terminal would suspend.
 fn is_in_background() -> bool {
     let owner = rustix::termios::tcgetpgrp(std::io::stdin());
     owner.is_ok_and(|owner| owner != rustix::process::getpgrp())

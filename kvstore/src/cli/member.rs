@@ -182,8 +182,8 @@ pub(super) async fn run(command: &MemberCommand) -> Result {
     options.groups.show(&outcomes, changes)
 }
 
-/// Every step is idempotent. The last one swaps both nodes atomically, so the quorum never grows and never
-/// depends on the new node before it has caught up.
+/// Every step is idempotent. The last step swaps the two nodes atomically, so the quorum never grows and
+/// never depends on the new node before it has caught up.
 async fn replace(old: &str, new: &Member, limit: Duration, options: &ChangeOptions) -> Result<Vec<Outcome>> {
     let listed = options.groups.execute(&["KV.MEMBER", "LIST"]).await?;
     exit_status(&listed)?;

@@ -317,7 +317,7 @@ async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
         tracing::info!(why, "stopping");
     }
     systemd::notify(NotifyState::Stopping);
-    // Standard input stays closed, so only another signal cuts the shutdown short.
+    // Standard input may be closed already, so ignore it: only another signal cuts the shutdown short.
     let never = CancellationToken::new();
     tokio::select! {
         () = node.shutdown() => {}
@@ -327,7 +327,7 @@ async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Waits for a reason to stop. `SIGHUP` is not one: it reloads certificates, and log rotation sends it too.
+/// Waits for a reason to stop. `SIGHUP` is ignored: it reloads certificates, and log rotation sends it too.
 async fn stop_signal(signals: &mut Signals, stdin_closed: &CancellationToken) -> &'static str {
     loop {
         match stdin_closed.run_until_cancelled(signals.next()).await {
@@ -339,9 +339,9 @@ async fn stop_signal(signals: &mut Signals, stdin_closed: &CancellationToken) ->
     }
 }
 
-/// Returns a token that is cancelled when standard input is closed, which happens however the parent exits.
+/// Returns a token that is cancelled when standard input closes, as it does on any exit of the parent.
 fn watch_stdin() -> CancellationToken {
-    // A stopped process reads nothing, so only the kernel can end it together with its parent.
+    // A suspended process cannot read standard input, so also have the kernel kill it when its parent exits.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     let closed = CancellationToken::new();

@@ -1,4 +1,4 @@
-//! Notifications for systemd. They do nothing if it did not start the process.
+//! Notifications for systemd. They do nothing unless systemd started the process.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -12,7 +12,7 @@ pub(super) fn notify(state: NotifyState<'_>) {
     let _ = sd_notify::notify(&[state]);
 }
 
-/// Reports `READY` at once, and then the node's state as `STATUS` and its liveness to the watchdog.
+/// Reports `READY` at once, then keeps reporting the node's state as `STATUS` and pinging the watchdog.
 ///
 /// `READY` must not wait for a majority: `systemctl start` would hang on the first node of a cluster.
 pub(super) async fn supervise(node: &Node) -> Infallible {

@@ -34,12 +34,10 @@ pub(super) fn finish(limit: Duration) -> Option<&'static io::Error> {
     FAILURE.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
 
-/// Prints to standard output.
 pub(super) fn print(text: impl fmt::Display) {
     print_bytes(text.to_string().as_bytes());
 }
 
-/// Prints raw bytes to standard output.
 pub(super) fn print_bytes(bytes: &[u8]) {
     if let Some(queue) = QUEUE.get() {
         return queue.write(bytes);

@@ -1,8 +1,8 @@
 //! Whether this node can serve data.
 //!
-//! Client libraries look for another node when they lose a connection; most of them pass an error reply to
-//! the application and stay. So a node that is cut off or removed closes its connections and names no master.
-//! It still accepts connections, for operators and liveness probes.
+//! Client libraries look for another node when they lose a connection, but after an error reply most of them
+//! pass it to the application and stay connected. So a node that is cut off or removed closes its connections
+//! and names no master. It still accepts connections, for operators and liveness probes.
 
 use std::{
     sync::atomic::{AtomicU8, Ordering::Relaxed},
@@ -15,7 +15,7 @@ use super::{replica::Replica, view::View};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Availability {
-    /// Also during an election: commands wait for the new leader.
+    /// Includes elections, during which commands wait for the new leader.
     Serving,
     /// No group has had a leader for the quorum loss timeout.
     CutOff,

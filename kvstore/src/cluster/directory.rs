@@ -17,13 +17,13 @@ use super::{
 use crate::net::{ListenerKind, NodeTls, TLS_SCHEME, has_ca};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval while the entry of any member is missing.
+/// The refresh interval while any member's entry is missing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node's TLS address is a second entry, under its ID with this bit set. To older releases that is a node
-/// which is never a member.
+/// A node's TLS address is a second entry, under its ID with this bit set. Older releases see that entry as a
+/// node that is not a member.
 const TLS_ENTRY: u64 = 1 << 62;
-/// The same for its Sentinel port.
+/// Likewise, these bits mark the entry for a node's Sentinel port.
 const SENTINEL_ENTRY: u64 = 0b11 << 61;
 
 #[derive(Debug)]
@@ -57,12 +57,12 @@ impl Directory {
         self.sentinel.get()
     }
 
-    /// The addresses that a node has announced first: plaintext, unless it serves only TLS.
+    /// The addresses in a node's main entry: plaintext, unless the node serves only TLS.
     pub(crate) fn announced(&self, node: NodeId) -> Option<NodeAddresses> {
         self.entries.read().unwrap_or_else(PoisonError::into_inner).get(&node.0).cloned()
     }
 
-    /// An additional entry. An empty one has been withdrawn.
+    /// A node's TLS or Sentinel entry. An empty entry means that the address was withdrawn.
     fn extra(&self, node: NodeId, kind: u64) -> Option<NodeAddresses> {
         self.announced(NodeId(node.0 | kind)).filter(|addresses| !addresses.resp.is_empty())
     }

@@ -37,7 +37,7 @@ impl Expiry {
         let mut rotation = replicas.iter().cycle();
         let mut has_backlog = false;
         loop {
-            // With a backlog, ticks follow each other at once. A client's write waits for at most one of them.
+            // With a backlog, run ticks back to back. A client's write waits for at most one tick.
             if !std::mem::take(&mut has_backlog) {
                 tokio::time::sleep(INTERVAL).await;
             }

@@ -1,4 +1,4 @@
-//! The parts of the cluster layer, and the questions that need several of them.
+//! The components of the cluster layer, and the queries that involve several of them.
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// The number of voters of the first group that are not known to be down, and the number of all.
+    /// The number of the first group's voters that are not known to be down, and its total number of voters.
     pub(crate) fn voters_up(&self) -> (usize, usize) {
         let voters = self.replicas.first().map(Replica::voters).unwrap_or_default();
         let down = self.peers.down();
@@ -145,8 +145,8 @@ impl Cluster {
         self.is_redis_cluster() || self.settings.route == Route::Redirect
     }
 
-    /// The groups that `DBSIZE`, `KEYS` and `SCAN` cover. In a Redis Cluster these are the groups of this node
-    /// if it is a master, and otherwise those of its master.
+    /// The groups that `DBSIZE`, `KEYS` and `SCAN` cover. In a Redis Cluster these are the groups that this
+    /// node leads if it is a master, and otherwise those that its master leads.
     pub(crate) fn visible_groups(&self, listener: ListenerKind) -> Vec<usize> {
         let all = 0..self.replicas.len();
         if !self.is_redis_cluster() {

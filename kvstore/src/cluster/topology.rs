@@ -43,7 +43,7 @@ impl Topology {
         }
     }
 
-    /// Removes masters from all lists of replicas: clients believe the last role that they read for a node.
+    /// Removes masters from all replica lists, because clients keep the last role that they read for a node.
     pub(crate) fn settle_roles(&mut self) {
         let masters = self.masters();
         for range in &mut self.ranges {

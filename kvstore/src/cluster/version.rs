@@ -19,14 +19,14 @@ use super::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const GROUPS_PER_CHECK: usize = 64;
-/// No blocker is reported for this long after startup: the node has neither heard its peers nor applied its
-/// log yet, and the peers may be starting for the first time.
+/// No blocker is reported for this long after startup: the node has neither heard from its peers nor applied
+/// its log yet, and the peers may be starting for the first time.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
 /// Why a cluster version is not active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum VersionError {
-    /// It is about to be, as after a bootstrap or the upgrade of the last node.
+    /// It is about to become active, as after a bootstrap or the upgrade of the last node.
     Pending,
     /// Which nodes prevent it, and why.
     Blocked(String),
@@ -105,8 +105,8 @@ impl VersionGate {
     }
 }
 
-/// The members that an upgrade must wait for. One without a recorded disk has never taken part, and counts
-/// only during startup.
+/// The members that an upgrade must wait for. A silent member without a recorded disk has never participated,
+/// so it counts only during startup.
 fn announcements(replica: &Replica, peers: &Peers, is_starting: bool) -> Vec<(NodeId, Option<Announcement>)> {
     let members = replica.membership().borrow().members.clone();
     let counted = members.into_iter().filter_map(|member| {
@@ -129,7 +129,7 @@ async fn upgrade(replica: &Replica, version: ClusterVersion, groups: usize) {
     }
 }
 
-/// The newest version that all members support, or why none after `active` can be used.
+/// The newest version that all members support, or the reason why the cluster must stay at `active`.
 fn next_version(
     active: ClusterVersion,
     members: &[(NodeId, Option<Announcement>)],

@@ -88,7 +88,7 @@ impl View {
                 }
             }
             membership.mark_unchanged();
-            // A busy group may take long to report its status, and a new leader must count at once.
+            // Notify now as well, because a busy group may take long to report its status.
             self.notify();
             group.is_removed.store(replica.status().await.replica.standing == Standing::Removed, Relaxed);
             self.notify();

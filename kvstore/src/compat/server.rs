@@ -264,7 +264,7 @@ impl Gate {
     }
 }
 
-/// No public function has ever returned one.
+/// No public function has ever returned this type.
 #[deprecated = "this is internal to the server"]
 #[derive(Clone, Debug)]
 #[non_exhaustive]

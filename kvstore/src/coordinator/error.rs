@@ -2,7 +2,7 @@
 
 use kvstore_engine::CommandError;
 
-/// Why a request failed. `Display` gives the reply; nothing but the connection calls it.
+/// Why a request failed. `Display` gives the error reply, and only the connection formats it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
     /// An error that the engine defines, such as a syntax error.
@@ -13,10 +13,10 @@ pub(crate) enum RequestError {
     /// Not executed. Some clients retry their whole pipeline after this error.
     #[error("LOADING {0}")]
     Loading(String),
-    /// The same for cluster clients.
+    /// Like `Loading`, but for cluster clients.
     #[error("CLUSTERDOWN {0}")]
     ClusterDown(String),
-    /// Replaces the two above where a retry of the pipeline would repeat a write.
+    /// Replaces `Loading` and `ClusterDown` where a retry of the pipeline would repeat a write.
     #[error("UNAVAILABLE {0}")]
     Unavailable(String),
     #[error("BUSY {0}")]

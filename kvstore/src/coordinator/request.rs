@@ -12,7 +12,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Caller<'a> {
     pub(crate) database: u8,
-    /// Redirects name an address of the same kind.
+    /// Redirects point to a listener of the same kind as this one.
     pub(crate) listener: ListenerKind,
     /// `READONLY`: reads are not redirected to the leader.
     pub(crate) read_only: bool,

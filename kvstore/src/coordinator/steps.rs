@@ -75,7 +75,7 @@ impl Coordinator {
     /// Decides whether a command is accepted now.
     pub(crate) fn admit(&self, operation: &Operation, operands: usize) -> Result<(), RequestError> {
         self.check_version(operation.command.name, required_version(operation, operands))?;
-        // Without a timestamp the command would fail on its own, inside a transaction that otherwise commits.
+        // Reject now: without a timestamp the command would fail while the rest of its transaction commits.
         if operation.is_write() && operation.needs_time(operands) && self.cluster.clock.now().is_none() {
             return Err(RequestError::Loading("the nodes have not agreed on the time yet".into()));
         }
@@ -253,7 +253,7 @@ impl Coordinator {
         }
     }
 
-    /// The error that makes this node's kind of clients retry soon.
+    /// The error that makes clients retry soon. Its prefix depends on `--route`.
     pub(crate) fn unavailable(&self, reason: String) -> RequestError {
         match self.cluster.settings.route {
             Route::Forward => RequestError::Loading(reason),
@@ -261,7 +261,7 @@ impl Coordinator {
         }
     }
 
-    /// Replaces `-MOVED` for clients that need not understand redirects.
+    /// The error that a removed node sends instead of `-MOVED` to clients that may not follow redirects.
     fn removed(&self, group: usize) -> RequestError {
         self.unavailable(format!("this node was removed from group {group}: use another node{NOT_EXECUTED}"))
     }

@@ -16,7 +16,7 @@ pub enum ErrorCode {
     Moved,
     /// `ASK`: the key's hash slot is being migrated.
     Ask,
-    /// `LOADING` and `CLUSTERDOWN`: the command was not executed, and another node may be able to.
+    /// `LOADING` and `CLUSTERDOWN`: the command was not executed, but may succeed on another node.
     Unavailable,
     /// `BUSY`, `TRYAGAIN`, `UNAVAILABLE` and `UNKNOWN`: an idempotent command may succeed if it is retried.
     Transient,

@@ -13,7 +13,7 @@ use super::certificates::Certificates;
 
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first byte of a TLS connection.
+/// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The kind of listener that accepted a connection.

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 #[error("TLS is not built into this program; build it with: cargo build -p kvstore --features tls")]
 pub struct CertificateError;
 
-/// Has no values: TLS is not built in.
+/// An uninhabited type, because TLS is not built in.
 #[derive(Clone, Debug)]
 pub enum Certificates {}
 

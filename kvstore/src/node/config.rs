@@ -224,7 +224,7 @@ impl Config {
         Err(ConfigError::Duration(flag, given, expected))
     }
 
-    /// The peer address that other nodes connect to, if it is set apart from `cluster`.
+    /// The peer address that other nodes connect to, if a setting other than `cluster` specifies it.
     pub(super) fn advertised_peer(&self) -> Option<&String> {
         self.advertise_peer.as_ref().or(self.peer.as_ref().filter(|peer| !is_wildcard(peer)))
     }

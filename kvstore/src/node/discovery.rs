@@ -54,7 +54,7 @@ pub(super) async fn probe(security: &Security, address: &str) -> Result<(Owner, 
     Ok((Owner { cluster: answer.cluster, node: answer.node }, Introduction::decode(&answer.text)?))
 }
 
-/// The identity of the node at `address`, if one answers. Any version of the program will do.
+/// The identity of the node at `address`, if one answers. Works with every version of the program.
 pub(super) async fn identify(security: &Security, address: &str) -> Option<Owner> {
     let answer = security.introduction(address, PEER_TIMEOUT).await.ok()?;
     Some(Owner { cluster: answer.cluster, node: answer.node })

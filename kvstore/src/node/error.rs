@@ -80,7 +80,6 @@ pub(super) enum ConfigError {
     RestoreInterrupted(PathBuf),
 }
 
-/// Everything that [`Error`] can hold.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
     #[error(transparent)]
@@ -174,7 +173,7 @@ impl GroupCountError {
     }
 }
 
-/// Why the node at a peer address is of no use.
+/// Why the node at a peer address cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     #[error(transparent)]

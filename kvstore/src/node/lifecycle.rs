@@ -43,7 +43,7 @@ impl Node {
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         config.check()?;
         let security = config.tls.security().map_err(ConfigError::Tls)?;
-        // Ports come before the store: if the node is already running, "address in use" is the clearer error.
+        // Bind before opening the store: if the node is already running, "address in use" is clearer.
         let ports = Ports::bind(&config)?;
         config.max_clients = open_files::reserve(&config)?;
         let stored = directory::load(&config)?;

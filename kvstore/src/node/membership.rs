@@ -50,8 +50,8 @@ impl MembershipTask {
         tokio::join!(self.update_address(), self.finish_restore());
     }
 
-    /// Has this node added as a learner to every group whose membership it does not know yet. A node that was
-    /// removed from a group does not rejoin it by itself.
+    /// Asks the cluster to add this node as a learner to every group whose membership it does not know yet. A
+    /// node that was removed from a group does not rejoin it by itself.
     async fn join(&self) {
         let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
         loop {
@@ -106,7 +106,7 @@ impl MembershipTask {
             self.retry(&format!("KV.MEMBER UPDATE {node} {peer}")).await;
             tracing::info!(address = peer, "the cluster has this node's new address");
         } else if discovery::identify(&self.security, &old).await != Some(self.manifest.owner()) {
-            // If the node still answers at the old address, this process runs on a copy and will halt.
+            // No warning if the node still answers at the old address: then this is a copy, and will halt.
             tracing::warn!(
                 from = old,
                 "this node has moved; tell the cluster: kvstore member update {node}={peer}"
@@ -114,7 +114,7 @@ impl MembershipTask {
         }
     }
 
-    /// In a restored cluster, the first member watches the others join, and each of those becomes a voter.
+    /// After a restore, the first member watches the others join, and each of them asks to become a voter.
     async fn finish_restore(&self) {
         match &self.manifest.backup {
             Some(_) if self.manifest.join.is_empty() => self.report_missing_members().await,

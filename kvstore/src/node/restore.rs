@@ -18,7 +18,6 @@ use super::{
 };
 use crate::backup::{self, FileError, Reader};
 
-/// Opens a backup and reads its header.
 pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
     let opened = File::open(file).map_err(FileError::Io);
     let reader = opened.and_then(|opened| Reader::open(BufReader::with_capacity(256 << 10, opened)));

@@ -41,13 +41,13 @@ pub(super) fn check(
     check_availability(env, session, spec)
 }
 
-/// An unavailable node serves operators. It closes the connection of a client whose command shows that it is an
-/// application.
+/// An unavailable node still serves operators' commands. Any other command indicates an application, whose
+/// connection is closed so that it moves to another node.
 fn check_availability(env: Env<'_>, session: &Session, spec: &CommandSpec) -> Result<(), RequestError> {
     let availability = env.cluster.availability.get();
     let Some(reason) = availability.reason() else { return Ok(()) };
     if spec.traits.has(Traits::SUBSCRIPTION) {
-        // No error: libraries subscribe again on their own after a reconnect, and have nowhere to report one.
+        // Send no error: libraries resubscribe on their own after a reconnect, and cannot report one.
         session.handle.drain();
         return Ok(());
     }
@@ -60,7 +60,7 @@ fn check_availability(env: Env<'_>, session: &Session, spec: &CommandSpec) -> Re
     Err(env.coordinator.unavailable(format!("{reason}; the command was not executed")))
 }
 
-/// A web page can make a browser send commands in the body of an HTTP request. One of these comes first.
+/// Detects an HTTP request. A web page can make a browser send one whose body contains commands.
 pub(super) fn is_http(name: &[u8]) -> bool {
     is(name, "POST") || is(name, "Host:")
 }

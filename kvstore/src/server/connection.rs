@@ -27,8 +27,8 @@ use crate::{
 const COMMANDS_PER_SLICE: usize = 64;
 const MAX_PARSED_COMMANDS: usize = 1024;
 
-/// A draining connection waits this long for one more command, and closes after its reply. A client that found
-/// the connection closed just as it sent a command could not know whether that was executed.
+/// A draining connection waits this long for one more command, and closes after its reply. If it closed just
+/// as the client sent a command, the client could not know whether the command was executed.
 const DRAIN_GRACE: Duration = Duration::from_millis(200);
 
 /// Serves a client until it leaves or violates the protocol, or the future is dropped.
@@ -143,7 +143,8 @@ impl Connection<'_> {
     /// Executes buffered commands while the reply buffer has capacity; returns whether none is left.
     async fn execute(&mut self) -> bool {
         let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
-        // A backlog is kept in whichever form is smaller: as replies for writes, as commands for reads.
+        // Let replies grow only to the size of the input, so that a backlog is kept in its smaller form: as
+        // replies for writes, as unexecuted commands for reads.
         socket.replies.limit = socket.input.len();
         if parser.is_empty() && protocol_error.is_none() {
             *protocol_error = parser.parse_some(&mut socket.input, MAX_PARSED_COMMANDS).err();

@@ -114,7 +114,7 @@ impl Pipeline {
         self.started = Instant::now();
     }
 
-    /// The client has all replies and has sent nothing more.
+    /// Ends the pipeline: the client has all replies and has sent nothing more.
     pub(super) fn end(&mut self) {
         self.local.retry.end_pipeline();
     }

@@ -24,7 +24,7 @@ use crate::services::clients::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer};
 /// The size of a read starts at the minimum, and grows while reads fill it.
 const MIN_READ_BYTES: usize = 8 << 10;
 const MAX_READ_BYTES: usize = 64 << 10;
-/// A client that must read, because its buffers are full or its connection is closing, may stall this long.
+/// How long a client may go without reading while its buffers are full or its connection is closing.
 pub(super) const MAX_STALL: Duration = Duration::from_secs(5);
 /// After the server's FIN, the socket is closed once the client has been silent this long ...
 const LINGER: Duration = Duration::from_millis(500);
@@ -97,8 +97,9 @@ impl Socket {
 
     /// Writes replies and reads input until something happens. It is cancel safe.
     ///
-    /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. Writing ends the call only
-    /// if nothing is being read, or if the next command `is_stalled` by the replies.
+    /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. A write ends the call
+    /// only if nothing is being read, or if it frees the reply capacity that the next command is waiting for
+    /// (`is_stalled`).
     pub(super) async fn exchange(
         &mut self,
         wanted_bytes: Option<usize>,

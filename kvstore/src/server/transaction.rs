@@ -7,7 +7,7 @@ use crate::{
     services::catalog::{CommandSpec, Traits},
 };
 
-/// Below the limit of a log entry.
+/// The size limit of a transaction, below that of a log entry.
 const MAX_BYTES: usize = 15 << 20;
 /// The limit on queued commands, and on watched keys.
 const MAX_COUNT: usize = 64 << 10;
@@ -34,7 +34,7 @@ pub(super) enum Phase {
     Idle,
     /// Between `MULTI` and `EXEC`.
     Queueing,
-    /// The same after a command was rejected: `EXEC` will fail.
+    /// Like `Queueing`, but a command was rejected, so `EXEC` will fail.
     Failed,
 }
 
@@ -102,7 +102,7 @@ impl Transaction {
         [number(self.watched.len() as u64)].into_iter().chain(watched).chain(commands).collect()
     }
 
-    /// Accounts for `bytes` more, provided that they fit and that `count` commands or keys are allowed.
+    /// Adds `bytes` to the transaction's size. Fails if the size or `count` (commands or keys) is too large.
     pub(super) fn reserve(&mut self, bytes: usize, count: usize) -> Result<(), RequestError> {
         if self.bytes + bytes > MAX_BYTES || count > MAX_COUNT {
             return Err(invalid!("the transaction is too large; split it"));

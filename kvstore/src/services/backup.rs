@@ -69,7 +69,7 @@ impl Backups {
             let _ = described.send(header.clone());
             let mut writer = ChunkWriter { chunk: Vec::with_capacity(CHUNK_BYTES), chunks };
             if let Err(error) = backup::write(&mut writer, &header, groups) {
-                // Usually the client has gone, and this fails too.
+                // The usual cause is that the client has gone, in which case this send fails too.
                 let _ = writer.chunks.blocking_send(Err(error));
             }
             drop(permit);

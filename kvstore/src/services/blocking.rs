@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::events::{Consumer, EventFilter};
 
-/// A worker that got an element usually blocks again within this time.
+/// How long blocking counts as active after the last client leaves: workers usually block again soon.
 const RETURN_WINDOW: Duration = Duration::from_secs(10);
 
 /// A database and a key.
@@ -171,9 +171,9 @@ impl Waiter<'_> {
         self.wakeup.notified().await;
     }
 
-    /// Claims one of the `elements` at a key, if this client is first in the queue and other claims leave one.
-    /// A client with several keys must try all that have elements: only the head of a queue is woken, and the
-    /// others rely on it.
+    /// Claims one of the `elements` at a key, if this client is first in the queue and not all are claimed. A
+    /// client with several keys must try every key that has elements: only the head of a queue is woken, and
+    /// the clients behind it rely on it to pass the wakeup on.
     pub(crate) fn claim(&self, key: &[u8], elements: usize) -> Option<Claim<'_>> {
         let key = &self.keys[self.keys.binary_search_by(|(_, known)| known[..].cmp(key)).ok()?];
         let is_claimed = self.blocked.lock().with_queue(key, &self.awaited, |queue| {

@@ -62,7 +62,7 @@ impl Notifier {
         self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
     }
 
-    /// Whether a client of this node waits for writes through other nodes.
+    /// Whether a client of this node is waiting to hear of writes, which may arrive through other nodes.
     pub(crate) fn is_listening(&self) -> bool {
         let publishes =
             self.tuning.keyspace_events().classes() != Classes::NONE || self.scripts_publish.load(Relaxed);

@@ -8,7 +8,7 @@ use kvstore_engine::events::Classes;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceEvents(u32);
 
-// The low 16 bits are the engine's event classes. The first two of these classes never occur.
+// The low 16 bits are the engine's event classes. `EVICTED` and `MODULES` events never occur.
 const EVICTED: u32 = 1 << 16;
 const MODULES: u32 = 1 << 17;
 const KEYSPACE: u32 = 1 << 18;

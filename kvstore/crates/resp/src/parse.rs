@@ -37,7 +37,7 @@ impl Default for Limits {
     }
 }
 
-/// A client violated the protocol or exceeded a limit. It is sent this error and disconnected.
+/// A client violated the protocol or exceeded a limit. The server sends this error and disconnects it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
 pub struct ProtocolError(String);
@@ -250,7 +250,7 @@ impl Parser {
     }
 }
 
-/// The first byte of every TLS connection.
+/// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Maximum length of a header line: a type byte, a 64-bit integer and CRLF.

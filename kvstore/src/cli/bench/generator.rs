@@ -85,7 +85,7 @@ pub async fn run(
     Ok(Summary::new(options, &all))
 }
 
-/// The clients of each thread.
+/// Divides the clients among the threads.
 fn shares(clients: u32, threads: u32) -> impl Iterator<Item = Range<u32>> {
     let bound = move |thread| (u64::from(clients) * u64::from(thread) / u64::from(threads)) as u32;
     (0..threads).map(move |thread| bound(thread)..bound(thread + 1)).filter(|clients| !clients.is_empty())

@@ -9,9 +9,9 @@ use std::{
 
 use hdrhistogram::Histogram;
 
-/// Longer latencies are recorded as this: ten minutes, in microseconds.
+/// Latencies are capped at this value: ten minutes, in microseconds.
 const MAX_MICROS: u64 = 600_000_000;
-/// Further error prefixes are counted as "other".
+/// Error prefixes beyond this many distinct ones are counted as "other".
 const MAX_KINDS: usize = 32;
 
 /// The counters that all threads share, for the progress display.

@@ -14,7 +14,6 @@ const MAX_DRAWS: usize = 1_000;
 const PREFIX: &[u8; 6] = b"bench:";
 /// The digits of a key's number.
 const DIGITS: usize = 12;
-/// The length of a key.
 pub(super) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
 /// A server that receives load.

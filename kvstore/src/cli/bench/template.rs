@@ -22,7 +22,7 @@ pub(super) struct Template {
 }
 
 impl Commands {
-    /// `written` replaces `SET`; see [`Template::parse`].
+    /// `written`, if given, is sent instead of `SET`; see [`Template::parse`] for its syntax.
     pub(super) fn new(value_size: usize, written: Option<&str>) -> Result<Self, String> {
         let mut random = fastrand::Rng::with_seed(1);
         let value: Vec<u8> = (0..value_size).map(|_| random.alphanumeric() as u8).collect();

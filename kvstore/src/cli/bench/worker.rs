@@ -1,8 +1,8 @@
 //! One thread of the load generator: a runtime with a task per connection.
 //!
-//! In a closed loop, a connection sends its next batch when the last one is answered. In an unanswered loop,
-//! a dispatcher assigns batches to connections on a fixed schedule, and latency counts from the scheduled
-//! time. A stalled server therefore cannot hide by slowing the load (Tene: *How NOT to measure latency*). All
+//! In a closed loop, a connection sends its next batch when the last one is answered. In an open loop, a
+//! dispatcher assigns batches to connections on a fixed schedule, and latency counts from the scheduled time.
+//! A stalled server therefore cannot hide by slowing the load (Tene: *How NOT to measure latency*). All
 //! batches that one tick assigns to a connection share one write.
 
 use std::{
@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay after a failed connection attempt or, in a closed loop, an error reply.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-/// In an unanswered loop, a connection with this many unwritten bytes gets no more batches.
+/// In an open loop, a connection with this many unwritten bytes gets no more batches.
 const MAX_UNWRITTEN_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 64 << 10;
 
@@ -62,7 +62,7 @@ pub(super) fn run(plan: Plan) -> io::Result<Tally> {
     let tally = Rc::new(RefCell::new(Tally::new(plan.measured.clone())));
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, generate(plan, Rc::clone(&tally)));
-    // Its tasks hold the tally.
+    // Drop the tasks, which hold references to the tally.
     drop(local);
     Ok(Rc::try_unwrap(tally)
         .map_or_else(|_| unreachable!("all tasks have been dropped"), RefCell::into_inner))
@@ -201,7 +201,7 @@ struct State {
 #[derive(Debug)]
 struct Connection {
     plan: Rc<Plan>,
-    /// The index of the target, modulo their number. It advances after each connection failure.
+    /// The target's index, modulo the number of targets. It advances after each connection failure.
     target: Cell<usize>,
     tally: Rc<RefCell<Tally>>,
     writer: RefCell<Option<Rc<Stream>>>,
@@ -233,7 +233,7 @@ impl Connection {
         self.state.borrow().reads.len()
     }
 
-    /// Whether the connection can accept another batch in an unanswered loop.
+    /// Whether the connection can accept another batch in an open loop.
     fn has_capacity(&self, max_in_flight: usize) -> bool {
         let state = self.state.borrow();
         self.writer.borrow().is_some()

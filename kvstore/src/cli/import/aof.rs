@@ -30,7 +30,7 @@ pub(super) struct Aof {
     has_commands: bool,
 }
 
-/// The end of a file that was not applied, as after a crash. Redis discards it too.
+/// The truncated end of a file, as left by a crash. It is not applied; Redis discards it too.
 #[derive(Debug)]
 pub(super) enum LostTail {
     Command { offset: u64 },
@@ -221,7 +221,7 @@ impl Aof {
 struct CommandReader<R> {
     from: R,
     offset: u64,
-    /// Where the command starts that the file ends in.
+    /// The offset of the incomplete command at the end of the file, if there is one.
     truncated_at: Option<u64>,
 }
 
@@ -245,7 +245,7 @@ impl<R: BufRead> CommandReader<R> {
         Ok(command)
     }
 
-    /// `None` if the file ends first, here and below.
+    /// Like the methods below, returns `None` if the file ends before the item is complete.
     fn command(&mut self) -> Result<Option<Command>> {
         let offset = self.offset;
         let Some(count) = self.length(b'*')? else { return Ok(None) };

@@ -33,9 +33,9 @@ struct Node {
 /// The primaries that own or import slots.
 #[derive(Debug, Default)]
 struct Layout {
-    /// As each describes itself: gossip may be out of date.
+    /// Each primary's description of itself, because gossip may be out of date.
     shards: Vec<Node>,
-    /// As the seed node describes them, with the error.
+    /// Each unreachable primary as the seed node describes it, with the error.
     unreachable: Vec<(Node, anyhow::Error)>,
 }
 
@@ -83,14 +83,14 @@ impl Layout {
     fn discover(seed: &Url, timeout: Duration) -> Result<Self> {
         let mut layout = Self::default();
         for node in nodes(seed, timeout)? {
-            // A primary without slots may be importing its first one, unless it has failed.
+            // Keep a primary without slots unless it has failed: it may be importing its first slot.
             if !node.has_flag("master") || node.slots.is_empty() && node.has_flag("fail") {
                 continue;
             }
             match node.describe_itself(timeout) {
                 Ok(own) if own.slots.is_empty() && own.migrating.is_empty() => {}
                 Ok(own) => layout.shards.push(own),
-                // If it imports a slot, the slot's owner reports the migration too.
+                // Safe to ignore: if it is importing a slot, the slot's owner reports the migration too.
                 Err(_) if node.slots.is_empty() => {}
                 Err(error) => layout.unreachable.push((node, error)),
             }
@@ -132,7 +132,7 @@ impl Node {
             slots: Slots::new(),
             migrating: Slots::new(),
         };
-        // A node may not know its own address, but the one that we used works.
+        // For the node that we asked, keep the address that we used: it may not know its own.
         if !node.has_flag("myself") {
             let (ip, port) = endpoint.split(['@', ',']).next()?.rsplit_once(':')?;
             // Certificates are usually issued for the hostname.

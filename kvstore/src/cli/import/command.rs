@@ -62,7 +62,7 @@ fn read(from: &str, url: Option<&Url>, timeout: Duration, mut sink: Sink) -> (Re
         Some(url) => read_url(url, timeout, &mut sink),
         None => file::read(Path::new(from), &mut sink),
     };
-    // Also after an error, so that every key that the report counts is stored.
+    // Flush even after an error, so that every key that the report counts is stored.
     let flushed = sink.flush();
     (sink.report, outcome.and(flushed))
 }

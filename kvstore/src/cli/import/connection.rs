@@ -47,7 +47,7 @@ impl Connection {
                 reply = connection.call(&["AUTH", &secret.0])?;
             }
             if let Value::Error(error) = reply {
-                // An "unknown command" reply quotes the arguments.
+                // An "unknown command" reply quotes the arguments, so cut them off to hide the password.
                 bail!("cannot log in: {}", error.split(", with args").next().unwrap_or_default());
             }
         }

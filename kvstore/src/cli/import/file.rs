@@ -64,7 +64,7 @@ fn has_suffix(path: &Path, suffix: &str) -> bool {
 }
 
 fn read_multi_part(manifest: &Path, sink: &mut Sink) -> Result<()> {
-    // All are opened first, since a running Redis deletes them after a rewrite.
+    // Open all files up front, since a running Redis deletes them after a rewrite.
     let mut files = Vec::new();
     for path in manifest::files(manifest)? {
         let name = path.file_name().unwrap_or_default().display().to_string();
@@ -99,7 +99,7 @@ fn read_stream(mut from: impl Read, path: Option<&Path>, sink: &mut Sink) -> Res
         [] => bail!("it is empty"),
         [b'R' | b'V', ..] => {
             let mut header = Snapshot::open(&head[..])?;
-            // Reads the auxiliary fields. The first key may well end beyond `head`.
+            // Read the auxiliary fields. Ignore errors, since the first key may extend beyond `head`.
             let _ = header.key();
             if !header.is_aof_preamble() && !path.is_some_and(has_commands_after_snapshot) {
                 return read_rdb(from, sink);
@@ -133,7 +133,7 @@ fn replay_single(from: impl BufRead, sink: &mut Sink) -> Result<Aof> {
 }
 
 /// Whether an RDB file is followed by commands although its header does not say so. This takes an extra pass,
-/// and saves loading every RDB file into memory.
+/// but avoids loading every RDB file into memory.
 fn has_commands_after_snapshot(path: &Path) -> bool {
     let first_byte_after = || -> Result<Option<u8>> {
         let mut from = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
@@ -141,7 +141,7 @@ fn has_commands_after_snapshot(path: &Path) -> bool {
         while snapshot.key()?.is_some() {}
         Ok(from.fill_buf()?.first().copied())
     };
-    // A pipe cannot be read twice. Errors recur, and are reported, in the second pass.
+    // A pipe cannot be read twice. Errors are ignored here because the second pass reports them.
     path.is_file() && matches!(first_byte_after(), Ok(Some(b'*' | b'#')))
 }
 

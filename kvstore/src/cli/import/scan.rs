@@ -13,9 +13,9 @@ use crate::{
     resp::{Value, write::command},
 };
 
-/// Also the number of `DUMP` replies that the server may have to buffer for us.
+/// The `COUNT` of each `SCAN`, and so the number of `DUMP` replies that the server may have to buffer.
 const SCAN_COUNT: &str = "200";
-/// Where probing for databases ends, for proxies that accept any number.
+/// The limit on probing for databases, because some proxies accept any database number.
 const MAX_PROBED_DATABASES: u64 = 256;
 
 /// Reads every key that exists from start to end of the scan. Values are not from one point in time.
@@ -120,7 +120,7 @@ fn dump(
             },
             (Value::Error(error), _) | (_, Value::Error(error)) => {
                 let code = error.split(' ').next().unwrap_or_default();
-                // These depend on the key. Any other error would repeat for every key.
+                // These errors are specific to the key. Any other error would repeat for every key.
                 let is_about_key = match ErrorCode::of(&error) {
                     ErrorCode::Moved | ErrorCode::Ask => true,
                     ErrorCode::NoPerm => !error.contains("command"),

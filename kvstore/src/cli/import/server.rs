@@ -19,7 +19,7 @@ use crate::{net::ErrorCode, rdb::Snapshot, resp::Value};
 const MIN_SYNC_TIMEOUT: Duration = Duration::from_mins(1);
 const MAX_LINE_BYTES: u64 = 4 << 10;
 
-/// Whether the server is a node of a Redis Cluster. ACLs and proxies may hide any of the commands that tell.
+/// Whether the server is a Redis Cluster node. ACLs and proxies may block any command that reveals this.
 pub(super) fn is_cluster(url: &Url, timeout: Duration) -> Result<bool> {
     let mut server = Connection::open(url, timeout)?;
     let mode = match server.call(&["HELLO", "2"])? {
@@ -50,7 +50,7 @@ pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> 
     let mut server = Connection::open(url, timeout)?;
     server.timeout = timeout.max(MIN_SYNC_TIMEOUT);
     // `capa eof` lets the server stream the snapshot without writing dump.rdb, and `rdb-only` keeps it from
-    // buffering later writes for us. `SYNC` also works on servers that reject them.
+    // buffering later writes for us. `SYNC` also works on servers that reject these options.
     server.call(&["REPLCONF", "capa", "eof"])?;
     server.call(&["REPLCONF", "rdb-only", "1"])?;
     // Valkey otherwise streams an older RDB version, and aborts at the first hash field with a TTL.

@@ -31,8 +31,8 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Receives keys on the thread that reads the source. Blocks while the target is behind.
 pub(super) struct Sink {
     pub(super) report: Report,
-    /// While a shard is read: the hash slots of other shards. Its keys in them are stale copies that no
-    /// client sees, and must not overwrite those of the owner.
+    /// While a shard is being read, the hash slots that other shards own. Any keys that this shard has in
+    /// those slots are stale copies that no client sees, and must not overwrite the owner's keys.
     pub(super) foreign_slots: BTreeSet<u16>,
     sender: mpsc::Sender<Batch>,
     batch: Batch,
@@ -97,7 +97,7 @@ impl Sink {
         self.sender.is_closed()
     }
 
-    /// The commands that store a key; `None`, and an entry in the report, if it has expired or is skipped.
+    /// The commands that store a key. If the key has expired or is skipped, reports that and returns `None`.
     fn commands(&mut self, Entry { database, key, value, deadline }: &Entry) -> Option<KeyCommands> {
         if deadline.is_some_and(|expires_at| expires_at <= unix_millis()) {
             self.report.expired += 1;
@@ -146,7 +146,7 @@ pub(super) fn read_snapshot(
     Ok(())
 }
 
-/// Reports the pending entries of a stream whose message was deleted: `XCLAIM` cannot recreate them.
+/// Reports a stream's pending entries whose messages were deleted: `XCLAIM` cannot recreate them.
 pub(super) fn skip_dangling_pending(key: &[u8], parts: &[Part], report: &mut Report) {
     let pending = parts.iter().filter_map(|part| match part {
         Part::Pending { id, .. } => Some(id),

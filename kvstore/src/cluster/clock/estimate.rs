@@ -15,7 +15,7 @@ pub(super) type Micros = i64;
 
 /// A peer whose clock is known less precisely than this is not counted: it could not expose a wrong clock.
 const MAX_PEER_UNCERTAINTY: Micros = 2_000_000;
-/// A sample that took longer was interrupted, and is discarded for the same reason.
+/// A sample that took longer than this was interrupted, and is discarded as too imprecise.
 const MAX_SAMPLE_DURATION: Micros = 10_000;
 
 /// The times from `earliest` to `latest`, both included.
@@ -76,8 +76,8 @@ pub(super) struct Clock {
 struct Calibration {
     /// The bounds of cluster time minus monotonic time. A wall clock that jumps cannot take cluster time outside them.
     offset: Interval,
-    /// A time that was already in use at the monotonic time `since`. Cluster time never steps back: while it is ahead of
-    /// the majority, it continues from here at nine tenths of its speed.
+    /// A time that was already in use at the monotonic time `since`. Cluster time never steps back: while it
+    /// is ahead of the majority, it advances from this value at 90% of normal speed.
     floor: Micros,
     since: Micros,
 }
@@ -98,7 +98,7 @@ impl Clock {
         self.skew
     }
 
-    /// Whether the next sample should have [`Sample::logged`] to choose between two clocks.
+    /// Whether the next sample needs [`Sample::logged`], to choose between two clocks that disagree.
     pub(super) const fn needs_log(&self) -> bool {
         self.is_tied || self.calibration.is_none()
     }
@@ -113,7 +113,7 @@ impl Clock {
         let within = |median: Interval| {
             if median.nearest_to(wall) == wall { wall } else { median.nearest_to(present) }
         };
-        // With an even number of clocks either median may be the wrong one. The time in use breaks the tie.
+        // With an even number of clocks, either median may be wrong. Pick the one closer to `present`.
         let [lower_time, upper_time] = [lower, upper].map(within);
         let is_upper = upper_time.abs_diff(present) < lower_time.abs_diff(present);
         let time = if is_upper { upper_time } else { lower_time };

@@ -66,7 +66,7 @@ impl Attempt {
         }
     }
 
-    /// The result of a command whose last attempt this was. `in_doubt`: an earlier one had an unknown outcome.
+    /// The command's result if this is its last attempt. `in_doubt`: an earlier attempt's outcome is unknown.
     pub(super) fn into_result(self, in_doubt: bool) -> WriteResult {
         Err(WriteError::Proposal(match self {
             Self::Final(Err(WriteError::Proposal(_))) | Self::Rejected(_) | Self::SessionExpired
@@ -85,9 +85,9 @@ impl Attempt {
 /// The positions of the commands of a batch to retry, and the delay that an overloaded group has asked for;
 /// `None` if there are none. Marks the commands that may have been executed in `in_doubt`.
 ///
-/// To preserve the order, a rejected command is retried only if no later one can have been executed. One with
-/// an unknown outcome is always retried: a node's proposals are chosen in order and without gaps, so if a later
-/// one was executed, it was too.
+/// To preserve the order, a rejected command is retried only if no later one can have been executed. A
+/// command with an unknown outcome is always retried: a node's proposals are chosen in order and without
+/// gaps, so if a later command was executed, this one was too.
 pub(super) fn retries(attempts: &[Attempt], in_doubt: &mut [bool]) -> Option<(Vec<usize>, Option<Duration>)> {
     let mut rejected_from = 0;
     for (at, (attempt, in_doubt)) in attempts.iter().zip(&mut *in_doubt).enumerate() {

@@ -22,7 +22,6 @@ use super::{
 const SESSION_TTL: Duration = Duration::from_hours(1);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
-/// Writes to one group.
 #[derive(Debug)]
 pub(crate) struct Writer<P = Group> {
     group: P,
@@ -36,7 +35,7 @@ struct State {
     session: Option<SessionId>,
     /// The next sequence number.
     next: u64,
-    /// From the oldest batch in flight on: each one's first sequence number, and whether it is finished.
+    /// Each batch's first sequence number and whether it is finished, starting at the oldest in flight.
     batches: VecDeque<(u64, bool)>,
     /// The number of batches that have been removed from the front of `batches`.
     removed: u64,
@@ -182,7 +181,7 @@ impl<P: Proposer> Writer<P> {
         self.retry(sequences, commands, attempts, deadline).await
     }
 
-    /// Opens a session unless one other than `expired` is open. Its errors are definite.
+    /// Opens a session, unless one other than `expired` is already open. An error means nothing was executed.
     async fn open(&self, expired: Option<SessionId>, deadline: Instant) -> Result<(), ProposeError> {
         let lock = tokio::time::timeout_at(deadline.into(), self.opening.lock()).await;
         let _one_at_a_time = lock.map_err(|_| ProposeError::Expired)?;
@@ -227,7 +226,7 @@ impl<P: Proposer> Writer<P> {
         let started = Instant::now();
         let timeout = deadline.saturating_duration_since(started);
         while let Some((positions, delay)) = retries(&attempts, &mut in_doubt) {
-            // Overload first slows a client down, and is reported after half of the timeout.
+            // Under overload, keep retrying to slow the client down, but fail after half of the timeout.
             let is_rejected = delay.is_some() && !positions.iter().any(|at| in_doubt[*at]);
             let timeout = if is_rejected { timeout / 2 } else { timeout };
             // Jitter spreads the retries of clients that were rejected together.

@@ -11,7 +11,6 @@ use paxos::{
 
 use super::*;
 
-/// A group that injects faults.
 #[derive(Clone)]
 struct FaultyGroup(Arc<Mutex<Inner>>);
 

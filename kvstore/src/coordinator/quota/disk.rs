@@ -15,7 +15,7 @@ const SNAPSHOT_BYTES_PER_KEY: u64 = 32;
 
 /// A snapshot is taken at the latest when the log has grown by the disk's size divided by this.
 const SNAPSHOT_DIVISOR: u64 = 8;
-/// The same for the log that is retained after a snapshot.
+/// The log that is retained after a snapshot is limited to the disk's size divided by this.
 const RETENTION_DIVISOR: u64 = 32;
 const MIN_SNAPSHOT_BYTES: u64 = 256 << 10;
 

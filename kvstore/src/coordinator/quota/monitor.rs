@@ -23,12 +23,12 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// A client that has just deleted data should not have to wait long.
+/// A short check interval, so that a client that has just deleted data can soon write again.
 const INTERVAL_WHILE_FULL: Duration = Duration::from_millis(20);
 /// How often the data is measured if there is no memory limit.
 const DATA_INTERVAL: Duration = Duration::from_secs(1);
 const DATA_TIMEOUT: Duration = Duration::from_millis(200);
-/// A full disk recovers when the reserve is exceeded by its size divided by this.
+/// A disk stops counting as full once its free space reaches `reserve + reserve / HYSTERESIS_DIVISOR`.
 const HYSTERESIS_DIVISOR: u64 = 16;
 /// The pause between two attempts to free space; it doubles while they do not help.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ fn exceeded(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
     Some(RequestError::DiskFull(format!("{problem}; reads and deletes still work. Free up space there")))
 }
 
-/// What a node does about a disk that fills up.
+/// The actions that a node takes when its disk fills up.
 #[derive(Default)]
 struct Relief {
     transfer: Job,
@@ -173,7 +173,7 @@ impl Job {
     }
 }
 
-/// If this node leads the group and a majority without it has space: the voters that have space.
+/// The other voters that have free space. Empty unless this node leads and they form a majority.
 fn successors(cluster: &Cluster, replica: &Replica) -> Vec<NodeId> {
     let full = cluster.peers.announcing(|peer| peer.is_full);
     let has_space = |node: &NodeId| *node != cluster.settings.node && !full.contains(node);

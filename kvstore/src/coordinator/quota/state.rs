@@ -18,7 +18,7 @@ pub(crate) struct Quota {
     pub(crate) usage: Usage,
 }
 
-/// The last measurement. Sizes are in bytes, and the last three are 0 or 1.
+/// The last measurement. Sizes are in bytes, and the `*_full` gauges are 0 or 1.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) disk_free: Gauge,

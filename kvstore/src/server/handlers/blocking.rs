@@ -10,13 +10,13 @@
 //!   a hint: if another client was faster, the reply is a null and the client stays blocked.
 //! - If the leader fails, the writer retries the entry under the same sequence number. A definite failure is
 //!   retried while the client is blocked; an unknown outcome is reported.
-//! - Nothing is proposed for a client that has disconnected. If it disconnects later, or its node fails with the
-//!   reply, the element is lost, as in Redis; `BLMOVE` and `XREADGROUP` avoid that.
+//! - Nothing is proposed for a client that has disconnected. If it disconnects later, or its node fails
+//!   before sending the reply, the element is lost, as in Redis; `BLMOVE` and `XREADGROUP` avoid that.
 //! - No write is missed. The client is queued before the first probe, installing a snapshot wakes all clients,
 //!   and a timeout is reported only after a linearizable probe. Blocking does not involve the leader, so it
 //!   continues across elections.
-//! - A node that stops or becomes unavailable closes the connections of blocked clients. One that leaves only
-//!   their group replies with an error.
+//! - A node that stops or becomes unavailable closes the connections of blocked clients. A node that only
+//!   leaves their keys' group replies with an error.
 
 use std::{
     collections::BTreeMap,
@@ -52,8 +52,8 @@ use crate::{
 
 /// The delay before retrying a pop while the group is overloaded or has no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A client first trusts the local replica, which learns of a push within moments. After this long, or at its
-/// timeout, it probes linearizably, so that it does not wait in vain on a node that is cut off.
+/// A client first trusts the local replica, which normally sees a new element promptly. After this long, or
+/// at its timeout, it probes linearizably, so that it does not wait in vain on a node that is cut off.
 const LOCAL_TRUST: Duration = Duration::from_millis(100);
 /// Each key costs a few hundred bytes.
 const MAX_KEYS: usize = 10_000;
@@ -66,9 +66,9 @@ pub(super) fn select(_: Env<'_>, args: Args<'_>) -> Run {
     }
 }
 
-/// The operation of a blocking pop, if it may be attempted in one batch with the writes before it, which saves a
-/// commit. It must not overtake blocked clients, nor wait there for a leader: nothing would notice its client
-/// disconnecting.
+/// The operation of a blocking pop, if it may be attempted in the same batch as the preceding writes, which
+/// saves a commit. It must not overtake blocked clients. The group must also have a leader, because nothing
+/// would notice the client disconnecting while the batch waited for one.
 pub(in crate::server) fn early_attempt(
     env: Env<'_>,
     session: &Session,
@@ -76,7 +76,7 @@ pub(in crate::server) fn early_attempt(
     args: Args<'_>,
 ) -> Option<&'static Operation> {
     let operation = op::named(args.get(0))?;
-    // `XREADGROUP` would be proposed twice before it blocks.
+    // Exclude `XREADGROUP`, which would be proposed twice before it blocks.
     let wait =
         Wait::of(operation, args).filter(|wait| matches!(wait.awaits, Awaited::List | Awaited::SortedSet))?;
     let is_first =
@@ -181,7 +181,7 @@ impl BlockingCall<'_> {
         let _blocked = client.block();
         // The first attempt of a stream command was already linearizable.
         let mut needs_confirmation = matches!(self.awaits, Awaited::List | Awaited::SortedSet);
-        // This runs concurrently with wakeups, so that a client that waits for the leader keeps its place.
+        // The probe runs concurrently with wakeups, so the client keeps its place while it awaits the leader.
         let trusted_until = Instant::now() + LOCAL_TRUST;
         let mut confirmation = pin!(async {
             sleep_until(deadline.map_or(trusted_until, |deadline| deadline.min(trusted_until)).into()).await;
@@ -228,7 +228,7 @@ impl BlockingCall<'_> {
         }
     }
 
-    /// Proposes the command if the probe has found an element that no earlier client has a right to.
+    /// Proposes the command if the probe has found an element that is not reserved for an earlier client.
     async fn pop(&self, cx: &mut Context<'_>, probe: Probe) -> Attempt {
         let ready = match probe {
             Probe::Ready(ready) => ready,

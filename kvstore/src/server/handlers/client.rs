@@ -98,7 +98,7 @@ fn set_info(cx: &mut Context<'_>, attribute: &[u8], value: &[u8]) -> HandlerResu
     };
     *field = Session::label(&excerpt(attribute).to_lowercase(), value)?;
     if !cx.env.cluster.availability.is_serving() && cx.session.uses_library(&NEED_FAILED_CONNECT) {
-        // No reply: libraries ignore an error here.
+        // Close without a reply, because libraries ignore an error from this command.
         cx.session.close();
         return Ok(());
     }

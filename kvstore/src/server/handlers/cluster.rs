@@ -105,7 +105,7 @@ async fn cluster(cx: &mut Context<'_>) -> HandlerResult {
             let replicas = nodes.filter(|node| topology.master_of(*node) == Some(master));
             list(reply, &replicas.map(|node| node_line(&topology, node, own)).collect::<Vec<_>>());
         }
-        // After an error clients ask the next node; they would take an empty list for the new slot map.
+        // An error makes clients ask the next node, whereas they would adopt an empty slot map.
         _ if topology.ranges.is_empty() => {
             return Err(RequestError::ClusterDown(cluster.why_no_master().into()));
         }

@@ -105,7 +105,8 @@ async fn config(cx: &mut Context<'_>) -> HandlerResult {
     cx.ok()
 }
 
-/// Changes all of the given settings, or none. Tools also set fixed ones to their current value, which succeeds.
+/// Changes all of the given settings, or none. Setting a read-only one to its current value succeeds, because
+/// tools do that.
 fn set(settings: &[Setting<'_>], args: Args<'_>) -> HandlerResult {
     if !args.len().is_multiple_of(2) {
         return Err(RequestError::wrong_arity("config|set"));

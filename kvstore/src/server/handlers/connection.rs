@@ -119,7 +119,7 @@ async fn hello(cx: &mut Context<'_>) -> HandlerResult {
     env.services.clients.update(session);
     let has_role = session.endpoints.port == Port::Data;
     write::map(reply, 6 + usize::from(has_role));
-    // Some clients enable client-side caching only for this name. `INFO` has the real one.
+    // Some clients enable client-side caching only for "redis". `INFO` reports the real server name.
     texts(reply, &["server", "redis", "version", REDIS_VERSION]);
     number_field(reply, "proto", if resp3 { 3 } else { 2 });
     number_field(reply, "id", session.id);

@@ -37,7 +37,7 @@ async fn in_all_groups(cx: &mut Context<'_>, operation: &Operation) -> HandlerRe
     cx.ok()
 }
 
-/// Redis Cluster has a single database, and so has cluster version 1.
+/// Fails in cluster mode and at cluster version 1, which both have only a single database.
 async fn require_databases(env: Env<'_>, command: &str) -> HandlerResult {
     if env.cluster.is_redis_cluster() {
         return Err(invalid!("{} is not allowed in cluster mode", command.to_uppercase()));

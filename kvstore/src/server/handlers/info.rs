@@ -47,7 +47,6 @@ const SENTINEL_SECTIONS: &[&str] = &["Server", "Clients", "Stats", "CPU", "Senti
 static RUN_ID: LazyLock<String> =
     LazyLock::new(|| format!("{:032x}{:08x}", fastrand::u128(..), fastrand::u32(..)));
 
-/// The text of the reply.
 #[derive(Default)]
 struct Fields(String);
 

@@ -78,7 +78,7 @@ async fn page(
 /// A cursor is a position in slot order, so it is valid on every node and after a failover.
 async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     let shards = cx.env.cluster.shards;
-    // Redis accepts an empty cursor and any number. One that was never issued starts at the last slot.
+    // Redis accepts an empty cursor and any number. A cursor that we never issued starts at the last slot.
     let cursor = match cx.args.get(1) {
         b"" => Some(Cursor::at(0)),
         given => Cursor::parse(given)

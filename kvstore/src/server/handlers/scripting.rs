@@ -44,8 +44,8 @@ fn evalsha(env: Env<'_>, args: Args<'_>) -> Run {
     Run::Group(if env.services.quota.is_exceeded() { &op::EVALSHA_OOM } else { &op::EVALSHA })
 }
 
-/// Runs a script as a read. A group that has not cached it gets it through the log first, so that the client can
-/// use `EVALSHA` afterwards.
+/// Runs a script as a read. If the group has not cached the script, it is first loaded through the log, so
+/// that the client can use `EVALSHA` afterwards.
 async fn eval_read_only(cx: &mut Context<'_>) -> HandlerResult {
     let (coordinator, args, source) = (cx.env.coordinator, cx.args, cx.args.get(1));
     coordinator.wait_until_ready(&op::EVAL_RO, args.len() - 1).await;

@@ -71,8 +71,8 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
                 describe(&sentinel.address(), sentinel, "sentinel", &fields, reply);
             }
         }
-        // An error makes node-redis ask the next Sentinel; after a master flagged `s_down` it asks this one
-        // again.
+        // An error makes node-redis ask the next Sentinel. If the reply were a master flagged `s_down`, it
+        // would ask this Sentinel again.
         (_, _, None) => return Err(invalid!("{}", cluster.why_no_master())),
         ("master", Some(name), Some(instances)) => describe_master(name, &instances, sentinels.len(), reply),
         (_, _, Some(instances)) => describe_replicas(&instances, reply),

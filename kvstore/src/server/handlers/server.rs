@@ -170,8 +170,8 @@ async fn wait_for_replicas(cx: &Context<'_>, position: usize) -> Result<usize, R
     }
 }
 
-/// How many other nodes are known to have every group's log up to these committed slots. A follower knows only
-/// that a majority does.
+/// How many other nodes are known to have every group's log up to these committed slots. A follower knows
+/// only that a majority has them.
 async fn replicas_at(cluster: &Cluster, slots: &[Slot]) -> usize {
     let statuses = cluster.statuses().await;
     let counts = cluster.replicas.iter().zip(statuses).zip(slots).map(|((replica, status), slot)| {

@@ -112,7 +112,6 @@ pub(super) fn caching(cx: &mut Context<'_>) -> HandlerResult {
     cx.ok()
 }
 
-/// `CLIENT TRACKINGINFO`
 pub(super) fn info(cx: &mut Context<'_>) {
     let Context { env, session, reply, .. } = cx;
     let options = session.tracking.unwrap_or_default();

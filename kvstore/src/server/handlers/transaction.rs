@@ -66,7 +66,8 @@ async fn watch(cx: &mut Context<'_>) -> HandlerResult {
     if cx.local.transaction.phase != Phase::Idle {
         return Err(invalid!("WATCH inside MULTI is not allowed"));
     }
-    // A transaction that is already on its way must not run unguarded. Only `CROSSSLOT` would fail in Redis too.
+    // The client may have pipelined a transaction already, which must not run without its watch. The
+    // exception is `CROSSSLOT`, which Redis would return too.
     add_watched_keys(cx).await.inspect_err(|error| cx.session.abort_if(*error != RequestError::CrossSlot))?;
     cx.ok()
 }
@@ -116,7 +117,8 @@ pub(in crate::server) fn queue(
     add().inspect_err(|_| transaction.fail())
 }
 
-/// The engine's version of a command. One that has a handler for all groups qualifies only with a single group.
+/// The engine's implementation of a command. If a handler covers all groups for a keyless command, the
+/// engine's implementation qualifies only if there is a single group.
 fn engine_operation(env: Env<'_>, spec: &CommandSpec, args: Args<'_>) -> Option<&'static Operation> {
     match env.table.resolve(env, spec, args) {
         Run::Group(operation) => Some(operation),

@@ -119,7 +119,7 @@ mod tests {
         for _ in 1..MAX_CONNECTIONS {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
-        // The first one is idle too by now, and the oldest.
+        // The first connection is now idle too, and is the oldest.
         let mut newest = TcpStream::connect(address).await.unwrap();
         assert!(request(&mut newest).await.unwrap().ends_with("here"));
         assert_eq!(used.read(&mut [0]).await.unwrap_or(0), 0);

@@ -191,7 +191,7 @@ mod tests {
         assert!(code == StatusCode::SERVICE_UNAVAILABLE && text.contains("out of order"), "{text}");
         assert!(report(&server).await.groups[0].halted);
 
-        // Groups end during a shutdown, which is no reason for a restart.
+        // Groups end during a shutdown, which must not fail the liveness probe.
         server.services.metrics.stopping.set(1);
         assert_eq!(livez(state()).await.0, StatusCode::OK);
         assert!(report(&server).await.problems().iter().any(|problem| problem.contains("shutting down")));

@@ -57,7 +57,7 @@ fn events(name: &str, before: Option<&Instances>, now: &Instances) -> Vec<Event>
     let switch = |old: &Instance| ("+switch-master", format!("{name} {} {}", place(old), place(&now.master)));
     let sdown = |instance: &Instance| if instance.is_down { "+sdown" } else { "-sdown" };
 
-    // A client that found no master has subscribed anyway, and does not ask again.
+    // A client that found no master may be subscribed and will not ask again, so announce the master.
     let Some(before) = before else { return vec![switch(&now.master)] };
     let mut events = Vec::new();
     let has_switched = before.master.address() != now.master.address();

@@ -45,12 +45,12 @@ impl Instance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::server) struct Instances {
     pub(in crate::server) master: Instance,
-    /// Without the masters of other hash slots, which do not report the role of a replica.
+    /// Excludes the masters of other hash slots, because they do not report themselves as replicas.
     pub(in crate::server) replicas: Vec<Instance>,
 }
 
 impl Instances {
-    /// With the addresses for clients of this kind of listener; `None` if this node names no master.
+    /// The instances, addressed for this kind of listener; `None` if this node advertises no master.
     pub(in crate::server) fn of(cluster: &Cluster, listener: ListenerKind) -> Option<Self> {
         let topology = cluster.advertised_topology(cluster.has_master_per_group(), listener);
         let SlotRange { master, replicas, .. } = topology.range_at(0)?;

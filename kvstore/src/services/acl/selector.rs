@@ -73,8 +73,8 @@ impl Selector {
     }
 
     /// Applies a stored rule. Version 0.2.0 accepted any word after `|` and enforced it, as in `-select|1`.
-    /// Dropping such a rule would widen the user's permissions, so it stays in force; the error is only
-    /// worth a warning.
+    /// Dropping such a rule would widen the user's permissions, so it stays in force; the caller should only
+    /// log the error.
     pub(crate) fn apply_stored(&mut self, rule: &str) -> Result<(), &'static str> {
         let result = self.apply(rule);
         if result.is_err()

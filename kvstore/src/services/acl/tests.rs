@@ -62,7 +62,7 @@ fn a_pattern_that_ends_with_a_parenthesis_stays_in_its_selector() {
 
 #[test]
 fn rules_that_version_0_2_0_stored_stay_in_force_although_they_are_now_rejected() {
-    // The text that it stored for these rules.
+    // The text that version 0.2.0 stored for these rules.
     let text = "on nopass ~* resetchannels +@all -config|sett -select|1 -get|a|b \
                 (~s resetchannels -@all +config|gett -set|x +select)";
     let mut user = User::from_stored(catalog(), "app", text);

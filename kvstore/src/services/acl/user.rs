@@ -23,8 +23,8 @@ pub(super) const INVALID_HASH: &str =
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct User {
     catalog: &'static Catalog,
-    /// Distinguishes this user from a deleted one of the same name: a node that polls may never see the name
-    /// missing. 0 for users created before cluster version 4.
+    /// Distinguishes this user from a deleted one of the same name: a polling node may miss the deletion. It
+    /// is 0 for users created before cluster version 4.
     id: u64,
     is_enabled: bool,
     is_nopass: bool,
@@ -202,7 +202,7 @@ impl User {
         format!("user={name} {}", self.all_selectors().map(Selector::grant).collect::<Vec<_>>().join(" "))
     }
 
-    /// The same before cluster version 4.
+    /// Like `grant`, for cluster versions before 4.
     pub(crate) fn legacy_grant(&self) -> String {
         self.all_selectors().map(Selector::legacy_grant).collect::<Vec<_>>().join(" ")
     }

@@ -238,7 +238,7 @@ impl Auth {
             if count == 0 {
                 return Ok(0);
             }
-            // `--password-file` applies only until a user is stored, so its password is stored with the first.
+            // `--password-file` applies only until a user is stored, so store the default user now too.
             if known.revision == 0
                 && changes.iter().all(|(name, _)| name != DEFAULT_USER)
                 && let Some(user) = known.users.get(DEFAULT_USER)

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The longest delay of a login after failed ones from the same address.
+/// The maximum delay imposed on a login after failed logins from the same address.
 const MAX_LOGIN_DELAY: Duration = Duration::from_secs(1);
 /// Failed logins are counted for at most this many addresses.
 const MAX_FAILING_ADDRESSES: usize = 10_000;

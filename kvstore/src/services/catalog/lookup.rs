@@ -39,7 +39,7 @@ impl Deref for Catalog {
     }
 }
 
-/// By identity, so that the ACL rules which refer to a catalog can be compared.
+/// Compares by identity, so that ACL rules, which refer to a catalog, can be compared.
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)

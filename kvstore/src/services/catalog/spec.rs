@@ -29,7 +29,7 @@ impl Traits {
     pub(crate) const DIAGNOSTIC: Self = Self(1 << 4);
     /// It changes the meaning of the connection's later commands.
     pub(crate) const SETS_CONTEXT: Self = Self(1 << 5);
-    /// `CLIENT CACHING` applies to the command after it.
+    /// It does not use up a preceding `CLIENT CACHING`, which then applies to the next command.
     pub(crate) const KEEPS_CACHING: Self = Self(1 << 6);
     /// It subscribes or unsubscribes.
     pub(crate) const SUBSCRIPTION: Self = Self(1 << 7);

@@ -64,7 +64,7 @@ pub(crate) struct ClientHandle {
     pub(crate) wakeup: Notify,
     /// Wakes a blocked command.
     pub(crate) interrupt: Notify,
-    /// A backup needs no other node, and may be the last one of a lost cluster: it survives the loss of quorum.
+    /// Keeps the connection open after quorum loss: a backup needs no other node, and may be the last chance.
     pub(crate) is_reading_backup: AtomicBool,
     /// The bytes of commands and of replies that are buffered because the client does not read.
     buffered: [AtomicUsize; 2],

@@ -13,7 +13,7 @@ pub(crate) const MAX_IDLE_BUFFER_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct ReplyBuffer {
     pub(crate) bytes: BytesMut,
-    /// Above this size, but at least 1 MiB, no further command is executed.
+    /// No further command is executed while `bytes` exceeds this size or 1 MiB, whichever is larger.
     pub(crate) limit: usize,
 }
 

@@ -49,7 +49,7 @@ impl Endpoints {
 pub(crate) enum ConnectionState {
     Open,
     /// A command that sets the context of later ones, such as `MULTI` or `SELECT`, failed for a transient
-    /// reason. The client may have sent those without waiting for the reply, so they are rejected, and then the
+    /// reason. The client may have pipelined the later commands, so they are rejected, and then the
     /// connection is closed.
     Aborted,
     /// No further command is executed, and the connection closes when its replies are written.
@@ -84,9 +84,9 @@ pub(crate) enum TrackingMode {
     /// Those that the client reads.
     #[default]
     Read,
-    /// The same, but only after `CLIENT CACHING YES`.
+    /// Like `Read`, but only after `CLIENT CACHING YES`.
     OptIn,
-    /// The same, except after `CLIENT CACHING NO`.
+    /// Like `Read`, except after `CLIENT CACHING NO`.
     OptOut,
     /// All keys with one of the client's prefixes, whether it reads them or not.
     Broadcast,
@@ -198,7 +198,7 @@ impl Session {
         self.tracking.map_or(-1, |tracking| tracking.redirect.unwrap_or_default() as i64)
     }
 
-    /// Whether `CLIENT SETINFO` has named one of these libraries. Frameworks append their own name.
+    /// Whether `CLIENT SETINFO` named one of these libraries. Matches by prefix: frameworks add a suffix.
     pub(crate) fn uses_library(&self, names: &[&str]) -> bool {
         names.iter().any(|name| self.library.starts_with(name))
     }

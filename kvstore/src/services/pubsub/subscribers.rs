@@ -20,7 +20,7 @@ use crate::{
 const MAX_NAME_BYTES: usize = 64 << 20;
 const OVERHEAD_PER_NAME: usize = 64;
 
-/// A pattern that needs more matching steps (of about 1 ns) does not match. Realistic ones need a few hundred.
+/// A pattern match fails after this many steps (about 1 ns each). Realistic patterns need a few hundred.
 const MAX_PATTERN_STEPS: u64 = 64 << 10;
 
 type Subscribers = BTreeMap<u64, Arc<ClientHandle>>;
@@ -139,7 +139,7 @@ impl PubSub {
         self.deliver_if(|_| true, is_sharded, channel, payload)
     }
 
-    /// The same for the subscribers whose client ID passes `is_recipient`.
+    /// Like `deliver`, but only to the subscribers whose client ID passes `is_recipient`.
     pub(crate) fn deliver_if(
         &self,
         is_recipient: impl Fn(u64) -> bool,

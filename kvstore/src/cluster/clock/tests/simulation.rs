@@ -48,7 +48,7 @@ struct Node {
     inbox: VecDeque<(NodeId, Beat, Announcement)>,
     /// Timestamped commands on their way to the log, with the true time at which the client sent each.
     proposals: VecDeque<(Micros, Bytes)>,
-    /// The number of steps for which it is not scheduled.
+    /// The number of steps for which the node is not scheduled.
     paused: usize,
 }
 
@@ -61,7 +61,7 @@ struct World {
     /// The true time until which the lock's holder may rely on it.
     held_until: Micros,
     grants: usize,
-    /// The most by which the lock was granted early.
+    /// The longest time by which the lock was granted early.
     overlap: Micros,
 }
 
@@ -203,7 +203,7 @@ fn command(operation: &Operation, time: Option<u64>, operands: &[&str]) -> Bytes
     codec::encoded_with(Header { time, ..Header::default() }, 0, operation.code, operands).freeze()
 }
 
-/// The most by which the lock was granted early in any run, and the seed of that run.
+/// The longest time by which the lock was granted early in any run, and the seed of that run.
 fn worst_overlap(variant: Variant) -> (Micros, u64) {
     let seeds = std::env::var("KVSTORE_CLOCK_SEEDS").map_or(60, |seeds| seeds.parse().expect("a number"));
     let (mut worst, mut grants) = ((0, 0), 0);
