@@ -85,9 +85,9 @@ impl AvailabilityMonitor {
             if self.0.swap(availability as u8, Relaxed) != availability as u8 {
                 view.notify();
                 if let Some(reason) = availability.reason() {
-                    on_lost(reason)
+                    on_lost(reason);
                 } else {
-                    tracing::info!("serving clients again")
+                    tracing::info!("serving clients again");
                 }
             }
             // `view` owns the sender, so `changed` cannot fail.

@@ -1,9 +1,12 @@
 //! This node's replica of one group.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use kvstore_engine::Machine;
+use kvstore_engine::{InterleavedReads, Machine};
 use paxos::{
     Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
@@ -24,11 +27,18 @@ pub(crate) struct Replica {
     leader: watch::Receiver<Option<Ballot>>,
     writer: Writer,
     request_timeout: Duration,
+    interleaved_reads: OnceLock<InterleavedReads>,
 }
 
 impl Replica {
     pub(crate) fn new(group: Group, request_timeout: Duration) -> Self {
-        Self { leader: group.leader(), writer: Writer::new(group.clone()), group, request_timeout }
+        Self {
+            leader: group.leader(),
+            writer: Writer::new(group.clone()),
+            group,
+            request_timeout,
+            interleaved_reads: OnceLock::new(),
+        }
     }
 
     pub(crate) fn id(&self) -> GroupId {
@@ -97,6 +107,27 @@ impl Replica {
         inspect: F,
     ) -> impl Future<Output = Result<T, ReadError>> + use<T, F> {
         self.group.inspect(read, |sessions: &Sessions<Machine>| inspect(sessions.machine()))
+    }
+
+    /// `None` until [`connect`](Self::connect) has succeeded.
+    pub(crate) fn interleaved_reads(&self) -> Option<&InterleavedReads> {
+        self.interleaved_reads.get()
+    }
+
+    /// Waits until the replica has caught up after startup, and connects to its state machine. The events before
+    /// that point repeat what the node missed while it was down, and are not published.
+    pub(crate) async fn connect(&self) {
+        let connect = |machine: &Machine| {
+            machine.mark_caught_up();
+            machine.interleaved_reads().clone()
+        };
+        loop {
+            if let Ok(reads) = self.inspect(Read::Linearizable, connect).await {
+                let _ = self.interleaved_reads.set(reads);
+                return;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// Waits until the replica has applied every write that was acknowledged before the call.

@@ -69,6 +69,7 @@ impl Cluster {
         on_unavailable: impl Fn(&str),
     ) {
         tokio::join!(
+            join_all(self.replicas.iter().map(Replica::connect)),
             self.view.run(&self.replicas),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, announcement),

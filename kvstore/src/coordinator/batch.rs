@@ -4,6 +4,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use kvstore_engine::{ClusterVersion, ReadBatch};
 use paxos::{ReadError, node::Answers};
 
 use super::{
@@ -15,9 +16,24 @@ use crate::cluster::{Cluster, Proposal};
 /// A group stops answering a batch of reads at this size, and continues once those replies are consumed.
 const MAX_READ_REPLY_BYTES: usize = 1 << 20;
 
-/// Either reads or writes, and their results. Each group's results are in the order of its requests.
+/// A read between writes can retain a value that a later write replaces, so their number is limited.
+const MAX_INTERLEAVED_READS: usize = 128;
+
+/// Reads, or writes, or writes to a single group with reads between them. Each group's results are in the order
+/// of its requests.
 #[derive(Debug)]
-pub(crate) struct Batch(Vec<Lane>);
+pub(crate) struct Batch {
+    lanes: Vec<Lane>,
+    mixed: Option<Mixed>,
+}
+
+/// The reads between the writes of a batch.
+#[derive(Debug)]
+struct Mixed {
+    group: usize,
+    reads: ReadBatch,
+    count: usize,
+}
 
 /// The part of a batch for one group.
 #[derive(Debug, Default)]
@@ -29,18 +45,54 @@ struct Lane {
 
 impl Batch {
     pub(crate) fn new(groups: usize) -> Self {
-        Self((0..groups).map(|_| Lane::default()).collect())
+        Self { lanes: (0..groups).map(|_| Lane::default()).collect(), mixed: None }
     }
 
     pub(crate) fn push(&mut self, group: usize, request: Request) {
         match request {
-            Request::Read(query) => self.0[group].reads.push(query),
-            Request::Write(proposal) => self.0[group].writes.push(proposal),
+            Request::Read(query) => self.lanes[group].reads.push(query),
+            Request::Write(proposal) => self.lanes[group].writes.push(proposal),
         }
     }
 
     pub(crate) fn has_writes(&self) -> bool {
-        self.0.iter().any(|lane| !lane.writes.is_empty())
+        self.lanes.iter().any(|lane| !lane.writes.is_empty())
+    }
+
+    /// If the batch has reads between its writes: the only group that further writes may go to.
+    pub(crate) fn mixed_group(&self) -> Option<usize> {
+        self.mixed.as_ref().map(|mixed| mixed.group)
+    }
+
+    /// Whether a read of `group` can run right after the last write. All writes must go to that group, because
+    /// groups are not ordered with respect to each other.
+    pub(crate) fn can_interleave(&self, cluster: &Cluster, group: usize) -> bool {
+        self.lanes.iter().enumerate().all(|(index, lane)| lane.writes.is_empty() != (index == group))
+            && self.mixed.as_ref().is_none_or(|mixed| mixed.count < MAX_INTERLEAVED_READS)
+            && cluster.replicas[group].interleaved_reads().is_some()
+            // Cluster version 1 cannot decode the tag.
+            && cluster.version.active() > ClusterVersion::FIRST
+    }
+
+    /// Adds a read for which [`can_interleave`](Self::can_interleave) holds.
+    pub(crate) fn interleave(&mut self, cluster: &Cluster, group: usize, query: Bytes) {
+        let writes = &mut self.lanes[group].writes;
+        let position = writes.len().saturating_sub(1) as u16;
+        if let Some((write, replica)) = writes.last_mut().zip(cluster.replicas[group].interleaved_reads()) {
+            let mixed = self.mixed.get_or_insert_with(|| Mixed { group, reads: replica.batch(), count: 0 });
+            write.tag(mixed.reads.push(position, query));
+            mixed.count += 1;
+        }
+    }
+
+    /// The result of the next read that was [interleaved](Self::interleave).
+    pub(crate) fn next_interleaved(&mut self) -> Result<Bytes, Failure> {
+        self.mixed.as_ref().and_then(|mixed| mixed.reads.pop()).ok_or(Failure::Skipped)
+    }
+
+    /// Ends the batch, once all results are consumed.
+    pub(crate) fn finish(&mut self) {
+        self.mixed = None;
     }
 
     /// Submits a batch that consists of one request, without allocating.
@@ -49,14 +101,14 @@ impl Batch {
         coordinator: &Coordinator,
         group: usize,
     ) -> Result<Bytes, Failure> {
-        let lane = &mut self.0[group];
+        let lane = &mut self.lanes[group];
         let request = lane.writes.pop().map(Request::Write).or_else(|| lane.reads.pop().map(Request::Read));
         coordinator.submit(group, request.ok_or_else(missing)?).await
     }
 
     /// Submits the writes; returns whether any of them may have been executed.
     pub(crate) async fn submit_writes(&mut self, cluster: &Cluster) -> bool {
-        let lanes = self.0.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| !lane.writes.is_empty());
+        let lanes = self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| !lane.writes.is_empty());
         let submitted = lanes.map(|(lane, replica)| {
             let results = replica.write_batch(std::mem::take(&mut lane.writes));
             async move {
@@ -75,7 +127,8 @@ impl Batch {
     /// Submits the remaining reads of every group whose results are consumed.
     pub(crate) async fn submit_reads(&mut self, cluster: &Cluster) {
         let mut submitted = Vec::new();
-        for (lane, replica) in self.0.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
+        for (lane, replica) in
+            self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
         {
             let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
             submitted.push((
@@ -98,11 +151,11 @@ impl Batch {
 
     /// Whether [`submit_reads`](Self::submit_reads) must be called before this group's next result.
     pub(crate) fn needs_reads(&self, group: usize) -> bool {
-        self.0[group].needs_reads()
+        self.lanes[group].needs_reads()
     }
 
     pub(crate) fn next_result(&mut self, group: usize) -> Result<Bytes, Failure> {
-        self.0[group].results.next().unwrap_or_else(|| Err(missing()))
+        self.lanes[group].results.next().unwrap_or_else(|| Err(missing()))
     }
 }
 

@@ -34,6 +34,8 @@ pub(crate) enum Request {
 pub(crate) enum Failure {
     Read(ReadError),
     Write(WriteError),
+    /// A read between two writes was not executed, because this replica did not execute the write before it.
+    Skipped,
 }
 
 impl Failure {

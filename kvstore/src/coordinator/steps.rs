@@ -244,6 +244,9 @@ impl Coordinator {
                 }
                 _ => self.no_leader(NOT_EXECUTED),
             },
+            Failure::Skipped => self.unavailable(format!(
+                "this node could not order the read after the write before it{NOT_EXECUTED}"
+            )),
             Failure::Write(WriteError::ReplyLost) => {
                 RequestError::Unknown("the command was executed, but its reply is no longer available")
             }

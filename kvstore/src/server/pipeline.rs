@@ -1,7 +1,8 @@
 //! Executes the commands of one connection in order.
 //!
-//! Consecutive writes form one batch, and so do consecutive reads. A batch is finished before the next one
-//! starts, and before any command that this node answers itself.
+//! Commands are collected into a batch that costs one round trip: either reads, or writes with the reads between
+//! them. Transactions, `PUBLISH` and [independent](Traits::INDEPENDENT) commands join a batch. Any other command
+//! that this node answers itself first waits for the batch to finish.
 
 use std::{
     sync::Arc,
@@ -14,11 +15,11 @@ use paxos_transports::tcp::Stream;
 
 use super::{
     checks,
-    context::{Context, Env, Local, Run},
+    context::{Context, Env, HandlerResult, Local, Run},
     handlers::{blocking, transaction},
 };
 use crate::{
-    coordinator::{Batch, Failure, RequestError},
+    coordinator::{Batch, Failure, Request, RequestError},
     resp::{Args, Parser, write},
     services::{
         catalog::{CommandSpec, Traits},
@@ -31,6 +32,8 @@ const MAX_BATCH_COMMANDS: usize = 1024;
 const MAX_READ_KEYS: usize = 256;
 /// The buffer for handlers' replies is released when it has grown beyond this.
 const MAX_IDLE_REPLY_BYTES: usize = 64 << 10;
+
+const QUEUED: Bytes = Bytes::from_static(b"+QUEUED\r\n");
 
 /// What the connection lends to its pipeline.
 pub(super) struct Io<'a> {
@@ -76,7 +79,11 @@ enum Pending {
     Batched(Call, usize),
     /// The same for a blocking command, which blocks if it finds nothing. It ends its batch.
     Attempt(Call, usize),
-    Queued,
+    /// The next result of the reads between the batch's writes.
+    Interleaved(Call, usize),
+    /// A handler that runs once the commands before it are answered.
+    Deferred(Call),
+    Ready(Bytes),
     Rejected(RequestError),
 }
 
@@ -157,7 +164,7 @@ impl Pipeline {
         if self.local.transaction.queues(spec) {
             services.monitors.observe(io.session, spec, args);
             let queued = transaction::queue(env, io.session, &mut self.local.transaction, spec, args);
-            self.pending.push(queued.map_or_else(Pending::Rejected, |()| Pending::Queued));
+            self.pending.push(queued.map_or_else(Pending::Rejected, |()| Pending::Ready(QUEUED)));
             return true;
         }
         if io.session.tracks_reads() {
@@ -216,10 +223,23 @@ impl Pipeline {
         {
             return self.add_to_batch(call, operation, Pending::Attempt, io).await;
         }
-        if !self.flush(io).await {
+        if call.spec.traits.has(Traits::EXECUTES_QUEUE)
+            && self.local.retry.check().is_ok()
+            && let Some(group) = transaction::batchable(io.session, &self.local.transaction)
+        {
+            return self.add_transaction(call, group, io).await;
+        }
+        if call.spec.traits.has(Traits::PUBLISHES) && self.batch.has_writes() {
+            self.pending.push(Pending::Deferred(call));
+        } else if call.spec.traits.has(Traits::INDEPENDENT) && !self.pending.is_empty() {
+            let result = self.call_handler(call, run, io).await;
+            let reply = self.handler_reply.split().freeze();
+            self.pending.push(result.map_or_else(Pending::Rejected, |()| Pending::Ready(reply)));
+        } else if self.flush(io).await {
+            self.run_handler(call, io).await;
+        } else {
             return false;
         }
-        self.run_handler(call, run, io).await;
         env.services.monitors.observe(io.session, call.spec, args);
         true
     }
@@ -232,32 +252,133 @@ impl Pipeline {
         io: &mut Io<'_>,
     ) -> bool {
         let (env, args, is_write) = (io.env, io.args(call.position), operation.is_write());
-        let read_keys = if is_write { 0 } else { operation.command.keys.of(args).count() };
-        if (is_write != self.is_write_batch || self.read_keys + read_keys > MAX_READ_KEYS)
-            && !self.flush(io).await
+        let keys = operation.command.keys;
+        let read_keys = if is_write { 0 } else { keys.of(args).count() };
+        let group = || env.coordinator.route(env.caller(io.session), keys, args, !is_write).ok();
+        if !self.try_join(is_write, read_keys, group, io) && !self.start_batch(is_write, read_keys, io).await
         {
             return false;
         }
-        self.is_write_batch = is_write;
-        self.read_keys += read_keys;
         env.coordinator.wait_until_ready(operation, args.len() - 1).await;
         env.services.monitors.observe(io.session, call.spec, args);
         let caller = env.caller(io.session);
         match self.local.retry.check().and_then(|()| env.coordinator.accept(caller, operation, args)) {
-            Ok(group) => {
-                if env.cluster.replicas[group].metrics().is_leader.get() == 0 {
-                    env.services.metrics.forwarded.increment();
-                }
-                self.batch.push(group, env.coordinator.encode(caller, operation, args.from(1)));
-                self.pending.push(pending(call, group));
-            }
+            Ok(group) => self.enqueue(
+                call,
+                group,
+                env.coordinator.encode(caller, operation, args.from(1)),
+                pending,
+                env,
+            ),
             Err(error) => self.reject(call.spec, error, env),
         }
         true
     }
 
+    async fn add_transaction(&mut self, call: Call, group: usize, io: &mut Io<'_>) -> bool {
+        let is_write = self.local.transaction.has_writes;
+        let read_keys = if is_write { 0 } else { self.local.transaction.queued.len() };
+        if !self.try_join(is_write, read_keys, || Some(group), io)
+            && !self.start_batch(is_write, read_keys, io).await
+        {
+            return false;
+        }
+        io.env.services.monitors.observe(io.session, call.spec, io.args(call.position));
+        let transaction = std::mem::take(&mut self.local.transaction);
+        match self.local.retry.check() {
+            Ok(()) => self.enqueue(
+                call,
+                group,
+                transaction::encode(io.env, io.session, &transaction),
+                Pending::Batched,
+                io.env,
+            ),
+            Err(error) => self.reject(call.spec, error, io.env),
+        }
+        true
+    }
+
+    /// Whether a request fits into the current batch. `group` is `None` if the request cannot be routed.
+    fn try_join(
+        &mut self,
+        is_write: bool,
+        read_keys: usize,
+        group: impl FnOnce() -> Option<usize>,
+        io: &Io<'_>,
+    ) -> bool {
+        self.read_keys += read_keys;
+        match (self.is_write_batch, is_write) {
+            (true, true) => self.batch.mixed_group().is_none_or(|mixed| group() == Some(mixed)),
+            // An invalidation caused by a later write could overtake the reply to a tracked read.
+            (true, false) => {
+                io.session.tracking.is_none()
+                    && group().is_some_and(|group| self.batch.can_interleave(io.env.cluster, group))
+            }
+            (false, true) => false,
+            (false, false) => self.read_keys <= MAX_READ_KEYS,
+        }
+    }
+
+    /// Finishes the current batch and starts one for this request. Returns false like [`flush`](Self::flush).
+    async fn start_batch(&mut self, is_write: bool, read_keys: usize, io: &mut Io<'_>) -> bool {
+        let is_flushed = self.flush(io).await;
+        if is_flushed {
+            (self.is_write_batch, self.read_keys) = (is_write, read_keys);
+        }
+        is_flushed
+    }
+
+    fn enqueue(
+        &mut self,
+        call: Call,
+        group: usize,
+        request: Request,
+        pending: fn(Call, usize) -> Pending,
+        env: Env<'_>,
+    ) {
+        if env.cluster.replicas[group].metrics().is_leader.get() == 0 {
+            env.services.metrics.forwarded.increment();
+        }
+        match request {
+            Request::Read(query) if self.is_write_batch => {
+                self.batch.interleave(env.cluster, group, query);
+                self.pending.push(Pending::Interleaved(call, group));
+            }
+            request => {
+                self.batch.push(group, request);
+                self.pending.push(pending(call, group));
+            }
+        }
+    }
+
     /// Runs a command on this node, and writes its reply.
-    async fn run_handler(&mut self, Call { spec, position }: Call, run: Run, io: &mut Io<'_>) {
+    async fn run_handler(&mut self, call: Call, io: &mut Io<'_>) {
+        let run = io.env.table.resolve(io.env, call.spec, io.args(call.position));
+        let result = self.call_handler(call, run, io).await;
+        if !self.local.pushes.is_empty() {
+            io.session.write(&mut io.replies.bytes, &std::mem::take(&mut self.local.pushes));
+        }
+        match result {
+            Ok(()) => io.reply(&self.handler_reply),
+            Err(error) => self.write_error(error, io),
+        }
+        self.clear_handler_reply();
+    }
+
+    fn clear_handler_reply(&mut self) {
+        self.handler_reply.clear();
+        if self.handler_reply.capacity() > MAX_IDLE_REPLY_BYTES {
+            self.handler_reply = BytesMut::new();
+        }
+    }
+
+    /// Runs a command on this node, and leaves its reply in `handler_reply`.
+    async fn call_handler(
+        &mut self,
+        Call { spec, position }: Call,
+        run: Run,
+        io: &mut Io<'_>,
+    ) -> HandlerResult {
         let (env, args, may_block) = (io.env, io.args(position), spec.flags.has(Flags::BLOCKING));
         // An invalidation must not overtake the value that it invalidates.
         let forwards_pushes =
@@ -285,21 +406,11 @@ impl Pipeline {
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();
         }
-        if !self.local.pushes.is_empty() {
-            io.session.write(&mut io.replies.bytes, &std::mem::take(&mut self.local.pushes));
-        }
-        let failed = result.is_err() || write::is_error(&self.handler_reply);
-        match result {
-            Ok(()) => io.reply(&self.handler_reply),
-            Err(error) => self.write_error(error, io),
-        }
-        self.handler_reply.clear();
-        if self.handler_reply.capacity() > MAX_IDLE_REPLY_BYTES {
-            self.handler_reply = BytesMut::new();
-        }
-        let elapsed = self.started.elapsed();
+        let (failed, elapsed) =
+            (result.is_err() || write::is_error(&self.handler_reply), self.started.elapsed());
         env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
         env.services.slow_log.observe(elapsed, args, io.session);
+        result
     }
 
     /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up; the next
@@ -329,6 +440,7 @@ impl Pipeline {
             return false;
         }
         self.pending.clear();
+        self.batch.finish();
         (self.answered, self.read_keys) = (0, 0);
         true
     }
@@ -337,23 +449,30 @@ impl Pipeline {
         let env = io.env;
         let (mut elapsed, mut streak) = (self.started.elapsed(), Streak::default());
         while self.answered < self.pending.len() && io.replies.has_capacity() {
-            let pending = std::mem::replace(&mut self.pending[self.answered], Pending::Queued);
+            let pending = std::mem::replace(&mut self.pending[self.answered], Pending::Ready(QUEUED));
             self.answered += 1;
             match pending {
-                Pending::Queued => io.reply(b"+QUEUED\r\n"),
+                Pending::Ready(reply) => io.reply(&reply),
+                Pending::Deferred(call) => self.run_handler(call, io).await,
                 Pending::Rejected(error) => self.write_error(error, io),
-                Pending::Batched(call, group) | Pending::Attempt(call, group) => {
+                Pending::Batched(call, group)
+                | Pending::Attempt(call, group)
+                | Pending::Interleaved(call, group) => {
                     if self.batch.needs_reads(group) {
                         streak.count(env, elapsed);
                         self.batch.submit_reads(env.cluster).await;
                         elapsed = self.started.elapsed();
                     }
-                    let result = self.batch.next_result(group);
+                    let is_interleaved = matches!(pending, Pending::Interleaved(..));
+                    let result = if is_interleaved {
+                        self.batch.next_interleaved()
+                    } else {
+                        self.batch.next_result(group)
+                    };
                     if matches!(pending, Pending::Attempt(..)) && is_miss(&result) {
                         // The commands before it are counted now, not after it has blocked.
                         streak.count(env, elapsed);
-                        self.run_handler(call, env.table.resolve(env, call.spec, io.args(call.position)), io)
-                            .await;
+                        self.run_handler(call, io).await;
                         continue;
                     }
                     let outcome = (call.spec.index, self.write_result(call, group, result, elapsed, io));
@@ -381,6 +500,12 @@ impl Pipeline {
         let args = io.args(call.position);
         io.env.services.slow_log.observe(elapsed, args, io.session);
         match result {
+            Ok(reply) if call.spec.traits.has(Traits::EXECUTES_QUEUE) => {
+                transaction::write_reply(&mut self.handler_reply, &reply, io.session.resp3);
+                io.reply(&self.handler_reply);
+                self.clear_handler_reply();
+                write::is_error(&reply)
+            }
             Ok(reply) => {
                 io.reply(&reply);
                 write::is_error(&reply)

@@ -1,20 +1,13 @@
 //! Distributes the state machines' events to subscribers, blocked clients and tracking clients. It runs in its
 //! own task, so the state machines never wait for it.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use futures_util::future::join_all;
-use kvstore_engine::{
-    Machine,
-    events::{Classes, Event, Feed, Notification},
-};
-use paxos::node::Read;
+use kvstore_engine::events::{Classes, Event, Feed, Notification};
 
 use super::{
     blocking::BlockedClients,
@@ -22,14 +15,10 @@ use super::{
     pubsub::PubSub,
     tracking::Tracking,
 };
-use crate::{
-    cluster::{Cluster, Replica},
-    settings::Tuning,
-};
+use crate::{cluster::Cluster, settings::Tuning};
 
 /// The task yields after this many events.
 const EVENTS_PER_SLICE: usize = 256;
-const CATCH_UP_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Notifier {
@@ -78,7 +67,6 @@ impl Notifier {
         tokio::join!(
             self.distribute(),
             self.wake_on_topology_changes(cluster),
-            join_all(cluster.replicas.iter().map(mark_caught_up)),
             join_all(groups.map(|group| self.tracking.guard_against_staleness(cluster, group))),
         );
     }
@@ -124,12 +112,5 @@ impl Notifier {
                 }
             }
         }
-    }
-}
-
-/// Events before this point are a replay of what the node missed while it was down, and are not published.
-async fn mark_caught_up(replica: &Replica) {
-    while replica.inspect(Read::Linearizable, Machine::mark_caught_up).await.is_err() {
-        tokio::time::sleep(CATCH_UP_RETRY).await;
     }
 }

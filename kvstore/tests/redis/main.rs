@@ -6,6 +6,7 @@ mod blocking;
 mod commands;
 mod differential;
 mod expiry;
+mod pipelines;
 mod pushes;
 mod scripts;
 mod transactions;

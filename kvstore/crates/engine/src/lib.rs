@@ -52,6 +52,7 @@ pub use self::{
     exec::operation::Operation,
     machine::{
         database::{Database, Page},
+        interleaved::{InterleavedReads, ReadBatch},
         replay::Replay,
         restore::{BackupRecord, restore_record},
         state_machine::{Machine, session_limits},

@@ -17,6 +17,15 @@ impl Proposal {
         Self(codec::encoded_with(header, Call::MAX_BYTES, code, operands))
     }
 
+    /// Sets the header's client tag.
+    pub(crate) fn tag(&mut self, tag: u64) {
+        let command = &self.0[Call::MAX_BYTES..];
+        let header = codec::header(command);
+        if let Some((code, operands)) = codec::decode(command).ok().filter(|_| header.client != Some(tag)) {
+            *self = Self::encode(Header { client: Some(tag), ..header }, code, operands);
+        }
+    }
+
     pub(super) fn with_call(self, call: &Call) -> Bytes {
         let mut header = [0; Call::MAX_BYTES];
         let mut rest = &mut header[..];

@@ -24,10 +24,12 @@ const IN_ANY_STATE: Traits = Traits::SENTINEL.and(Traits::WHILE_SUBSCRIBED).and(
 
 pub(super) const ROWS: &[Row] = &[
     row("auth", -2, BEFORE_LOGIN, run_async!(auth), "Authenticates the connection").traits(LOGS_IN),
-    row("echo", 2, Flags::NONE, Run::Sync(echo), "Returns its argument").traits(Traits::DIAGNOSTIC),
+    row("echo", 2, Flags::NONE, Run::Sync(echo), "Returns its argument")
+        .traits(Traits::DIAGNOSTIC.and(Traits::INDEPENDENT)),
     row("hello", -1, BEFORE_LOGIN, run_async!(hello), "Selects the protocol version").traits(LOGS_IN),
-    row("ping", -1, Flags::NONE, Run::Sync(ping), "Tests the connection")
-        .traits(Traits::SENTINEL.and(Traits::WHILE_SUBSCRIBED).and(Traits::DIAGNOSTIC)),
+    row("ping", -1, Flags::NONE, Run::Sync(ping), "Tests the connection").traits(
+        Traits::SENTINEL.and(Traits::WHILE_SUBSCRIBED).and(Traits::DIAGNOSTIC).and(Traits::INDEPENDENT),
+    ),
     row("quit", -1, BEFORE_LOGIN, Run::Sync(quit), "Closes the connection").traits(IN_ANY_STATE),
     row("reset", 1, BEFORE_LOGIN, Run::Sync(reset), "Resets the connection").traits(IN_ANY_STATE),
 ];

@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::new("flushdb", -1, Flags::WRITE, run_async!(flushdb), "Removes all keys of the selected database"),
     Row::new("select", 2, ALWAYS.and(Flags::FAST), run_async!(select), "Selects a database, 0 to 15")
         .group("connection")
-        .traits(Traits::SETS_CONTEXT.and(Traits::SELECTS_DATABASE)),
+        .traits(Traits::SETS_CONTEXT.and(Traits::SELECTS_DATABASE).and(Traits::INDEPENDENT)),
     Row::new("swapdb", 3, Flags::WRITE.and(Flags::FAST), run_async!(swapdb), "Swaps two databases"),
 ];
 

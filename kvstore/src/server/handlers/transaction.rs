@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};
 
 use crate::{
-    coordinator::{Caller, Coordinator, RequestError, invalid},
+    coordinator::{Caller, Coordinator, Request, RequestError, invalid},
     resp::{Args, Parser, write},
     server::{
         context::{ALWAYS, Context, Env, HandlerResult, Row, Run, run_async},
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Row] = &[
     row("exec", 1, Flags::NONE, run_async!(exec), "Executes a transaction")
         .traits(Traits::NOT_QUEUED.and(Traits::EXECUTES_QUEUE)),
     row("multi", 1, Flags::FAST, run_async!(multi), "Starts a transaction")
-        .traits(BEGINS.and(Traits::KEEPS_CACHING)),
+        .traits(BEGINS.and(Traits::KEEPS_CACHING).and(Traits::INDEPENDENT)),
     row("unwatch", 1, Flags::FAST, Run::Sync(unwatch), "Forgets the watched keys"),
     row("watch", -2, Flags::FAST, run_async!(watch), "Makes the next EXEC fail if one of the keys changes")
         .traits(BEGINS)
@@ -177,40 +177,76 @@ async fn exec(cx: &mut Context<'_>) -> HandlerResult {
 
 async fn execute(cx: &mut Context<'_>, transaction: &Transaction) -> HandlerResult {
     cx.local.retry.check()?;
-    if transaction.phase == Phase::Failed {
-        return Err(RequestError::ExecAbort("of previous errors.".into()));
-    }
-    if transaction
-        .permissions
-        .as_ref()
-        .is_some_and(|it| *it != cx.session.access.permissions().unwrap_or_default())
-    {
-        return Err(RequestError::ExecAbort("the user's permissions have changed.".into()));
-    }
-    let first_watched = || transaction.watched.first().map(|watched| (watched.group, watched.key.clone()));
-    let Some((group, key)) = transaction.target.clone().or_else(first_watched) else {
+    let Some((group, key)) = validate(cx.session, transaction)? else {
         return write_replies(cx, &transaction.queued, [].into_iter()).await;
     };
-    if transaction.watched.iter().any(|watched| watched.group != group) {
-        return Err(RequestError::CrossSlot);
-    }
     if !transaction.tracked_reads.is_empty() {
         cx.env
             .services
             .tracking
             .record_reads(cx.session.id, transaction.tracked_reads.iter().map(|key| &key[..]));
     }
-    let operation = if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ };
-    let operands = transaction.operands();
-    let request =
-        cx.env.coordinator.encode(cx.caller(), operation, operands.iter().map(|operand| &operand[..]));
-    let reply = cx.execute(group, &key, request).await?;
-    match Reply::of(&reply) {
-        Reply::Array(replies) => return write_replies(cx, &transaction.queued, replies).await,
-        Reply::Null => write::null_array(cx.reply),
-        _ => cx.reply.extend_from_slice(&reply),
+    let reply = cx.execute(group, key, encode(cx.env, cx.session, transaction)).await?;
+    if let Reply::Array(replies) = Reply::of(&reply) {
+        return write_replies(cx, &transaction.queued, replies).await;
     }
+    write_reply(cx.reply, &reply, cx.session.resp3);
     Ok(())
+}
+
+/// The group that executes the transaction, and a key for redirects; `None` if no group is involved.
+fn validate<'t>(
+    session: &Session,
+    transaction: &'t Transaction,
+) -> Result<Option<(usize, &'t [u8])>, RequestError> {
+    if transaction.phase == Phase::Failed {
+        return Err(RequestError::ExecAbort("of previous errors.".into()));
+    }
+    if transaction
+        .permissions
+        .as_ref()
+        .is_some_and(|it| *it != session.access.permissions().unwrap_or_default())
+    {
+        return Err(RequestError::ExecAbort("the user's permissions have changed.".into()));
+    }
+    let watched = transaction.watched.iter().map(|watched| (watched.group, &watched.key[..]));
+    let mut keys = transaction.target.iter().map(|(group, key)| (*group, &key[..])).chain(watched);
+    let first = keys.next();
+    if first.is_some_and(|(first, _)| keys.any(|(group, _)| group != first)) {
+        return Err(RequestError::CrossSlot);
+    }
+    Ok(first)
+}
+
+/// The group of a transaction that can join a batch like a single command, because it needs no handler.
+pub(in crate::server) fn batchable(session: &Session, transaction: &Transaction) -> Option<usize> {
+    let is_plain = transaction.phase == Phase::Queueing
+        && transaction.tracked_reads.is_empty()
+        && transaction.queued.iter().all(|queued| matches!(queued, Queued::Replicated(_)));
+    validate(session, transaction).ok().flatten().filter(|_| is_plain).map(|(group, _)| group)
+}
+
+pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &Transaction) -> Request {
+    let (operation, operands) =
+        (if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ }, transaction.operands());
+    env.coordinator.encode(env.caller(session), operation, operands.iter().map(|operand| &operand[..]))
+}
+
+/// Converts the group's reply to a transaction without local commands into that of `EXEC`.
+pub(in crate::server) fn write_reply(out: &mut BytesMut, reply: &[u8], resp3: bool) {
+    match Reply::of(reply) {
+        Reply::Array(replies) => {
+            write::array(out, replies.clone().count());
+            replies.for_each(|reply| write_element(out, reply, resp3));
+        }
+        Reply::Null => write::null_array(out),
+        _ => out.extend_from_slice(reply),
+    }
+}
+
+/// The connection translates a reply to RESP2 at any depth, but normalizes RESP3 only at the top level.
+fn write_element(out: &mut BytesMut, reply: &[u8], resp3: bool) {
+    if resp3 { write::version_3(out, reply) } else { out.extend_from_slice(reply) }
 }
 
 /// Interleaves the group's replies with those of the local commands, which run now.
@@ -223,10 +259,13 @@ async fn write_replies<'r>(
     for command in queued {
         match command {
             Queued::Local(command) => run_local(cx, command).await?,
-            Queued::Replicated(_) => match replies.next().ok_or_else(|| invalid!("incomplete reply"))? {
-                reply if cx.session.resp3 => write::version_3(cx.reply, reply),
-                reply => cx.reply.extend_from_slice(reply),
-            },
+            Queued::Replicated(_) => {
+                write_element(
+                    cx.reply,
+                    replies.next().ok_or_else(|| invalid!("incomplete reply"))?,
+                    cx.session.resp3,
+                );
+            }
         }
     }
     Ok(())

@@ -43,6 +43,8 @@ impl Traits {
     pub(crate) const AUTHENTICATES: Self = Self(1 << 11);
     /// It runs a script.
     pub(crate) const SCRIPT: Self = Self(1 << 12);
+    /// It neither depends on earlier commands of its pipeline nor affects them, so it need not wait for them.
+    pub(crate) const INDEPENDENT: Self = Self(1 << 13);
 
     pub(crate) const fn and(self, others: Self) -> Self {
         Self(self.0 | others.0)

@@ -2,7 +2,7 @@
 //! reveals the order of the appends before it, so [`history`] can check strict serializability without a
 //! search.
 //!
-//! Clients use `MULTI` and scripts, and send `SELECT` and `MULTI` without waiting for their replies.
+//! Clients use `MULTI`, scripts and plain pipelines, and send `SELECT` and `MULTI` without waiting for their replies.
 
 mod history;
 
@@ -46,6 +46,8 @@ enum Form {
     Exec,
     Discard,
     Script,
+    /// Not a transaction: the steps are separate commands, sent together.
+    Pipeline,
 }
 
 /// Half of the lists are in database 1. The others are in database 0 and need no `SELECT`, because a failed
@@ -146,8 +148,16 @@ impl Worker {
 
     /// Runs one random transaction; returns whether the connection is worth keeping.
     async fn transact(&mut self, client: &mut Client, delay_millis: u64) -> bool {
-        let form = [Form::Exec, Form::Exec, Form::Script, Form::Discard][self.random.usize(..4)];
+        let form =
+            [Form::Exec, Form::Exec, Form::Script, Form::Discard, Form::Pipeline][self.random.usize(..5)];
         let steps = (0..self.random.u8(2..6)).map(|_| self.step()).collect();
+        if form == Form::Pipeline {
+            let commands = execute_pipeline(client, steps).await;
+            let is_committed =
+                commands.iter().all(|command| matches!(command.outcome, Outcome::Committed(_)));
+            self.history.extend(commands);
+            return is_committed;
+        }
         let transaction = execute(client, form, steps, Duration::from_millis(delay_millis)).await;
         let is_committed = matches!(transaction.outcome, Outcome::Committed(_));
         self.history.push(transaction);
@@ -187,6 +197,43 @@ async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: D
     Transaction { steps, invoked, outcome }
 }
 
+/// Sends the steps as one pipeline, and returns each as a transaction of its own.
+async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transaction> {
+    let [head, tail] = commands(Form::Pipeline, &steps);
+    let (invoked, mut replies) = (Instant::now(), Vec::new());
+    let all = [&head[..], &tail[..]].concat();
+    // A command whose reply did not arrive has an unknown outcome.
+    let _ = client.exchange(&encode(&all), all.len(), |reply| replies.push(reply)).await;
+    let mut replies = replies.into_iter().skip(head.len());
+    let record = |mut step: Step| {
+        let outcome = match replies.next().map(|reply| told(Ok(reply))) {
+            None | Some(Told::Unknown) => Outcome::Unknown,
+            Some(Told::Refused | Told::Answer(Value::Error(_))) => Outcome::Aborted,
+            Some(Told::Answer(reply)) => {
+                record_reads(std::slice::from_mut(&mut step), &Value::Array(vec![reply]))
+                    .expect("a list or a length");
+                Outcome::Committed(Instant::now())
+            }
+        };
+        Transaction { steps: vec![step], invoked, outcome }
+    };
+    let commands: Vec<Transaction> = steps.into_iter().map(record).collect();
+    let committed =
+        commands.iter().filter(|it| matches!(it.outcome, Outcome::Committed(_))).flat_map(|it| &it.steps);
+    for (read_at, read) in committed.clone().enumerate() {
+        for (append_at, append) in committed.clone().enumerate() {
+            if let (Step::Read(key, list), Step::Append(appended_to, value)) = (read, append) {
+                let is_visible = append_at < read_at;
+                assert!(
+                    key != appended_to || list.contains(value) == is_visible,
+                    "out of order: {commands:?}"
+                );
+            }
+        }
+    }
+    commands
+}
+
 /// The commands that set the context, and those that depend on it.
 fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
@@ -204,6 +251,9 @@ fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
         Step::Append(key, value) => words(&format!("RPUSH list-{key} {value}")),
         Step::Read(key, _) => words(&format!("LRANGE list-{key} 0 -1")),
     });
+    if form == Form::Pipeline {
+        return [select.into_iter().collect(), queued.collect()];
+    }
     let end = words(if form == Form::Exec { "EXEC" } else { "DISCARD" });
     [select.into_iter().chain([words("MULTI")]).collect(), queued.chain([end]).collect()]
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod database;
 pub(crate) mod feed;
+pub(crate) mod interleaved;
 pub(crate) mod replay;
 pub(crate) mod restore;
 pub(crate) mod snapshot;

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
 use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
-use super::{database::Database, feed::Feed, snapshot};
+use super::{database::Database, feed::Feed, interleaved::InterleavedReads, snapshot};
 use crate::dispatch::{EVAL, EVALSHA, EXEC, answer_query, apply_entry};
 use crate::exec::{Event, EventBuffer};
 use crate::spec::{Header, codec};
@@ -38,6 +38,7 @@ pub struct Machine {
     events: EventBuffer,
     feed: Feed,
     has_caught_up: Cell<bool>,
+    interleaved: InterleavedReads,
 }
 
 impl Machine {
@@ -59,6 +60,11 @@ impl Machine {
     /// Read access to a database. `now` is the current time in Unix milliseconds, for reporting TTLs.
     pub const fn database(&self, number: u8, now: Option<u64>) -> Database<'_> {
         Database { store: &self.store, header: Header { time: now, database: number, client: None } }
+    }
+
+    /// Where a server registers reads that must run between two of its writes.
+    pub const fn interleaved_reads(&self) -> &InterleavedReads {
+        &self.interleaved
     }
 
     /// Marks all later events as [new](crate::events::Notification::is_new). Call this at a linearizable
@@ -94,6 +100,8 @@ impl StateMachine for Machine {
         self.events.classes = self.feed.classes();
         let buffer = self.replies.get_mut();
         prepare(buffer);
+        // Reads are registered before their writes are proposed.
+        let has_reads = !self.interleaved.is_empty();
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
                 self.store
@@ -110,6 +118,9 @@ impl StateMachine for Machine {
                 } else {
                     buffer.split().freeze()
                 });
+                if has_reads && let Some(tag) = codec::header(&command.payload).client {
+                    self.interleaved.run_after(tag, &self.store);
+                }
             }
         }
         self.applied = chosen.upto;

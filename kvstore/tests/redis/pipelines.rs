@@ -1,0 +1,109 @@
+//! Pipelines that mix writes with other commands: their replies, and the number of commits that they cost.
+
+use kvstore_testkit::{
+    Cluster, eventually,
+    wire::{Client, Command, command},
+};
+
+/// A command and its expected reply, in the format of [`Client::say`].
+type Step = (String, String);
+
+fn run(client: &mut Client, steps: &[Step]) {
+    client.send(&steps.iter().map(|(line, _)| command(line)).collect::<Vec<Command>>());
+    for (line, expected) in steps {
+        assert_eq!(client.reply().to_string(), *expected, "{line}");
+    }
+}
+
+/// Rounds that work on `key`. Each one checks that it sees the writes before it, and no later one.
+fn mixes(key: &str, rounds: usize) -> Vec<Vec<Step>> {
+    let step = |line: String, reply: String| (line.replace("KEY", key), reply);
+    let bulk = |number: usize| format!("${} {number}", number.to_string().len());
+    let fixed = |line: &str, reply: &str| step(line.into(), reply.into());
+    let mix = |round: &dyn Fn(usize) -> Vec<Step>| (1..=rounds).flat_map(round).collect();
+    vec![
+        mix(&|n| vec![step(format!("SET KEY {n}"), "+OK".into()), step("GET KEY".into(), bulk(n))]),
+        mix(&|n| {
+            vec![
+                step("INCR KEY:n".into(), format!(":{n}")),
+                fixed("EXPIRE KEY:n 9000", ":1"),
+                fixed("EXISTS KEY:n", ":1"),
+            ]
+        }),
+        mix(&|n| {
+            vec![
+                step(format!("HSET KEY:h {n} x"), ":1".into()),
+                fixed("PUBLISH news x", ":0"),
+                fixed("PING", "+PONG"),
+            ]
+        }),
+        mix(&|n| {
+            let select = |database| fixed(&format!("SELECT {database}"), "+OK");
+            vec![
+                select(1),
+                step("INCR KEY:db".into(), format!(":{n}")),
+                select(0),
+                fixed("GET KEY:db", "$-1"),
+            ]
+        }),
+        mix(&|n| {
+            let transaction = |line, reply: String| {
+                [fixed("MULTI", "+OK"), fixed(line, "+QUEUED"), step("EXEC".into(), format!("*1 ({reply})"))]
+            };
+            [transaction("INCR KEY:t", format!(":{n}")), transaction("GET KEY:t", bulk(n))].concat()
+        }),
+        mix(&|n| {
+            let script = "EVAL return(redis.call('INCR',KEYS[1])) 1 KEY:s";
+            vec![step(script.into(), format!(":{n}")), step("GET KEY:s".into(), bulk(n))]
+        }),
+    ]
+}
+
+#[test]
+fn a_mixed_pipeline_costs_one_commit_on_the_leader_and_on_a_follower() {
+    let cluster = Cluster::start(3, &["--storage", "memory"]);
+    let leader = cluster.leader();
+    for node in [leader, leader % 3 + 1] {
+        let mut client = Client::of_node(cluster.resp[node - 1]);
+        let applied = || cluster.status(node).unwrap()["groups"][0]["applied"].as_u64().unwrap();
+        // A node interleaves reads once it has caught up, and its own first entries count too: hence the retries.
+        let mut attempt = 0;
+        eventually("each pipeline is committed as a whole", || {
+            attempt += 1;
+            let slots = mixes(&format!("{node}:{attempt}"), 50).into_iter().map(|steps| {
+                let before = applied();
+                run(&mut client, &steps);
+                applied() - before
+            });
+            let slots: Vec<u64> = slots.collect();
+            if slots.iter().all(|slots| *slots == 1) { Ok(()) } else { Err(format!("{slots:?}")) }
+        });
+    }
+}
+
+#[test]
+fn pipelines_keep_their_order_across_groups_and_batches() {
+    let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "4"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    mixes("k", 300).iter().for_each(|steps| run(&mut client, steps));
+    let alternating = (0..200).flat_map(|n| {
+        let read = (format!("EXISTS spread:{n}"), ":1".into());
+        [(format!("SET spread:{n} x"), "+OK".into()), read, (format!("EXISTS spread:{}", n + 1), ":0".into())]
+    });
+    run(&mut client, &alternating.collect::<Vec<Step>>());
+}
+
+#[test]
+fn large_values_are_read_as_they_were_between_two_writes() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    assert_eq!(client.say("SETRANGE large 1000000 x"), ":1000001");
+    let rounds =
+        (b'a'..=b'z').flat_map(|letter| [format!("SETRANGE large 0 {}", letter as char), "GET large".into()]);
+    client.send(&rounds.map(|line| command(&line)).collect::<Vec<_>>());
+    for letter in b'a'..=b'z' {
+        assert_eq!(client.reply().number(), Some(1_000_001));
+        let value = client.reply().text;
+        assert_eq!((value.len(), value[0]), (1_000_001, letter));
+    }
+}
