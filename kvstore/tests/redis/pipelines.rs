@@ -15,46 +15,41 @@ fn run(client: &mut Client, steps: &[Step]) {
     }
 }
 
-/// Rounds that work on `key`. Each one checks that it sees the writes before it, and no later one.
+/// Rounds that work on `key`, written `@`. Each one checks that it sees the writes before it, and no later one.
 fn mixes(key: &str, rounds: usize) -> Vec<Vec<Step>> {
-    let step = |line: String, reply: String| (line.replace("KEY", key), reply);
-    let bulk = |number: usize| format!("${} {number}", number.to_string().len());
+    let step = |line: String, reply: String| (line.replace('@', key), reply);
+    let bulk = |number: usize| format!("${} \"{number}\"", number.to_string().len());
     let fixed = |line: &str, reply: &str| step(line.into(), reply.into());
     let mix = |round: &dyn Fn(usize) -> Vec<Step>| (1..=rounds).flat_map(round).collect();
     vec![
-        mix(&|n| vec![step(format!("SET KEY {n}"), "+OK".into()), step("GET KEY".into(), bulk(n))]),
+        mix(&|n| vec![step(format!("SET @ {n}"), "+OK".into()), step("GET @".into(), bulk(n))]),
         mix(&|n| {
             vec![
-                step("INCR KEY:n".into(), format!(":{n}")),
-                fixed("EXPIRE KEY:n 9000", ":1"),
-                fixed("EXISTS KEY:n", ":1"),
+                step("INCR @:n".into(), format!(":{n}")),
+                fixed("EXPIRE @:n 9000", ":1"),
+                fixed("EXISTS @:n", ":1"),
             ]
         }),
         mix(&|n| {
             vec![
-                step(format!("HSET KEY:h {n} x"), ":1".into()),
+                step(format!("HSET @:h {n} x"), ":1".into()),
                 fixed("PUBLISH news x", ":0"),
                 fixed("PING", "+PONG"),
             ]
         }),
         mix(&|n| {
             let select = |database| fixed(&format!("SELECT {database}"), "+OK");
-            vec![
-                select(1),
-                step("INCR KEY:db".into(), format!(":{n}")),
-                select(0),
-                fixed("GET KEY:db", "$-1"),
-            ]
+            vec![select(1), step("INCR @:db".into(), format!(":{n}")), select(0), fixed("GET @:db", "$-1")]
         }),
         mix(&|n| {
             let transaction = |line, reply: String| {
                 [fixed("MULTI", "+OK"), fixed(line, "+QUEUED"), step("EXEC".into(), format!("*1 ({reply})"))]
             };
-            [transaction("INCR KEY:t", format!(":{n}")), transaction("GET KEY:t", bulk(n))].concat()
+            [transaction("INCR @:t", format!(":{n}")), transaction("GET @:t", bulk(n))].concat()
         }),
         mix(&|n| {
-            let script = "EVAL return(redis.call('INCR',KEYS[1])) 1 KEY:s";
-            vec![step(script.into(), format!(":{n}")), step("GET KEY:s".into(), bulk(n))]
+            let script = "EVAL return(redis.call('INCR',KEYS[1])) 1 @:s";
+            vec![step(script.into(), format!(":{n}")), step("GET @:s".into(), bulk(n))]
         }),
     ]
 }
