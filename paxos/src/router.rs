@@ -393,6 +393,11 @@ impl StateMachine for Router {
         routed.is_some_and(|routed| routed.machine.may_be_slow(command))
     }
 
+    fn query_may_be_slow(&self, mut query: &[u8]) -> bool {
+        let routed = take_id(&mut query).and_then(|id| self.machines.get(&id));
+        routed.is_some_and(|routed| routed.machine.query_may_be_slow(query))
+    }
+
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.sort(chosen, replies);
         for (id, routed) in &mut self.machines {

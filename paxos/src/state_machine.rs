@@ -212,12 +212,20 @@ pub trait StateMachine: Send + 'static {
 
     /// Whether applying this command may take more than a few milliseconds. If so, its run is applied on a
     /// blocking thread, as if the machine [may block](Self::may_block). Other runs stay in the event loop.
+    /// The timeouts of the group's requests on this node pause during that run, for up to a minute, so that
+    /// the proposer and the callers behind it get their replies.
     ///
     /// Called in the event loop for the commands of a run before any of them is applied, so it must be cheap
     /// and accept arbitrary bytes. It is only a hint: replicas may answer differently. A machine that wraps
     /// another one should forward it.
     fn may_be_slow(&self, command: &[u8]) -> bool {
         let _ = command;
+        false
+    }
+
+    /// Like [`may_be_slow`](Self::may_be_slow), for a query that no [`reader`](Self::reader) accepts.
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        let _ = query;
         false
     }
 
@@ -304,6 +312,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
         (**self).may_be_slow(command)
+    }
+
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        (**self).query_may_be_slow(query)
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {

@@ -14,7 +14,9 @@ pub(super) fn block_on(work: impl Future<Output = Result>) -> Result {
 /// One thread is best on few cores, where hand-offs between threads cost more than they gain.
 pub(super) fn block_on_threads(threads: usize, work: impl Future<Output = Result>) -> Result {
     let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    let runtime = runtime.worker_threads(threads).thread_name("kvstore").enable_all().build();
+    let runtime = runtime.worker_threads(threads).thread_name("kvstore");
+    // Scripts run on any thread, so all get the main thread's usual stack size.
+    let runtime = runtime.thread_stack_size(8 << 20).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the runtime: {error}")))?;
     let outcome = runtime.block_on(work);
     runtime.shutdown_background();

@@ -34,6 +34,12 @@ pub(super) trait AnyMachine: StateMachine + Any {
         // A panic in a hint must not halt the group, and the command is safe on either thread.
         caught("may_be_slow panicked", any).unwrap_or(true)
     }
+
+    /// The same for [queries](StateMachine::query_may_be_slow).
+    fn declares_slow_query(&self, queries: &[Bytes]) -> bool {
+        let any = || queries.iter().any(|query| self.query_may_be_slow(query));
+        caught("query_may_be_slow panicked", any).unwrap_or(true)
+    }
 }
 
 impl<M: StateMachine> AnyMachine for M {}
@@ -310,13 +316,14 @@ impl Machine {
         self.spare = Run { bytes: 0, ..run };
     }
 
-    /// Executes queries on this thread and appends their answers. `None` if the machine is lent out.
+    /// Executes queries on this thread and appends their answers. `None` if the machine is lent out, or
+    /// declares one of them slow.
     pub(super) fn query_inline(
         &self,
         queries: &Queries,
         answers: &mut Vec<Bytes>,
     ) -> Option<Result<(), Failure>> {
-        let machine = self.inner.as_deref()?;
+        let machine = self.inner.as_deref().filter(|machine| !machine.declares_slow_query(queries.all()))?;
         Some(match queries.inspection() {
             Some(inspection) => inspection.run(machine),
             None => query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers),

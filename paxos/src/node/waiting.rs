@@ -4,6 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap, HashMap},
     hash::{BuildHasherDefault, Hasher},
+    time::Duration,
     vec::Vec,
 };
 
@@ -19,6 +20,9 @@ use crate::{
     error::{ChangeError, TransferError},
     types::{Ballot, Membership, NodeId, Slot, Time},
 };
+
+/// The longest pause of the timeouts, so that requests to a hung machine still fail.
+const MAX_PAUSE: Duration = Duration::from_mins(1);
 
 pub(super) enum Waiter {
     Change(Responder<Result<Membership, ChangeError>>),
@@ -44,7 +48,11 @@ pub(super) struct Waiting {
     waiters: HashMap<Token, Waiter, BuildHasherDefault<TokenHasher>>,
     /// The reads whose slot is known, ordered by slot.
     reads: BTreeSet<(Slot, Token)>,
+    /// Each deadline minus `paused_for` at the time it was added, so that a pause postpones all at once.
     deadlines: BinaryHeap<Reverse<(Time, Token)>>,
+    /// The total length of all finished pauses.
+    paused_for: Duration,
+    paused_since: Option<Time>,
 }
 
 /// Tokens are generated locally, so a multiplicative hash is sufficient.
@@ -73,6 +81,7 @@ impl Waiting {
         let token = Token(self.last);
         self.waiters.insert(token, waiter);
         if let Some(deadline) = deadline {
+            let deadline = Time::at(deadline.since_origin().saturating_sub(self.paused_for));
             self.deadlines.push(Reverse((deadline, token)));
             self.prune_deadlines();
         }
@@ -160,7 +169,19 @@ impl Waiting {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
+        let delay = self.paused_for + self.paused_since.map_or(Duration::ZERO, |_| MAX_PAUSE);
+        self.deadlines.peek().map(|Reverse((deadline, _))| deadline.plus(delay))
+    }
+
+    /// Stops all timeouts until [`resume_timeouts`](Self::resume_timeouts), or for `MAX_PAUSE`.
+    pub(super) const fn pause_timeouts(&mut self, now: Time) {
+        self.paused_since = Some(now);
+    }
+
+    pub(super) fn resume_timeouts(&mut self, now: Time) {
+        if let Some(since) = self.paused_since.take() {
+            self.paused_for += now.since(since).min(MAX_PAUSE);
+        }
     }
 
     /// Returns a waiter whose deadline has passed. Each is returned only once.
@@ -189,8 +210,6 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::sync::oneshot;
 
     use super::*;
@@ -232,6 +251,21 @@ mod tests {
         assert_eq!(waiting.pop_expired(at(10)), None);
         assert_eq!(waiting.next_deadline(), Some(at(20)));
         assert_eq!(waiting.pop_expired(at(20)), Some(late));
+    }
+
+    #[test]
+    fn a_pause_postpones_the_pending_deadlines_by_a_bounded_time() {
+        let mut waiting = Waiting::default();
+        let before = waiting.add(proposal(), Some(at(20)));
+        waiting.pause_timeouts(at(10));
+        assert_eq!(waiting.next_deadline(), Some(at(60_020)));
+        waiting.resume_timeouts(at(110));
+        let after = waiting.add(proposal(), Some(at(130)));
+        assert_eq!(waiting.pop_expired(at(119)), None);
+        assert_eq!(waiting.pop_expired(at(120)), Some(before));
+        assert_eq!(waiting.next_deadline(), Some(at(130)));
+        waiting.pause_timeouts(at(125));
+        assert_eq!(waiting.pop_expired(at(60_130)), Some(after));
     }
 
     #[test]

@@ -336,6 +336,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         wire::payload(command).is_some_and(|payload| self.machine.may_be_slow(payload))
     }
 
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        self.machine.query_may_be_slow(query)
+    }
+
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let mut commands = chosen.commands;
         let held = self.machine.reaches().min(chosen.upto);

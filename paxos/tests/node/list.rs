@@ -52,6 +52,10 @@ impl StateMachine for List {
         command == b"declared wait"
     }
 
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        self.may_be_slow(query)
+    }
+
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for ApplyCommand { payload, .. } in chosen.commands {
             match &**payload {

@@ -208,6 +208,30 @@ async fn a_declared_slow_command_delays_neither_other_groups_nor_status_calls() 
 }
 
 #[tokio::test]
+async fn requests_do_not_time_out_during_a_declared_slow_command() {
+    let (_node, group, gate) = on_one_thread().await;
+    group.propose(text("a")).await.unwrap();
+    let slow = group.propose_within(text("declared wait"), ELECTION_TIMEOUT);
+    gate.until_blocked().await;
+    let behind = group.propose_within(text("b"), ELECTION_TIMEOUT);
+    sleep(ELECTION_TIMEOUT + ELECTION_TIMEOUT / 2).await;
+    gate.open();
+    assert_eq!((slow.await.unwrap(), behind.await.unwrap()), (text("2"), text("3")));
+}
+
+#[tokio::test]
+async fn a_declared_slow_query_delays_no_other_group_and_causes_no_timeout() {
+    let (node, group, gate) = on_one_thread().await;
+    group.propose(text("a")).await.unwrap();
+    let answer = group.query(Read::Linearizable, text("declared wait"));
+    gate.until_blocked().await;
+    let behind = group.propose_within(text("b"), ELECTION_TIMEOUT);
+    sleep(ELECTION_TIMEOUT + ELECTION_TIMEOUT / 2).await;
+    assert_responsive(&node, &gate).await;
+    assert_eq!((answer.await.unwrap(), behind.await.unwrap()), (text("a"), text("2")));
+}
+
+#[tokio::test]
 async fn a_group_elects_a_leader_while_its_machines_apply_a_slow_command() {
     let mut processes = processes(Duration::from_millis(300)).await;
     let _reply = processes[0].group.propose(text("declared wait"));
@@ -247,6 +271,7 @@ fn wrappers_ask_the_inner_machine_whether_its_payload_may_be_slow() {
             assert_eq!(machine.may_be_slow(&command), is_slow);
             assert!((0..command.len()).all(|end| !machine.may_be_slow(&command[..end])));
         }
+        assert_eq!(machine.query_may_be_slow(payload.as_bytes()), is_slow);
         assert_eq!(machine.may_be_slow(&Command::Bare(text(payload)).encode()), is_slow);
     }
 }

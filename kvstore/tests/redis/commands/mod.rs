@@ -10,7 +10,10 @@ use std::{
     net::{TcpListener, TcpStream},
 };
 
-use kvstore_testkit::{Cluster, TIMEOUT, http};
+use kvstore_testkit::{
+    Cluster, TIMEOUT, http,
+    wire::{Client, command},
+};
 use redis::{Connection, RedisResult, cmd, pipe};
 
 fn error_of<T: redis::FromRedisValue + std::fmt::Debug>(outcome: RedisResult<T>) -> String {
@@ -31,6 +34,17 @@ fn raw(port: u16, bytes: &[u8], until: &str) -> String {
         }
     }
     text
+}
+
+#[test]
+fn client_kill_maxage_disconnects_only_older_clients() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let [mut old, mut admin] = [(); 2].map(|()| Client::of_node(cluster.resp[0]));
+    let id = old.ask(command("CLIENT ID")).number().unwrap();
+    assert_eq!(admin.say("CLIENT KILL MAXAGE 0"), "-ERR maxage should be greater than 0");
+    assert_eq!(admin.say("CLIENT KILL MAXAGE 100000"), ":0");
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_eq!(admin.say(&format!("CLIENT KILL ID {id} MAXAGE 1")), ":1");
 }
 
 #[test]

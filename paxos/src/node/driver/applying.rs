@@ -54,6 +54,9 @@ impl Driver {
     fn apply(&mut self, iteration: &mut Iteration, mut run: Run, since: Instant) -> Result<(), End> {
         let Some(machine) = self.machine.lend() else { return Ok(()) };
         run.is_declared_slow = machine.declares_slow(&run.commands);
+        if run.is_declared_slow {
+            self.waiting.pause_timeouts(self.shared.clock.time_of(iteration.clock_read_at));
+        }
         let span = trace::apply(self.shared.id, self.shared.node, &run, |token| self.waiting.trace(token));
         // An entry cannot be split, so even moderately slow commands can add up to many election timeouts. A
         // full run amortizes the thread switches.
@@ -91,7 +94,9 @@ impl Driver {
         let metrics = &self.shared.metrics;
         let now = Instant::now();
         let took = now - began;
-        if !run.is_declared_slow {
+        if run.is_declared_slow {
+            self.waiting.resume_timeouts(self.shared.clock.time_of(now));
+        } else {
             self.offload_applies.note(took, now);
         }
         let commands = run.commands.len();

@@ -37,12 +37,15 @@ impl Driver {
             }
             Event::Wake => self.note_durable(now),
             Event::Applied(applied) => _ = self.applied(*applied)?,
-            Event::MachineReturned(machine) => self.machine.reclaim(machine, self.machine.applied()),
+            Event::MachineReturned(machine) => {
+                self.waiting.resume_timeouts(now);
+                self.machine.reclaim(machine, self.machine.applied());
+            }
             Event::Queried { executed, postponed, took } => {
                 self.offload_queries.note(took, iteration.clock_read_at);
-                self.queried(now, executed, &postponed);
+                self.queried(executed, &postponed);
             }
-            Event::ViewClosed(executed) => self.view_closed(now, executed),
+            Event::ViewClosed(executed) => self.view_closed(executed),
             Event::Loaded { from, loaded } => {
                 self.note_damage(now, &loaded);
                 self.step(now, Input::Loaded { from, entries: loaded.entries });

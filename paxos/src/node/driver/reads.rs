@@ -2,8 +2,8 @@
 //!
 //! - *Parallel*: on a blocking thread, against the machine's [`ParallelReader`](crate::ParallelReader).
 //! - *Serial*: on a blocking thread that has the machine to itself, if queries are
-//!   [offloaded](crate::node::offload) or the machine is lent out. Batches of queries alternate with runs of
-//!   commands, so neither starves the other.
+//!   [offloaded](crate::node::offload) or declared slow, or the machine is lent out. Batches of queries
+//!   alternate with runs of commands, so neither starves the other.
 //! - *Inline*: on the group's thread, in all other cases.
 //!
 //! A read stays in `Waiting` until it is answered, so it counts against the admission limits while it runs.
@@ -35,6 +35,8 @@ pub(super) struct Reads {
     parallel: BTreeSet<Token>,
     serial: BTreeSet<Token>,
     running: BTreeSet<Token>,
+    /// The running reads whose deadline has passed.
+    overdue: BTreeSet<Token>,
     open_views: usize,
     /// Whether a serial batch was the last to use the machine. If so, the machine's next queued step runs
     /// before another batch.
@@ -89,7 +91,7 @@ impl Driver {
         }
         self.note_completed(&completed, iteration.clock_read_at);
         self.start_parallel_reads();
-        self.start_serial_reads();
+        self.start_serial_reads(iteration.now);
     }
 
     fn start_parallel_reads(&mut self) {
@@ -105,7 +107,7 @@ impl Driver {
         }
     }
 
-    fn start_serial_reads(&mut self) {
+    fn start_serial_reads(&mut self, now: Time) {
         if self.reads.serial.is_empty() || (self.reads.yields_to_apply && self.machine.has_step()) {
             return;
         }
@@ -113,6 +115,9 @@ impl Driver {
         self.reads.yields_to_apply = true;
         let tokens: Vec<_> = iter::from_fn(|| self.reads.serial.pop_first()).take(MAX_BATCH_READS).collect();
         let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.start_read(token)).collect();
+        if jobs.iter().any(|job| machine.declares_slow_query(&job.queries)) {
+            self.waiting.pause_timeouts(now);
+        }
         let shared = self.shared.clone();
         self.spawn_blocking(move || {
             let began = Instant::now();
@@ -146,22 +151,18 @@ impl Driver {
     }
 
     /// A parallel read has finished.
-    pub(super) fn view_closed(&mut self, now: Time, executed: Executed) {
+    pub(super) fn view_closed(&mut self, executed: Executed) {
         self.reads.open_views -= 1;
         self.machine.release_state();
-        self.queried(now, [executed], &[]);
+        self.queried([executed], &[]);
     }
 
     /// Answers the reads that another thread has executed, and requeues those that it had no time for.
-    pub(super) fn queried(
-        &mut self,
-        now: Time,
-        executed: impl IntoIterator<Item = Executed>,
-        postponed: &[Token],
-    ) {
+    pub(super) fn queried(&mut self, executed: impl IntoIterator<Item = Executed>, postponed: &[Token]) {
         let mut completed = Completed::NONE;
         for Executed { token, answers } in executed {
             self.reads.running.remove(&token);
+            self.reads.overdue.remove(&token);
             match answers {
                 Ok(mut answers) => self.complete_read(token, Ok(&mut answers), &mut completed),
                 Err(failure) => self.complete_read(token, Err(failure), &mut completed),
@@ -171,8 +172,7 @@ impl Driver {
         for &token in postponed {
             self.reads.running.remove(&token);
             self.reads.serial.insert(token);
-            // Its deadline was ignored while it counted as running.
-            if self.waiting.read(token).is_some_and(|request| request.deadline <= now) {
+            if self.reads.overdue.remove(&token) {
                 self.expire_read(token);
             }
         }
@@ -188,7 +188,9 @@ impl Driver {
     /// Expires a read whose slot is known and whose deadline has passed. A query that has started is left to
     /// finish.
     pub(super) fn expire_read(&mut self, token: Token) {
-        if !self.reads.running.contains(&token) {
+        if self.reads.running.contains(&token) {
+            self.reads.overdue.insert(token);
+        } else {
             self.reads.parallel.remove(&token);
             self.reads.serial.remove(&token);
             self.reject(token, Rejection::Expired);

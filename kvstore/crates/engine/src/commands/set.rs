@@ -14,17 +14,17 @@ operations! {
     /// Returns the number of members.
     SCARD = reads(401, scard).named("scard", 2, Keys::ONE).fast().access(key::METADATA);
     /// Returns the difference between the first set and the others.
-    SDIFF = reads(402, sdiff).named("sdiff", -2, Keys::ALL);
+    SDIFF = reads(402, sdiff).named("sdiff", -2, Keys::ALL).slow();
     /// Stores the difference of sets.
     SDIFFSTORE = writes(403, sdiffstore).named("sdiffstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Returns the intersection of sets.
-    SINTER = reads(404, sinter).named("sinter", -2, Keys::ALL);
+    SINTER = reads(404, sinter).named("sinter", -2, Keys::ALL).slow();
     /// Returns the size of the intersection of sets.
     SINTERCARD = reads(405, sintercard).named("sintercard", -3, Keys::counted(1)).movable_keys();
     /// Stores the intersection of sets.
     SINTERSTORE = writes(406, sinterstore).named("sinterstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Returns whether a set contains a member.
     SISMEMBER = reads(407, sismember).named("sismember", 3, Keys::ONE).fast().access(key::METADATA);
     /// Returns all members.
@@ -43,10 +43,10 @@ operations! {
     /// Iterates over the members.
     SSCAN = reads(414, sscan).named("sscan", -3, Keys::ONE);
     /// Returns the union of sets.
-    SUNION = reads(415, sunion).named("sunion", -2, Keys::ALL);
+    SUNION = reads(415, sunion).named("sunion", -2, Keys::ALL).slow();
     /// Stores the union of sets.
     SUNIONSTORE = writes(416, sunionstore).named("sunionstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
 }
 
 fn sadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

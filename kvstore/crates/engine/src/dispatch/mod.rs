@@ -14,5 +14,5 @@ pub(crate) use self::{
     probe::{Ready, probe},
     registry::named,
     script::eval::{EVAL, EVALSHA},
-    transaction::EXEC,
+    transaction::{EXEC, EXEC_READ},
 };

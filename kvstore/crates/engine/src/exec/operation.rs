@@ -113,6 +113,8 @@ pub struct Operation {
     pub(crate) blocking: Option<(Kind, Timeout)>,
     /// Another operation has the same opcode.
     pub(crate) is_alias: bool,
+    /// Its work is not bounded by its arguments, and it is rare or costly enough to justify two thread switches.
+    pub(crate) is_slow: bool,
     is_script: bool,
     /// With at least this many operands, it needs a timestamp.
     timed_from: usize,
@@ -178,6 +180,7 @@ impl Operation {
             key_access: KeyAccess::Implied,
             blocking: None,
             is_alias: false,
+            is_slow: false,
             is_script: false,
             timed_from: usize::MAX,
             read_only_variant: None,
@@ -210,6 +213,10 @@ impl Operation {
         self.flags(Flags::FAST)
     }
 
+    pub(crate) const fn slow(self) -> Self {
+        Self { is_slow: true, ..self }
+    }
+
     pub(crate) const fn deny_oom(self) -> Self {
         self.flags(Flags::DENYOOM)
     }
@@ -225,7 +232,7 @@ impl Operation {
     pub(crate) const fn script(self, name: &'static str) -> Self {
         Self {
             is_script: true,
-            ..self.named(name, -3, Keys::counted(2)).flags(Flags::NOSCRIPT).movable_keys().timed()
+            ..self.named(name, -3, Keys::counted(2)).flags(Flags::NOSCRIPT).movable_keys().timed().slow()
         }
     }
 

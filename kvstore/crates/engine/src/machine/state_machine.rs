@@ -7,7 +7,7 @@ use kvstore_resp::write;
 use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
 use super::{database::Database, feed::Feed, interleaved::InterleavedReads, snapshot};
-use crate::dispatch::{EVAL, EVALSHA, EXEC, answer_query, apply_entry};
+use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, answer_query, apply_entry, registry};
 use crate::exec::{Event, EventBuffer};
 use crate::spec::{Header, codec};
 use crate::store::{PREFETCH_BATCH, Store};
@@ -94,6 +94,20 @@ fn prepare(buffer: &mut BytesMut) {
 impl StateMachine for Machine {
     fn applied(&self) -> Slot {
         self.applied
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        let is_slow = |code| registry::by_opcode(code).is_some_and(|operation| operation.is_slow);
+        let Ok((code, mut operands)) = codec::decode(command) else { return false };
+        if code == EXEC.code || code == EXEC_READ.code {
+            // A watched key that looks like a command only costs time.
+            return operands.any(|queued| codec::decode(queued).is_ok_and(|(code, _)| is_slow(code)));
+        }
+        is_slow(code)
+    }
+
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        self.may_be_slow(query)
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {

@@ -13,7 +13,7 @@ operations! {
     BITCOUNT = reads(302, bitcount).named("bitcount", -2, Keys::ONE);
     /// Stores the bitwise AND, OR, XOR or NOT of strings.
     BITOP = writes(303, bitop).named("bitop", -4, Keys::between(2, -1, 1)).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Returns the offset of the first set or clear bit.
     BITPOS = reads(304, bitpos).named("bitpos", -3, Keys::ONE);
     /// Returns the bit at an offset.

@@ -23,7 +23,7 @@ operations! {
     DUMP = reads(316, dump).named("dump", 2, Keys::ONE);
     /// Creates a key from the result of DUMP, here or in Redis.
     RESTORE = writes_nested(317, restore).named("restore", -4, Keys::ONE).deny_oom().timed()
-        .access(key::OVERWRITE);
+        .access(key::OVERWRITE).slow();
 }
 
 /// The maximum memory that decoding a payload may allocate.

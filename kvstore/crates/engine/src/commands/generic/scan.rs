@@ -8,7 +8,7 @@ operations! {
     group = "generic";
 
     /// Returns the keys that match a pattern.
-    KEYS = reads(312, keys).named("keys", 2, Keys::NONE);
+    KEYS = reads(312, keys).named("keys", 2, Keys::NONE).slow();
     /// Returns a random key.
     RANDOMKEY = reads(313, randomkey).named("randomkey", 1, Keys::NONE);
     /// Returns a page of the keys in a range of hash slots: `cursor end-slot option*`.

@@ -11,9 +11,9 @@ operations! {
 
     /// Sorts the elements of a list, set or sorted set, and optionally stores the result.
     SORT = writes(319, sort).named("sort", -2, Keys::ONE.and_stored(2)).or_reads(&SORT_RO).movable_keys()
-        .access_first_and_rest(key::READ, key::OVERWRITE);
+        .access_first_and_rest(key::READ, key::OVERWRITE).slow();
     /// Returns the sorted elements of a list, set or sorted set.
-    SORT_RO = reads(320, sort_ro).named("sort_ro", -2, Keys::ONE).movable_keys();
+    SORT_RO = reads(320, sort_ro).named("sort_ro", -2, Keys::ONE).movable_keys().slow();
 }
 
 /// The argument of `BY` or `GET`, which maps a member to a string.

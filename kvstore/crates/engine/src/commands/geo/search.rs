@@ -21,7 +21,7 @@ operations! {
     GEOSEARCH = reads(496, geosearch).named("geosearch", -7, Keys::ONE);
     /// Stores the members within a circle or a box.
     GEOSEARCHSTORE = writes(497, geosearchstore).named("geosearchstore", -8, Keys::TWO).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
 }
 
 /// How a command specifies the search area.

@@ -10,22 +10,22 @@ operations! {
     group = "sorted-set";
 
     /// Returns the difference between the first sorted set and the others.
-    ZDIFF = reads(480, zdiff).named("zdiff", -3, Keys::counted(1)).movable_keys();
+    ZDIFF = reads(480, zdiff).named("zdiff", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the difference of sorted sets.
     ZDIFFSTORE = writes(481, zdiffstore).named("zdiffstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ);
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Returns the intersection of sorted sets.
-    ZINTER = reads(482, zinter).named("zinter", -3, Keys::counted(1)).movable_keys();
+    ZINTER = reads(482, zinter).named("zinter", -3, Keys::counted(1)).movable_keys().slow();
     /// Returns the size of the intersection of sorted sets.
     ZINTERCARD = reads(483, zintercard).named("zintercard", -3, Keys::counted(1)).movable_keys();
     /// Stores the intersection of sorted sets.
     ZINTERSTORE = writes(484, zinterstore).named("zinterstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ);
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Returns the union of sorted sets.
-    ZUNION = reads(485, zunion).named("zunion", -3, Keys::counted(1)).movable_keys();
+    ZUNION = reads(485, zunion).named("zunion", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the union of sorted sets.
     ZUNIONSTORE = writes(486, zunionstore).named("zunionstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ);
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
 }
 
 /// An input of a set operation.

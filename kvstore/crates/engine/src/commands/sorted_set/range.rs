@@ -21,7 +21,7 @@ operations! {
     ZRANGEBYSCORE = reads(469, zrangebyscore).named("zrangebyscore", -4, Keys::ONE);
     /// Stores the members in a range under another key.
     ZRANGESTORE = writes(470, zrangestore).named("zrangestore", -5, Keys::TWO).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ);
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
     /// Removes the members in a lexicographical range.
     ZREMRANGEBYLEX = writes(471, zremrangebylex).named("zremrangebylex", 4, Keys::ONE).access(key::DELETE);
     /// Removes the members with ranks in a range.

@@ -7,7 +7,7 @@ operations! {
     group = "string";
 
     /// Returns the longest common subsequence of two strings.
-    LCS = reads(301, lcs).named("lcs", -3, Keys::TWO);
+    LCS = reads(301, lcs).named("lcs", -3, Keys::TWO).slow();
 }
 
 /// The maximum product of the two lengths. This many comparisons take about 50 ms.

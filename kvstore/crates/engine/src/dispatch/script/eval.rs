@@ -18,13 +18,13 @@ operations! {
     /// Runs a Lua script.
     EVAL = writes_nested(350, eval::<350>).script("eval");
     /// Runs a script for a restricted user: `grant opcode operand*`, with the opcode of the actual operation.
-    EVAL_AS = writes_nested(359, eval_as).timed();
+    EVAL_AS = writes_nested(359, eval_as).timed().slow();
     /// Like EVAL, while memory or disk is full: commands that add data fail.
     EVAL_OOM = writes_nested(357, eval::<357>).script("");
     /// Runs a read-only Lua script.
     EVAL_RO = reads_nested(352, eval::<352>).script("eval_ro");
     /// Runs a read-only script for a restricted user: `grant opcode operand*`.
-    EVAL_RO_AS = reads_nested(360, eval_as).timed();
+    EVAL_RO_AS = reads_nested(360, eval_as).timed().slow();
     /// Runs a cached script by its SHA-1.
     EVALSHA = writes_nested(351, eval::<351>).script("evalsha");
     /// Like EVALSHA, while memory or disk is full.

@@ -43,6 +43,22 @@ fn a_large_batch_has_the_same_effect_as_its_commands_one_by_one() {
 }
 
 #[test]
+fn scripts_and_commands_that_combine_keys_may_be_slow_also_in_a_transaction() {
+    let machine = Machine::default();
+    for (operation, is_slow) in
+        [(op::SET, false), (op::EVALSHA, true), (op::EVAL_AS, true), (op::BITOP, true)]
+    {
+        let command = encoded(operation, &["a", "b"]);
+        assert_eq!(machine.may_be_slow(&command), is_slow);
+        let transaction = codec::encoded(0, op::EXEC.code, [&b"0"[..], &encoded(op::INCR, &["n"]), &command]);
+        assert_eq!(machine.may_be_slow(&transaction), is_slow);
+    }
+    assert!(!machine.may_be_slow(b"garbage"));
+    assert!(machine.query_may_be_slow(&encoded(op::KEYS, &["*"])));
+    assert!(!machine.query_may_be_slow(&encoded(op::GET, &["a"])));
+}
+
+#[test]
 fn the_machine_keeps_the_contract_of_state_machines() {
     let mut commands = Vec::new();
     for round in 0..12 {
