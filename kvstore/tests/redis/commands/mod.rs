@@ -261,7 +261,14 @@ fn http_tells_of_the_node(cluster: &Cluster) {
         let peers = metrics.lines().filter(|line| line.starts_with(&format!("{name}{{group=\"0\",peer=")));
         assert_eq!(peers.count(), 2, "{name}: {metrics}");
     }
-    let status: serde_json::Value = serde_json::from_str(&get("/status").body).unwrap();
+    let status = kvstore_testkit::eventually("the first member's client address is known", || {
+        let status: serde_json::Value = serde_json::from_str(&get("/status").body).unwrap();
+        if status["groups"][0]["members"][0]["resp"].is_string() {
+            Ok(status)
+        } else {
+            Err(status.to_string())
+        }
+    });
     let fields =
         |value: &serde_json::Value| value.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
     let expected = |names: &str| names.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
