@@ -210,8 +210,8 @@ fn a_write_costs_few_system_calls() {
     let mut strace = Command::new("strace");
     strace.args(["-f", "-p", &cluster.pid(1).to_string(), "-o"]).arg(&notes);
     let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(strace.stderr.take().unwrap()).lines();
-    if !said.any(|line| line.unwrap().contains("attached")) {
+    let mut stderr = BufReader::new(strace.stderr.take().unwrap()).lines();
+    if !stderr.any(|line| line.unwrap().contains("attached")) {
         return kvstore_testkit::skip(format_args!(
             "strace is not permitted to attach: {}",
             strace.wait().unwrap()

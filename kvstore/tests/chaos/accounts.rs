@@ -15,23 +15,23 @@ use tokio::{task::JoinHandle, time::sleep};
 
 const ACCOUNTS: i64 = 5;
 const BALANCE: i64 = 1_000;
-const MOVERS: usize = 3;
-const LOCKERS: usize = 3;
-/// The lock's TTL. Its holder relies on all of it, counted from when it sent the command.
+const TRANSFER_USERS: usize = 3;
+const LOCK_USERS: usize = 3;
+/// The lock's TTL. A holder assumes that it has the lock for this long after sending `SET`.
 const LOCK_MILLIS: u64 = 400;
 /// How much earlier the lock may expire when a node's system clock is wrong, because that node then learns
 /// the time only from its peers.
 const WRONG_CLOCK_MARGIN: Duration = Duration::from_millis(150);
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The observations of all users in a run.
+/// What all users of a run have observed.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     pub(crate) transfers: usize,
     pub(crate) audits: usize,
     /// Each period in which the lock was held: the user, the start and the end.
     pub(crate) held: Vec<(usize, Instant, Instant)>,
-    pub(crate) wrong: Vec<String>,
+    pub(crate) violations: Vec<String>,
 }
 
 /// The running bank and lock workloads.
@@ -39,7 +39,7 @@ pub(crate) struct Seen {
 pub(crate) struct Users {
     nodes: Vec<String>,
     stop: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -55,7 +55,7 @@ struct User {
     nodes: Vec<String>,
     random: Rng,
     stop: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
 }
 
 fn account(number: i64) -> String {
@@ -76,22 +76,23 @@ fn number(value: &Value) -> Option<i64> {
 
 impl Users {
     pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
-        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Seen::default())));
+        let (stop, observations) =
+            (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Observations::default())));
         let user = |id: usize| User {
             id,
             nodes: nodes.to_vec(),
             random: Rng::with_seed(seed ^ 0xacc0_0000 ^ id as u64),
             stop: Arc::clone(&stop),
-            seen: Arc::clone(&seen),
+            observations: Arc::clone(&observations),
         };
-        let jobs = [(Job::Audit, 1), (Job::Transfer, MOVERS), (Job::Lock, LOCKERS)];
+        let jobs = [(Job::Audit, 1), (Job::Transfer, TRANSFER_USERS), (Job::Lock, LOCK_USERS)];
         let jobs = jobs.into_iter().flat_map(|(job, count)| std::iter::repeat_n(job, count));
         let tasks = jobs.enumerate().map(|(id, job)| tokio::spawn(user(id).work(job))).collect();
-        Self { nodes: nodes.to_vec(), stop, seen, tasks }
+        Self { nodes: nodes.to_vec(), stop, observations, tasks }
     }
 
     /// Stops the users, checks the total once more, and returns a summary or the first violation.
-    pub(crate) async fn judge(self, clocks_were_correct: bool) -> Result<String, String> {
+    pub(crate) async fn check(self, clocks_were_correct: bool) -> Result<String, String> {
         self.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("users do not panic");
@@ -101,7 +102,7 @@ impl Users {
         let mut nodes = self.nodes.iter().cycle();
         let last = loop {
             let node = nodes.next().expect("there are nodes");
-            let mut client = Client::connect(node, PATIENCE).await;
+            let mut client = Client::connect(node, TIMEOUT).await;
             if let Ok(client) = &mut client
                 && let Ok(sum) = sum(client).await
             {
@@ -112,21 +113,31 @@ impl Users {
             }
             sleep(Duration::from_millis(50)).await;
         };
-        let mut seen = std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut observations =
+            std::mem::take(&mut *self.observations.lock().unwrap_or_else(PoisonError::into_inner));
         if last.is_some_and(|sum| sum != ACCOUNTS * BALANCE) {
-            seen.wrong.push(format!("the final total is {last:?}, expected {}", ACCOUNTS * BALANCE));
+            observations
+                .violations
+                .push(format!("the final total is {last:?}, expected {}", ACCOUNTS * BALANCE));
         }
         let margin = if clocks_were_correct { Duration::ZERO } else { WRONG_CLOCK_MARGIN };
-        seen.wrong.extend(overlap(&mut seen.held, margin));
-        match seen.wrong.first() {
-            Some(wrong) => Err(wrong.clone()),
-            // A short run may complete only transfers or only locks.
-            None if last.is_none() || (seen.transfers == 0 && seen.held.is_empty()) => {
-                Err(format!("nothing was tested: {} transfers, {} locks", seen.transfers, seen.held.len()))
+        observations.violations.extend(overlap(&mut observations.held, margin));
+        match observations.violations.first() {
+            Some(violation) => Err(violation.clone()),
+            // In a short run, it is enough that either transfers or locks have succeeded.
+            None if last.is_none() || (observations.transfers == 0 && observations.held.is_empty()) => {
+                Err(format!(
+                    "nothing was tested: {} transfers, {} locks",
+                    observations.transfers,
+                    observations.held.len()
+                ))
             }
-            None => {
-                Ok(format!("{} transfers, {} audits, {} locks", seen.transfers, seen.audits, seen.held.len()))
-            }
+            None => Ok(format!(
+                "{} transfers, {} audits, {} locks",
+                observations.transfers,
+                observations.audits,
+                observations.held.len()
+            )),
         }
     }
 }
@@ -151,22 +162,22 @@ async fn sum(client: &mut Client) -> Result<Option<i64>, ()> {
 }
 
 impl User {
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> std::sync::MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Repeats `job` until stopped. After any failure, reconnects to a random node.
     async fn work(mut self, job: Job) {
-        let mut turn = 0;
+        let mut attempt = 0;
         while !self.stop.load(Relaxed) {
             let node = self.random.choice(&self.nodes).cloned().unwrap_or_default();
-            if let Ok(mut client) = Client::connect(&node, PATIENCE).await {
+            if let Ok(mut client) = Client::connect(&node, TIMEOUT).await {
                 while !self.stop.load(Relaxed) {
-                    turn += 1;
+                    attempt += 1;
                     let done = match job {
                         Job::Audit => self.audit(&mut client).await,
                         Job::Transfer => self.transfer(&mut client).await,
-                        Job::Lock => self.lock(&mut client, turn).await,
+                        Job::Lock => self.lock(&mut client, attempt).await,
                     };
                     if done.is_err() {
                         break;
@@ -192,9 +203,11 @@ impl User {
                 }
             }
             Some(sum) if sum != ACCOUNTS * BALANCE => {
-                self.seen().wrong.push(format!("the total was {sum}, expected {}", ACCOUNTS * BALANCE));
+                self.observations()
+                    .violations
+                    .push(format!("the total was {sum}, expected {}", ACCOUNTS * BALANCE));
             }
-            Some(_) => self.seen().audits += 1,
+            Some(_) => self.observations().audits += 1,
         }
         Ok(())
     }
@@ -212,29 +225,29 @@ impl User {
         call(client, &format!("DECRBY {from} {amount}")).await?;
         call(client, &format!("INCRBY {to} {amount}")).await?;
         if let Value::Array(balances) = call(client, "EXEC").await? {
-            let mut seen = self.seen();
-            seen.transfers += 1;
+            let mut observations = self.observations();
+            observations.transfers += 1;
             if balances.first().and_then(number).is_none_or(|balance| balance < 0) {
-                seen.wrong.push(format!("{from} was overdrawn: {balances:?}"));
+                observations.violations.push(format!("{from} was overdrawn: {balances:?}"));
             }
         }
         Ok(())
     }
 
     /// Acquires the lock, holds it for a random time, and releases it if this user still owns it.
-    async fn lock(&mut self, client: &mut Client, turn: usize) -> Result<(), ()> {
-        let token = format!("{}-{turn}", self.id);
-        let asked = Instant::now();
+    async fn lock(&mut self, client: &mut Client, attempt: usize) -> Result<(), ()> {
+        let token = format!("{}-{attempt}", self.id);
+        let sent_at = Instant::now();
         if call(client, &format!("SET lock {token} NX PX {LOCK_MILLIS}")).await? != Value::Simple("OK".into())
         {
             return Ok(());
         }
-        let (from, end) = (Instant::now(), asked + Duration::from_millis(LOCK_MILLIS));
+        let (from, end) = (Instant::now(), sent_at + Duration::from_millis(LOCK_MILLIS));
         sleep(Duration::from_millis(self.random.u64(..LOCK_MILLIS))).await;
         let until = Instant::now().min(end);
         if from < until {
             let id = self.id;
-            self.seen().held.push((id, from, until));
+            self.observations().held.push((id, from, until));
         }
         call(client, "WATCH lock").await?;
         if call(client, "GET lock").await?.to_text() != token {

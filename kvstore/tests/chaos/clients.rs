@@ -22,13 +22,13 @@ use crate::register::{Input, Output, Value};
 
 /// Most keys are used for only this long, because operations with unknown outcomes accumulate and make the
 /// linearizability check expensive.
-const KEY_LIFE: Duration = Duration::from_secs(4);
+const KEY_LIFETIME: Duration = Duration::from_secs(4);
 const KEYS_AT_ONCE: usize = 4;
 /// These keys are used throughout the run, by `STEADY_PERCENT` of the operations.
 const STEADY_KEYS: usize = 2;
 const STEADY_PERCENT: u8 = 10;
 /// The range of client timeouts, which includes values above and below the server's timeout.
-const PATIENCE_MILLIS: std::ops::Range<u64> = 300..3_000;
+const TIMEOUT_MILLIS: std::ops::Range<u64> = 300..3_000;
 /// The maximum pause between two operations of a client.
 const MAX_PAUSE_MILLIS: u64 = 4;
 /// The pause after a rejected command.
@@ -36,7 +36,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 
 /// A recorded operation.
 #[derive(Clone, Debug)]
-pub(crate) struct Note {
+pub(crate) struct Record {
     pub(crate) key: String,
     pub(crate) client: usize,
     pub(crate) node: usize,
@@ -44,7 +44,7 @@ pub(crate) struct Note {
     pub(crate) operation: Operation<Input, Output>,
 }
 
-impl std::fmt::Display for Note {
+impl std::fmt::Display for Record {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = |nanos: u64| nanos as f64 / 1e9;
         let Operation { input, invoked, answer } = &self.operation;
@@ -73,46 +73,48 @@ enum Outcome {
     Refused,
     Unknown,
     /// A reply that a correct server never sends.
-    Nonsense(String),
+    Invalid(String),
 }
 
 fn outcome(reply: Result<Reply, ClientError>) -> Outcome {
-    match told(reply) {
-        Told::Answer(reply) => match Output::parse(&reply) {
+    match classify(reply) {
+        Response::Reply(reply) => match Output::parse(&reply) {
             Some(output) => Outcome::Answered(output),
-            None => Outcome::Nonsense(format!("{reply:?}")),
+            None => Outcome::Invalid(format!("{reply:?}")),
         },
-        Told::Refused => Outcome::Refused,
-        Told::Unknown => Outcome::Unknown,
+        Response::Refused => Outcome::Refused,
+        Response::Unknown => Outcome::Unknown,
     }
 }
 
 /// What a client knows about the outcome of its command.
 #[derive(Debug)]
-pub(crate) enum Told {
+pub(crate) enum Response {
     /// The command's reply, which may be a command error.
-    Answer(Reply),
+    Reply(Reply),
     /// Definitely not executed.
     Refused,
     Unknown,
 }
 
-pub(crate) fn told(reply: Result<Reply, ClientError>) -> Told {
+pub(crate) fn classify(reply: Result<Reply, ClientError>) -> Response {
     let reply = match reply {
         Ok(reply) => reply,
-        Err(ClientError::Connect { .. }) => return Told::Refused,
-        Err(ClientError::NoReply { .. }) => return Told::Unknown,
+        Err(ClientError::Connect { .. }) => return Response::Refused,
+        Err(ClientError::NoReply { .. }) => return Response::Unknown,
     };
     if let Reply::Error(text) = &reply {
         match text.split(' ').next().unwrap_or_default() {
-            "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Told::Refused,
-            "UNKNOWN" => return Told::Unknown,
+            "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Response::Refused,
+            "UNKNOWN" => return Response::Unknown,
             // A node went down before it could report its supported cluster version.
-            "ERR" if text.contains("is not available until all nodes support it") => return Told::Refused,
+            "ERR" if text.contains("is not available until all nodes support it") => {
+                return Response::Refused;
+            }
             _ => {}
         }
     }
-    Told::Answer(reply)
+    Response::Reply(reply)
 }
 
 /// State shared by the clients of a run.
@@ -129,13 +131,13 @@ impl Common {
     }
 
     /// Performs a linearizable read of `key` on `node`, retrying for up to `limit`.
-    pub(crate) async fn read(&self, key: &str, node: usize, limit: Duration) -> Result<Note, String> {
+    pub(crate) async fn read(&self, key: &str, node: usize, limit: Duration) -> Result<Record, String> {
         let deadline = Instant::now() + limit;
         loop {
             let mut client = Caller::new(usize::MAX, self, 0);
             client.node = node;
             let failure = match client.call(key, Input::Get).await {
-                (Outcome::Answered(_), Some(note)) => return Ok(Note { client: 0, ..note }),
+                (Outcome::Answered(_), Some(record)) => return Ok(Record { client: 0, ..record }),
                 (outcome, _) => format!("{outcome:?}"),
             };
             if Instant::now() > deadline {
@@ -150,22 +152,22 @@ impl Common {
 #[derive(Debug)]
 pub(crate) struct Clients {
     pub(crate) common: Arc<Common>,
-    tasks: Vec<JoinHandle<Noted>>,
+    tasks: Vec<JoinHandle<History>>,
 }
 
 /// The history that clients have recorded.
 #[derive(Debug, Default)]
-pub(crate) struct Noted {
-    pub(crate) notes: Vec<Note>,
+pub(crate) struct History {
+    pub(crate) records: Vec<Record>,
     pub(crate) refused: usize,
-    pub(crate) nonsense: Vec<String>,
+    pub(crate) invalid_replies: Vec<String>,
 }
 
-impl Noted {
-    pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Note>> {
-        let mut keys: BTreeMap<&str, Vec<&Note>> = BTreeMap::new();
-        for note in &self.notes {
-            keys.entry(&note.key).or_default().push(note);
+impl History {
+    pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Record>> {
+        let mut keys: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
+        for record in &self.records {
+            keys.entry(&record.key).or_default().push(record);
         }
         keys
     }
@@ -185,50 +187,50 @@ impl Clients {
     }
 
     /// Stops the clients after their current operations and merges their histories.
-    pub(crate) async fn stop(self) -> Noted {
+    pub(crate) async fn stop(self) -> History {
         self.common.stop.store(true, Relaxed);
-        let mut all = Noted::default();
+        let mut all = History::default();
         for task in self.tasks {
-            let noted = task.await.expect("clients do not panic");
-            all.notes.extend(noted.notes);
-            all.refused += noted.refused;
-            all.nonsense.extend(noted.nonsense);
+            let history = task.await.expect("clients do not panic");
+            all.records.extend(history.records);
+            all.refused += history.refused;
+            all.invalid_replies.extend(history.invalid_replies);
         }
         all
     }
 }
 
-async fn work(client: usize, common: &Common, seed: u64) -> Noted {
-    let mut noted = Noted::default();
+async fn work(client: usize, common: &Common, seed: u64) -> History {
+    let mut history = History::default();
     let mut caller = Caller::new(client, common, seed);
     while !common.stop.load(Relaxed) {
         if caller.random.u8(..100) < 3 {
-            caller.move_on();
+            caller.switch_node();
         }
         let key = caller.any_key();
         let input = caller.any_input(&key);
-        let (outcome, note) = caller.call(&key, input).await;
-        noted.notes.extend(note);
+        let (outcome, record) = caller.call(&key, input).await;
+        history.records.extend(record);
         match outcome {
             Outcome::Answered(_) => {
                 let pause = caller.random.u64(..=MAX_PAUSE_MILLIS);
                 sleep(Duration::from_millis(pause)).await;
             }
-            Outcome::Unknown => caller.move_on(),
+            Outcome::Unknown => caller.switch_node(),
             Outcome::Refused => {
-                noted.refused += 1;
+                history.refused += 1;
                 if caller.random.bool() {
-                    caller.move_on();
+                    caller.switch_node();
                 }
                 sleep(REFUSED_PAUSE).await;
             }
-            Outcome::Nonsense(what) => {
-                noted.nonsense.push(what);
+            Outcome::Invalid(reply) => {
+                history.invalid_replies.push(reply);
                 sleep(REFUSED_PAUSE).await;
             }
         }
     }
-    noted
+    history
 }
 
 /// A client with one connection at a time, to a randomly chosen node.
@@ -257,7 +259,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn move_on(&mut self) {
+    fn switch_node(&mut self) {
         self.node = self.random.usize(1..=self.common.nodes.len());
         self.connection = None;
     }
@@ -266,8 +268,8 @@ impl<'a> Caller<'a> {
         if self.random.u8(..100) < STEADY_PERCENT {
             return format!("steady-{}", self.random.usize(..STEADY_KEYS));
         }
-        let life = self.common.start.elapsed().as_secs() / KEY_LIFE.as_secs();
-        format!("key-{life}-{}", self.random.usize(..KEYS_AT_ONCE))
+        let generation = self.common.start.elapsed().as_secs() / KEY_LIFETIME.as_secs();
+        format!("key-{generation}-{}", self.random.usize(..KEYS_AT_ONCE))
     }
 
     fn any_input(&mut self, key: &str) -> Input {
@@ -290,13 +292,13 @@ impl<'a> Caller<'a> {
         if self.random.u8(..100) < 20 { Value::Text(number) } else { Value::Number(number.cast_signed()) }
     }
 
-    async fn call(&mut self, key: &str, input: Input) -> (Outcome, Option<Note>) {
+    async fn call(&mut self, key: &str, input: Input) -> (Outcome, Option<Record>) {
         let address = &self.common.nodes[self.node - 1];
         let connection = if let Some(connection) = self.connection.take() {
             Ok(connection)
         } else {
-            let patience = Duration::from_millis(self.random.u64(PATIENCE_MILLIS));
-            Client::connect(address, patience).await
+            let timeout = Duration::from_millis(self.random.u64(TIMEOUT_MILLIS));
+            Client::connect(address, timeout).await
         };
         let mut connection = match connection {
             Ok(connection) => connection,
@@ -317,8 +319,8 @@ impl<'a> Caller<'a> {
             Outcome::Unknown if input != Input::Get => Operation::unknown(input, invoked),
             _ => return (outcome, None),
         };
-        let note = Note { key: key.to_owned(), client: self.client, node: self.node, operation };
-        (outcome, Some(note))
+        let record = Record { key: key.to_owned(), client: self.client, node: self.node, operation };
+        (outcome, Some(record))
     }
 
     fn learn(&mut self, key: &str, input: Input, output: Output) {
@@ -342,10 +344,10 @@ fn replies_are_classified_by_outcome() {
     assert_eq!(error("BUSY overloaded"), Outcome::Refused);
     assert_eq!(error("UNKNOWN the outcome"), Outcome::Unknown);
     assert_eq!(error("ERR value is not an integer or out of range"), Outcome::Answered(Output::NotANumber));
-    assert!(matches!(error("ERR unknown command"), Outcome::Nonsense(_)));
+    assert!(matches!(error("ERR unknown command"), Outcome::Invalid(_)));
     let reply = |text: &'static str| outcome(Ok(Reply::Bulk(text.into())));
     assert_eq!(reply("v7"), Outcome::Answered(Output::Value(Some(Value::Text(7)))));
-    assert!(matches!(reply("LOADING"), Outcome::Nonsense(_)));
+    assert!(matches!(reply("LOADING"), Outcome::Invalid(_)));
     let cause = || std::io::ErrorKind::ConnectionReset.into();
     let address = String::new();
     assert_eq!(

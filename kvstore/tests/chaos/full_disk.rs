@@ -14,14 +14,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     block_on, nodes,
-    run::{self, PATIENCE, Run},
+    run::{self, Run, TIMEOUT},
 };
 
 const DISK_BYTES: usize = 64 << 20;
 /// How long clients write before the disk is filled.
-const BEFORE: Duration = Duration::from_millis(500);
+const WARM_UP: Duration = Duration::from_millis(500);
 /// The timeout for one write attempt.
-const ANSWER_TIME: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A small tmpfs.
 #[derive(Debug)]
@@ -52,8 +52,8 @@ impl SmallDisk {
     /// Uses up all free space.
     fn fill(&self) {
         let mut file = File::create(self.ballast()).expect("a file on the small disk");
-        for piece in [vec![1_u8; 1 << 20], vec![1_u8; 4 << 10], vec![1_u8]] {
-            while file.write_all(&piece).is_ok() {}
+        for chunk in [vec![1_u8; 1 << 20], vec![1_u8; 4 << 10], vec![1_u8]] {
+            while file.write_all(&chunk).is_ok() {}
         }
     }
 
@@ -76,32 +76,32 @@ enum Victim {
 
 /// Fills the disk of one node under load, and frees it again.
 async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
-    run.until_it_works().await?;
-    sleep(BEFORE).await;
+    run.wait_until_serving().await?;
+    sleep(WARM_UP).await;
     let leader = run.nodes.leader().await.ok_or("there is no leader")?;
     let node = match victim {
         Victim::Leader => leader,
         Victim::Follower => leader % run.nodes.ids().count() + 1,
     };
-    run.nemesis.note(&format!("the disk of node {node} ({victim:?}) is full"));
+    run.nemesis.log(&format!("the disk of node {node} ({victim:?}) is full"));
     run.disks[node - 1].fill();
     let other = node % run::NODES + 1;
-    store_at(run, other).await?;
-    until_it_works_without_room(run, node).await?;
-    run.nemesis.note(&format!("node {node} restarts with a full disk"));
+    write_through(run, other).await?;
+    wait_until_serving_with_full_disk(run, node).await?;
+    run.nemesis.log(&format!("node {node} restarts with a full disk"));
     run.nodes.kill(node);
     run.nodes.start_node(node);
-    run.until_it_works().await?;
-    store_at(run, other).await?;
-    if run.nodes.has_ended(node) {
+    run.wait_until_serving().await?;
+    write_through(run, other).await?;
+    if run.nodes.has_exited(node) {
         return Err(format!("node {node} exited because its disk is full"));
     }
-    run.nemesis.note("disk space is freed");
+    run.nemesis.log("disk space is freed");
     run.disks[node - 1].free();
     // The node must catch up without a restart.
-    run.until_it_works().await?;
-    store_at(run, node).await?;
-    if run.nodes.has_ended(node) {
+    run.wait_until_serving().await?;
+    write_through(run, node).await?;
+    if run.nodes.has_exited(node) {
         return Err(format!("node {node} exited"));
     }
     Ok(())
@@ -109,11 +109,11 @@ async fn fill_the_disk_of(victim: Victim, run: &mut Run) -> Result<(), String> {
 
 /// Waits until all nodes respond while `node` has a full disk, or until `node` exits. LevelDB and SQLite
 /// check for free space before a write, and the node exits if the disk fills between the check and the write.
-async fn until_it_works_without_room(run: &mut Run, node: usize) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until_serving_with_full_disk(run: &mut Run, node: usize) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let works = timeout(ANSWER_TIME, run.until_it_works()).await;
-        if works == Ok(Ok(())) || run.storage != "wal" && run.nodes.has_ended(node) {
+        let works = timeout(ATTEMPT_TIMEOUT, run.wait_until_serving()).await;
+        if works == Ok(Ok(())) || run.storage != "wal" && run.nodes.has_exited(node) {
             return Ok(());
         }
         if Instant::now() > deadline {
@@ -123,14 +123,15 @@ async fn until_it_works_without_room(run: &mut Run, node: usize) -> Result<(), S
 }
 
 /// Writes a key through `node`, retrying until it succeeds.
-async fn store_at(run: &Run, node: usize) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+async fn write_through(run: &Run, node: usize) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let address = &run.nodes.resp()[node - 1];
         let stored = async {
             let mut client =
-                Client::connect(address, ANSWER_TIME).await.map_err(|error| error.to_string())?;
-            let reply = client.call(&[b"SET", b"room", b"there"]).await.map_err(|error| error.to_string())?;
+                Client::connect(address, ATTEMPT_TIMEOUT).await.map_err(|error| error.to_string())?;
+            let reply =
+                client.call(&[b"SET", b"probe", b"value"]).await.map_err(|error| error.to_string())?;
             if reply.to_text() == "OK" { Ok(()) } else { Err(reply.to_text()) }
         };
         match stored.await {

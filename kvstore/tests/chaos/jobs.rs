@@ -15,63 +15,66 @@ use fastrand::Rng;
 use kvstore::{net::Client, resp::Value};
 use tokio::{task::JoinHandle, time::sleep};
 
-use crate::clients::{Told, told};
+use crate::clients::{Response, classify};
 
 const PRODUCERS: usize = 2;
 const WORKERS: usize = 4;
 /// The maximum pause between two jobs of a producer.
 const MAX_PAUSE_MILLIS: u64 = 30;
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the final read from the healed cluster.
-const LIMIT: Duration = Duration::from_secs(30);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The producer and its sequence number.
 type Job = (usize, usize);
 
 /// The delivery of a job to a worker.
 #[derive(Clone, Debug)]
-struct Given {
+struct Delivery {
     job: Job,
     worker: usize,
-    asked: Instant,
-    answered: Instant,
+    requested_at: Instant,
+    received_at: Instant,
 }
 
 /// The history that producers and workers have recorded.
 #[derive(Clone, Debug, Default)]
-struct Noted {
+struct History {
     /// The pushed jobs: `true` if the push was acknowledged, `false` if its outcome is unknown.
     pushed: BTreeMap<Job, bool>,
-    given: Vec<Given>,
+    deliveries: Vec<Delivery>,
     /// The jobs that workers have removed, or may have removed, from their lists.
     done: BTreeSet<Job>,
     /// For each worker, the number of `BLMOVE` calls with an unknown outcome.
     unknown: BTreeMap<usize, usize>,
-    nonsense: Vec<String>,
+    invalid_replies: Vec<String>,
 }
 
 /// The jobs that remain at the end of the run.
 #[derive(Clone, Debug, Default)]
-struct Left {
+struct Remaining {
     queue: Vec<Job>,
     /// Indexed by worker.
     lists: Vec<Vec<Job>>,
 }
 
-impl Noted {
+impl History {
     /// Returns the first violation, if any.
-    fn fault(&self, left: &Left) -> Option<String> {
-        if let Some(nonsense) = self.nonsense.first() {
-            return Some(nonsense.clone());
+    fn violation(&self, remaining: &Remaining) -> Option<String> {
+        if let Some(reply) = self.invalid_replies.first() {
+            return Some(reply.clone());
         }
         let mut holders: BTreeMap<Job, usize> = BTreeMap::new();
-        for given in &self.given {
-            if let Some(other) = holders.insert(given.job, given.worker) {
-                return Some(format!("{:?} was given to workers {other} and {}", given.job, given.worker));
+        for delivery in &self.deliveries {
+            if let Some(other) = holders.insert(delivery.job, delivery.worker) {
+                return Some(format!(
+                    "{:?} was delivered to workers {other} and {}",
+                    delivery.job, delivery.worker
+                ));
             }
         }
-        let mut places = left.queue.iter().map(|job| (*job, None)).collect::<Vec<_>>();
-        for (worker, list) in left.lists.iter().enumerate() {
+        let mut places = remaining.queue.iter().map(|job| (*job, None)).collect::<Vec<_>>();
+        for (worker, list) in remaining.lists.iter().enumerate() {
             places.extend(list.iter().map(|job| (*job, Some(worker))));
             let unexpected = list.iter().filter(|job| !holders.contains_key(job)).count();
             if unexpected > self.unknown.get(&worker).copied().unwrap_or_default() {
@@ -87,34 +90,35 @@ impl Noted {
                 return Some(format!("{job:?} was never pushed"));
             }
             if found.insert(job, place).is_some() || (holder.is_some() && place != holder) {
-                return Some(format!("{job:?}, given to {holder:?}, is duplicated at the end"));
+                return Some(format!("{job:?}, delivered to {holder:?}, is duplicated at the end"));
             }
         }
         let is_lost = |job: &&Job| !found.contains_key(job) && !self.done.contains(job);
         let certain = self.pushed.iter().filter(|(_, is_certain)| **is_certain).map(|(job, _)| job);
         if let Some(job) = certain.chain(holders.keys()).find(is_lost) {
-            return Some(format!("{job:?}, given to {:?}, is lost", holders.get(job)));
+            return Some(format!("{job:?}, delivered to {:?}, is lost", holders.get(job)));
         }
-        self.disorder()
+        self.reordering()
     }
 
-    /// Finds a job that was requested after a later job of the same producer had been delivered.
-    fn disorder(&self) -> Option<String> {
-        let is_certain = |given: &&Given| self.pushed.get(&given.job) == Some(&true);
-        let mut given: Vec<&Given> = self.given.iter().filter(is_certain).collect();
-        given.sort_by_key(|given| std::cmp::Reverse(given.job));
-        let mut first: Option<&Given> = None;
-        for given in given {
+    /// Finds a job delivered out of order: its worker asked for a job only after a later job of the same
+    /// producer had been delivered.
+    fn reordering(&self) -> Option<String> {
+        let is_certain = |delivery: &&Delivery| self.pushed.get(&delivery.job) == Some(&true);
+        let mut deliveries: Vec<&Delivery> = self.deliveries.iter().filter(is_certain).collect();
+        deliveries.sort_by_key(|delivery| std::cmp::Reverse(delivery.job));
+        let mut first: Option<&Delivery> = None;
+        for delivery in deliveries {
             match first {
-                Some(later) if later.job.0 == given.job.0 => {
-                    if later.answered < given.asked {
-                        return Some(format!("{:?} was given before {:?}", later.job, given.job));
+                Some(later) if later.job.0 == delivery.job.0 => {
+                    if later.received_at < delivery.requested_at {
+                        return Some(format!("{:?} was delivered before {:?}", later.job, delivery.job));
                     }
-                    if given.answered < later.answered {
-                        first = Some(given);
+                    if delivery.received_at < later.received_at {
+                        first = Some(delivery);
                     }
                 }
-                _ => first = Some(given),
+                _ => first = Some(delivery),
             }
         }
         None
@@ -132,19 +136,19 @@ pub(crate) struct Jobs {
 struct Common {
     nodes: Vec<String>,
     stop: AtomicBool,
-    noted: Mutex<Noted>,
+    history: Mutex<History>,
 }
 
 impl Common {
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Jobs {
     pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
-        let (stop, noted) = (AtomicBool::new(false), Mutex::default());
-        let common = Arc::new(Common { nodes: nodes.to_vec(), stop, noted });
+        let (stop, history) = (AtomicBool::new(false), Mutex::default());
+        let common = Arc::new(Common { nodes: nodes.to_vec(), stop, history });
         let caller = |id: usize| {
             let random = Rng::with_seed(seed ^ 0x10b5_0000 ^ id as u64);
             Caller { common: Arc::clone(&common), random, client: None }
@@ -156,30 +160,30 @@ impl Jobs {
     }
 
     /// Stops the workload, reads the remaining jobs, and returns a summary or the first violation.
-    pub(crate) async fn judge(self) -> Result<String, String> {
+    pub(crate) async fn check(self) -> Result<String, String> {
         self.common.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("producers and workers do not panic");
         }
         let mut caller = Caller { common: Arc::clone(&self.common), random: Rng::with_seed(0), client: None };
-        let until = Instant::now() + LIMIT;
-        let left = loop {
-            if let Some(left) = caller.left().await {
-                break left;
+        let until = Instant::now() + FINAL_READ_TIMEOUT;
+        let remaining = loop {
+            if let Some(remaining) = caller.remaining().await {
+                break remaining;
             }
             if Instant::now() > until {
                 return Err("the remaining jobs cannot be read at the end".into());
             }
         };
-        let noted = self.common.noted();
-        match noted.fault(&left) {
-            Some(fault) => Err(format!("jobs: {fault}")),
-            None => Ok(format!("{} jobs, {} given", noted.pushed.len(), noted.given.len())),
+        let history = self.common.history();
+        match history.violation(&remaining) {
+            Some(violation) => Err(format!("jobs: {violation}")),
+            None => Ok(format!("{} jobs, {} delivered", history.pushed.len(), history.deliveries.len())),
         }
     }
 }
 
-fn named((producer, number): Job) -> String {
+fn job_name((producer, number): Job) -> String {
     format!("{producer}-{number}")
 }
 
@@ -197,27 +201,27 @@ struct Caller {
 }
 
 impl Caller {
-    async fn call(&mut self, line: &str) -> Told {
+    async fn call(&mut self, line: &str) -> Response {
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => match Client::connect(self.random.choice(&self.common.nodes).expect("a node"), PATIENCE)
+            None => match Client::connect(self.random.choice(&self.common.nodes).expect("a node"), TIMEOUT)
                 .await
             {
                 Ok(client) => client,
                 Err(error) => {
                     sleep(Duration::from_millis(20)).await;
-                    return told(Err(error));
+                    return classify(Err(error));
                 }
             },
         };
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let told = told(client.call(&words).await);
-        if matches!(told, Told::Answer(_)) {
+        let response = classify(client.call(&words).await);
+        if matches!(response, Response::Reply(_)) {
             self.client = Some(client);
         } else {
             sleep(Duration::from_millis(20)).await;
         }
-        told
+        response
     }
 
     async fn produce(mut self, id: usize) {
@@ -226,16 +230,18 @@ impl Caller {
                 return;
             }
             // Record the job first: a worker may receive it before the reply arrives.
-            self.common.noted().pushed.insert(job, false);
-            match self.call(&format!("LPUSH jobs {}", named(job))).await {
-                Told::Answer(Value::Integer(1..)) => {
-                    self.common.noted().pushed.insert(job, true);
+            self.common.history().pushed.insert(job, false);
+            match self.call(&format!("LPUSH jobs {}", job_name(job))).await {
+                Response::Reply(Value::Integer(1..)) => {
+                    self.common.history().pushed.insert(job, true);
                 }
-                Told::Answer(answer) => self.common.noted().nonsense.push(format!("LPUSH: {answer:?}")),
-                Told::Refused => {
-                    self.common.noted().pushed.remove(&job);
+                Response::Reply(answer) => {
+                    self.common.history().invalid_replies.push(format!("LPUSH: {answer:?}"));
                 }
-                Told::Unknown => {}
+                Response::Refused => {
+                    self.common.history().pushed.remove(&job);
+                }
+                Response::Unknown => {}
             }
             sleep(Duration::from_millis(self.random.u64(..MAX_PAUSE_MILLIS))).await;
         }
@@ -243,104 +249,112 @@ impl Caller {
 
     async fn work(mut self, id: usize) {
         while !self.common.stop.load(Relaxed) {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let answer = match self.call(&format!("BLMOVE jobs worker-{id} RIGHT LEFT 0.5")).await {
-                Told::Answer(Value::Null) | Told::Refused => continue,
-                Told::Answer(answer) => answer,
-                Told::Unknown => {
-                    *self.common.noted().unknown.entry(id).or_default() += 1;
+                Response::Reply(Value::Null) | Response::Refused => continue,
+                Response::Reply(answer) => answer,
+                Response::Unknown => {
+                    *self.common.history().unknown.entry(id).or_default() += 1;
                     continue;
                 }
             };
             let Some(job) = job(&answer) else {
-                self.common.noted().nonsense.push(format!("BLMOVE: {answer:?}"));
+                self.common.history().invalid_replies.push(format!("BLMOVE: {answer:?}"));
                 continue;
             };
-            let answered = Instant::now();
-            self.common.noted().given.push(Given { job, worker: id, asked, answered });
+            let received_at = Instant::now();
+            self.common.history().deliveries.push(Delivery { job, worker: id, requested_at, received_at });
             sleep(Duration::from_millis(self.random.u64(..10))).await;
-            match self.call(&format!("LREM worker-{id} 1 {}", named(job))).await {
-                Told::Refused => {}
-                Told::Unknown | Told::Answer(Value::Integer(1)) => {
-                    self.common.noted().done.insert(job);
+            match self.call(&format!("LREM worker-{id} 1 {}", job_name(job))).await {
+                Response::Refused => {}
+                Response::Unknown | Response::Reply(Value::Integer(1)) => {
+                    self.common.history().done.insert(job);
                 }
-                Told::Answer(answer) => {
-                    self.common.noted().nonsense.push(format!("LREM of {job:?}: {answer:?}"));
+                Response::Reply(answer) => {
+                    self.common.history().invalid_replies.push(format!("LREM of {job:?}: {answer:?}"));
                 }
             }
         }
     }
 
     /// Reads all lists atomically, because commands with unknown outcomes may still execute.
-    async fn left(&mut self) -> Option<Left> {
+    async fn remaining(&mut self) -> Option<Remaining> {
         self.call("MULTI").await;
         self.call("LRANGE jobs 0 -1").await;
         for worker in 0..WORKERS {
             self.call(&format!("LRANGE worker-{worker} 0 -1")).await;
         }
-        let Told::Answer(Value::Array(lists)) = self.call("EXEC").await else { return None };
+        let Response::Reply(Value::Array(lists)) = self.call("EXEC").await else { return None };
         let list = |list: &Value| match list {
             Value::Array(jobs) => jobs.iter().map(job).collect(),
             _ => None,
         };
         let mut lists = lists.iter().map(list).collect::<Option<Vec<_>>>()?;
-        (lists.len() == 1 + WORKERS).then(|| Left { queue: lists.remove(0), lists })
+        (lists.len() == 1 + WORKERS).then(|| Remaining { queue: lists.remove(0), lists })
     }
 }
 
 /// Two jobs of one producer: a worker has finished the first, and the second is still queued.
 #[cfg(test)]
-fn example() -> (Noted, Left) {
+fn example() -> (History, Remaining) {
     let at = Instant::now();
-    let noted = Noted {
+    let history = History {
         pushed: [((0, 0), true), ((0, 1), true)].into(),
-        given: vec![Given { job: (0, 0), worker: 1, asked: at, answered: at }],
+        deliveries: vec![Delivery { job: (0, 0), worker: 1, requested_at: at, received_at: at }],
         done: [(0, 0)].into(),
-        ..Noted::default()
+        ..History::default()
     };
-    (noted, Left { queue: vec![(0, 1)], lists: vec![vec![]; WORKERS] })
+    (history, Remaining { queue: vec![(0, 1)], lists: vec![vec![]; WORKERS] })
 }
 
 #[test]
 fn a_lost_job_is_detected() {
-    let (mut noted, left) = example();
-    assert_eq!(noted.fault(&left), None);
-    let nothing = Left { queue: vec![], ..left.clone() };
-    assert!(noted.fault(&nothing).is_some_and(|fault| fault.contains("(0, 1), given to None, is lost")));
-    noted.pushed.insert((0, 1), false);
-    assert_eq!(noted.fault(&nothing), None, "the push may never have executed");
-    noted.done.clear();
-    assert!(noted.fault(&left).is_some_and(|fault| fault.contains("(0, 0), given to Some(1), is lost")));
+    let (mut history, remaining) = example();
+    assert_eq!(history.violation(&remaining), None);
+    let nothing = Remaining { queue: vec![], ..remaining.clone() };
+    assert!(
+        history
+            .violation(&nothing)
+            .is_some_and(|violation| violation.contains("(0, 1), delivered to None, is lost"))
+    );
+    history.pushed.insert((0, 1), false);
+    assert_eq!(history.violation(&nothing), None, "the push may never have executed");
+    history.done.clear();
+    assert!(
+        history
+            .violation(&remaining)
+            .is_some_and(|violation| violation.contains("(0, 0), delivered to Some(1), is lost"))
+    );
 }
 
 #[test]
 fn a_job_that_is_delivered_twice_is_detected() {
-    let (noted, left) = example();
-    let again = |worker| Given { worker, ..noted.given[0].clone() };
-    let twice = Noted { given: vec![again(1), again(2)], ..noted.clone() };
-    assert!(twice.fault(&left).is_some_and(|fault| fault.contains("to workers 1 and 2")));
-    let mut back = left.clone();
+    let (history, remaining) = example();
+    let again = |worker| Delivery { worker, ..history.deliveries[0].clone() };
+    let twice = History { deliveries: vec![again(1), again(2)], ..history.clone() };
+    assert!(twice.violation(&remaining).is_some_and(|violation| violation.contains("to workers 1 and 2")));
+    let mut back = remaining.clone();
     back.queue.push((0, 0));
-    assert!(noted.fault(&back).is_some_and(|fault| fault.contains("is duplicated")));
+    assert!(history.violation(&back).is_some_and(|violation| violation.contains("is duplicated")));
     // Each `BLMOVE` with an unknown outcome explains at most one unexpected job in the worker's list.
-    let mut moved = Left { queue: vec![], ..left };
+    let mut moved = Remaining { queue: vec![], ..remaining };
     moved.lists[2].push((0, 1));
-    assert!(noted.fault(&moved).is_some_and(|fault| fault.contains("worker 2 has 1 jobs")));
-    assert_eq!(Noted { unknown: [(2, 1)].into(), ..noted }.fault(&moved), None);
+    assert!(history.violation(&moved).is_some_and(|violation| violation.contains("worker 2 has 1 jobs")));
+    assert_eq!(History { unknown: [(2, 1)].into(), ..history }.violation(&moved), None);
 }
 
 #[test]
 fn a_job_that_overtakes_an_earlier_one_is_detected() {
-    let (mut noted, mut left) = example();
+    let (mut history, mut remaining) = example();
     let start = Instant::now() + Duration::from_secs(1);
-    let given = |job, from, to| {
-        let [asked, answered] = [from, to].map(|millis| start + Duration::from_millis(millis));
-        Given { job, worker: 0, asked, answered }
+    let delivery = |job, from, to| {
+        let [requested_at, received_at] = [from, to].map(|millis| start + Duration::from_millis(millis));
+        Delivery { job, worker: 0, requested_at, received_at }
     };
-    left.queue.clear();
-    noted.done.insert((0, 1));
-    noted.given = vec![given((0, 0), 10, 20), given((0, 1), 0, 15)];
-    assert_eq!(noted.fault(&left), None, "both may have been given between 10 and 15");
-    noted.given = vec![given((0, 0), 10, 20), given((0, 1), 0, 5)];
-    assert_eq!(noted.fault(&left).as_deref(), Some("(0, 1) was given before (0, 0)"));
+    remaining.queue.clear();
+    history.done.insert((0, 1));
+    history.deliveries = vec![delivery((0, 0), 10, 20), delivery((0, 1), 0, 15)];
+    assert_eq!(history.violation(&remaining), None, "both may have been delivered between 10 and 15");
+    history.deliveries = vec![delivery((0, 0), 10, 20), delivery((0, 1), 0, 5)];
+    assert_eq!(history.violation(&remaining).as_deref(), Some("(0, 1) was delivered before (0, 0)"));
 }

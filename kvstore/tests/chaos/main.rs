@@ -46,8 +46,8 @@ fn chaos(storage: &str, default_seed: u64) {
     for seed in first..first + number("KVSTORE_CHAOS_SEEDS", 1) {
         block_on(async {
             let mut run = Run::start(storage, seed, run::directory()).await;
-            let outcome = match run.until_it_works().await {
-                Ok(()) => run.torment(length).await,
+            let outcome = match run.wait_until_serving().await {
+                Ok(()) => run.inject_faults(length).await,
                 Err(text) => Err(text),
             };
             run.finish(outcome).await;

@@ -59,11 +59,11 @@ const FAULTS: [Fault; 17] = [
 
 /// The duration of a fault and of the quiet period after it, in milliseconds.
 const FAULT_MILLIS: std::ops::Range<u64> = 200..2_000;
-const CALM_MILLIS: std::ops::Range<u64> = 100..1_200;
+const QUIET_MILLIS: std::ops::Range<u64> = 100..1_200;
 /// How long a follower is isolated to make it lag.
 const LAG_MILLIS: std::ops::Range<u64> = 100..1_000;
 /// The probability that the next fault is injected without healing the current one.
-const ON_TOP_PERCENT: u8 = 25;
+const OVERLAP_PERCENT: u8 = 25;
 
 #[derive(Debug)]
 pub(crate) struct Nemesis {
@@ -73,7 +73,7 @@ pub(crate) struct Nemesis {
     pub(crate) counts: BTreeMap<Fault, usize>,
     start: Instant,
     /// A timestamped log of the faults.
-    pub(crate) diary: Vec<String>,
+    pub(crate) fault_log: Vec<String>,
 }
 
 impl Nemesis {
@@ -83,12 +83,12 @@ impl Nemesis {
             deck: Vec::new(),
             counts: BTreeMap::new(),
             start: Instant::now(),
-            diary: Vec::new(),
+            fault_log: Vec::new(),
         }
     }
 
     /// Injects faults for `length`, then heals everything. Fails if a node exits unexpectedly.
-    pub(crate) async fn torment(&mut self, nodes: &mut Nodes, length: Duration) -> Result<(), String> {
+    pub(crate) async fn inject_faults(&mut self, nodes: &mut Nodes, length: Duration) -> Result<(), String> {
         let end = Instant::now() + length;
         while Instant::now() < end {
             if self.deck.is_empty() {
@@ -96,13 +96,13 @@ impl Nemesis {
                 self.random.shuffle(&mut self.deck);
             }
             let fault = self.deck.pop().unwrap_or(Fault::KillOne);
-            self.strike(fault, nodes).await;
+            self.inject(fault, nodes).await;
             *self.counts.entry(fault).or_default() += 1;
             sleep(Duration::from_millis(self.random.u64(FAULT_MILLIS))).await;
-            none_has_ended(nodes)?;
-            if self.random.u8(..100) >= ON_TOP_PERCENT {
+            ensure_none_exited(nodes)?;
+            if self.random.u8(..100) >= OVERLAP_PERCENT {
                 self.heal(nodes);
-                sleep(Duration::from_millis(self.random.u64(CALM_MILLIS))).await;
+                sleep(Duration::from_millis(self.random.u64(QUIET_MILLIS))).await;
             }
         }
         self.heal(nodes);
@@ -111,16 +111,16 @@ impl Nemesis {
 
     fn heal(&mut self, nodes: &mut Nodes) {
         nodes.heal();
-        self.note("heal");
+        self.log("heal");
     }
 
     /// Appends a line to the fault log.
-    pub(crate) fn note(&mut self, what: &str) {
+    pub(crate) fn log(&mut self, what: &str) {
         let at = self.start.elapsed().as_secs_f64();
-        self.diary.push(format!("{at:8.4} {what}"));
+        self.fault_log.push(format!("{at:8.4} {what}"));
     }
 
-    async fn strike(&mut self, fault: Fault, nodes: &mut Nodes) {
+    async fn inject(&mut self, fault: Fault, nodes: &mut Nodes) {
         let any = self.random.usize(nodes.ids());
         let other = any % nodes.ids().count() + 1;
         let leader = nodes.leader().await.unwrap_or(any);
@@ -135,7 +135,7 @@ impl Nemesis {
             }
             _ => (leader, format!("{cut:?}")),
         };
-        self.note(&format!("{fault:?} {one} {how}"));
+        self.log(&format!("{fault:?} {one} {how}"));
         match fault {
             Fault::KillOne | Fault::KillLeader => nodes.kill(one),
             Fault::KillAll => nodes.ids().for_each(|node| nodes.kill(node)),
@@ -183,9 +183,9 @@ fn others(nodes: &Nodes, one: usize) -> impl Iterator<Item = usize> + use<> {
 }
 
 /// Fails if a node has exited without being killed.
-pub(crate) fn none_has_ended(nodes: &mut Nodes) -> Result<(), String> {
+pub(crate) fn ensure_none_exited(nodes: &mut Nodes) -> Result<(), String> {
     for node in nodes.ids() {
-        if nodes.has_ended(node) {
+        if nodes.has_exited(node) {
             let log = std::fs::read_to_string(nodes.log(node)).unwrap_or_default();
             let tail: Vec<&str> = log.lines().rev().take(10).collect();
             let tail: Vec<&str> = tail.into_iter().rev().collect();

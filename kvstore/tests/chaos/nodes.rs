@@ -40,9 +40,14 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts `founders` initial members in `directory`, and reserves ports for `spares` more nodes.
-    pub(crate) async fn start(founders: usize, spares: usize, directory: &Path, storage: &str) -> Self {
-        let size = founders + spares;
+    /// Starts `initial_members` nodes in `directory`, and reserves ports for `spares` more nodes.
+    pub(crate) async fn start(
+        initial_members: usize,
+        spares: usize,
+        directory: &Path,
+        storage: &str,
+    ) -> Self {
+        let size = initial_members + spares;
         let ports = free_ports(size * 3);
         let mut addresses = ports.into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut take = || -> Vec<String> { addresses.by_ref().take(size).collect() };
@@ -56,10 +61,10 @@ impl Nodes {
             http,
             running: (0..size).map(|_| None).collect(),
             paused: vec![false; size],
-            members: (1..=founders).collect(),
+            members: (1..=initial_members).collect(),
             has_spares: spares > 0,
         };
-        for node in 1..=founders {
+        for node in 1..=initial_members {
             nodes.start_node(node);
         }
         nodes
@@ -173,15 +178,15 @@ impl Nodes {
     }
 
     /// Whether the node has exited on its own. If so, marks it as not running.
-    pub(crate) fn has_ended(&mut self, node: usize) -> bool {
+    pub(crate) fn has_exited(&mut self, node: usize) -> bool {
         let Some(child) = &mut self.running[node - 1] else {
             return false;
         };
-        let ended = child.try_wait().expect("the node's state is known").is_some();
-        if ended {
+        let exited = child.try_wait().expect("the node's state is known").is_some();
+        if exited {
             self.running[node - 1] = None;
         }
-        ended
+        exited
     }
 
     /// `kill -9`.
@@ -220,12 +225,12 @@ impl Nodes {
         if !self.is_running(node) || self.paused[node - 1] {
             return None;
         }
-        let asked = async {
+        let request = async {
             let mut client = Client::connect(&self.resp[node - 1], STATUS_TIMEOUT).await.ok()?;
             let reply = client.call(&[b"KV.STATUS"]).await.ok()?;
             serde_json::from_str(&reply.to_text()).ok()
         };
-        tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok().flatten()
+        tokio::time::timeout(STATUS_TIMEOUT, request).await.ok().flatten()
     }
 
     /// The node that claims leadership with the highest ballot.

@@ -7,11 +7,11 @@ use tokio::time::sleep;
 
 use crate::{
     block_on, number,
-    run::{NODES, PATIENCE, Run, directory},
+    run::{NODES, Run, TIMEOUT, directory},
 };
 
 /// Runs a CLI subcommand against `endpoints`.
-async fn verb(words: &[&str], endpoints: &[String]) -> Result<(), String> {
+async fn run_cli(words: &[&str], endpoints: &[String]) -> Result<(), String> {
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     let endpoints = endpoints.join(",");
     let output = tokio::task::spawn_blocking(move || {
@@ -19,26 +19,26 @@ async fn verb(words: &[&str], endpoints: &[String]) -> Result<(), String> {
         (run(&[&words[..], &["--endpoints", &endpoints]].concat()), words.join(" "))
     });
     let (output, words) = output.await.map_err(|error| error.to_string())?;
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(()) } else { Err(format!("{words}: {told}")) }
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { Ok(()) } else { Err(format!("{words}: {stderr}")) }
 }
 
 async fn replace_all(run: &mut Run, length: Duration) -> Result<(), String> {
-    run.until_it_works().await?;
+    run.wait_until_serving().await?;
     for old in 1..=NODES {
         let new = old + NODES;
-        run.nemesis.note(&format!("{old} is replaced by {new}"));
+        run.nemesis.log(&format!("{old} is replaced by {new}"));
         run.nodes.join(new);
         let member = format!("{new}={}", run.nodes.peer(new));
         let endpoints = run.nodes.resp().to_vec();
         let words = ["member", "replace", &old.to_string(), &member, "--timeout", "20s"];
-        verb(&words, &endpoints).await?;
-        // The removed node still responds, with an error that it cannot serve.
+        run_cli(&words, &endpoints).await?;
+        // Leave the removed node running for a while. It answers clients with an error.
         sleep(length / 6).await;
         run.nodes.retire(old);
-        run.nemesis.note(&format!("{old} has left"));
-        let leader = run.nodes.leader_within(Instant::now() + PATIENCE).await?;
-        verb(&["leader", "transfer", &new.to_string()], &endpoints[leader - 1..leader]).await?;
+        run.nemesis.log(&format!("{old} has left"));
+        let leader = run.nodes.leader_within(Instant::now() + TIMEOUT).await?;
+        run_cli(&["leader", "transfer", &new.to_string()], &endpoints[leader - 1..leader]).await?;
         sleep(length / 6).await;
     }
     Ok(())

@@ -12,9 +12,9 @@ use crate::{
 
 async fn restart_all(run: &mut Run, rounds: u64) -> Result<(), String> {
     for first in (1..=NODES).cycle().take(rounds as usize) {
-        run.until_it_works().await?;
+        run.wait_until_serving().await?;
         sleep(Duration::from_secs(1)).await;
-        run.nemesis.note(&format!("all nodes are killed, and {first} starts first"));
+        run.nemesis.log(&format!("all nodes are killed, and {first} starts first"));
         run.nodes.ids().for_each(|node| run.nodes.kill(node));
         // With these timeouts, the node rejects a command after 1.4 s.
         run.nodes.start_node_with(first, &["--election-timeout", "200ms", "--heartbeat-interval", "40ms"]);

@@ -10,11 +10,11 @@ use tokio::time::sleep;
 
 use crate::{
     accounts::Users,
-    clients::{Clients, Note, Noted},
+    clients::{Clients, History, Record},
     full_disk::SmallDisk,
     jobs::Jobs,
     list_append::ListAppend,
-    nemesis::{Fault, Nemesis, none_has_ended},
+    nemesis::{Fault, Nemesis, ensure_none_exited},
     nodes::Nodes,
     register::{Input, Output, Register},
 };
@@ -22,9 +22,9 @@ use crate::{
 pub(crate) const NODES: usize = 3;
 const CLIENTS: usize = 8;
 /// A generous timeout for the healed cluster to answer a read or to converge.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long clients keep running after the last fault.
-const CALM: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// Bounds the linearizability search for one key. A normal run needs a small fraction of this.
 const MAX_VISITED: usize = 20_000_000;
 /// How many operations before a violation are shown.
@@ -81,12 +81,12 @@ impl Run {
         }
     }
 
-    pub(crate) async fn torment(&mut self, length: Duration) -> Result<(), String> {
-        self.nemesis.torment(&mut self.nodes, length).await
+    pub(crate) async fn inject_faults(&mut self, length: Duration) -> Result<(), String> {
+        self.nemesis.inject_faults(&mut self.nodes, length).await
     }
 
     /// Waits until every member has answered a read.
-    pub(crate) async fn until_it_works(&self) -> Result<(), String> {
+    pub(crate) async fn wait_until_serving(&self) -> Result<(), String> {
         for node in self.nodes.members() {
             self.read_at(node).await?;
         }
@@ -94,7 +94,7 @@ impl Run {
     }
 
     pub(crate) async fn read_at(&self, node: usize) -> Result<(), String> {
-        let read = self.clients.common.read("is anybody there", node, PATIENCE);
+        let read = self.clients.common.read("probe", node, TIMEOUT);
         read.await.map(drop)
     }
 
@@ -117,17 +117,17 @@ impl Run {
         nodes.heal();
         let clocks_were_correct = !nemesis.counts.contains_key(&Fault::Clock);
         let users =
-            [users.judge(clocks_were_correct).await, jobs.judge().await, Box::pin(lists.judge()).await];
-        let (noted, settled) = settle(&mut nodes, clients).await;
+            [users.check(clocks_were_correct).await, jobs.check().await, Box::pin(lists.check()).await];
+        let (history, settled) = settle(&mut nodes, clients).await;
         drop((nodes, disks));
-        let lasted = started.elapsed();
-        let mut history = diary_and_history(&nemesis, &noted);
+        let elapsed = started.elapsed();
+        let mut log = faults_and_history(&nemesis, &history);
         let mut failures: Vec<String> = [outcome, settled].into_iter().filter_map(Result::err).collect();
-        failures.extend(users.iter().filter_map(|judged| judged.as_ref().err().cloned()));
-        match judge(&noted) {
+        failures.extend(users.iter().filter_map(|result| result.as_ref().err().cloned()));
+        match check_registers(&history) {
             Ok(visited) if failures.is_empty() => {
                 let users = users.map(Result::unwrap_or_default).join(", ");
-                println!("{}; {users}", summary(&storage, seed, &nemesis, &noted, lasted, visited));
+                println!("{}; {users}", summary(&storage, seed, &nemesis, &history, elapsed, visited));
                 return;
             }
             Ok(_) => failures.push("The register history is linearizable.".to_owned()),
@@ -136,42 +136,42 @@ impl Run {
         let text = failures.join("\n");
         let directory = directory.keep();
         let file = directory.join("history.txt");
-        write!(history, "\n{text}\n").expect("text can be appended");
-        let written = std::fs::write(&file, history);
+        write!(log, "\n{text}\n").expect("text can be appended");
+        let written = std::fs::write(&file, log);
         panic!(
-            "{storage}, seed {seed}: {text}\nkept: {} ({written:?})\nagain: KVSTORE_CHAOS_SEED={seed} \
+            "{storage}, seed {seed}: {text}\nkept: {} ({written:?})\nreproduce: KVSTORE_CHAOS_SEED={seed} \
              KVSTORE_CHAOS_SECONDS={} cargo test -p kvstore --all-features --test chaos {storage}",
             file.display(),
-            lasted.as_secs(),
+            elapsed.as_secs(),
         );
     }
 }
 
 /// Heals all faults, stops the clients, reads every key on every node, and waits until the nodes agree.
-async fn settle(nodes: &mut Nodes, clients: Clients) -> (Noted, Result<(), String>) {
+async fn settle(nodes: &mut Nodes, clients: Clients) -> (History, Result<(), String>) {
     nodes.heal();
-    sleep(CALM).await;
+    sleep(QUIET_PERIOD).await;
     let common = std::sync::Arc::clone(&clients.common);
-    let mut noted = clients.stop().await;
-    let keys: Vec<String> = noted.by_key().into_keys().map(str::to_owned).collect();
+    let mut history = clients.stop().await;
+    let keys: Vec<String> = history.by_key().into_keys().map(str::to_owned).collect();
     for key in keys {
         for node in nodes.members() {
-            match common.read(&key, node, PATIENCE).await {
-                Ok(note) => noted.notes.push(note),
-                Err(text) => return (noted, none_has_ended(nodes).and(Err(text))),
+            match common.read(&key, node, TIMEOUT).await {
+                Ok(record) => history.records.push(record),
+                Err(text) => return (history, ensure_none_exited(nodes).and(Err(text))),
             }
         }
     }
     let settled = match agree(nodes).await {
-        Ok(()) => none_has_ended(nodes),
+        Ok(()) => ensure_none_exited(nodes),
         Err(text) => Err(text),
     };
-    (noted, settled)
+    (history, settled)
 }
 
 /// Waits until all members report the same applied slot and digest.
 async fn agree(nodes: &Nodes) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut states = Vec::new();
         for node in nodes.members() {
@@ -192,35 +192,35 @@ async fn agree(nodes: &Nodes) -> Result<(), String> {
 }
 
 /// Checks every key for linearizability. Returns the number of configurations visited.
-fn judge(noted: &Noted) -> Result<usize, String> {
-    if let Some(nonsense) = noted.nonsense.first() {
-        return Err(format!("a client received an invalid reply: {nonsense}"));
+fn check_registers(history: &History) -> Result<usize, String> {
+    if let Some(reply) = history.invalid_replies.first() {
+        return Err(format!("a client received an invalid reply: {reply}"));
     }
     let mut all = 0;
-    for (key, notes) in noted.by_key() {
-        let history: Vec<Operation<Input, Output>> =
-            notes.iter().map(|note| note.operation.clone()).collect();
-        match check(&Register, &history, MAX_VISITED) {
+    for (key, records) in history.by_key() {
+        let operations: Vec<Operation<Input, Output>> =
+            records.iter().map(|record| record.operation.clone()).collect();
+        match check(&Register, &operations, MAX_VISITED) {
             Verdict::Linearizable { visited } => all += visited,
             Verdict::Violation { operation, possible } => {
                 let mut text = format!(
                     "key {key} is not linearizable: no order explains\n  {}\nThe key may then have been any of \
                      {possible:?}. Before it:\n",
-                    notes[operation]
+                    records[operation]
                 );
-                let end = history[operation].answer.map_or(0, |(at, _)| at);
-                let mut before: Vec<&&Note> =
-                    notes.iter().filter(|note| note.operation.invoked <= end).collect();
-                before.sort_by_key(|note| note.operation.invoked);
-                for note in before.iter().rev().take(SHOWN_OPERATIONS).rev() {
-                    let _ = writeln!(text, "  {note}");
+                let end = operations[operation].answer.map_or(0, |(at, _)| at);
+                let mut before: Vec<&&Record> =
+                    records.iter().filter(|record| record.operation.invoked <= end).collect();
+                before.sort_by_key(|record| record.operation.invoked);
+                for record in before.iter().rev().take(SHOWN_OPERATIONS).rev() {
+                    let _ = writeln!(text, "  {record}");
                 }
                 return Err(text);
             }
             Verdict::Undecided { operation } => {
                 return Err(format!(
                     "key {key}: undecided after {MAX_VISITED} configurations at\n  {}",
-                    notes[operation]
+                    records[operation]
                 ));
             }
         }
@@ -231,14 +231,14 @@ fn judge(noted: &Noted) -> Result<usize, String> {
     Ok(all)
 }
 
-fn diary_and_history(nemesis: &Nemesis, noted: &Noted) -> String {
+fn faults_and_history(nemesis: &Nemesis, history: &History) -> String {
     let mut text = String::new();
-    let _ = writeln!(text, "{}", nemesis.diary.join("\n"));
-    for (key, mut notes) in noted.by_key() {
-        notes.sort_by_key(|note| note.operation.invoked);
+    let _ = writeln!(text, "{}", nemesis.fault_log.join("\n"));
+    for (key, mut records) in history.by_key() {
+        records.sort_by_key(|record| record.operation.invoked);
         let _ = writeln!(text, "\n{key}");
-        for note in notes {
-            let _ = writeln!(text, "  {note}");
+        for record in records {
+            let _ = writeln!(text, "  {record}");
         }
     }
     text
@@ -248,19 +248,19 @@ fn summary(
     storage: &str,
     seed: u64,
     nemesis: &Nemesis,
-    noted: &Noted,
-    lasted: Duration,
+    history: &History,
+    elapsed: Duration,
     visited: usize,
 ) -> String {
-    let answered = noted.notes.iter().filter(|note| note.operation.answer.is_some());
+    let answered = history.records.iter().filter(|record| record.operation.answer.is_some());
     let answered = answered.count();
-    let keys = noted.by_key();
+    let keys = history.by_key();
     format!(
         "{storage}, seed {seed}: linearizable. {:.0} s, {answered} operations answered, {} of unknown outcome, {} \
          refused, {} keys (longest history {}), {visited} configurations visited, {} faults: {:?}",
-        lasted.as_secs_f64(),
-        noted.notes.len() - answered,
-        noted.refused,
+        elapsed.as_secs_f64(),
+        history.records.len() - answered,
+        history.refused,
         keys.len(),
         keys.values().map(Vec::len).max().unwrap_or(0),
         nemesis.counts.values().sum::<usize>(),
@@ -275,29 +275,29 @@ pub(crate) fn directory() -> tempfile::TempDir {
 #[test]
 fn a_violation_report_names_the_key_and_the_operation() {
     use crate::register::Value;
-    let note = |key: &str, operation| Note { key: key.to_owned(), client: 1, node: 1, operation };
+    let record = |key: &str, operation| Record { key: key.to_owned(), client: 1, node: 1, operation };
     let set = |value, at| Operation::answered(Input::Set(Value::Number(value)), at, at + 5, Output::Done);
     let get = |value, at| {
         let output = Output::Value(Some(Value::Number(value)));
         Operation::answered(Input::Get, at, at + 5, output)
     };
-    let mut noted = Noted {
-        notes: vec![
-            note("a", set(1, 0)),
-            note("b", set(2, 10)),
-            note("a", get(1, 20)),
-            note("b", Operation::unknown(Input::Incr, 30)),
-            note("b", get(3, 40)),
+    let mut history = History {
+        records: vec![
+            record("a", set(1, 0)),
+            record("b", set(2, 10)),
+            record("a", get(1, 20)),
+            record("b", Operation::unknown(Input::Incr, 30)),
+            record("b", get(3, 40)),
         ],
-        ..Noted::default()
+        ..History::default()
     };
-    assert_eq!(judge(&noted).map(|visited| visited > 0), Ok(true));
-    noted.notes.push(note("b", get(2, 50)));
-    let text = judge(&noted).expect_err("the increment was lost");
+    assert_eq!(check_registers(&history).map(|visited| visited > 0), Ok(true));
+    history.records.push(record("b", get(2, 50)));
+    let text = check_registers(&history).expect_err("the increment was lost");
     assert!(text.contains("key b is not linearizable"), "{text}");
     assert!(text.contains("GET b -> Value(Some(Number(2)))"), "{text}");
-    noted.notes.clear();
-    assert!(judge(&noted).is_err(), "nothing was tested");
-    noted.nonsense.push("what?".to_owned());
-    assert!(judge(&noted).is_err_and(|text| text.contains("what?")));
+    history.records.clear();
+    assert!(check_registers(&history).is_err(), "nothing was tested");
+    history.invalid_replies.push("what?".to_owned());
+    assert!(check_registers(&history).is_err_and(|text| text.contains("what?")));
 }

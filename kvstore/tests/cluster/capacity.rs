@@ -73,6 +73,6 @@ fn below_the_free_disk_limit_clients_can_only_read_and_delete() {
 fn an_invalid_size_is_rejected_with_an_example() {
     let refused = kvstore_testkit::run(&["serve", "--id", "1", "--max-memory", "much"]);
     assert!(!refused.status.success());
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("--max-memory") && said.contains("500mb"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(stderr.contains("--max-memory") && stderr.contains("500mb"), "{stderr}");
 }

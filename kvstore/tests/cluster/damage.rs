@@ -129,11 +129,11 @@ fn until_the_replicas_agree(cluster: &Cluster) {
 
 /// Waits until the node is ready and has no damaged entries. Returns the number of entries repaired since it
 /// started.
-fn until_whole(cluster: &Cluster, node: usize) -> u64 {
+fn wait_until_intact(cluster: &Cluster, node: usize) -> u64 {
     let status = eventually("the log is intact", || {
         let status = cluster.status(node).map_err(|error| error.to_string())?;
-        let is_whole = status["ready"] == true && group(&status)["damaged"] == 0;
-        if is_whole { Ok(status) } else { Err(status.to_string()) }
+        let is_intact = status["ready"] == true && group(&status)["damaged"] == 0;
+        if is_intact { Ok(status) } else { Err(status.to_string()) }
     });
     group(&status)["repaired"].as_u64().expect("a count")
 }
@@ -158,7 +158,7 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     flip_bits(&cluster.data_dir(victim), byte);
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
-    let repaired = until_whole(&cluster, victim);
+    let repaired = wait_until_intact(&cluster, victim);
     assert!(repaired >= HIT.len() as u64, "{repaired} entries were repaired\n{}", cluster.log(victim));
     let written = writer.finish();
 
@@ -177,7 +177,7 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     cluster.kill(victim);
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
-    assert_eq!(until_whole(&cluster, victim), 0, "{}", cluster.log(victim));
+    assert_eq!(wait_until_intact(&cluster, victim), 0, "{}", cluster.log(victim));
     until_the_replicas_agree(&cluster);
 }
 
@@ -228,7 +228,7 @@ fn a_running_node_finds_and_repairs_damaged_wal_entries() {
         let repaired = group(&status)["repaired"].as_u64().unwrap_or_default();
         if repaired >= HIT.len() as u64 { Ok(()) } else { Err(status.to_string()) }
     });
-    until_whole(&cluster, victim);
+    wait_until_intact(&cluster, victim);
     until_the_replicas_agree(&cluster);
 }
 
@@ -260,7 +260,7 @@ fn a_node_with_only_damaged_snapshots_recovers_from_its_peers() {
     assert!(damaged.count() > 0, "there are snapshots");
     cluster.start_node(victim);
     cluster.wait_until_it_reads(victim);
-    until_whole(&cluster, victim);
+    wait_until_intact(&cluster, victim);
     assert!(cluster.log(victim).contains("the state is lost"), "{}", cluster.log(victim));
     let written = writer.finish();
     let mut connection = cluster.connect(victim);

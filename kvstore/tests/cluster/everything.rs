@@ -215,7 +215,7 @@ fn questions(kind: &str) -> &'static [&'static str] {
 
 /// Dumps everything that a backup preserves: one line per value and expiry time, and one for the ACL users.
 pub(crate) fn values(client: &mut Connection) -> String {
-    let mut told = String::new();
+    let mut dump = String::new();
     for database in 0..16 {
         ask(client, &words(&format!("SELECT {database}")));
         let mut keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query(client).expect("keys");
@@ -231,12 +231,12 @@ pub(crate) fn values(client: &mut Connection) -> String {
                         _ => vec![word],
                     })
                     .collect();
-                writeln!(told, "{database} {}: {}", line(&words), text(&ask(client, &words)))
+                writeln!(dump, "{database} {}: {}", line(&words), text(&ask(client, &words)))
                     .expect("writing to a string cannot fail");
             }
         }
     }
-    told + &text(&ask(client, &words("ACL LIST"))) + "\n"
+    dump + &text(&ask(client, &words("ACL LIST"))) + "\n"
 }
 
 /// The sorted fields of a hash, preceded by their number if `are_counted`.

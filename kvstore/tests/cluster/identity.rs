@@ -8,11 +8,11 @@ use std::{
 use kvstore_testkit::{Cluster, eventually, free_ports, kvstore, run, signal, wait_for_end};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
-fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
+fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
     let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
-    let told = [&output.stdout[..], &output.stderr].concat();
-    (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&told).into_owned())
+    let text = [&output.stdout[..], &output.stderr].concat();
+    (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned())
 }
 
 fn write(cluster: &Cluster, node: usize, key: &str) {
@@ -79,16 +79,16 @@ impl Copy {
         Self { process: Some(process.expect("the program runs")), log, peer }
     }
 
-    fn said(&self) -> String {
+    fn read_log(&self) -> String {
         std::fs::read_to_string(&self.log).expect("a log")
     }
 
     /// Waits for the process to exit with code 1 and returns its log.
-    fn ended(&mut self) -> String {
+    fn wait_for_failure(&mut self) -> String {
         let mut process = self.process.take().expect("the process has not been reaped yet");
         let status = wait_for_end(&mut process);
-        assert_eq!(status.code(), Some(1), "{}", self.said());
-        self.said()
+        assert_eq!(status.code(), Some(1), "{}", self.read_log());
+        self.read_log()
     }
 }
 
@@ -113,23 +113,23 @@ fn a_clone_of_a_node_is_rejected_and_the_original_keeps_running() {
     let directory = Copy::of(&cluster, copied);
     signal(cluster.pid(copied), "-CONT");
     let mut copy = Copy::start(copied, &directory, free_ports(1)[0], &[]);
-    let said = copy.ended();
+    let copy_log = copy.wait_for_failure();
     let original =
         format!("a copy of the disk of node {copied}, which is still running at {}", cluster.peer(copied));
-    assert!(said.contains(&original) && !said.contains("member update"), "{said}");
+    assert!(copy_log.contains(&original) && !copy_log.contains("member update"), "{copy_log}");
     for node in 1..=3 {
         eventually("the members report the duplicate", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
-            let told = format!("another process runs as node {copied} on a copy of its disk");
+            let alarm = format!("another process runs as node {copied} on a copy of its disk");
             let log = cluster.log(node);
-            let is_told = status["alarms"].to_string().contains(&told) && log.contains("duplicate node");
-            if is_told { Ok(()) } else { Err(format!("{status} {log}")) }
+            let is_reported = status["alarms"].to_string().contains(&alarm) && log.contains("duplicate node");
+            if is_reported { Ok(()) } else { Err(format!("{status} {log}")) }
         });
     }
     let member = format!("{copied}={}", copy.peer);
-    let (code, told) = verb(&cluster, other, &["member", "update", &member]);
-    assert_eq!(code, 1, "{told}");
-    assert!(told.contains("has not moved") && told.contains("force"), "{told}");
+    let (code, output) = run_cli(&cluster, other, &["member", "update", &member]);
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("has not moved") && output.contains("force"), "{output}");
     write(&cluster, copied, "after");
     assert_eq!(leaders(&cluster, &[1, 2, 3]), known);
 }
@@ -154,15 +154,15 @@ fn a_cloned_cluster_started_while_the_original_is_down_does_not_disturb_it() {
         })
         .collect();
     eventually("the copies have found each other", || {
-        let said = copies[0].said();
-        if said.contains("the leader is known") { Ok(()) } else { Err(said) }
+        let copy_log = copies[0].read_log();
+        if copy_log.contains("the leader is known") { Ok(()) } else { Err(copy_log) }
     });
     for node in 1..=3 {
         cluster.start_node(node);
     }
     for copy in &mut copies {
-        let said = copy.ended();
-        assert!(said.contains("runs on a copy of the disk"), "{said}");
+        let copy_log = copy.wait_for_failure();
+        assert!(copy_log.contains("runs on a copy of the disk"), "{copy_log}");
     }
     for node in 1..=3 {
         cluster.wait_until_it_reads(node);
@@ -182,9 +182,9 @@ fn a_member_cannot_take_the_address_of_another_member() {
         (&["member", "update"], format!("3=[::ffff:127.0.0.1]:{taken}")),
         (&["member", "replace", "3"], format!("7=localhost:{taken}")),
     ] {
-        let (code, told) = verb(&cluster, 1, &[words, &[&address]].concat());
-        assert_eq!(code, 1, "{words:?} {address}: {told}");
-        assert!(told.contains(&format!("node 2 is at {}", &address[2..])), "{told}");
+        let (code, output) = run_cli(&cluster, 1, &[words, &[&address]].concat());
+        assert_eq!(code, 1, "{words:?} {address}: {output}");
+        assert!(output.contains(&format!("node 2 is at {}", &address[2..])), "{output}");
     }
     let mut client = cluster.connect(1);
     let cluster_id = cluster.status(1).expect("a status")["cluster_id"].as_str().expect("text").to_owned();
@@ -250,10 +250,10 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
         eventually("the node warns about possible data loss", || {
             let status = cluster.status(node).map_err(|error| error.to_string())?;
             let alarms = status["alarms"].to_string();
-            let is_told = [alarms, cluster.log(node)]
+            let is_reported = [alarms, cluster.log(node)]
                 .iter()
                 .all(|text| text.contains("that data exists only on node 3"));
-            if is_told { Ok(()) } else { Err(status.to_string()) }
+            if is_reported { Ok(()) } else { Err(status.to_string()) }
         });
     }
     records_disks(&cluster, 1, 2);
@@ -298,9 +298,9 @@ fn publish(port: u16, to: u16) {
 }
 
 /// Child processes that are killed on drop.
-struct Ended(Vec<Child>);
+struct KillOnDrop(Vec<Child>);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         for child in &mut self.0 {
             let _ = child.kill();
@@ -319,7 +319,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
     let directory = tempfile::tempdir().unwrap();
     let members: Vec<String> =
         (0..3).map(|node| format!("{}=127.0.0.1:{}", node + 1, outside[node])).collect();
-    let mut nodes = Ended(Vec::new());
+    let mut nodes = KillOnDrop(Vec::new());
     for node in 0..3 {
         let data = directory.path().join(node.to_string());
         let flags = [
@@ -337,18 +337,18 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
     }
     let client = |port: u16| redis::Client::open(format!("redis://127.0.0.1:{port}/"))?.get_connection();
     // Nodes give clients the advertised addresses, never the listen addresses.
-    let told: String = eventually("the nodes know each other", || {
-        let told: String = redis::cmd("CLUSTER").arg("NODES").query(&mut client(inside[3])?)?;
-        let is_known = |port: &u16| told.contains(&format!(" 127.0.0.1:{port}@"));
+    let listing: String = eventually("the nodes know each other", || {
+        let listing: String = redis::cmd("CLUSTER").arg("NODES").query(&mut client(inside[3])?)?;
+        let is_known = |port: &u16| listing.contains(&format!(" 127.0.0.1:{port}@"));
         if outside[3..].iter().all(is_known) {
-            Ok(told)
+            Ok(listing)
         } else {
             Err(redis::RedisError::from((redis::ErrorKind::Io, "wait")))
         }
     });
     assert!(
-        !told.contains("0.0.0.0") && inside.iter().all(|port| !told.contains(&port.to_string())),
-        "{told}"
+        !listing.contains("0.0.0.0") && inside.iter().all(|port| !listing.contains(&port.to_string())),
+        "{listing}"
     );
     let written = outside[3..]
         .iter()
@@ -369,7 +369,7 @@ fn a_wildcard_address_is_never_advertised() {
         let common =
             ["serve", "--id", "1", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir", &data];
         let output = run(&[&common, flags].concat());
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(2) && told.contains(advice), "{flags:?}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && stderr.contains(advice), "{flags:?}: {stderr}");
     }
 }

@@ -66,7 +66,8 @@ impl Mixed {
     fn run(&mut self, node: usize, program: &Path, flags: &[&str]) {
         let log = self.log_path(node);
         let log = File::options().create(true).append(true).open(log).expect("a log file");
-        let founders: Vec<String> = (1..=3).map(|node| format!("{node}={}", self.address(0, node))).collect();
+        let initial_members: Vec<String> =
+            (1..=3).map(|node| format!("{node}={}", self.address(0, node))).collect();
         let data_dir = self.directory.path().join(format!("node-{node}"));
         let mut command = Command::new(program);
         command.args(["serve", "--id", &node.to_string(), "--storage", &self.storage]);
@@ -77,7 +78,7 @@ impl Mixed {
         if node > 3 {
             command.args(["--join", &self.address(0, 1), "--peer", &self.address(0, node)]);
         } else if !data_dir.exists() {
-            command.args(["--cluster", &founders.join(",")]);
+            command.args(["--cluster", &initial_members.join(",")]);
         }
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("KVSTORE_") {
@@ -181,7 +182,7 @@ impl Mixed {
     }
 
     /// The node's nonzero counters of malformed peer frames.
-    fn misunderstood(&self, node: usize) -> String {
+    fn malformed_frames(&self, node: usize) -> String {
         let metrics = http::metrics(self.ports[4 * 2 + node - 1]).expect("the node serves HTTP");
         let dropped = metrics.lines().filter(|line| line.contains("malformed"));
         dropped.filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).collect()
@@ -243,7 +244,7 @@ fn upgraded_under_load(storage: &str) {
         cluster.refuses(3, &getdel("key1"), "unknown command");
         // The old node does not support Pub/Sub, and must not count published messages as malformed frames.
         assert_eq!(cluster.ask::<i64>(node, cmd("PUBLISH").arg("news").arg("x")), 0);
-        assert_eq!(cluster.misunderstood(3), "", "the old node understands all frames");
+        assert_eq!(cluster.malformed_frames(3), "", "the old node understands all frames");
     }
     cluster.replace(3, new, &[]);
     for node in 1..=3 {

@@ -13,18 +13,18 @@ use std::{
 use kvstore_testkit::{Cluster, eventually, run};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
-fn verb(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
+fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
     let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
-    let told = [&output.stdout[..], &output.stderr].concat();
-    (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&told).into_owned())
+    let text = [&output.stdout[..], &output.stderr].concat();
+    (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Runs a subcommand that must succeed, and parses its JSON output.
 fn json(cluster: &Cluster, node: usize, words: &[&str]) -> serde_json::Value {
-    let (code, told) = verb(cluster, node, &[words, &["-o", "json"]].concat());
-    assert_eq!(code, 0, "{words:?}: {told}");
-    serde_json::from_str(&told).expect("the output is JSON")
+    let (code, output) = run_cli(cluster, node, &[words, &["-o", "json"]].concat());
+    assert_eq!(code, 0, "{words:?}: {output}");
+    serde_json::from_str(&output).expect("the output is JSON")
 }
 
 #[test]
@@ -40,9 +40,9 @@ fn leadership_can_be_transferred_through_any_node() {
     }
     assert_eq!(cluster.leader(), next);
     eventually("every node knows the leader", || {
-        let (code, told) = verb(&cluster, leader, &["leader", "--group", "1"]);
+        let (code, output) = run_cli(&cluster, leader, &["leader", "--group", "1"]);
         let expected = format!("GROUP  LEADER\n1      {next}\n");
-        if (code, told.as_str()) == (0, expected.as_str()) { Ok(()) } else { Err(told) }
+        if (code, output.as_str()) == (0, expected.as_str()) { Ok(()) } else { Err(output) }
     });
 }
 
@@ -50,10 +50,10 @@ fn leadership_can_be_transferred_through_any_node() {
 fn group_leaders_are_balanced_across_nodes() {
     let cluster = Cluster::start(3, &["--groups", "6", "--lease-reads"]);
     eventually("each node leads two groups", || {
-        let (code, told) = verb(&cluster, 1, &["leader", "-o", "json"]);
-        let outcomes: Vec<serde_json::Value> = serde_json::from_str(&told).unwrap_or_default();
+        let (code, output) = run_cli(&cluster, 1, &["leader", "-o", "json"]);
+        let outcomes: Vec<serde_json::Value> = serde_json::from_str(&output).unwrap_or_default();
         let led = |node: u64| outcomes.iter().filter(|outcome| outcome["leader"] == node).count();
-        if code == 0 && (1..=3).all(|node| led(node) == 2) { Ok(()) } else { Err(told) }
+        if code == 0 && (1..=3).all(|node| led(node) == 2) { Ok(()) } else { Err(output) }
     });
     let load = Load::at(&cluster, 1);
     for node in [2, 3] {
@@ -71,19 +71,19 @@ fn an_impossible_transfer_reports_the_reason() {
     let leader = cluster.leader();
     let down = leader % 3 + 1;
     cluster.kill(down);
-    let (code, told) = verb(&cluster, leader, &["leader", "transfer", "9", "--timeout", "1s"]);
-    assert_eq!(code, 3, "{told}");
-    assert!(told.contains("node 9 is not a voter in the group"), "{told}");
+    let (code, output) = run_cli(&cluster, leader, &["leader", "transfer", "9", "--timeout", "1s"]);
+    assert_eq!(code, 3, "{output}");
+    assert!(output.contains("node 9 is not a voter in the group"), "{output}");
     eventually("the leader notices that the node is down", || {
         let to = down.to_string();
-        let (code, told) = verb(&cluster, leader, &["leader", "transfer", &to, "--timeout", "3s"]);
-        if code == 1 && told.contains("is not responding to the leader") { Ok(()) } else { Err(told) }
+        let (code, output) = run_cli(&cluster, leader, &["leader", "transfer", &to, "--timeout", "3s"]);
+        if code == 1 && output.contains("is not responding to the leader") { Ok(()) } else { Err(output) }
     });
-    let (code, told) = verb(&cluster, leader, &["leader", "--group", "7"]);
-    assert_eq!(code, 1, "{told}");
-    assert!(told.contains("no such group"), "{told}");
-    let (code, told) = verb(&cluster, leader, &["leader", "transfer", "nobody"]);
-    assert_eq!(code, 2, "{told}");
+    let (code, output) = run_cli(&cluster, leader, &["leader", "--group", "7"]);
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("no such group"), "{output}");
+    let (code, output) = run_cli(&cluster, leader, &["leader", "transfer", "nobody"]);
+    assert_eq!(code, 2, "{output}");
 }
 
 /// The status of a node's only group.
@@ -93,23 +93,23 @@ fn group(cluster: &Cluster, node: usize) -> serde_json::Value {
 }
 
 /// Waits until `node` has this standing, is in sync, and has the same state as the leader.
-fn in_step(cluster: &Cluster, node: usize, standing: &str) -> serde_json::Value {
+fn wait_until_in_sync(cluster: &Cluster, node: usize, standing: &str) -> serde_json::Value {
     eventually(&format!("node {node} is in sync as {standing}"), || {
         let (own, leaders) = (group(cluster, node), group(cluster, cluster.leader()));
         let same = ["applied", "digest"].iter().all(|field| own[field] == leaders[field]);
-        let well = own["in_sync"] == true && own["standing"] == standing;
-        if same && well { Ok(own) } else { Err((own, leaders)) }
+        let is_healthy = own["in_sync"] == true && own["standing"] == standing;
+        if same && is_healthy { Ok(own) } else { Err((own, leaders)) }
     })
 }
 
 /// Waits until `node` has this standing, is in sync, and has applied what the leader had applied a moment
 /// earlier. Under load, two nodes cannot be observed at the same slot.
-fn keeps_up(cluster: &Cluster, node: usize, standing: &str) {
+fn wait_until_caught_up(cluster: &Cluster, node: usize, standing: &str) {
     eventually(&format!("node {node} keeps up as {standing}"), || {
         let leaders = group(cluster, cluster.leader())["applied"].as_u64();
         let own = group(cluster, node);
-        let well = own["in_sync"] == true && own["standing"] == standing;
-        if well && leaders.is_some() && own["applied"].as_u64() >= leaders {
+        let is_healthy = own["in_sync"] == true && own["standing"] == standing;
+        if is_healthy && leaders.is_some() && own["applied"].as_u64() >= leaders {
             Ok(())
         } else {
             Err((own, leaders))
@@ -182,23 +182,23 @@ fn a_node_joins_votes_and_leaves_under_load() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::at(&cluster, 1);
     let four = cluster.join_node();
-    keeps_up(&cluster, four, "learner");
+    wait_until_caught_up(&cluster, four, "learner");
     assert_eq!(voters(&cluster, 2), [1, 2, 3]);
 
-    let (code, told) = verb(&cluster, 3, &["member", "promote", "4", "--wait"]);
-    assert_eq!(code, 0, "{told}");
+    let (code, output) = run_cli(&cluster, 3, &["member", "promote", "4", "--wait"]);
+    assert_eq!(code, 0, "{output}");
     assert_eq!(voters(&cluster, four), [1, 2, 3, 4]);
     let again = json(&cluster, 2, &["member", "promote", "4"]);
     assert_eq!((&again[0]["ok"], &again[0]["changed"]), (&true.into(), &false.into()));
-    let (code, told) = verb(&cluster, 1, &["leader", "transfer", "4"]);
-    assert_eq!(code, 0, "{told}");
-    let (code, told) = verb(&cluster, 2, &["member", "demote", "4"]);
-    assert_eq!(code, 0, "{told}");
+    let (code, output) = run_cli(&cluster, 1, &["leader", "transfer", "4"]);
+    assert_eq!(code, 0, "{output}");
+    let (code, output) = run_cli(&cluster, 2, &["member", "demote", "4"]);
+    assert_eq!(code, 0, "{output}");
     assert_eq!(voters(&cluster, 1), [1, 2, 3]);
-    let (code, told) = verb(&cluster, 2, &["member", "promote", "4", "--wait"]);
-    assert_eq!(code, 0, "{told}");
-    let (code, told) = verb(&cluster, 3, &["member", "remove", "4"]);
-    assert_eq!(code, 0, "{told}");
+    let (code, output) = run_cli(&cluster, 2, &["member", "promote", "4", "--wait"]);
+    assert_eq!(code, 0, "{output}");
+    let (code, output) = run_cli(&cluster, 3, &["member", "remove", "4"]);
+    assert_eq!(code, 0, "{output}");
     assert_eq!(voters(&cluster, 1), [1, 2, 3]);
     eventually("the node knows that it was removed", || {
         let group = group(&cluster, four);
@@ -206,9 +206,9 @@ fn a_node_joins_votes_and_leaves_under_load() {
     });
     load.finish(&cluster, 2);
 
-    let (code, told) = verb(&cluster, 1, &["member", "promote", "9"]);
-    assert_eq!(code, 3, "{told}");
-    assert!(told.contains("node 9 is not a member"), "{told}");
+    let (code, output) = run_cli(&cluster, 1, &["member", "promote", "9"]);
+    assert_eq!(code, 3, "{output}");
+    assert!(output.contains("node 9 is not a member"), "{output}");
 }
 
 /// Clients keep writing to the nodes being replaced until those are shut down.
@@ -220,8 +220,8 @@ fn no_write_has_an_unknown_outcome_while_three_nodes_are_replaced() {
     for old in 1..=3 {
         let new = cluster.join_node();
         let member = format!("{new}={}", cluster.peer(new));
-        let (code, told) = verb(&cluster, old + 1, &["member", "replace", &old.to_string(), &member]);
-        assert_eq!(code, 0, "{told}");
+        let (code, output) = run_cli(&cluster, old + 1, &["member", "replace", &old.to_string(), &member]);
+        assert_eq!(code, 0, "{output}");
         for load in loads.pop_front().expect("two clients at each node") {
             load.finish(&cluster, new);
         }
@@ -254,7 +254,7 @@ fn a_joining_node_resumes_after_a_restart() {
     cluster.kill(four);
     cluster.start_node(2);
     cluster.start_node(four);
-    in_step(&cluster, four, "learner");
+    wait_until_in_sync(&cluster, four, "learner");
 }
 
 #[test]
@@ -289,9 +289,9 @@ fn a_joining_node_does_not_join_a_different_cluster() {
 fn a_removed_node_does_not_rejoin_automatically() {
     let mut cluster = Cluster::start(3, &[]);
     let four = cluster.join_node();
-    in_step(&cluster, four, "learner");
-    let (code, told) = verb(&cluster, 1, &["member", "remove", "4"]);
-    assert_eq!(code, 0, "{told}");
+    wait_until_in_sync(&cluster, four, "learner");
+    let (code, output) = run_cli(&cluster, 1, &["member", "remove", "4"]);
+    assert_eq!(code, 0, "{output}");
     cluster.kill(four);
     std::fs::remove_dir_all(cluster.data_dir(four)).expect("the directory is removed");
     cluster.start_node(four);
@@ -304,9 +304,9 @@ fn a_removed_node_does_not_rejoin_automatically() {
     assert_eq!(members.len(), 3, "{listed}");
 
     let member = format!("4={}", cluster.peer(four));
-    let (code, told) = verb(&cluster, 2, &["member", "add", &member]);
-    assert_eq!(code, 0, "{told}");
-    in_step(&cluster, four, "learner");
+    let (code, output) = run_cli(&cluster, 2, &["member", "add", &member]);
+    assert_eq!(code, 0, "{output}");
+    wait_until_in_sync(&cluster, four, "learner");
 }
 
 #[test]
@@ -322,12 +322,12 @@ fn a_change_that_would_lose_the_quorum_is_rejected_unless_forced() {
         let missed = members.iter().any(|member| member["id"] == down && member["alive"] == false);
         if missed { Ok(()) } else { Err(listed) }
     });
-    let (code, refused) = verb(&cluster, here, &["member", "remove", &other.to_string()]);
+    let (code, refused) = run_cli(&cluster, here, &["member", "remove", &other.to_string()]);
     assert_eq!(code, 1, "{refused}");
     assert!(refused.contains(&format!("node {down}")) && refused.contains("force"), "{refused}");
     assert_eq!(voters(&cluster, other), [1, 2, 3]);
-    let (code, told) = verb(&cluster, other, &["member", "remove", &down.to_string()]);
-    assert_eq!(code, 0, "{told}");
+    let (code, output) = run_cli(&cluster, other, &["member", "remove", &down.to_string()]);
+    assert_eq!(code, 0, "{output}");
     assert!(!voters(&cluster, here).contains(&(down as u64)));
 }
 
@@ -336,7 +336,7 @@ fn a_node_that_lost_its_disk_rejoins_automatically() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::at(&cluster, cluster.leader());
     let lost = cluster.leader() % 3 + 1;
-    keeps_up(&cluster, lost, "voter");
+    wait_until_caught_up(&cluster, lost, "voter");
     cluster.kill(lost);
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the directory is removed");
     cluster.start_node(lost);
@@ -345,7 +345,7 @@ fn a_node_that_lost_its_disk_rejoins_automatically() {
         if group["standing"] == "voter" && group["in_sync"] == true { Ok(()) } else { Err(group) }
     });
     load.finish(&cluster, lost);
-    in_step(&cluster, lost, "voter");
+    wait_until_in_sync(&cluster, lost, "voter");
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn a_node_behind_the_trimmed_log_catches_up_from_a_snapshot() {
         if group["applied"].as_u64() > Some(missed + 100) { Ok(()) } else { Err(group) }
     });
     load.finish(&cluster, away);
-    in_step(&cluster, away, "voter");
+    wait_until_in_sync(&cluster, away, "voter");
 
     let saved = json(&cluster, away, &["snapshot", "save"]);
     let upto = saved[0]["groups"][0]["snapshot"].as_u64();
@@ -383,19 +383,19 @@ fn a_node_reconnects_after_its_address_is_updated() {
     cluster.flags = vec!["--peer".into(), address.clone()];
     cluster.start_node(moved);
     let member = format!("{moved}={address}");
-    let (code, told) = verb(&cluster, cluster.leader(), &["member", "update", &member]);
-    assert_eq!(code, 0, "{told}");
-    in_step(&cluster, moved, "voter");
+    let (code, output) = run_cli(&cluster, cluster.leader(), &["member", "update", &member]);
+    assert_eq!(code, 0, "{output}");
+    wait_until_in_sync(&cluster, moved, "voter");
 }
 
 #[test]
 fn a_removed_node_learns_of_its_removal_after_all_members_restart() {
     let mut cluster = Cluster::start(3, &[]);
     let four = cluster.join_node();
-    in_step(&cluster, four, "learner");
+    wait_until_in_sync(&cluster, four, "learner");
     cluster.kill(four);
-    let (code, told) = verb(&cluster, 1, &["member", "remove", "4"]);
-    assert_eq!(code, 0, "{told}");
+    let (code, output) = run_cli(&cluster, 1, &["member", "remove", "4"]);
+    assert_eq!(code, 0, "{output}");
     for node in 1..=3 {
         cluster.terminate(node);
         cluster.start_node(node);
@@ -430,12 +430,12 @@ fn a_node_reconnects_after_all_others_have_changed_address() {
     cluster.flags = flags;
     for node in [1, 2] {
         let member = format!("{node}={}", cluster.peer(node));
-        let (code, told) = verb(&cluster, cluster.leader(), &["member", "update", &member]);
-        assert_eq!(code, 0, "{told}");
+        let (code, output) = run_cli(&cluster, cluster.leader(), &["member", "update", &member]);
+        assert_eq!(code, 0, "{output}");
     }
     cluster.flags.extend(["--join".into(), cluster.peer(1)]);
     cluster.start_node(3);
-    in_step(&cluster, 3, "voter");
+    wait_until_in_sync(&cluster, 3, "voter");
 }
 
 #[test]

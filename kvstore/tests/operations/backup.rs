@@ -28,8 +28,8 @@ fn contents(file: &Path) -> Contents {
 /// Runs `kvstore`, which must succeed, and returns its stdout.
 fn kvstore(words: &[&str]) -> String {
     let output = run(words);
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{words:?}: {told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{words:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -46,7 +46,7 @@ fn save(cluster: &Cluster, node: usize, file: &Path) {
 }
 
 /// An expiry time in the distant future.
-const DEADLINE: u64 = 4_000_000_000_000;
+const EXPIRES_AT: u64 = 4_000_000_000_000;
 
 /// The elements of a list that is too large for one backup record.
 fn jobs() -> Vec<String> {
@@ -56,9 +56,10 @@ fn jobs() -> Vec<String> {
 fn write_collections(client: &mut redis::Connection) {
     redis::cmd("RPUSH").arg("jobs").arg(jobs()).exec(client).expect("a list");
     redis::cmd("HSET").arg("fields").arg(&["f", "1", "g", "2"]).exec(client).expect("a hash");
-    let until = redis::cmd("HPEXPIREAT").arg("fields").arg(DEADLINE).arg(&["FIELDS", "1", "g"]).exec(client);
+    let until =
+        redis::cmd("HPEXPIREAT").arg("fields").arg(EXPIRES_AT).arg(&["FIELDS", "1", "g"]).exec(client);
     until.expect("a field with a TTL");
-    redis::cmd("PEXPIREAT").arg("jobs").arg(DEADLINE).exec(client).expect("a list with a TTL");
+    redis::cmd("PEXPIREAT").arg("jobs").arg(EXPIRES_AT).exec(client).expect("a list with a TTL");
 }
 
 fn assert_has_collections(client: &mut redis::Connection) {
@@ -70,9 +71,9 @@ fn assert_has_collections(client: &mut redis::Connection) {
         .arg(&["fields", "FIELDS", "2", "f", "g"])
         .query(client)
         .expect("expiry times");
-    assert_eq!(deadlines, [-1, DEADLINE.cast_signed()]);
+    assert_eq!(deadlines, [-1, EXPIRES_AT.cast_signed()]);
     let deadline: u64 = redis::cmd("PEXPIRETIME").arg("jobs").query(client).expect("an expiry time");
-    assert_eq!(deadline, DEADLINE);
+    assert_eq!(deadline, EXPIRES_AT);
 }
 
 /// Writes strings and collections, and returns the strings.
@@ -86,9 +87,9 @@ fn fill(cluster: &Cluster) -> Contents {
     }
     // TTLs and databases become available once each group has raised its cluster version.
     for key in ["a", "b", "c", "d"] {
-        let set = || redis::cmd("SET").arg(key).arg("").arg("PXAT").arg(DEADLINE).exec(&mut client);
+        let set = || redis::cmd("SET").arg(key).arg("").arg("PXAT").arg(EXPIRES_AT).exec(&mut client);
         eventually("a key with a TTL", set);
-        contents.insert((0, key.into()), (Vec::new(), Some(DEADLINE)));
+        contents.insert((0, key.into()), (Vec::new(), Some(EXPIRES_AT)));
     }
     write_collections(&mut client);
     redis::cmd("SELECT").arg(7).exec(&mut client).expect("a database");
@@ -177,7 +178,7 @@ fn backed_up_under_load(storage: &str) {
     assert_eq!(one, two, "the keys were written atomically");
     assert!((before..=after).contains(&one), "{before} <= {one} <= {after}");
     assert_eq!(found, expected);
-    let file = file_that_stays(&file);
+    let file = preserve_file(&file);
     drop(cluster);
 
     let flags = ["--storage", storage, "--restore", &file.path().join("backup").display().to_string()];
@@ -203,18 +204,18 @@ fn backed_up_under_load(storage: &str) {
     assert_serves(&three, 1, &expected);
     // An initial member that lost its disk must not bootstrap a second cluster from the same backup.
     three.kill(1);
-    let founders = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
+    let initial_members = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
     let (resp, http) = (format!("127.0.0.1:{}", three.resp[0]), format!("127.0.0.1:{}", three.http[0]));
     let empty = three.directory.path().join("empty").display().to_string();
-    let mut words = vec!["serve", "--id", "1", "--cluster", &founders, "--data-dir", &empty];
+    let mut words = vec!["serve", "--id", "1", "--cluster", &initial_members, "--data-dir", &empty];
     words.extend(["--resp", &resp, "--http", &http]);
     words.extend(flags.iter().copied());
-    let told = refused(&words);
-    assert!(told.contains("already restored from this backup"), "{told}");
+    let error = refused(&words);
+    assert!(error.contains("already restored from this backup"), "{error}");
 }
 
 /// Copies a file out of a cluster's directory, which is deleted with the cluster.
-fn file_that_stays(file: &Path) -> tempfile::TempDir {
+fn preserve_file(file: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     fs::copy(file, directory.path().join("backup")).expect("a copy");
     directory
@@ -235,7 +236,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Waits until all nodes have applied the same slots: an acknowledged write may be on only two of them.
-fn wait_until_all_have_all(cluster: &Cluster) {
+fn wait_until_all_applied(cluster: &Cluster) {
     let applied = |node| -> Vec<u64> {
         let status = cluster.status(node).expect("a status");
         let groups = status["groups"].as_array().expect("groups");
@@ -250,11 +251,11 @@ fn wait_until_all_have_all(cluster: &Cluster) {
 fn a_lost_majority(storage: &str) {
     let mut cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
     let expected = fill(&cluster);
-    wait_until_all_have_all(&cluster);
+    wait_until_all_applied(&cluster);
     let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
     kvstore(&["snapshot", "save", "--endpoints", &endpoint]);
     redis::cmd("SET").arg("behind").arg("the snapshot").exec(&mut cluster.connect(1)).expect("a write");
-    wait_until_all_have_all(&cluster);
+    wait_until_all_applied(&cluster);
     let directory = cluster.data_dir(1);
     let file = cluster.directory.path().join("backup");
     let (name, data_dir) = (file.display().to_string(), directory.display().to_string());
@@ -270,7 +271,7 @@ fn a_lost_majority(storage: &str) {
     let copies = fs::read_dir(cluster.directory.path()).expect("a directory");
     assert!(!copies.flatten().any(|entry| entry.file_name().to_string_lossy().contains("copy")));
 
-    let file = file_that_stays(&file);
+    let file = preserve_file(&file);
     let flags = ["--storage", storage, "--restore", &file.path().join("backup").display().to_string()];
     assert_serves(&Cluster::start(1, &flags), 1, &expected);
 }
@@ -343,10 +344,10 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
         ("foreign", "it is not a kvstore backup"),
         ("missing", "No such file"),
     ] {
-        let told = serve(file, "new");
-        assert!(told.contains(why) && told.contains(&at(file).display().to_string()), "{told}");
-        let told = refused(&["backup", "verify", &at(file).display().to_string()]);
-        assert!(told.contains(why), "{told}");
+        let error = serve(file, "new");
+        assert!(error.contains(why) && error.contains(&at(file).display().to_string()), "{error}");
+        let error = refused(&["backup", "verify", &at(file).display().to_string()]);
+        assert!(error.contains(why), "{error}");
     }
     let shown = kvstore(&["backup", "show", &at("good").display().to_string()]);
     assert!(shown.contains("GROUP  SLOT") && shown.contains("taken at node 1"), "{shown}");
@@ -355,8 +356,8 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
     // A restore never overwrites existing data.
     let mut restored = Cluster::start(1, &["--restore", &at("good").display().to_string()]);
     restored.kill(1);
-    let told = serve("other", &restored.data_dir(1).display().to_string());
-    assert!(told.contains("was restored from another backup"), "{told}");
+    let error = serve("other", &restored.data_dir(1).display().to_string());
+    assert!(error.contains("was restored from another backup"), "{error}");
     cluster.kill(1);
     assert!(serve("good", "node-1").contains("was not restored from a backup"));
 }

@@ -61,7 +61,7 @@ fn children(demo: &Child) -> Vec<u32> {
     text.split_ascii_whitespace().map(|pid| pid.parse().expect("a process id")).collect()
 }
 
-fn all_end(pids: &[u32]) {
+fn wait_until_all_exit(pids: &[u32]) {
     eventually("the nodes exit", || {
         let left: Vec<_> = pids.iter().filter(|pid| is_alive(**pid)).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are still running")) }
@@ -100,7 +100,7 @@ fn keyboard_commands_kill_and_start_nodes_and_quit() {
     let pids = [pids, children(&demo)].concat();
     writeln!(keyboard, "q").unwrap();
     assert!(wait_for_end(&mut demo).success());
-    all_end(&pids);
+    wait_until_all_exit(&pids);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn no_node_outlives_the_demo_however_it_ends() {
         assert!(demo.try_wait().expect("its state").is_none());
         signal(demo.id(), how);
         wait_for_end(&mut demo);
-        all_end(&pids);
+        wait_until_all_exit(&pids);
         let prefix = format!("kvstore-demo-{}-", demo.id());
         for entry in std::fs::read_dir(std::env::temp_dir()).unwrap().flatten() {
             if entry.file_name().to_string_lossy().starts_with(&prefix) {

@@ -20,7 +20,7 @@ fn kvstore(cluster: &Cluster, words: &[&str]) -> Output {
     run(&[words, &["--endpoints", &endpoint]].concat())
 }
 
-fn told(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
@@ -139,10 +139,10 @@ fn keys_are_imported_from_redis_and_skipped_items_are_listed() {
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
     let check = |output: Output| {
-        let told = told(&output);
-        assert_eq!(output.status.code(), Some(1), "an item was skipped: {told}");
-        assert!(told.contains("imported 18 keys; 0 had expired"), "{told}");
-        assert!(told.contains("1 x function library"), "{told}");
+        let text = output_text(&output);
+        assert_eq!(output.status.code(), Some(1), "an item was skipped: {text}");
+        assert!(text.contains("imported 18 keys; 0 had expired"), "{text}");
+        assert!(text.contains("1 x function library"), "{text}");
         assert_eq!(contents(&cluster), expected());
     };
     check(kvstore(&cluster, &["import", &file]));
@@ -177,7 +177,7 @@ fn keys_are_imported_from_redis_and_skipped_items_are_listed() {
     check(kvstore(&cluster, &["import", &url]));
     server.join().expect("the expected commands");
 
-    let refused = told(&kvstore(&cluster, &["import", "/dev/null"]));
+    let refused = output_text(&kvstore(&cluster, &["import", "/dev/null"]));
     assert!(refused.contains("cannot import /dev/null: it is empty"), "{refused}");
 }
 
@@ -190,7 +190,7 @@ fn exported_data_can_be_imported_again() {
     let at = |name: &str| cluster.directory.path().join(name).display().to_string();
     let done = |words: &[&str]| {
         let output = kvstore(&cluster, words);
-        assert!(output.status.success(), "{words:?}: {}", told(&output));
+        assert!(output.status.success(), "{words:?}: {}", output_text(&output));
         output.stdout
     };
     done(&["backup", "save", &at("backup")]);
@@ -217,7 +217,7 @@ fn exported_data_can_be_imported_again() {
 fn import(cluster: &Cluster, bytes: &[u8]) -> String {
     let file = cluster.directory.path().join("imported");
     std::fs::write(&file, bytes).expect("a file");
-    told(&kvstore(cluster, &["import", &file.display().to_string()]))
+    output_text(&kvstore(cluster, &["import", &file.display().to_string()]))
 }
 
 #[test]
@@ -228,8 +228,8 @@ fn a_large_collection_is_imported_and_an_oversized_element_is_reported() {
         [vec![1, 1, name, elements], element.repeat(elements.into())].concat()
     };
     let snapshot = [&b"REDIS0009"[..], &list(b'a', 1, 17 << 20), &list(b'b', 17, 1 << 20), &[0xff], &[0; 8]];
-    let told = import(&cluster, &snapshot.concat());
-    assert!(told.contains("1 x collection with a part longer than 16711680 bytes (a)"), "{told}");
+    let output = import(&cluster, &snapshot.concat());
+    assert!(output.contains("1 x collection with a part longer than 16711680 bytes (a)"), "{output}");
     assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
 }
 
@@ -238,8 +238,8 @@ fn import_follows_redirects() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);
     let lines: Vec<_> = (0..100).map(|key| format!(r#"{{"key":"{key}","value":"v"}}"#)).collect();
     // With a byte order mark and CRLF, as Windows editors write them.
-    let told = import(&cluster, format!("\u{feff}{}", lines.join("\r\n")).as_bytes());
-    assert!(told.contains("imported 100 keys"), "{told}");
+    let output = import(&cluster, format!("\u{feff}{}", lines.join("\r\n")).as_bytes());
+    assert!(output.contains("imported 100 keys"), "{output}");
     eventually("the leaders have all keys", || {
         let count = |node| redis::cmd("DBSIZE").query::<u64>(&mut cluster.client(node)?);
         match (1..=3).map(count).sum::<Result<u64, _>>() {
@@ -257,7 +257,7 @@ fn rdb_files_of_newer_versions_are_imported() {
     let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";
     let returned =
         "name g consumers 2 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1  1 c 1";
-    for (snapshot, pending, said) in [
+    for (snapshot, pending, summary) in [
         (&include_bytes!("../../crates/rdb/fixtures/redis-7.4.rdb")[..], plain, "imported 3 keys"),
         (include_bytes!("../../crates/rdb/fixtures/valkey-9.1.rdb"), plain, "imported 3 keys"),
         (
@@ -267,8 +267,8 @@ fn rdb_files_of_newer_versions_are_imported() {
         ),
     ] {
         flush(&cluster);
-        let told = import(&cluster, snapshot);
-        assert!(told.contains(said), "{told}");
+        let output = import(&cluster, snapshot);
+        assert!(output.contains(summary), "{output}");
         let values = contents(&cluster).into_values().map(|(_, value, _)| String::from_utf8(value).unwrap());
         assert_eq!(
             values.collect::<Vec<_>>(),

@@ -8,9 +8,9 @@ const PASSWORD: &str = "s3cret@";
 fn put(endpoint: &str, flags: &[&str], variables: &[(&str, &str)]) -> (bool, String) {
     let mut command = kvstore(&["put", "key", "value", "--endpoints", endpoint]);
     let output = command.args(flags).envs(variables.iter().copied()).output().expect("the program runs");
-    let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
-    assert!(!said.contains("s3cret"), "{said}");
-    (output.status.success(), said)
+    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
+    assert!(!text.contains("s3cret"), "{text}");
+    (output.status.success(), text)
 }
 
 #[test]
@@ -21,19 +21,19 @@ fn the_cli_authenticates_and_never_prints_the_password() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), format!("{PASSWORD}\n")).expect("a password");
     let path = file.path().to_str().expect("a path");
-    let place = format!("127.0.0.1:{}", cluster.resp[0]);
+    let address = format!("127.0.0.1:{}", cluster.resp[0]);
 
-    let (is_done, said) = put(&place, &[], &[]);
-    assert!(!is_done && said.contains("NOAUTH"), "{said}");
-    let (is_done, said) = put(&format!("redis://ann:s3cret@{place}"), &[], &[]);
-    assert!(!is_done && said.contains("WRONGPASS"), "{said}");
+    let (succeeded, output) = put(&address, &[], &[]);
+    assert!(!succeeded && output.contains("NOAUTH"), "{output}");
+    let (succeeded, output) = put(&format!("redis://ann:s3cret@{address}"), &[], &[]);
+    assert!(!succeeded && output.contains("WRONGPASS"), "{output}");
     for (endpoint, flags, variables) in [
-        (place.clone(), vec!["--password-file", path], vec![]),
-        (place.clone(), vec!["--user", "default", "--password-file", path], vec![]),
-        (place.clone(), vec![], vec![("KVSTORE_PASSWORD", PASSWORD)]),
-        (format!("redis://:s3cret%40@{place}"), vec![], vec![]),
+        (address.clone(), vec!["--password-file", path], vec![]),
+        (address.clone(), vec!["--user", "default", "--password-file", path], vec![]),
+        (address.clone(), vec![], vec![("KVSTORE_PASSWORD", PASSWORD)]),
+        (format!("redis://:s3cret%40@{address}"), vec![], vec![]),
     ] {
-        let (is_done, said) = put(&endpoint, &flags, &variables);
-        assert!(is_done, "{flags:?}: {said}");
+        let (succeeded, output) = put(&endpoint, &flags, &variables);
+        assert!(succeeded, "{flags:?}: {output}");
     }
 }

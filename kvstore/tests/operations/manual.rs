@@ -40,9 +40,9 @@ fn the_deployment_guide_works_as_written() {
         .env("PATH", path)
         .output()
         .expect("bash runs");
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let logs = [1, 2, 3].map(|id| fs::read_to_string(directory.path().join(format!("db{id}/log"))));
-    assert!(output.status.success(), "{said}\n{}\n{logs:#?}", String::from_utf8_lossy(&output.stderr));
-    assert!(said.contains("3 of 3 voters are up, 1 failure is tolerated"), "{said}");
-    assert!(said.lines().any(|line| line == "yes"), "the restored cluster has the value: {said}");
+    assert!(output.status.success(), "{stdout}\n{}\n{logs:#?}", String::from_utf8_lossy(&output.stderr));
+    assert!(stdout.contains("3 of 3 voters are up, 1 failure is tolerated"), "{stdout}");
+    assert!(stdout.lines().any(|line| line == "yes"), "the restored cluster has the value: {stdout}");
 }

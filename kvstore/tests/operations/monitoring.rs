@@ -22,7 +22,7 @@ fn shipped(file: &str) -> String {
 
 /// The `kvstore` metrics that `text` refers to.
 fn names(text: &str) -> BTreeSet<&str> {
-    text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
+    text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
         .filter(|word| OURS.iter().any(|prefix| word.starts_with(prefix)))
         .collect()
 }
@@ -43,13 +43,14 @@ fn missing<'a>(names: &BTreeSet<&'a str>, page: &str) -> Vec<&'a str> {
 }
 
 /// Runs `promtool` on a rules file, or reports that it is not installed.
-fn promtool(verb: &str, file: &Path) {
+fn promtool(subcommand: &str, file: &Path) {
     if !has_tool("promtool") {
         return;
     }
-    let output = Command::new("promtool").args([verb, "rules"]).arg(file).output().expect("promtool runs");
-    let said = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+    let output =
+        Command::new("promtool").args([subcommand, "rules"]).arg(file).output().expect("promtool runs");
+    let text = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
 }
 
 /// The dashboard's queries.
@@ -99,7 +100,7 @@ fn every_metric_in_the_rules_and_the_dashboard_exists() {
 }
 
 /// The DOM of the status page after its scripts have run. `None` if no browser is installed.
-fn browsed(port: u16) -> Option<String> {
+fn rendered_page(port: u16) -> Option<String> {
     let browser = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(|browser| {
         let flags = [
             "--headless",
@@ -124,7 +125,7 @@ fn browsed(port: u16) -> Option<String> {
 fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
     // This name would render as an image if it were not escaped.
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--cluster-id", "<img src=x>"]);
-    let Some(page) = browsed(cluster.http[1]) else { return };
+    let Some(page) = rendered_page(cluster.http[1]) else { return };
     assert!(
         page.contains("3 of 3 voters are up, 1 failure is tolerated.")
             && page.contains("cluster &lt;img src=x&gt;"),
@@ -134,7 +135,7 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
         assert!(page.contains(&format!("127.0.0.1:{port}")), "{page}");
     }
     cluster.kill(3);
-    let page = browsed(cluster.http[0]).unwrap_or_default();
+    let page = rendered_page(cluster.http[0]).unwrap_or_default();
     for text in [
         ">Degraded, 2 of 3 voters are up and one more failure stops writes.<",
         ">Start node 3.<",

@@ -151,18 +151,18 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     command.args(cluster.arguments(1));
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "300000").stderr(Stdio::null());
     let mut node = command.spawn().unwrap();
-    let told = || {
+    let next_notification = || {
         let mut buffer = [0; 256];
         let length = supervisor.recv(&mut buffer).expect("a notification from the node");
         String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
     };
     let wait_for = |expected: &str| {
         let deadline = std::time::Instant::now() + kvstore_testkit::TIMEOUT;
-        while !told().starts_with(expected) {
+        while !next_notification().starts_with(expected) {
             assert!(std::time::Instant::now() < deadline, "no {expected}");
         }
     };
-    assert_eq!(told(), "READY=1");
+    assert_eq!(next_notification(), "READY=1");
     wait_for("STATUS=waiting for a majority");
     // The unit's `ExecReload` sends `SIGHUP`, which must not stop the node.
     assert!(include_str!("../../packaging/kvstore.service").contains("ExecReload=/bin/kill -HUP $MAINPID"));

@@ -15,10 +15,10 @@ use paxos_transports::tcp::introduction;
 /// Generates certificates for nodes on 127.0.0.1.
 fn certificates(directory: &Path) {
     let made = run(&["certs", &directory.display().to_string(), "--nodes", "127.0.0.1"]);
-    assert!(made.status.success(), "{}", said(&made));
+    assert!(made.status.success(), "{}", output_text(&made));
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
@@ -69,10 +69,10 @@ impl Served {
 }
 
 /// Runs a CLI subcommand against `port` over TLS.
-fn over_tls(port: u16, verb: &[&str], trust: &[String]) -> Output {
+fn over_tls(port: u16, subcommand: &[&str], trust: &[String]) -> Output {
     let endpoint = format!("rediss://127.0.0.1:{port}");
     let trust = trust.iter().map(String::as_str);
-    let args: Vec<&str> = verb.iter().copied().chain(["--endpoints", &endpoint]).chain(trust).collect();
+    let args: Vec<&str> = subcommand.iter().copied().chain(["--endpoints", &endpoint]).chain(trust).collect();
     run(&args)
 }
 
@@ -86,27 +86,27 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
     let served = Served::start(&[]);
     let (trust, ca) = (served.authority(), served.authority()[1].clone());
     let put = over_tls(served.resp, &["put", "key", "value"], &trust);
-    assert!(put.status.success(), "{}", said(&put));
+    assert!(put.status.success(), "{}", output_text(&put));
     let value: String = redis::cmd("GET").arg("key").query(&mut served.cluster.connect(1)).expect("a value");
     assert_eq!(value, "value");
 
     let port = served.resp.to_string();
     if let Some(got) = tool("redis-cli", &["--tls", "--cacert", &ca, "-p", &port, "get", "key"]) {
-        assert_eq!(said(&got).trim(), "value");
+        assert_eq!(output_text(&got).trim(), "value");
     }
     let page = format!("https://127.0.0.1:{}/livez", served.http);
     if let Some(got) = tool("curl", &["--silent", "--show-error", "--cacert", &ca, &page]) {
-        assert_eq!(said(&got), "ok\n");
+        assert_eq!(output_text(&got), "ok\n");
     }
     let load = over_tls(
         served.resp,
         &["bench", "--duration", "4s", "--warm-up", "100ms", "--pipeline", "50"],
         &trust,
     );
-    assert!(load.status.success(), "{}", said(&load));
+    assert!(load.status.success(), "{}", output_text(&load));
 
     // A TLS client on the plaintext port.
-    let refused = said(&over_tls(served.cluster.resp[0], &["get", "key"], &trust));
+    let refused = output_text(&over_tls(served.cluster.resp[0], &["get", "key"], &trust));
     assert!(refused.contains("does not speak TLS"), "{refused}");
     // Plaintext clients on the TLS ports.
     for (port, words, expected) in [
@@ -121,12 +121,12 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
         assert!(answer.contains(expected), "{answer}");
     }
     // No CA, then the wrong CA.
-    let refused = said(&over_tls(served.resp, &["get", "key"], &[]));
+    let refused = output_text(&over_tls(served.resp, &["get", "key"], &[]));
     assert!(refused.contains("--tls-ca"), "{refused}");
     let other = served.certificates.path().join("other");
     certificates(&other);
     let trust = ["--tls-ca".to_owned(), other.join("ca.crt").display().to_string()];
-    let refused = said(&over_tls(served.resp, &["get", "key"], &trust));
+    let refused = output_text(&over_tls(served.resp, &["get", "key"], &trust));
     assert!(refused.contains("not signed by a trusted CA"), "{refused}");
 }
 
@@ -134,12 +134,12 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
 fn client_certificates_can_be_required() {
     let served = Served::start(&["--tls-client-auth"]);
     let put = over_tls(served.resp, &["put", "key", "value"], &flags(&served.set(), "client"));
-    assert!(put.status.success(), "{}", said(&put));
+    assert!(put.status.success(), "{}", output_text(&put));
     let refused = over_tls(served.resp, &["put", "key", "other"], &served.authority());
     assert!(
-        !refused.status.success() && !said(&refused).contains("may have been executed"),
+        !refused.status.success() && !output_text(&refused).contains("may have been executed"),
         "{}",
-        said(&refused)
+        output_text(&refused)
     );
 }
 
@@ -211,8 +211,8 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
                 [("SET key value", "OK"), ("DBSIZE", "(1)"), ("KEYS *", "key"), ("ROLE", "master")]
             {
                 eventually("the only node with TLS serves all keys", || {
-                    let told = answer(&endpoint, words)?;
-                    if told.contains(right) { Ok(()) } else { Err(told) }
+                    let reply = answer(&endpoint, words)?;
+                    if reply.contains(right) { Ok(()) } else { Err(reply) }
                 });
             }
         }
@@ -233,10 +233,10 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
             "KV.STATUS",
         ] {
             eventually(&format!("{scheme} {words}"), || {
-                let told = answer(&endpoint, words)?;
-                let names = |ports: &[u16]| ports.iter().any(|port| told.contains(&port.to_string()));
-                let is_right = told.contains(&right[leader - 1].to_string()) && !names(wrong);
-                if is_right { Ok(()) } else { Err(told) }
+                let reply = answer(&endpoint, words)?;
+                let names = |ports: &[u16]| ports.iter().any(|port| reply.contains(&port.to_string()));
+                let is_right = reply.contains(&right[leader - 1].to_string()) && !names(wrong);
+                if is_right { Ok(()) } else { Err(reply) }
             });
         }
     }
@@ -290,7 +290,7 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
     let client: Vec<&str> = client.iter().map(String::as_str).collect();
     eventually("Redis has a key", || {
         let put = run(&[&["put", "moved", "here", "--endpoints", &from], &client[..]].concat());
-        if put.status.success() { Ok(()) } else { Err(said(&put)) }
+        if put.status.success() { Ok(()) } else { Err(output_text(&put)) }
     });
     // This password is for the cluster. Redis has none, and would reject it.
     let to = format!("redis://127.0.0.1:{}", served.cluster.resp[0]);
@@ -304,11 +304,11 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
     };
     let imported = with_password(&["import", &from]);
     let got = with_password(&["get", "moved"]);
-    let beside = with_password(&["bench", "--beside", &from, "--duration", "4s"]);
+    let comparison = with_password(&["bench", "--beside", &from, "--duration", "4s"]);
     redis.kill().and_then(|()| redis.wait()).expect("Redis exits");
-    assert!(imported.status.success(), "{}", said(&imported));
-    assert_eq!(said(&got).trim(), "here");
-    assert!(beside.status.success(), "{}", said(&beside));
+    assert!(imported.status.success(), "{}", output_text(&imported));
+    assert_eq!(output_text(&got).trim(), "here");
+    assert!(comparison.status.success(), "{}", output_text(&comparison));
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
         }
     };
     std::thread::scope(|threads| {
-        let _end = End(&is_over);
+        let _end = StopOnDrop(&is_over);
         threads.spawn(|| {
             for at in 0.. {
                 if is_over.load(Relaxed) {
@@ -361,7 +361,7 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
             }
             if mode == "prefer" {
                 for node in 1..=3 {
-                    eventually("no peer connection is plaintext", || in_the_clear(&cluster, node));
+                    eventually("no peer connection is plaintext", || no_plaintext_peers(&cluster, node));
                 }
             }
         }
@@ -382,16 +382,16 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
 }
 
 /// Stops the load on drop, even if the test panics.
-struct End<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
 /// Succeeds if the node has no plaintext peer connections.
-fn in_the_clear(cluster: &Cluster, node: usize) -> Result<(), String> {
+fn no_plaintext_peers(cluster: &Cluster, node: usize) -> Result<(), String> {
     let page = http::metrics(cluster.http[node - 1]).map_err(|error| error.to_string())?;
     let line = page.lines().find(|line| line.starts_with("kvstore_tls_peers_in_the_clear "));
     if line == Some("kvstore_tls_peers_in_the_clear 0") { Ok(()) } else { Err(format!("{line:?}")) }

@@ -38,16 +38,16 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
         ("SHUTDOWN", "no permissions to run the 'shutdown' command"),
         ("ACL LIST", "no permissions to run the 'acl|list' command"),
     ] {
-        let told = ask(&mut app, line).unwrap_err();
-        assert!(told.contains(expected), "{line}: {told}");
+        let error = ask(&mut app, line).unwrap_err();
+        assert!(error.contains(expected), "{line}: {error}");
     }
     // Queued commands are checked too, and a denied one aborts the transaction.
     ask(&mut app, "MULTI").unwrap();
     ask(&mut app, "SET other 2").unwrap_err();
     assert!(ask(&mut app, "EXEC").unwrap_err().contains("previous errors"));
     assert_eq!(ask(&mut admin, "GET other").unwrap(), redis::Value::BulkString(b"1".into()));
-    let told = client(&cluster, 3, "app:wrong@").err().expect("a refusal").to_string();
-    assert!(told.contains("uthentication") || told.contains("WRONGPASS"), "{told}");
+    let error = client(&cluster, 3, "app:wrong@").err().expect("a refusal").to_string();
+    assert!(error.contains("uthentication") || error.contains("WRONGPASS"), "{error}");
 
     // Commands queued before the permissions changed are checked again.
     ask(&mut app, "MULTI").unwrap();
@@ -67,19 +67,19 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
 
     // From now on, every client must authenticate.
     ask(&mut admin, "CONFIG SET requirepass hunter2").unwrap();
-    let mut stranger = eventually("the other nodes require the password", || {
-        let mut stranger = client(&cluster, 2, "")?;
-        match ask(&mut stranger, "GET other") {
-            Err(told) if told.contains("Authentication required") => Ok(stranger),
+    let mut anonymous = eventually("the other nodes require the password", || {
+        let mut anonymous = client(&cluster, 2, "")?;
+        match ask(&mut anonymous, "GET other") {
+            Err(error) if error.contains("Authentication required") => Ok(anonymous),
             other => Err(redis::RedisError::from((redis::ErrorKind::Client, "wait", format!("{other:?}")))),
         }
     });
-    ask(&mut stranger, "AUTH nobody x").unwrap_err();
-    ask(&mut stranger, "AUTH hunter2").unwrap();
-    ask(&mut stranger, "GET other").unwrap();
-    let log = format!("{:?}", ask(&mut stranger, "ACL LOG").unwrap());
+    ask(&mut anonymous, "AUTH nobody x").unwrap_err();
+    ask(&mut anonymous, "AUTH hunter2").unwrap();
+    ask(&mut anonymous, "GET other").unwrap();
+    let log = format!("{:?}", ask(&mut anonymous, "ACL LOG").unwrap());
     assert!(log.contains("nobody") && !log.contains("hunter2"), "{log}");
-    let list = format!("{:?}", ask(&mut stranger, "ACL LIST").unwrap());
+    let list = format!("{:?}", ask(&mut anonymous, "ACL LIST").unwrap());
     assert!(list.contains("user app on #") && !list.contains("s3cret"), "{list}");
 
     // HTTP requires authentication too, except for health probes.
@@ -88,7 +88,7 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
     assert_eq!((get("/metrics", None), get("/status", Some("default:no"))), (401, 401));
     assert_eq!((get("/metrics", Some("default:hunter2")), get("/status", Some("app:s3cret"))), (200, 401));
 
-    ask(&mut stranger, "ACL DELUSER app").unwrap();
+    ask(&mut anonymous, "ACL DELUSER app").unwrap();
     eventually("the user's connection is closed", || match ask(&mut app, "GET app:1") {
         Err(_) => Ok(()),
         Ok(found) => Err(found),
@@ -102,13 +102,13 @@ fn a_new_cluster_can_require_a_password_from_the_start() {
     std::fs::write(&file, "\u{feff}first line\r\nsecond\r\n").unwrap();
     let flags = ["--storage", "memory", "--password-file", file.to_str().unwrap()];
     let cluster = Cluster::start_without_waiting(3, &flags);
-    let told = eventually("the node listens", || {
+    let error = eventually("the node listens", || {
         let mut client = client(&cluster, 1, "")?;
         ask(&mut client, "SET a 1").map_or_else(Ok::<_, redis::RedisError>, |set| {
             panic!("an unauthenticated write succeeded: {set:?}")
         })
     });
-    assert!(told.contains("Authentication required"), "{told}");
+    assert!(error.contains("Authentication required"), "{error}");
     for node in 1..=3 {
         eventually("every node accepts the password", || {
             let mut client = client(&cluster, node, "default:first%20line@")?;
@@ -118,8 +118,11 @@ fn a_new_cluster_can_require_a_password_from_the_start() {
     std::fs::write(&file, "\r\n").unwrap();
     let output =
         run(&["serve", "--id", "1", "--cluster", "1=127.0.0.1:1", "--password-file", file.to_str().unwrap()]);
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(2) && told.contains("has no password in its first line"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(2) && stderr.contains("has no password in its first line"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -132,8 +135,8 @@ fn a_script_has_its_users_subcommand_permissions() {
     {
         ask(&mut admin, &format!("ACL SETUSER app reset on >word ~* {rules}")).unwrap();
         let mut app = client(&cluster, 1, "app:word@").unwrap();
-        let told = ask(&mut app, "EVAL return(redis.call('xgroup','destroy',KEYS[1],'g')) 1 s");
-        assert_eq!(told.ok(), may.then_some(redis::Value::Int(1)), "{rules}");
+        let reply = ask(&mut app, "EVAL return(redis.call('xgroup','destroy',KEYS[1],'g')) 1 s");
+        assert_eq!(reply.ok(), may.then_some(redis::Value::Int(1)), "{rules}");
     }
 }
 
@@ -158,7 +161,7 @@ fn a_node_without_a_majority_still_requires_the_password_and_suggests_a_remedy()
     eventually("the user is on disk", || ask(&mut admin, "KV.SNAPSHOT SAVE"));
     (2..=3).for_each(|node| cluster.kill(node));
     eventually("the error says what to do", || match ask(&mut admin, "GET a") {
-        Err(told) if told.contains("restore from a backup") => Ok(()),
+        Err(error) if error.contains("restore from a backup") => Ok(()),
         other => Err(other),
     });
     cluster.kill(1);
@@ -169,8 +172,8 @@ fn a_node_without_a_majority_still_requires_the_password_and_suggests_a_remedy()
     assert_eq!([get(None), get(Some("nobody:word"))], [401, 401]);
     let endpoint = format!("redis://default:word@127.0.0.1:{}", cluster.resp[0]);
     eventually("status reports the cluster's health", || {
-        let told = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
-        if told.contains("1 of 3 voters") { Ok(()) } else { Err(told) }
+        let stdout = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
+        if stdout.contains("1 of 3 voters") { Ok(()) } else { Err(stdout) }
     });
 }
 

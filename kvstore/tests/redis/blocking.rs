@@ -21,7 +21,7 @@ fn ask<T: FromRedisValue>(client: &mut Connection, command: &str) -> RedisResult
 }
 
 /// Sends a command from a new client and waits until that client is blocked.
-fn waits(cluster: &Cluster, node: usize, command: &str) -> JoinHandle<RedisResult<Value>> {
+fn start_blocked(cluster: &Cluster, node: usize, command: &str) -> JoinHandle<RedisResult<Value>> {
     let before = blocked(cluster, node);
     let (mut client, command) = (cluster.connect(node), command.to_owned());
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -48,9 +48,9 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
     for node in [1, 2, 3] {
-        let first = waits(&cluster, node, "BLPOP other queue 0");
-        let second = waits(&cluster, node, "BRPOP queue 0");
-        let third = waits(&cluster, node, "BLMOVE queue moved left right 0");
+        let first = start_blocked(&cluster, node, "BLPOP other queue 0");
+        let second = start_blocked(&cluster, node, "BRPOP queue 0");
+        let third = start_blocked(&cluster, node, "BLMOVE queue moved left right 0");
         ask::<()>(&mut client, "RPUSH queue a").unwrap();
         assert_eq!(strings(first.join().unwrap()), ["queue", "a"]);
         // One write can serve several clients.
@@ -63,7 +63,7 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
 
     // A client blocked on several keys gets what earlier clients leave.
     let [first, second, third] =
-        ["BLPOP x 0", "BLPOP x 0", "BLPOP x y 0"].map(|command| waits(&cluster, 2, command));
+        ["BLPOP x 0", "BLPOP x 0", "BLPOP x y 0"].map(|command| start_blocked(&cluster, 2, command));
     redis::pipe().atomic().rpush("x", "1").rpush("y", "2").exec(&mut client).unwrap();
     assert_eq!(strings(first.join().unwrap()), ["x", "1"]);
     assert_eq!(strings(third.join().unwrap()), ["y", "2"]);
@@ -71,14 +71,14 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
     assert_eq!(strings(second.join().unwrap()), ["x", "3"]);
 
     // `RENAME` can also create the list.
-    let waiting = waits(&cluster, 2, "BLMPOP 0 1 queue left count 9");
+    let waiting = start_blocked(&cluster, 2, "BLMPOP 0 1 queue left count 9");
     for command in ["RPUSH {queue}new 1 2", "RENAME {queue}new queue"] {
         ask::<()>(&mut client, command).unwrap();
     }
     let expected = "array([bulk-string('\"queue\"'), array([bulk-string('\"1\"'), bulk-string('\"2\"')])])";
     assert_eq!(format!("{:?}", waiting.join().unwrap().unwrap()), expected);
     // A string under the key does not wake the client.
-    let waiting = waits(&cluster, 2, "BLPOP queue 0");
+    let waiting = start_blocked(&cluster, 2, "BLPOP queue 0");
     // The client counts as blocked before it has checked the key. This read is ordered after that check.
     ask::<i64>(&mut cluster.connect(2), "EXISTS queue").unwrap();
     for command in ["SET queue text", "DEL queue", "RPUSH queue a"] {
@@ -91,36 +91,37 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
 fn clients_can_block_on_sorted_sets_and_streams() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
-    let told = |waiting: JoinHandle<RedisResult<Value>>| match waiting.join().unwrap() {
+    let reply_of = |waiting: JoinHandle<RedisResult<Value>>| match waiting.join().unwrap() {
         Ok(value) => format!("{value:?}").replace("bulk-string", "").replace(['\'', '"', '(', ')'], ""),
         Err(error) => error.to_string(),
     };
 
     let [first, second, third] = ["BZPOPMIN none set 0", "BZPOPMAX set 0", "BZMPOP 0 1 set MIN COUNT 2"]
-        .map(|command| waits(&cluster, 2, command));
+        .map(|command| start_blocked(&cluster, 2, command));
     ask::<()>(&mut client, "ZADD set 1 a 2 b 3 c 4 d").unwrap();
-    assert_eq!(told(first), "array[set, a, 1]");
-    assert_eq!(told(second), "array[set, d, 4]");
-    assert_eq!(told(third), "array[set, array[array[b, 2], array[c, 3]]]");
+    assert_eq!(reply_of(first), "array[set, a, 1]");
+    assert_eq!(reply_of(second), "array[set, d, 4]");
+    assert_eq!(reply_of(third), "array[set, array[array[b, 2], array[c, 3]]]");
 
     // Every `XREAD` client gets the entries added after it blocked. In a consumer group, only one client gets
     // each entry.
     ask::<()>(&mut client, "XADD stream 1-1 f old").unwrap();
     ask::<()>(&mut client, "XGROUP CREATE stream group $").unwrap();
-    let readers = [1, 2, 3].map(|node| waits(&cluster, node, "XREAD BLOCK 0 STREAMS none stream 0 $"));
+    let readers =
+        [1, 2, 3].map(|node| start_blocked(&cluster, node, "XREAD BLOCK 0 STREAMS none stream 0 $"));
     let [first, second] = ["one", "other"].map(|name| {
-        waits(&cluster, 2, &format!("XREADGROUP GROUP group {name} COUNT 1 BLOCK 0 STREAMS stream >"))
+        start_blocked(&cluster, 2, &format!("XREADGROUP GROUP group {name} COUNT 1 BLOCK 0 STREAMS stream >"))
     });
     ask::<()>(&mut client, "XADD stream 2-1 f new").unwrap();
     let entry =
         |id: &str, value: &str| format!("array[array[stream, array[array[{id}, array[f, {value}]]]]]");
-    readers.into_iter().for_each(|reader| assert_eq!(told(reader), entry("2-1", "new")));
-    assert_eq!(told(first), entry("2-1", "new"));
+    readers.into_iter().for_each(|reader| assert_eq!(reply_of(reader), entry("2-1", "new")));
+    assert_eq!(reply_of(first), entry("2-1", "new"));
     ask::<()>(&mut client, "XADD stream 3-1 f newer").unwrap();
-    assert_eq!(told(second), entry("3-1", "newer"));
-    let waiting = waits(&cluster, 3, "XREADGROUP GROUP group one BLOCK 0 STREAMS stream >");
+    assert_eq!(reply_of(second), entry("3-1", "newer"));
+    let waiting = start_blocked(&cluster, 3, "XREADGROUP GROUP group one BLOCK 0 STREAMS stream >");
     ask::<()>(&mut client, "DEL stream").unwrap();
-    let error = told(waiting);
+    let error = reply_of(waiting);
     assert!(error.contains("NOGROUP") || error.contains("No such key"), "{error}");
 }
 
@@ -180,7 +181,7 @@ fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
     ask::<()>(&mut other, "RPUSH q c").unwrap();
     check("PING", "*2 $1 q $1 c :2 +PONG");
 
-    let earlier = waits(&cluster, 1, "BLPOP q 0");
+    let earlier = start_blocked(&cluster, 1, "BLPOP q 0");
     check("RPUSH q d; BLPOP q 0; INCR k", ":1");
     assert_eq!(strings(earlier.join().unwrap()), ["q", "d"]);
     ask::<()>(&mut other, "RPUSH q e").unwrap();
@@ -233,14 +234,14 @@ fn a_blocked_command_ends_on_timeout_or_client_unblock() {
 
     let mut other = cluster.connect(1);
     for (how, is_error) in [("TIMEOUT", false), ("ERROR", true)] {
-        let waiting = waits(&cluster, 1, "BLPOP a 0");
+        let waiting = start_blocked(&cluster, 1, "BLPOP a 0");
         let list: String = ask(&mut other, "CLIENT LIST").unwrap();
         let line =
             list.lines().find(|line| line.contains(" flags=b ") && line.contains(" cmd=blpop ")).unwrap();
         let id = line.split(' ').next().unwrap().strip_prefix("id=").unwrap();
         assert_eq!(ask::<i64>(&mut other, &format!("CLIENT UNBLOCK {id} {how}")).unwrap(), 1);
-        let told = waiting.join().unwrap();
-        assert_eq!(told.is_err(), is_error, "{told:?}");
+        let reply = waiting.join().unwrap();
+        assert_eq!(reply.is_err(), is_error, "{reply:?}");
         assert_eq!(ask::<i64>(&mut other, &format!("CLIENT UNBLOCK {id}")).unwrap(), 0);
     }
     assert_eq!(blocked(&cluster, 1), 0);
@@ -277,7 +278,7 @@ fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
 
     // A removed node releases its blocked clients, without a redirect.
     let waiting = ["BLPOP nothing 0", "BLPOP nothing 0", "XREAD BLOCK 0 STREAMS nothing $"]
-        .map(|command| waits(&cluster, 2, command));
+        .map(|command| start_blocked(&cluster, 2, command));
     ask::<()>(&mut client, "KV.MEMBER REMOVE 2").unwrap();
     for answer in waiting {
         let error = answer.join().unwrap().unwrap_err();
@@ -285,7 +286,7 @@ fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
     }
 
     // Shutdown does not wait for blocked clients.
-    let waiting = waits(&cluster, 3, "BLPOP nothing 0");
+    let waiting = start_blocked(&cluster, 3, "BLPOP nothing 0");
     assert!(cluster.terminate(3).success());
     assert!(waiting.join().unwrap().is_err());
 }
@@ -302,8 +303,8 @@ fn blocking_on_a_partitioned_node_returns_an_error() {
         cluster.kill(node);
     }
     for command in ["BLPOP queue 0", "BLPOP queue 0.01"] {
-        let told = ask::<Value>(&mut client, command).unwrap_err().to_string();
-        assert!(told.contains("UNAVAILABLE") || told.contains("leader"), "{command}: {told}");
+        let error = ask::<Value>(&mut client, command).unwrap_err().to_string();
+        assert!(error.contains("UNAVAILABLE") || error.contains("leader"), "{command}: {error}");
     }
 }
 
@@ -312,7 +313,8 @@ fn a_client_stays_blocked_across_a_leader_failure() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|node| *node != leader).collect();
-    let waiting = others.iter().map(|node| waits(&cluster, *node, "BLPOP queue 0")).collect::<Vec<_>>();
+    let waiting =
+        others.iter().map(|node| start_blocked(&cluster, *node, "BLPOP queue 0")).collect::<Vec<_>>();
     cluster.kill(leader);
     let mut client = cluster.connect(others[0]);
     eventually("pushing", || ask::<()>(&mut client, "RPUSH queue a b"));

@@ -17,8 +17,8 @@ fn machine() -> Machine {
 /// Applies a command with the timestamp `time`, or without a timestamp if `time` is 0.
 fn at(machine: &mut Machine, time: u64, operation: Operation, args: &[&str]) -> String {
     let mut payload = BytesMut::new();
-    let facts = Header { time: Some(time).filter(|time| *time > 0), ..Header::default() };
-    codec::encode_with(facts, &mut payload, operation.code, args.iter().map(|arg| arg.as_bytes()));
+    let header = Header { time: Some(time).filter(|time| *time > 0), ..Header::default() };
+    codec::encode_with(header, &mut payload, operation.code, args.iter().map(|arg| arg.as_bytes()));
     let slot = machine.applied().next();
     let command =
         ApplyCommand { slot, ballot: Ballot::ZERO, id: ProposalId::default(), payload: payload.freeze() };
@@ -100,7 +100,7 @@ fn field_expiry_spans_several_ticks_and_precedes_keys_that_expire_later() {
     let mut machine = machine();
     for (at, count) in [(1_050, 300), (1_200, 300)] {
         for key in 0..count {
-            at_once(
+            apply_ok(
                 &mut machine,
                 op::SET,
                 &[format!("{at}-{key}"), "x".into(), "PXAT".into(), at.to_string()],
@@ -109,10 +109,10 @@ fn field_expiry_spans_several_ticks_and_precedes_keys_that_expire_later() {
     }
     let fields: Vec<String> = (0..1_500).map(|field| format!("field{field}")).collect();
     let values = fields.iter().flat_map(|field| [field.clone(), "x".into()]);
-    at_once(&mut machine, op::HSET, &["h".into()].into_iter().chain(values).collect::<Vec<_>>());
-    at_once(&mut machine, op::HSET, &["h", "stays", "x"].map(str::to_owned));
+    apply_ok(&mut machine, op::HSET, &["h".into()].into_iter().chain(values).collect::<Vec<_>>());
+    apply_ok(&mut machine, op::HSET, &["h", "stays", "x"].map(str::to_owned));
     let expiry = ["h", "1100", "FIELDS", "1500"].map(str::to_owned).into_iter().chain(fields);
-    at_once(&mut machine, op::HPEXPIREAT, &expiry.collect::<Vec<_>>());
+    apply_ok(&mut machine, op::HPEXPIREAT, &expiry.collect::<Vec<_>>());
     let mut other = restored(&machine);
     for (removed, keys) in [(1_000, 301), (1_000, 101), (100, 1), (0, 1)] {
         assert_eq!(at(&mut machine, 2_000, op::TICK, &[]), format!(":{removed}\r\n"));
@@ -125,7 +125,7 @@ fn field_expiry_spans_several_ticks_and_precedes_keys_that_expire_later() {
 }
 
 /// Applies a command at time 1000 and asserts that it succeeds.
-fn at_once(machine: &mut Machine, operation: Operation, args: &[String]) {
+fn apply_ok(machine: &mut Machine, operation: Operation, args: &[String]) {
     let reply = at(machine, 1_000, operation, &args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(!reply.starts_with('-'), "{reply}");
 }

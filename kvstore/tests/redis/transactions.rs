@@ -17,7 +17,7 @@ fn ask(client: &mut Connection, command: &str) -> Value {
     asked.query(client).unwrap_or_else(|error| Value::SimpleString(format!("error: {error}")))
 }
 
-fn told(client: &mut Connection, command: &str) -> String {
+fn ask_text(client: &mut Connection, command: &str) -> String {
     format!("{:?}", ask(client, command))
 }
 
@@ -44,13 +44,13 @@ fn a_transaction_is_atomic() {
     for command in ["MULTI", "INCR n"] {
         ask(&mut client, command);
     }
-    assert!(told(&mut client, "NOSUCH").contains("unknown command"));
-    assert!(told(&mut client, "EXEC").to_uppercase().contains("EXECABORT"));
+    assert!(ask_text(&mut client, "NOSUCH").contains("unknown command"));
+    assert!(ask_text(&mut client, "EXEC").to_uppercase().contains("EXECABORT"));
     assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"1".into()));
     for command in ["SET text abc", "MULTI", "INCR text", "INCR n"] {
         ask(&mut client, command);
     }
-    let outcome = told(&mut client, "EXEC");
+    let outcome = ask_text(&mut client, "EXEC");
     assert!(outcome.contains("not an integer") || outcome.contains("ServerError"), "{outcome}");
     assert_eq!(ask(&mut other, "GET n"), Value::BulkString(b"2".into()));
 
@@ -73,7 +73,7 @@ fn a_transaction_is_atomic() {
 
     // `EXEC` without `MULTI` does not unwatch keys.
     ask(&mut client, "WATCH n");
-    assert!(told(&mut client, "EXEC").contains("EXEC without MULTI"));
+    assert!(ask_text(&mut client, "EXEC").contains("EXEC without MULTI"));
     ask(&mut other, "SET n 1");
     for command in ["MULTI", "SET n 2"] {
         ask(&mut client, command);
@@ -123,7 +123,7 @@ fn a_connection_uses_its_selected_database() {
     let url = format!("redis://127.0.0.1:{}/7", cluster.resp[0]);
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
-    assert!(told(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
+    assert!(ask_text(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
 }
 
 #[test]

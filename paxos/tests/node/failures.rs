@@ -261,7 +261,7 @@ async fn with_unnoticed_damage(mut config: Config) -> (Cluster, u64) {
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(cluster.group(victim).status().await.replica.resting);
     for slot in [4, 5, 17] {
-        cluster.disks[&victim].rot(GROUP, Slot(slot));
+        cluster.disks[&victim].corrupt_silently(GROUP, Slot(slot));
     }
     (cluster, victim)
 }
@@ -271,7 +271,7 @@ async fn the_scrubber_finds_and_repairs_damage_in_unread_entries() {
     let config = Config { scrub_interval: Duration::from_mins(1), ..config() };
     let (cluster, victim) = with_unnoticed_damage(config).await;
     tokio::time::sleep(Duration::from_mins(2)).await;
-    assert!(!cluster.disks[&victim].is_rotten(), "the disk is repaired");
+    assert!(!cluster.disks[&victim].has_silent_corruption(), "the disk is repaired");
     let status = cluster.group(victim).status().await;
     assert_eq!((status.replica.damaged, status.replica.repaired), (0, 3));
     let metrics = cluster.nodes[&victim].metrics();
@@ -286,7 +286,7 @@ async fn without_the_scrubber_damage_in_unread_entries_remains() {
     let config = Config { scrub_bytes_per_second: 0, scrub_interval: Duration::from_mins(1), ..config() };
     let (cluster, victim) = with_unnoticed_damage(config).await;
     tokio::time::sleep(Duration::from_mins(5)).await;
-    assert!(cluster.disks[&victim].is_rotten());
+    assert!(cluster.disks[&victim].has_silent_corruption());
 }
 
 #[tokio::test(start_paused = true)]

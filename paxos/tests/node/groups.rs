@@ -215,7 +215,7 @@ async fn a_damaged_read_for_a_peer_halts_nothing_and_the_peer_asks_another_node(
         let command = text(&index.to_string());
         cluster.group(leader).propose(command).await.unwrap();
     }
-    cluster.disks[&leader].rot(GROUP, Slot(3));
+    cluster.disks[&leader].corrupt_silently(GROUP, Slot(3));
     cluster.network.reconnect(behind);
     while cluster.group(behind).status().await.applied < cluster.group(leader).status().await.applied {
         sleep(Duration::from_millis(100)).await;
@@ -234,7 +234,7 @@ async fn damage_found_while_applying_is_repaired_before_applying_continues() {
     }
     sleep(Duration::from_secs(1)).await;
     cluster.crash(2).await;
-    cluster.disks[&2].rot(GROUP, Slot(3));
+    cluster.disks[&2].corrupt_silently(GROUP, Slot(3));
     cluster.start_node(2).await;
     let node = &cluster.nodes[&2];
     node.add_group(OTHER, members(1..=3), List::default()).await.unwrap();

@@ -91,7 +91,7 @@ impl Process {
         }
     }
 
-    fn ends_well(&mut self) {
+    fn assert_exits_successfully(&mut self) {
         let began = Instant::now();
         while began.elapsed() < TIMEOUT {
             if let Some(status) = self.child.try_wait().unwrap() {
@@ -130,10 +130,10 @@ fn three_processes_survive_a_crash_add_a_fourth_and_remove_one() {
     assert!(four.retry("GET", "/locks/printer").contains("ann"));
 
     two.retry("DELETE", "/members/1");
-    one.ends_well();
+    one.assert_exits_successfully();
     let asked = Command::new("kill").args(["-TERM", &two.child.id().to_string()]).status().unwrap();
     assert!(asked.success());
-    two.ends_well();
+    two.assert_exits_successfully();
     assert_eq!(three.retry("DELETE", "/locks/printer?owner=ann"), "null");
     assert_eq!(four.retry("GET", "/locks/printer"), "null");
 

@@ -25,8 +25,8 @@ use tokio::{task::JoinHandle, time::sleep};
 
 use self::history::{Key, Outcome, Step, Transaction};
 use crate::{
-    clients::{Told, told},
-    run::PATIENCE,
+    clients::{Response, classify},
+    run::TIMEOUT,
 };
 
 const CLIENTS: u64 = 8;
@@ -83,7 +83,7 @@ impl ListAppend {
     }
 
     /// Stops the clients, reads every list, and checks the history.
-    pub(crate) async fn judge(self) -> Result<String, String> {
+    pub(crate) async fn check(self) -> Result<String, String> {
         self.stop.store(true, Relaxed);
         let mut history = Vec::new();
         for worker in self.workers {
@@ -107,7 +107,7 @@ impl ListAppend {
 
 /// Retries a transaction of `reads` until some node commits it.
 async fn read_all(nodes: &[String], reads: Vec<Step>) -> Result<Transaction, String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for node in nodes.iter().cycle().take_while(|_| Instant::now() < deadline) {
         if let Ok(mut client) = Client::connect(node, REPLY_TIMEOUT).await {
             let read = execute(&mut client, Form::Exec, reads.clone(), Duration::ZERO).await;
@@ -185,11 +185,11 @@ async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: D
         client.exchange(&encode(&tail), head.len() + tail.len(), |reply| last = reply).await?;
         Ok::<_, ClientError>(last)
     };
-    let outcome = match told(exchange.await) {
+    let outcome = match classify(exchange.await) {
         _ if form == Form::Discard => Outcome::Aborted,
-        Told::Unknown => Outcome::Unknown,
-        Told::Refused | Told::Answer(Value::Error(_)) => Outcome::Aborted,
-        Told::Answer(reply) => {
+        Response::Unknown => Outcome::Unknown,
+        Response::Refused | Response::Reply(Value::Error(_)) => Outcome::Aborted,
+        Response::Reply(reply) => {
             record_reads(&mut steps, &reply).unwrap_or_else(|| panic!("{steps:?} was answered {reply:?}"));
             Outcome::Committed(Instant::now())
         }
@@ -206,10 +206,10 @@ async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transact
     let _ = client.exchange(&encode(&all), all.len(), |reply| replies.push(reply)).await;
     let mut replies = replies.into_iter().skip(head.len());
     let record = |mut step: Step| {
-        let outcome = match replies.next().map(|reply| told(Ok(reply))) {
-            None | Some(Told::Unknown) => Outcome::Unknown,
-            Some(Told::Refused | Told::Answer(Value::Error(_))) => Outcome::Aborted,
-            Some(Told::Answer(reply)) => {
+        let outcome = match replies.next().map(|reply| classify(Ok(reply))) {
+            None | Some(Response::Unknown) => Outcome::Unknown,
+            Some(Response::Refused | Response::Reply(Value::Error(_))) => Outcome::Aborted,
+            Some(Response::Reply(reply)) => {
                 record_reads(std::slice::from_mut(&mut step), &Value::Array(vec![reply]))
                     .expect("a list or a length");
                 Outcome::Committed(Instant::now())
@@ -234,7 +234,8 @@ async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transact
     commands
 }
 
-/// The commands that set the context, and those that depend on it.
+/// The two parts of a transaction: the commands that set connection state (`SELECT`, `MULTI`), and the
+/// commands that depend on that state.
 fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let select = steps.first().filter(|step| database_of(step.key()) == 1).map(|_| words("SELECT 1"));

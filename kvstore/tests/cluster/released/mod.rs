@@ -118,7 +118,7 @@ async fn open(data: &Path, backend: Backend) -> (Contents, String) {
     (found, format!("{:016x}", status.digest.expect("a digest")))
 }
 
-fn opens_whole(backend: Backend, digest: &str) {
+fn assert_opens_intact(backend: Backend, digest: &str) {
     let (found, found_digest) = opened(&format!("bf358fe-{backend}.tar.xz"), backend);
     let expected = expected();
     for (key, contents) in &expected {
@@ -131,19 +131,19 @@ fn opens_whole(backend: Backend, digest: &str) {
 #[cfg(feature = "wal")]
 #[test]
 fn wal_data_of_the_first_release_opens_intact() {
-    opens_whole(Backend::Wal, "870fc2496883793d");
+    assert_opens_intact(Backend::Wal, "870fc2496883793d");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
 fn leveldb_data_of_the_first_release_opens_intact() {
-    opens_whole(Backend::LevelDb, "9f2f060ccbcd87ad");
+    assert_opens_intact(Backend::LevelDb, "9f2f060ccbcd87ad");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
 fn sqlite_data_of_the_first_release_opens_intact() {
-    opens_whole(Backend::Sqlite, "60904904cdad693e");
+    assert_opens_intact(Backend::Sqlite, "60904904cdad693e");
 }
 
 /// The archive has no snapshot. Its log contains every operation of cluster version 1, including some that

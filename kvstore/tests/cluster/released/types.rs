@@ -20,9 +20,9 @@ use crate::everything::{after, ask, before, text, values, words};
 const RELEASE: &str = "f5dd332";
 
 /// Dumps the state that only a data directory preserves: a cached script, revisions, and the digest.
-fn rest(client: &mut Connection) -> String {
-    let mut told = String::new();
-    for question in [
+fn local_state(client: &mut Connection) -> String {
+    let mut dump = String::new();
+    for query in [
         "EVALSHA_RO 1fa00e76656cc152ad327c13fe365858fd7be306 0",
         "SELECT 0",
         "KV.REV text",
@@ -30,12 +30,12 @@ fn rest(client: &mut Connection) -> String {
         // A backup does not preserve a consumer's seen time.
         "XINFO STREAM stream FULL COUNT 0",
     ] {
-        writeln!(told, "{question}: {}", text(&ask(client, &words(question))))
+        writeln!(dump, "{query}: {}", text(&ask(client, &words(query))))
             .expect("writing to a string cannot fail");
     }
     let status: String = redis::cmd("KV.STATUS").query(client).expect("a status");
     let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
-    told + &format!("digest {}\n", status["groups"][0]["digest"])
+    dump + &format!("digest {}\n", status["groups"][0]["digest"])
 }
 
 /// A single-node cluster, killed on drop. It always advertises the same addresses, because the digest covers
@@ -101,54 +101,54 @@ fn tar(words: &[&str], directory: &Path, archive: &Path, names: &[&str]) {
 fn unpacked(of: &str) -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().expect("a directory");
     tar(&["-xJf"], directory.path(), &archive(of), &[]);
-    let told = fs::read_to_string(directory.path().join("told")).expect("the archive has a dump");
-    (directory, told)
+    let dump = fs::read_to_string(directory.path().join("told")).expect("the archive has a dump");
+    (directory, dump)
 }
 
-fn assert_told(found: &str, expected: &str) {
+fn assert_same_dump(found: &str, expected: &str) {
     for (found, expected) in found.lines().zip(expected.lines()) {
         assert_eq!(found, expected);
     }
     assert_eq!(found.lines().count(), expected.lines().count());
 }
 
-fn opens_whole(storage: &str) {
-    let (directory, told) = unpacked(storage);
+fn assert_opens_intact(storage: &str) {
+    let (directory, expected) = unpacked(storage);
     for _ in 0..2 {
         let node = Node::start(Path::new(program()), storage, &directory.path().join("data"), &[]);
         let mut client = node.client();
-        assert_told(&(values(&mut client) + &rest(&mut client)), &told);
+        assert_same_dump(&(values(&mut client) + &local_state(&mut client)), &expected);
     }
 }
 
 #[cfg(feature = "wal")]
 #[test]
 fn wal_data_with_all_types_opens_intact() {
-    opens_whole("wal");
+    assert_opens_intact("wal");
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
 fn leveldb_data_with_all_types_opens_intact() {
-    opens_whole("leveldb");
+    assert_opens_intact("leveldb");
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
 fn sqlite_data_with_all_types_opens_intact() {
-    opens_whole("sqlite");
+    assert_opens_intact("sqlite");
 }
 
 #[cfg(feature = "wal")]
 #[test]
 fn a_backup_with_all_types_is_restored_intact() {
-    let (directory, told) = unpacked("backup");
+    let (directory, expected) = unpacked("backup");
     let backup = directory.path().join("backup").display().to_string();
     let verified = kvstore_testkit::run(&["backup", "verify", &backup]);
     assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
     let data = directory.path().join("data");
     let node = Node::start(Path::new(program()), "wal", &data, &["--restore", &backup]);
-    assert_told(&values(&mut node.client()), &told);
+    assert_same_dump(&values(&mut node.client()), &expected);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn write_archives() {
         ask(&mut client, &words("KV.SNAPSHOT SAVE"));
         after().iter().for_each(|command| _ = ask(&mut client, command));
         let values = values(&mut client);
-        fs::write(directory.join("told"), values.clone() + &rest(&mut client)).expect("a file");
+        fs::write(directory.join("told"), values.clone() + &local_state(&mut client)).expect("a file");
         if storage == "wal" {
             let endpoint = format!("127.0.0.1:{}", node.port);
             let save = ["backup", "save", "--endpoints", &endpoint];

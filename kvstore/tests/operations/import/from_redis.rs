@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, free_ports, has_tool};
 
-use super::{Contents, cluster, contents, contents_of, flush, kvstore, told};
+use super::{Contents, cluster, contents, contents_of, flush, kvstore, output_text};
 
 /// A `redis-server` on a TCP port. Dropping it kills the process.
 struct Redis {
@@ -101,7 +101,7 @@ const CHANGES: &str = "INCR counter; INCRBYFLOAT counter 0.5; APPEND string w; R
 fn check(cluster: &Cluster, source: impl AsRef<Path>, code: i32, message: &str, expected: &Contents) {
     flush(cluster);
     let output = kvstore(cluster, &["import", &source.as_ref().to_string_lossy()]);
-    let text = told(&output);
+    let text = output_text(&output);
     assert!(output.status.code() == Some(code) && text.contains(message), "{}: {text}", output.status);
     assert_eq!(&contents(cluster), expected, "{text}");
 }
@@ -132,7 +132,11 @@ fn a_dry_run_counts_keys_without_writing_them() {
     let (cluster, redis) = (cluster(), Redis::start(""));
     redis.run(EVERY_TYPE);
     let output = kvstore(&cluster, &["import", "--dry-run", &redis.url()]);
-    assert!(output.status.success() && told(&output).contains("would import 9 keys"), "{}", told(&output));
+    assert!(
+        output.status.success() && output_text(&output).contains("would import 9 keys"),
+        "{}",
+        output_text(&output)
+    );
     assert_eq!(contents(&cluster), Contents::new());
 }
 

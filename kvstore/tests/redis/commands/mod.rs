@@ -59,21 +59,21 @@ fn any_node_serves_any_client() {
         }
     }
     let mut clients: Vec<Connection> = (1..=3).map(|node| cluster.connect(node)).collect();
-    for turn in 1..=30 {
-        let count: i64 = cmd("INCR").arg("n").query(&mut clients[turn % 3]).unwrap();
-        assert_eq!(count, turn as i64);
+    for round in 1..=30 {
+        let count: i64 = cmd("INCR").arg("n").query(&mut clients[round % 3]).unwrap();
+        assert_eq!(count, round as i64);
     }
 
-    a_pipeline_is_done_in_order(&mut clients[1]);
-    errors_are_those_of_redis(&mut clients[2]);
-    versions_2_and_3_are_spoken(&cluster);
-    broken_clients_disturb_nobody(&cluster, &mut clients[0]);
-    http_tells_of_the_node(&cluster);
-    a_node_answers_as_one_of_several(&cluster);
-    settings_and_pauses_are_those_of_a_node(&cluster);
+    a_pipeline_executes_in_order(&mut clients[1]);
+    errors_match_redis(&mut clients[2]);
+    resp2_and_resp3_work(&cluster);
+    broken_clients_do_not_affect_others(&cluster, &mut clients[0]);
+    http_reports_node_status(&cluster);
+    sentinel_and_wait_report_the_replicas(&cluster);
+    settings_and_pauses_are_per_node(&cluster);
 }
 
-fn a_node_answers_as_one_of_several(cluster: &Cluster) {
+fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
     let master: (String, u16) =
         cmd("SENTINEL").arg(&["get-master-addr-by-name", "mymaster"]).query(&mut cluster.connect(3)).unwrap();
     let leader = cluster.resp.iter().position(|port| *port == master.1).unwrap() + 1;
@@ -89,7 +89,7 @@ fn a_node_answers_as_one_of_several(cluster: &Cluster) {
     assert_eq!((disk, replicas), (1, 2));
     let others: Vec<BTreeMap<String, String>> =
         cmd("SENTINEL").arg("REPLICAS").arg("mymaster").query(&mut client).unwrap();
-    let ports: BTreeSet<_> = others.iter().map(|facts| facts["port"].parse().unwrap()).collect();
+    let ports: BTreeSet<_> = others.iter().map(|fields| fields["port"].parse().unwrap()).collect();
     assert_eq!(ports.len(), 2);
     assert!(ports.iter().all(|port| *port != master.1 && cluster.resp.contains(port)), "{others:?}");
     let quorum: String = cmd("SENTINEL").arg("ckquorum").arg("mymaster").query(&mut client).unwrap();
@@ -99,15 +99,15 @@ fn a_node_answers_as_one_of_several(cluster: &Cluster) {
     assert_eq!(unknown, None);
 }
 
-fn settings_and_pauses_are_those_of_a_node(cluster: &Cluster) {
+fn settings_and_pauses_are_per_node(cluster: &Cluster) {
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(1));
     let set = |client: &mut Connection, name: &str, value: &str| {
         cmd("CONFIG").arg("SET").arg(name).arg(value).query::<()>(client).map_err(|error| error.to_string())
     };
     let before: (String, String) = cmd("CONFIG").arg("GET").arg("maxclients").query(&mut client).unwrap();
     set(&mut client, "maxclients", "2").unwrap();
-    let told = raw(cluster.resp[0], b"", "");
-    assert_eq!(told, "-ERR max number of clients reached\r\n");
+    let reply = raw(cluster.resp[0], b"", "");
+    assert_eq!(reply, "-ERR max number of clients reached\r\n");
     set(&mut client, "maxclients", &before.1).unwrap();
     set(&mut client, "maxmemory", "5mb").unwrap();
     let (_, bytes): (String, u64) = cmd("CONFIG").arg("GET").arg("maxmemory").query(&mut other).unwrap();
@@ -144,7 +144,7 @@ fn settings_and_pauses_are_those_of_a_node(cluster: &Cluster) {
     assert_eq!(written.join().unwrap(), 1);
 }
 
-fn a_pipeline_is_done_in_order(client: &mut Connection) {
+fn a_pipeline_executes_in_order(client: &mut Connection) {
     let (before, set, between, count, after, missing): (Option<i64>, String, i64, i64, i64, Option<i64>) =
         pipe()
             .cmd("GET")
@@ -178,7 +178,7 @@ fn a_pipeline_is_done_in_order(client: &mut Connection) {
     assert_eq!(all, 0);
 }
 
-fn errors_are_those_of_redis(client: &mut Connection) {
+fn errors_match_redis(client: &mut Connection) {
     let _: () = cmd("SET").arg("text").arg("abc").query(client).unwrap();
     for (args, expected) in [
         (&["nosuch", "a", "b"][..], "unknown command 'nosuch', with args beginning with: 'a' 'b' "),
@@ -204,7 +204,7 @@ fn errors_are_those_of_redis(client: &mut Connection) {
     }
 }
 
-fn versions_2_and_3_are_spoken(cluster: &Cluster) {
+fn resp2_and_resp3_work(cluster: &Cluster) {
     let asked = b"GET none\r\nHELLO 3\r\nGET none\r\nCONFIG GET save\r\nHELLO 2\r\nGET none\r\nQUIT\r\n";
     let text = raw(cluster.resp[0], asked, "");
     assert!(text.starts_with("$-1\r\n%7\r\n$6\r\nserver\r\n"), "{text}");
@@ -212,7 +212,7 @@ fn versions_2_and_3_are_spoken(cluster: &Cluster) {
     assert!(text.ends_with("$-1\r\n+OK\r\n"), "{text}");
 }
 
-fn broken_clients_disturb_nobody(cluster: &Cluster, other: &mut Connection) {
+fn broken_clients_do_not_affect_others(cluster: &Cluster, other: &mut Connection) {
     let port = cluster.resp[0];
     assert_eq!(
         raw(port, b"PING\r\n*1\r\n:1\r\n", ""),
@@ -237,7 +237,7 @@ fn broken_clients_disturb_nobody(cluster: &Cluster, other: &mut Connection) {
     assert_eq!(cmd("PING").query::<String>(other).unwrap(), "PONG");
 }
 
-fn http_tells_of_the_node(cluster: &Cluster) {
+fn http_reports_node_status(cluster: &Cluster) {
     let get = |path: &str| http::get(cluster.http[1], path).expect("HTTP is served");
     assert_eq!(get("/livez").status, 200);
     let ready = get("/readyz?verbose");
@@ -298,26 +298,26 @@ fn http_tells_of_the_node(cluster: &Cluster) {
 fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let endpoints = format!("127.0.0.1:1,127.0.0.1:{}", cluster.resp[2]);
-    let verb = |args: &[&str]| {
+    let run_cli = |args: &[&str]| {
         let output = kvstore_testkit::run(&[args, &["--endpoints", &endpoints, "--timeout", "5s"]].concat());
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         (output.status.code().unwrap(), text)
     };
-    let told = |code: i32, text: &str| (code, text.to_owned());
-    assert_eq!(verb(&["get", "a"]), told(3, "(not found)"));
-    assert_eq!(verb(&["put", "a", "1"]), told(0, "OK"));
-    assert_eq!(verb(&["get", "a", "-o", "json"]), told(0, r#"{"key":"a","value":"1"}"#));
-    assert_eq!(verb(&["incr", "a"]), told(0, "2"));
-    assert_eq!(verb(&["incr", "a", "-5"]), told(0, "-3"));
-    assert_eq!(verb(&["cas", "a", "-3", "x"]), told(0, "swapped"));
-    assert_eq!(verb(&["cas", "a", "-3", "y"]).0, 3);
-    assert_eq!(verb(&["incr", "a"]).0, 1);
-    assert_eq!(verb(&["del", "a", "b"]), told(0, "1"));
-    assert_eq!(verb(&["del", "a"]), told(3, "0"));
-    let (code, json) = verb(&["status", "-o", "json"]);
+    let exits_with = |code: i32, text: &str| (code, text.to_owned());
+    assert_eq!(run_cli(&["get", "a"]), exits_with(3, "(not found)"));
+    assert_eq!(run_cli(&["put", "a", "1"]), exits_with(0, "OK"));
+    assert_eq!(run_cli(&["get", "a", "-o", "json"]), exits_with(0, r#"{"key":"a","value":"1"}"#));
+    assert_eq!(run_cli(&["incr", "a"]), exits_with(0, "2"));
+    assert_eq!(run_cli(&["incr", "a", "-5"]), exits_with(0, "-3"));
+    assert_eq!(run_cli(&["cas", "a", "-3", "x"]), exits_with(0, "swapped"));
+    assert_eq!(run_cli(&["cas", "a", "-3", "y"]).0, 3);
+    assert_eq!(run_cli(&["incr", "a"]).0, 1);
+    assert_eq!(run_cli(&["del", "a", "b"]), exits_with(0, "1"));
+    assert_eq!(run_cli(&["del", "a"]), exits_with(3, "0"));
+    let (code, json) = run_cli(&["status", "-o", "json"]);
     let nodes: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((code, &nodes[1]["status"]["node_id"]), (0, &3.into()));
-    let (code, json) = verb(&[
+    let (code, json) = run_cli(&[
         "bench",
         "--duration",
         "200ms",
@@ -333,8 +333,8 @@ fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     let summary: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(code, 0);
     assert!(summary["commands"].as_u64().unwrap() > 0, "{summary}");
-    assert_eq!(verb(&["get"]).0, 2);
-    assert_eq!(verb(&["frobnicate"]).0, 2);
+    assert_eq!(run_cli(&["get"]).0, 2);
+    assert_eq!(run_cli(&["frobnicate"]).0, 2);
 
     // With an endpoint that accepts connections but never replies, a read fails over to the next endpoint,
     // and a write reports an unknown outcome.
@@ -349,11 +349,11 @@ fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
 
     cluster.kill(1);
     cluster.kill(2);
-    let (code, _) = verb(&["put", "a", "1"]);
+    let (code, _) = run_cli(&["put", "a", "1"]);
     assert!(code == 4 || code == 1, "without a quorum nothing is acknowledged: {code}");
-    assert_eq!(verb(&["get", "a"]).0, 4);
+    assert_eq!(run_cli(&["get", "a"]).0, 4);
     assert!(cluster.terminate(3).success(), "{}", cluster.log(3));
-    assert_eq!(verb(&["get", "a"]).0, 1);
+    assert_eq!(run_cli(&["get", "a"]).0, 1);
 }
 
 #[test]

@@ -95,8 +95,8 @@ fn cluster_clients_find_the_leader_of_each_slot() {
             .map(|number| format!("key{number}"))
             .find(|key| (first..=last).contains(&kvstore::engine::hash_slot(key.as_bytes())))
             .unwrap();
-        let asked = format!("SET {key} 1\r\nQUIT\r\n");
-        assert_eq!(raw(port, asked.as_bytes(), ""), "+OK\r\n+OK\r\n", "{key} at {port}");
+        let request = format!("SET {key} 1\r\nQUIT\r\n");
+        assert_eq!(raw(port, request.as_bytes(), ""), "+OK\r\n+OK\r\n", "{key} at {port}");
     }
     assert_eq!(next, 16_384);
 
@@ -105,8 +105,8 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     assert_eq!(nodes.lines().count(), 3, "{nodes}");
     let own = format!("{id} 127.0.0.1:{}@0 myself,master - 0 0 0 connected ", cluster.resp[0]);
     assert!(nodes.lines().any(|line| line.starts_with(&own)), "{nodes}");
-    let told = nodes.lines().flat_map(|line| line.split(' ').skip(8));
-    let ranges = told.map(|range| range.split_once('-').expect("more than one slot"));
+    let columns = nodes.lines().flat_map(|line| line.split(' ').skip(8));
+    let ranges = columns.map(|range| range.split_once('-').expect("more than one slot"));
     let slot = |text: &str| text.parse::<u32>().unwrap();
     let led: u32 = ranges.map(|(first, last)| slot(last) + 1 - slot(first)).sum();
     assert_eq!(led, 16_384, "{nodes}");
@@ -115,8 +115,8 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     let keys: Vec<String> = (0..100).map(|number| format!("key{number}")).collect();
     for key in &keys {
         let port = cluster.resp[0];
-        let told = raw(port, format!("SET {key} 1\r\nQUIT\r\n").as_bytes(), "");
-        if let Some((_, leader)) = told.trim().split_once("127.0.0.1:") {
+        let columns = raw(port, format!("SET {key} 1\r\nQUIT\r\n").as_bytes(), "");
+        if let Some((_, leader)) = columns.trim().split_once("127.0.0.1:") {
             let leader: u16 = leader.lines().next().unwrap().parse().unwrap();
             assert!(raw(leader, format!("SET {key} 1\r\nQUIT\r\n").as_bytes(), "").starts_with("+OK"));
         }
@@ -154,10 +154,10 @@ fn all_commands_agree_on_the_server_mode() {
         let flags = ["--storage", "memory", "--groups", "2", "--cluster-mode", mode, "--route", route];
         let cluster = Cluster::start(1, &flags);
         let mut client = cluster.connect(1);
-        let facts: String = cmd("INFO").query(&mut client).unwrap();
+        let info: String = cmd("INFO").query(&mut client).unwrap();
         let (name, enabled) = if is_cluster { ("cluster", "yes") } else { ("standalone", "no") };
-        for fact in [format!("redis_mode:{name}\r"), format!("cluster_enabled:{}\r", u8::from(is_cluster))] {
-            assert!(facts.contains(&fact), "{mode}, {route}: {fact} in {facts}");
+        for field in [format!("redis_mode:{name}\r"), format!("cluster_enabled:{}\r", u8::from(is_cluster))] {
+            assert!(info.contains(&field), "{mode}, {route}: {field} in {info}");
         }
         let hello: Vec<redis::Value> = cmd("HELLO").arg("2").query(&mut client).unwrap();
         let is_named = |value: &redis::Value| redis::from_redis_value_ref(value) == Ok(name.to_owned());
@@ -186,10 +186,10 @@ fn a_removed_node_that_redirects_sends_clients_to_the_leader() {
     let output = kvstore_testkit::run(&["member", "remove", &removed.to_string(), "--endpoints", &endpoints]);
     assert!(output.status.success(), "{output:?}");
     let expected = format!("-MOVED 12182 {endpoints}\r\n");
-    for asked in [&b"SET foo 1\r\nQUIT\r\n"[..], b"GET foo\r\nQUIT\r\n"] {
+    for request in [&b"SET foo 1\r\nQUIT\r\n"[..], b"GET foo\r\nQUIT\r\n"] {
         kvstore_testkit::eventually("the client is redirected", || {
-            let told = raw(cluster.resp[removed - 1], asked, "");
-            if told.starts_with(&expected) { Ok(()) } else { Err(told) }
+            let reply = raw(cluster.resp[removed - 1], request, "");
+            if reply.starts_with(&expected) { Ok(()) } else { Err(reply) }
         });
     }
 }
@@ -199,19 +199,19 @@ fn redirects_contain_the_leaders_address() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--route", "redirect"]);
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
-    let asked = b"SET foo 1\r\nQUIT\r\n";
+    let request = b"SET foo 1\r\nQUIT\r\n";
     let expected = format!("-MOVED 12182 127.0.0.1:{}\r\n+OK\r\n", cluster.resp[leader - 1]);
     // Nodes announce their addresses shortly after they start.
     kvstore_testkit::eventually("the leader's address is known", || {
-        let told = raw(cluster.resp[follower - 1], asked, "");
-        if told == expected { Ok(()) } else { Err(told) }
+        let reply = raw(cluster.resp[follower - 1], request, "");
+        if reply == expected { Ok(()) } else { Err(reply) }
     });
-    assert_eq!(raw(cluster.resp[leader - 1], asked, ""), "+OK\r\n+OK\r\n");
+    assert_eq!(raw(cluster.resp[leader - 1], request, ""), "+OK\r\n+OK\r\n");
     // After `READONLY`, a client can read from any node, but writes are still redirected.
-    let asked = b"READONLY\r\nGET foo\r\nSET foo 2\r\nREADWRITE\r\nGET foo\r\nQUIT\r\n";
+    let request = b"READONLY\r\nGET foo\r\nSET foo 2\r\nREADWRITE\r\nGET foo\r\nQUIT\r\n";
     let moved = expected.trim_end_matches("+OK\r\n");
-    let told = format!("+OK\r\n$1\r\n1\r\n{moved}+OK\r\n{moved}+OK\r\n");
-    assert_eq!(raw(cluster.resp[follower - 1], asked, ""), told);
+    let replies = format!("+OK\r\n$1\r\n1\r\n{moved}+OK\r\n{moved}+OK\r\n");
+    assert_eq!(raw(cluster.resp[follower - 1], request, ""), replies);
     let endpoints = format!("127.0.0.1:{}", cluster.resp[follower - 1]);
     let output = kvstore_testkit::run(&["get", "foo", "--endpoints", &endpoints]);
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"1\n"[..]));

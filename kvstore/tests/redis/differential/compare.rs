@@ -11,7 +11,7 @@ const MAX_PIPELINE: usize = 40;
 
 /// How commands are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Mode {
     /// As plain commands.
     Direct,
     /// Wrapped in a script, which receives the reply in the client's protocol version and returns it.
@@ -80,7 +80,7 @@ struct Comparison {
     theirs: Client,
     ours: Client,
     version: &'static str,
-    way: Way,
+    mode: Mode,
     /// Whether Redis is 7.4 or later, where hash fields have TTLs and a group's lag excludes trimmed entries.
     is_recent: bool,
     /// The commands queued since `MULTI`.
@@ -95,7 +95,7 @@ struct Comparison {
 pub(crate) fn run(
     [mut theirs, ours]: [Client; 2],
     version: &'static str,
-    way: Way,
+    mode: Mode,
     seed: u64,
     count: u64,
 ) -> Differences {
@@ -104,36 +104,36 @@ pub(crate) fn run(
         theirs,
         ours,
         version,
-        way,
+        mode,
         is_recent,
         queued: Vec::new(),
         watches_missing: false,
         found: Differences::default(),
     };
     let mut random = Random::new(seed);
-    comparison.begin_anew();
+    comparison.reset();
     let mut sent = 0;
     while sent < count {
         let mut pipeline = Vec::new();
         for _ in 0..=random.below(MAX_PIPELINE) {
-            match way {
-                _ if is_recent && random.one_in(12) => pipeline.push(commands::field_deadline(&mut random)),
-                Way::Direct => pipeline.extend(commands::next(&mut random)),
-                Way::Scripted => pipeline.push(commands::ordinary(&mut random)),
+            match mode {
+                _ if is_recent && random.one_in(12) => pipeline.push(commands::field_ttl(&mut random)),
+                Mode::Direct => pipeline.extend(commands::next(&mut random)),
+                Mode::Scripted => pipeline.push(commands::ordinary(&mut random)),
             }
         }
         sent += pipeline.len() as u64;
         let are_equal =
-            comparison.send(&pipeline) && (!random.one_in(5) || comparison.hold_the_same(&pipeline));
+            comparison.send(&pipeline) && (!random.one_in(5) || comparison.have_same_data(&pipeline));
         if !are_equal || random.one_in(100) {
-            comparison.begin_anew();
+            comparison.reset();
         }
     }
     comparison.found
 }
 
 impl Comparison {
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         self.queued.clear();
         self.watches_missing = false;
         for client in [&mut self.theirs, &mut self.ours] {
@@ -148,9 +148,9 @@ impl Comparison {
 
     fn as_sent(&self, command: &Command) -> Command {
         let script = format!("redis.setresp({}) return redis.pcall(unpack(ARGV))", self.version);
-        match self.way {
-            Way::Direct => command.clone(),
-            Way::Scripted => [&["EVAL", &script, "0"].map(Vec::from)[..], command].concat(),
+        match self.mode {
+            Mode::Direct => command.clone(),
+            Mode::Scripted => [&["EVAL", &script, "0"].map(Vec::from)[..], command].concat(),
         }
     }
 
@@ -163,13 +163,13 @@ impl Comparison {
         let mut are_equal = true;
         for (at, command) in pipeline.iter().enumerate() {
             let (mut theirs, mut ours) = (self.theirs.reply(), self.ours.reply());
-            if self.way == Way::Scripted {
+            if self.mode == Mode::Scripted {
                 [&mut theirs, &mut ours].into_iter().for_each(same::sort_maps);
             }
             if self.is_recent {
                 [&mut theirs, &mut ours].into_iter().for_each(same::forget_lag);
             }
-            if are_equal && !same::are(command, &self.queued, &theirs, &ours) {
+            if are_equal && !same::are_equivalent(command, &self.queued, &theirs, &ours) {
                 are_equal = false;
                 let has_missed =
                     self.watches_missing && theirs.is_null() && command[0].eq_ignore_ascii_case(b"EXEC");
@@ -195,19 +195,19 @@ impl Comparison {
     }
 
     /// Whether both servers have the same keys, values and TTLs in every database that the commands use.
-    fn hold_the_same(&mut self, pipeline: &[Command]) -> bool {
+    fn have_same_data(&mut self, pipeline: &[Command]) -> bool {
         ["7", "2", "1", "0"].iter().all(|database| {
             let select = command(&format!("SELECT {database}"));
             self.theirs.ask(select.clone());
             self.ours.ask(select);
-            self.hold_the_same_here(pipeline)
+            self.have_same_database(pipeline)
         })
     }
 
-    fn hold_the_same_here(&mut self, pipeline: &[Command]) -> bool {
+    fn have_same_database(&mut self, pipeline: &[Command]) -> bool {
         let all = command("KEYS *");
         let (theirs, ours) = (self.theirs.ask(all.clone()), self.ours.ask(all.clone()));
-        if !same::are(&all, &[], &theirs, &ours) {
+        if !same::are_equivalent(&all, &[], &theirs, &ours) {
             self.note(&all, pipeline, theirs, ours);
             return false;
         }
@@ -226,7 +226,7 @@ impl Comparison {
         let mut are_equal = true;
         for question in questions {
             let (theirs, ours) = (self.theirs.reply(), self.ours.reply());
-            if !same::are(&question, &[], &theirs, &ours) {
+            if !same::are_equivalent(&question, &[], &theirs, &ours) {
                 are_equal = false;
                 self.note(&question, pipeline, theirs, ours);
             }

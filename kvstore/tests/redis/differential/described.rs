@@ -60,10 +60,11 @@ fn text(reply: &Reply) -> String {
 fn describe(all: &[Reply], described: &mut Described) {
     for one in all {
         let items = &one.items;
-        let mut said: BTreeSet<String> = items[2].items.iter().chain(&items[6].items).map(text).collect();
-        said.insert(format!("arity {}", text(&items[1])));
-        said.insert(format!("keys {}", items[3..6].iter().map(text).collect::<Vec<_>>().join(" ")));
-        described.insert(text(&items[0]), said);
+        let mut properties: BTreeSet<String> =
+            items[2].items.iter().chain(&items[6].items).map(text).collect();
+        properties.insert(format!("arity {}", text(&items[1])));
+        properties.insert(format!("keys {}", items[3..6].iter().map(text).collect::<Vec<_>>().join(" ")));
+        described.insert(text(&items[0]), properties);
         describe(&items[9].items, described);
     }
 }
@@ -71,13 +72,13 @@ fn describe(all: &[Reply], described: &mut Described) {
 /// Adds each command's `group` and `since` from `COMMAND DOCS`.
 fn document(all: &[Reply], described: &mut Described) {
     for pair in all.chunks(2) {
-        for fact in pair[1].items.chunks(2) {
-            match &*text(&fact[0]) {
+        for field in pair[1].items.chunks(2) {
+            match &*text(&field[0]) {
                 name @ ("group" | "since") => {
-                    let said = described.entry(text(&pair[0])).or_default();
-                    said.insert(format!("{name} {}", text(&fact[1])));
+                    let properties = described.entry(text(&pair[0])).or_default();
+                    properties.insert(format!("{name} {}", text(&field[1])));
                 }
-                "subcommands" => document(&fact[1].items, described),
+                "subcommands" => document(&field[1].items, described),
                 _ => {}
             }
         }
@@ -100,7 +101,7 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
         found.push("COMMAND INFO returns a different null for an unknown command".to_owned());
     }
     let (theirs, ours) = (of(theirs), of(ours));
-    for (name, said) in &theirs {
+    for (name, properties) in &theirs {
         let container = name.split('|').next().unwrap_or_default();
         let Some(own) = ours.get(name) else {
             if ours.contains_key(container) && !MISSING.iter().any(|(missing, _)| name.starts_with(missing)) {
@@ -112,7 +113,7 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
             let word = difference.split(' ').next().unwrap_or_default();
             ALLOWED.iter().any(|(of, what, _)| ["*", name].contains(of) && *what == word)
         };
-        for difference in said.symmetric_difference(own).filter(|difference| !is_allowed(difference)) {
+        for difference in properties.symmetric_difference(own).filter(|difference| !is_allowed(difference)) {
             let who = if own.contains(difference) { "we say" } else { "Redis says" };
             found.push(format!("{name}: {who} {difference}"));
         }

@@ -49,7 +49,7 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
     let is_recent = servers[0].client.knows("HEXPIRE");
     for _ in 0..count {
         let sent = match random.below(20) {
-            0 if is_recent => commands::field_deadline(&mut random),
+            0 if is_recent => commands::field_ttl(&mut random),
             1 => commands::blocking::next(&mut random),
             _ => commands::ordinary(&mut random),
         };
@@ -60,12 +60,12 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
             events
         });
         // Compare events only if the replies match. Another test reports replies that differ.
-        let are_in_step = same::are(&sent, &[], &their_reply, &our_reply);
+        let replies_match = same::are_equivalent(&sent, &[], &their_reply, &our_reply);
         // A `BITFIELD` write that overflows may still create or extend the string, but Redis sends no
         // `setbit` event for it.
         let has_overflowed =
             sent[0].eq_ignore_ascii_case(b"BITFIELD") && our_reply.items.iter().any(Reply::is_null);
-        if are_in_step && !has_overflowed && theirs != ours {
+        if replies_match && !has_overflowed && theirs != ours {
             let words: Vec<_> = sent.iter().take(12).map(|word| shown(word)).collect();
             let example =
                 format!("{}: {our_reply}\n    redis {theirs:?}\n    ours  {ours:?}", words.join(" "));
@@ -74,7 +74,7 @@ pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> V
                 *shortest = example;
             }
         }
-        if !are_in_step || random.one_in(500) {
+        if !replies_match || random.one_in(500) {
             servers.iter_mut().for_each(|server| _ = server.ask(&command("FLUSHALL")));
         }
     }

@@ -17,32 +17,32 @@ mod tracked;
 
 use kvstore_testkit::{Cluster, RedisServer, wire::Client};
 
-use self::{compare::Way, events::Watched};
+use self::{compare::Mode, events::Watched};
 
 /// Reads a numeric environment variable.
 fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("the setting is a number"))
 }
 
-fn compare_replies(way: Way) {
+fn compare_replies(mode: Mode) {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let commands = setting("AS_REDIS_COMMANDS", 5_000);
     for version in ["2", "3"] {
         let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
-        let found = compare::run(clients, version, way, setting("AS_REDIS_SEED", 1), commands);
+        let found = compare::run(clients, version, mode, setting("AS_REDIS_SEED", 1), commands);
         assert!(found.is_empty(), "RESP{version}, {} differences:\n{found}", found.len());
     }
 }
 
 #[test]
 fn random_commands_get_the_same_replies_as_in_redis() {
-    compare_replies(Way::Direct);
+    compare_replies(Mode::Direct);
 }
 
 #[test]
 fn scripts_see_the_same_replies_as_in_redis() {
-    compare_replies(Way::Scripted);
+    compare_replies(Mode::Scripted);
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn random_commands_cause_the_same_keyspace_events_as_in_redis() {
 fn every_change_invalidates_tracked_keys() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let connect = || Client::of_node(cluster.resp[0]);
-    let untold = tracked::find_untold(connect, setting("AS_REDIS_SEED", 1), 600);
-    assert_eq!(untold, None);
+    let missed = tracked::find_missed_invalidation(connect, setting("AS_REDIS_SEED", 1), 600);
+    assert_eq!(missed, None);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn values() -> Vec<(Command, &'static str)> {
 }
 
 /// Copies `key` from one server to the other with `DUMP` and `RESTORE`.
-fn carry(from: &mut Client, to: &mut Client, key: &[u8]) {
+fn copy_key(from: &mut Client, to: &mut Client, key: &[u8]) {
     let payload = from.ask(call("DUMP", &[key])).text;
     let restored = to.ask(call("RESTORE", &[key, b"0", &payload, b"REPLACE"]));
     assert_eq!(restored.line, b"+OK\r\n", "{restored}");
@@ -71,10 +71,13 @@ fn dump_payloads_round_trip_with_redis() {
             from.ask(command("DEL key"));
             let made = from.ask(value.clone());
             assert!(!made.is_error(), "{made}");
-            carry(from, to, b"key");
+            copy_key(from, to, b"key");
             let question = command(question);
             let (theirs, ours) = (theirs.ask(question.clone()), ours.ask(question.clone()));
-            assert!(same::are(&question, &[], &theirs, &ours), "{question:?}\nredis {theirs}\nours {ours}");
+            assert!(
+                same::are_equivalent(&question, &[], &theirs, &ours),
+                "{question:?}\nredis {theirs}\nours {ours}"
+            );
         }
     }
 }

@@ -4,14 +4,14 @@ use kvstore_testkit::wire::{Command, Reply};
 
 /// The tolerance for TTLs: far above the time that a command takes to reach both servers, and below the
 /// spacing of the generated TTLs.
-const MOST_SECONDS: u64 = 500;
+const TTL_TOLERANCE_SECONDS: u64 = 500;
 
 /// Errors that echo a client's argument, which `kvstore` converts to UTF-8.
-const NAMING: [&[u8]; 3] = [b"-NOGROUP", b"-ERR Unsupported option", b"-ERR unknown subcommand"];
+const ECHOING_ERRORS: [&[u8]; 3] = [b"-NOGROUP", b"-ERR Unsupported option", b"-ERR unknown subcommand"];
 
 /// Whether the two replies to `command` are equivalent. For `EXEC`, `queued` holds the commands that it
 /// executed.
-pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &Reply) -> bool {
+pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Reply, ours: &Reply) -> bool {
     if theirs == ours {
         return true;
     }
@@ -32,7 +32,7 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                 && theirs.items.len() == queued.len()
                 && ours.items.len() == queued.len()
                 && queued.iter().zip(theirs.items.iter().zip(&ours.items)).all(|(command, (theirs, ours))| {
-                    are(command, &[], theirs, ours) || are_with_any_null(theirs, ours)
+                    are_equivalent(command, &[], theirs, ours) || are_with_any_null(theirs, ours)
                 })
         }
         // The order is unspecified.
@@ -69,10 +69,10 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
         }
         // An expired key counts until it is removed. `KEYS` checks that it is no longer visible.
         b"DBSIZE" => kinds == (b':', b':'),
-        b"TTL" | b"EXPIRETIME" => are_near(theirs, ours, MOST_SECONDS),
-        b"PTTL" | b"PEXPIRETIME" => are_near(theirs, ours, MOST_SECONDS * 1_000),
-        b"HTTL" | b"HEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS),
-        b"HPTTL" | b"HPEXPIRETIME" => are_all_near(theirs, ours, MOST_SECONDS * 1_000),
+        b"TTL" | b"EXPIRETIME" => are_near(theirs, ours, TTL_TOLERANCE_SECONDS),
+        b"PTTL" | b"PEXPIRETIME" => are_near(theirs, ours, TTL_TOLERANCE_SECONDS * 1_000),
+        b"HTTL" | b"HEXPIRETIME" => are_all_near(theirs, ours, TTL_TOLERANCE_SECONDS),
+        b"HPTTL" | b"HPEXPIRETIME" => are_all_near(theirs, ours, TTL_TOLERANCE_SECONDS * 1_000),
         // `RANDOMKEY` is random. `DUMP` differs in RDB version, checksum and compression, and is tested in
         // `payloads`.
         b"RANDOMKEY" | b"DUMP" => are_strings,
@@ -103,16 +103,16 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                 && ours.text.len() >= count.end
                 && rest(theirs) == rest(ours)
         }
-        _ if NAMING.into_iter().any(are_both) => true,
+        _ if ECHOING_ERRORS.into_iter().any(are_both) => true,
         b"XINFO" => {
             let is_whole = command.get(2).is_some_and(|key| key.starts_with(b"w"));
-            lasting(theirs, is_whole) == lasting(ours, is_whole)
+            stable_part(theirs, is_whole) == stable_part(ours, is_whole)
         }
         // Since Redis 7.2, a claim that returns nothing still creates the consumer.
         b"XGROUP" => subcommand == b"CREATECONSUMER" && kinds == (b':', b':'),
         // Ignore the idle time that follows each ID and consumer.
         b"XPENDING" => {
-            let lasting = |reply: &Reply| {
+            let stable_part = |reply: &Reply| {
                 let mut reply = reply.clone();
                 reply
                     .items
@@ -121,7 +121,7 @@ pub(crate) fn are(command: &Command, queued: &[Command], theirs: &Reply, ours: &
                     .for_each(|item| _ = item.items.remove(2));
                 reply
             };
-            lasting(theirs) == lasting(ours)
+            stable_part(theirs) == stable_part(ours)
         }
         // Redis 7.2 changed the quotes in the error, and 7.4 added the ID `+`.
         b"XREAD" | b"XREADGROUP" => {
@@ -168,9 +168,9 @@ pub(crate) fn must_differ(command: &Command, queued: &[Command], theirs: &Reply,
 }
 
 /// Removes the parts of an `XINFO` reply that depend on the time, on Redis' internal representation, or on
-/// its version. Versions account for deleted entries differently, so those fields are kept only if
-/// `is_whole`.
-fn lasting(reply: &Reply, is_whole: bool) -> Reply {
+/// its version. Redis versions account for deleted entries differently, so the affected fields are kept only
+/// if `is_whole`, which means that `XDEL` is never called on the stream.
+fn stable_part(reply: &Reply, is_whole: bool) -> Reply {
     const OTHERS: [&[u8]; 9] = [
         b"radix-tree-keys",
         b"radix-tree-nodes",
@@ -183,10 +183,10 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
         b"lag",
     ];
     /// Only timestamps are this large.
-    const A_TIME: i64 = 1 << 40;
-    let mut lasting = Reply { text: reply.text.clone(), ..Reply::default() };
-    if !matches!(reply.kind(), b'*' | b'%') && reply.number().is_none_or(|number| number < A_TIME) {
-        lasting.line.clone_from(&reply.line);
+    const MIN_TIMESTAMP: i64 = 1 << 40;
+    let mut stable = Reply { text: reply.text.clone(), ..Reply::default() };
+    if !matches!(reply.kind(), b'*' | b'%') && reply.number().is_none_or(|number| number < MIN_TIMESTAMP) {
+        stable.line.clone_from(&reply.line);
     }
     let mut items = reply.items.iter().filter(|item| !is_idle_consumer(item));
     while let Some(item) = items.next() {
@@ -194,10 +194,10 @@ fn lasting(reply: &Reply, is_whole: bool) -> Reply {
         if names_other || item.text == b"consumers" {
             items.next();
         } else {
-            lasting.items.push(self::lasting(item, is_whole));
+            stable.items.push(stable_part(item, is_whole));
         }
     }
-    lasting
+    stable
 }
 
 /// Sorts the entries of all maps, because maps returned by a script are unordered.

@@ -17,7 +17,11 @@ const END: &[u8] = b"the end";
 const SILENT: [&str; 4] = ["XACK", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"];
 
 /// Sends random commands to a node. Returns the first change for which a tracking client got no invalidation.
-pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize) -> Option<String> {
+pub(crate) fn find_missed_invalidation(
+    connect: impl Fn() -> Client,
+    seed: u64,
+    count: usize,
+) -> Option<String> {
     let (mut client, mut listener, mut random) = (connect(), connect(), Random::new(seed));
     for line in ["HELLO 3", "CLIENT TRACKING ON BCAST"] {
         assert!(!listener.ask(command(line)).is_error(), "{line}");
@@ -26,19 +30,21 @@ pub(crate) fn find_untold(connect: impl Fn() -> Client, seed: u64, count: usize)
     for _ in 0..count {
         let sent = commands::ordinary(&mut random);
         client.ask(sent.clone());
-        let (after, told) = (contents(&mut client), told(&mut client, &mut listener));
+        let (after, invalidated) = (contents(&mut client), invalidated_keys(&mut client, &mut listener));
         // A key may have expired since the previous check, so the previous invalidations count too.
-        let heard = earlier.as_ref().zip(told.as_ref());
-        let is_untold = |key: &&Vec<u8>| {
+        let recent = earlier.as_ref().zip(invalidated.as_ref());
+        let is_missed = |key: &&Vec<u8>| {
             before.get(*key) != after.get(*key)
                 && !SILENT.iter().any(|name| sent[0].eq_ignore_ascii_case(name.as_bytes()))
-                && heard.is_some_and(|(earlier, told)| !earlier.contains(*key) && !told.contains(*key))
+                && recent.is_some_and(|(earlier, invalidated)| {
+                    !earlier.contains(*key) && !invalidated.contains(*key)
+                })
         };
-        if let Some(key) = before.keys().chain(after.keys()).filter(|key| **key != END).find(is_untold) {
+        if let Some(key) = before.keys().chain(after.keys()).filter(|key| **key != END).find(is_missed) {
             let words: Vec<_> = sent.iter().map(|word| shown(word)).collect();
             return Some(format!("{} changes {}", words.join(" "), shown(key)));
         }
-        (before, earlier) = (after, told);
+        (before, earlier) = (after, invalidated);
     }
     None
 }
@@ -56,18 +62,20 @@ fn contents(client: &mut Client) -> Contents {
 }
 
 /// The keys that the listener got invalidations for. `None` means all keys.
-fn told(client: &mut Client, listener: &mut Client) -> Option<BTreeSet<Vec<u8>>> {
+fn invalidated_keys(client: &mut Client, listener: &mut Client) -> Option<BTreeSet<Vec<u8>>> {
     client.ask(vec![b"SET".into(), END.into(), b"1".into()]);
-    let mut told = Some(BTreeSet::new());
+    let mut invalidated = Some(BTreeSet::new());
     loop {
         let push = listener.reply();
         let keys = &push.items[1].items;
         if keys.is_empty() {
-            told = None;
+            invalidated = None;
         }
         if keys.iter().any(|key| key.text == END) {
-            return told;
+            return invalidated;
         }
-        told.iter_mut().for_each(|told| told.extend(keys.iter().map(|key| key.text.clone())));
+        invalidated
+            .iter_mut()
+            .for_each(|invalidated| invalidated.extend(keys.iter().map(|key| key.text.clone())));
     }
 }

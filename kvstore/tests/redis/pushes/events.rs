@@ -8,7 +8,7 @@ use kvstore_testkit::{
 use super::{listening, metric};
 
 /// The messages that a subscriber to `listen` receives while another client sends `lines`.
-fn told(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply> {
+fn messages_during(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply> {
     let (mut listener, mut client) = (connect(), connect());
     client.say("CONFIG SET notify-keyspace-events KEAn");
     listener.say(listen);
@@ -16,11 +16,11 @@ fn told(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply
         client.say(line);
     }
     client.say("SET end 1");
-    let mut told = Vec::new();
-    while told.last().is_none_or(|push: &Reply| !push.to_string().contains("end")) {
-        told.push(listener.reply());
+    let mut messages = Vec::new();
+    while messages.last().is_none_or(|push: &Reply| !push.to_string().contains("end")) {
+        messages.push(listener.reply());
     }
-    told
+    messages
 }
 
 #[test]
@@ -151,12 +151,12 @@ fn keyspace_events_match_redis() {
         "EVAL redis.call('set','a',1)redis.call('publish','__keyevent@0__:x',7)return{} 1 a",
         "SET soon 1 PX 1",
     ];
-    let theirs = told(|| Client::of_redis(redis.connect()), "PSUBSCRIBE __key*", &lines);
-    let ours = told(|| Client::of_node(cluster.resp[0]), "PSUBSCRIBE __key*", &lines);
+    let theirs = messages_during(|| Client::of_redis(redis.connect()), "PSUBSCRIBE __key*", &lines);
+    let ours = messages_during(|| Client::of_node(cluster.resp[0]), "PSUBSCRIBE __key*", &lines);
     // Expiry events depend on timing.
-    let without_time = |told: &[Reply]| -> Vec<String> {
-        let told = told.iter().map(ToString::to_string);
-        told.filter(|push| !push.contains("expired")).collect()
+    let without_time = |messages: &[Reply]| -> Vec<String> {
+        let messages = messages.iter().map(ToString::to_string);
+        messages.filter(|push| !push.contains("expired")).collect()
     };
     let (theirs, ours) = (without_time(&theirs), without_time(&ours));
     for (at, (theirs, ours)) in theirs.iter().zip(&ours).enumerate() {

@@ -14,12 +14,12 @@ use kvstore_testkit::{
 use super::compare;
 
 /// A client that caches values until they are invalidated.
-struct Caching {
+struct CachingClient {
     client: Client,
     values: BTreeMap<String, String>,
 }
 
-impl Caching {
+impl CachingClient {
     fn connect(port: u16, tracking: &str) -> Self {
         let mut client = Client::of_node(port);
         client.say("HELLO 3");
@@ -35,11 +35,11 @@ impl Caching {
             if reply.kind() != b'>' {
                 return reply;
             }
-            self.heed(&reply);
+            self.invalidate(&reply);
         }
     }
 
-    fn heed(&mut self, push: &Reply) {
+    fn invalidate(&mut self, push: &Reply) {
         assert_eq!(push.items[0].text, b"invalidate", "{push}");
         if push.items[1].is_null() {
             self.values.clear();
@@ -50,15 +50,15 @@ impl Caching {
     }
 
     /// Waits for the next invalidation. Returns its keys, or `all`.
-    fn told(&mut self) -> String {
+    fn next_invalidation(&mut self) -> String {
         let push = self.client.reply();
-        self.heed(&push);
+        self.invalidate(&push);
         let keys = push.items[1].items.iter().map(|key| String::from_utf8_lossy(&key.text).into_owned());
         if push.items[1].is_null() { "all".into() } else { keys.collect::<Vec<_>>().join(" ") }
     }
 
     /// Waits until `key` is evicted from the cache. Invalidations for earlier writes may arrive first.
-    fn forgets(&mut self, key: &str) {
+    fn wait_until_evicted(&mut self, key: &str) {
         eventually("the key is invalidated", || {
             self.say("PING");
             if self.values.contains_key(key) { Err("the key is still cached") } else { Ok(()) }
@@ -137,29 +137,29 @@ fn a_write_on_one_node_invalidates_caches_on_the_others() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
     writer.say("MSET {k}a 1 {k}b 1");
-    let mut reader = Caching::connect(cluster.resp[1], "");
+    let mut reader = CachingClient::connect(cluster.resp[1], "");
     assert_eq!((reader.get("{k}a"), reader.get("{k}b")), ("1".into(), "1".into()));
     writer.say("SET {k}a 2");
-    reader.forgets("{k}a");
+    reader.wait_until_evicted("{k}a");
     assert_eq!(reader.get("{k}a"), "2");
     reader.say("SET {k}a 3");
     // The client's own writes also invalidate.
-    reader.forgets("{k}a");
+    reader.wait_until_evicted("{k}a");
     writer.say("PEXPIRE {k}b 10");
     // Setting the TTL invalidates the key, and so does its expiry.
     while !reader.get("{k}b").is_empty() {
-        reader.forgets("{k}b");
+        reader.wait_until_evicted("{k}b");
     }
-    let mut prefixed = Caching::connect(cluster.resp[2], " BCAST PREFIX app:");
+    let mut prefixed = CachingClient::connect(cluster.resp[2], " BCAST PREFIX app:");
     prefixed.get("app:1");
     writer.say("SET app:1 1");
-    prefixed.forgets("app:1");
+    prefixed.wait_until_evicted("app:1");
     for client in [&mut reader, &mut prefixed] {
         client.get("app:2");
     }
     writer.say("FLUSHALL");
-    reader.forgets("app:2");
-    prefixed.forgets("app:2");
+    reader.wait_until_evicted("app:2");
+    prefixed.wait_until_evicted("app:2");
 }
 
 #[test]
@@ -170,14 +170,14 @@ fn noloop_suppresses_invalidations_for_own_writes() {
     // `HSET` waits for that version.
     writer.say("HSET hash field 1");
     for tracking in [" NOLOOP", " BCAST NOLOOP"] {
-        let mut reader = Caching::connect(cluster.resp[0], tracking);
+        let mut reader = CachingClient::connect(cluster.resp[0], tracking);
         reader.get("own");
         reader.get("other");
         reader.say("SET own 1");
         writer.say("SET other 1");
-        assert_eq!(reader.told(), "other");
+        assert_eq!(reader.next_invalidation(), "other");
         writer.say("SET own 2");
-        assert_eq!(reader.told(), "own");
+        assert_eq!(reader.next_invalidation(), "own");
     }
 }
 
@@ -185,7 +185,7 @@ fn noloop_suppresses_invalidations_for_own_writes() {
 fn keys_read_by_a_transaction_or_script_are_tracked() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
-    let mut reader = Caching::connect(cluster.resp[0], " OPTIN");
+    let mut reader = CachingClient::connect(cluster.resp[0], " OPTIN");
     for lines in [
         &["CLIENT CACHING YES", "MULTI", "GET a", "PING", "EXEC"][..],
         &["CLIENT CACHING YES", "EVAL return(redis.call('get',KEYS[1])) 1 a"],
@@ -196,7 +196,7 @@ fn keys_read_by_a_transaction_or_script_are_tracked() {
         reader.say("GET unseen");
         writer.say("SET unseen 1");
         writer.say("SET a 1");
-        assert_eq!(reader.told(), "a", "{lines:?}");
+        assert_eq!(reader.next_invalidation(), "a", "{lines:?}");
         writer.say("DEL a");
     }
 }
@@ -238,7 +238,7 @@ fn no_cached_value_stays_stale_across_concurrent_writes_and_a_leader_failure() {
     let others: Vec<u16> =
         (1..=3).filter(|node| *node != leader).map(|node| cluster.resp[node - 1]).collect();
     let is_over = AtomicBool::new(false);
-    let mut reader = Caching::connect(others[0], "");
+    let mut reader = CachingClient::connect(others[0], "");
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut writer = Client::of_node(others[1]);
@@ -277,9 +277,9 @@ fn no_cached_value_stays_stale_across_concurrent_writes_and_a_leader_failure() {
 #[test]
 fn a_node_without_a_majority_invalidates_all_cached_keys() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
-    let mut reader = Caching::connect(cluster.resp[0], "");
+    let mut reader = CachingClient::connect(cluster.resp[0], "");
     reader.get("a");
     cluster.kill(2);
     cluster.kill(3);
-    assert_eq!(reader.told(), "all");
+    assert_eq!(reader.next_invalidation(), "all");
 }

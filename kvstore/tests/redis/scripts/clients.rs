@@ -158,16 +158,16 @@ fn a_script_accesses_only_the_keys_of_its_group() {
             cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query(&mut client).expect("keys with one tag");
         assert_eq!(values, [7, 7]);
     }
-    // Without a hash tag, some of the copies belong to other groups.
-    let told: Vec<_> = (0..20)
+    // Without a hash tag, some of the `:copy` keys belong to a different group than the original key.
+    let errors: Vec<_> = (0..20)
         .filter_map(|key| cmd("EVAL").arg(both).arg(1).arg(key).arg(7).query::<Value>(&mut client).err())
         .collect();
-    assert!(!told.is_empty());
-    assert!(told.iter().all(|error| error.to_string().contains("one hash tag")), "{told:?}");
+    assert!(!errors.is_empty());
+    assert!(errors.iter().all(|error| error.to_string().contains("one hash tag")), "{errors:?}");
 
     for script in ["return redis.call('keys', '*')", "return redis.call('flushall')"] {
-        let told = cmd("EVAL").arg(script).arg(0).query::<Value>(&mut client).unwrap_err();
-        assert!(told.to_string().contains("about all keys"), "{told}");
+        let error = cmd("EVAL").arg(script).arg(0).query::<Value>(&mut client).unwrap_err();
+        assert!(error.to_string().contains("about all keys"), "{error}");
     }
 
     // A loaded script is available in all groups and on all nodes.

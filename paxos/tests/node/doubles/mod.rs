@@ -38,7 +38,7 @@ struct DiskState {
     incarnation: Incarnation,
     groups: BTreeMap<GroupId, DiskGroup>,
     damaged: BTreeSet<(GroupId, Slot)>,
-    rotten: BTreeSet<(GroupId, Slot)>,
+    corrupted: BTreeSet<(GroupId, Slot)>,
     fault: Option<Fault>,
     write_takes: Duration,
     byte_takes: Duration,
@@ -101,13 +101,13 @@ impl Disk {
     }
 
     /// Corrupts a slot silently: only a read detects the damage. Rewriting the slot repairs it.
-    pub(crate) fn rot(&self, group: GroupId, slot: Slot) {
-        lock(&self.0).rotten.insert((group, slot));
+    pub(crate) fn corrupt_silently(&self, group: GroupId, slot: Slot) {
+        lock(&self.0).corrupted.insert((group, slot));
     }
 
     /// Whether any silently corrupted slot is still unrepaired.
-    pub(crate) fn is_rotten(&self) -> bool {
-        !lock(&self.0).rotten.is_empty()
+    pub(crate) fn has_silent_corruption(&self) -> bool {
+        !lock(&self.0).corrupted.is_empty()
     }
 
     pub(crate) fn syncs(&self) -> u64 {
@@ -179,7 +179,7 @@ impl Storage for Disk {
             match &op {
                 WriteOp::Accept { slot, .. } => {
                     disk.damaged.remove(&(id, *slot));
-                    disk.rotten.remove(&(id, *slot));
+                    disk.corrupted.remove(&(id, *slot));
                 }
                 WriteOp::Trim { upto, .. } => disk.damaged.retain(|(of, slot)| *of != id || slot > upto),
                 _ => {}
@@ -211,7 +211,7 @@ impl Storage for Disk {
     ) -> Result<Vec<(Slot, Accepted)>, StorageError> {
         let disk = lock(&self.0);
         if let Some((_, slot)) =
-            disk.rotten.union(&disk.damaged).find(|(of, slot)| *of == group && slots.contains(slot))
+            disk.corrupted.union(&disk.damaged).find(|(of, slot)| *of == group && slots.contains(slot))
         {
             return Err(StorageError::Corrupt(format!("the record of slot {slot} fails its checksum")));
         }
@@ -257,7 +257,7 @@ impl Snapshots {
     }
 
     /// Makes all later writes, removals and chunk reads fail with `breakage`.
-    pub(crate) fn break_down(&self, breakage: Breakage) {
+    pub(crate) fn fail_with(&self, breakage: Breakage) {
         *lock(&self.breakage) = Some(breakage);
     }
 

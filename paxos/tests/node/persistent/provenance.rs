@@ -45,7 +45,7 @@ async fn a_database_of_another_group_or_cluster_or_of_none_is_rejected_and_left_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_beside_an_empty_log_is_rejected() {
+async fn a_backup_with_an_empty_log_is_rejected() {
     let backup = Cluster::with_rows(50).await.hosts[&1].database.contents();
     let mut cluster = Cluster::new();
     assert_foreign(cluster.start_with(2, Database::with(backup.clone())).await, "the log is empty");

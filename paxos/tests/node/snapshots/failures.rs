@@ -53,7 +53,7 @@ async fn a_poisoned_store_is_reported_and_not_used_again() {
     let cluster = Cluster::start_with_snapshots(eager()).await;
     let leader = cluster.leader().await;
     let store = cluster.snapshots[&leader].clone();
-    store.break_down(Breakage::Poisoned);
+    store.fail_with(Breakage::Poisoned);
     write(&cluster.group(leader), 0..100).await;
     let off = cluster.group(leader).status().await.snapshots_off.unwrap();
     assert!(off.contains("a failed sync") && off.contains("restart"), "{off}");
@@ -65,7 +65,7 @@ async fn a_node_with_a_poisoned_store_fetches_no_snapshot() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (_, follower) = leave_behind(&mut cluster).await;
     let store = cluster.snapshots[&follower].clone();
-    store.break_down(Breakage::Poisoned);
+    store.fail_with(Breakage::Poisoned);
     let before = store.tries();
     cluster.start_node(follower).await;
     tokio::time::sleep(Duration::from_mins(1)).await;
@@ -90,7 +90,7 @@ async fn a_pending_snapshot_request_fails_when_the_store_is_poisoned() {
         let breaks = async {
             // The node notices the fault only when it reads a chunk for the follower, which has no other peer
             // to ask.
-            store.break_down(Breakage::Poisoned);
+            store.fail_with(Breakage::Poisoned);
             cluster.crash(third).await;
             cluster.start_node(follower).await;
             while group.status().await.snapshots_off.is_none() {
@@ -125,7 +125,7 @@ async fn a_node_without_a_snapshot_store_reports_that_it_cannot_catch_up() {
 async fn a_panic_in_the_snapshot_store_is_reported() {
     let cluster = Cluster::start_with_snapshots(config()).await;
     write(&cluster.group(1), 0..5).await;
-    cluster.snapshots[&1].break_down(Breakage::Panics);
+    cluster.snapshots[&1].fail_with(Breakage::Panics);
     let failed = cluster.group(1).save_snapshot().await;
     assert!(
         matches!(&failed, Err(SnapshotError::Panicked(why)) if why.contains("asked to panic")),

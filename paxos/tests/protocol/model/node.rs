@@ -178,7 +178,7 @@ impl ModelNode {
     pub(crate) fn after(&self, event: &Event, bounds: &Bounds) -> (Self, Effects) {
         let mut next = self.clone();
         let mut effects = Effects::default();
-        let attempt = catch_unwind(AssertUnwindSafe(|| next.happen(event, bounds, &mut effects)));
+        let attempt = catch_unwind(AssertUnwindSafe(|| next.handle(event, bounds, &mut effects)));
         if attempt.is_err() {
             effects.fault = Some(format!("n{} panics", self.node));
         }
@@ -186,7 +186,7 @@ impl ModelNode {
         (next, effects)
     }
 
-    fn happen(&mut self, event: &Event, bounds: &Bounds, effects: &mut Effects) {
+    fn handle(&mut self, event: &Event, bounds: &Bounds, effects: &mut Effects) {
         match event {
             Event::Deliver(packet) => {
                 let message = packet.message.clone();

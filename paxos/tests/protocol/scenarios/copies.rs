@@ -40,7 +40,7 @@ fn entries_for(node: u64) -> impl Fn(&Packet) -> bool {
 }
 
 /// Which of nodes 2 and 3 gets entries immediately, and which gets delayed copies.
-fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
+fn prompt_and_delayed(rig: &mut Rig) -> (u64, u64) {
     let token = rig.propose(1, b"first");
     let to_2 = rig.take(entries_for(2));
     let to_3 = rig.take(entries_for(3));
@@ -57,69 +57,69 @@ fn prompt_and_left_out(rig: &mut Rig) -> (u64, u64) {
 #[test]
 fn the_peer_outside_the_quorum_gets_many_entries_in_one_message() {
     let mut rig = led_by(1, 3);
-    let (_, left_out) = prompt_and_left_out(&mut rig);
+    let (_, delayed) = prompt_and_delayed(&mut rig);
     for _ in 0..9 {
         let token = rig.propose(1, b"next");
         rig.settle();
         assert!(happened(&rig, token));
     }
-    assert_eq!(rig.applied(left_out), Vec::<&str>::new());
+    assert_eq!(rig.applied(delayed), Vec::<&str>::new());
     rig.pass(VOTE_DELAY + 1);
-    assert_eq!(rig.applied(left_out), Vec::<&str>::new(), "everything is chosen, so the copies can wait");
+    assert_eq!(rig.applied(delayed), Vec::<&str>::new(), "everything is chosen, so the copies can wait");
     let before = rig.transcript().lines().count();
     rig.pass(DELAY + 1);
-    assert_eq!(rig.applied(left_out).len(), 10);
+    assert_eq!(rig.applied(delayed).len(), 10);
     let later: Vec<&str> = rig.transcript().lines().skip(before).collect();
-    let copies = later.iter().filter(|line| line.contains(&format!("n{left_out} <- n1 accept")));
+    let copies = later.iter().filter(|line| line.contains(&format!("n{delayed} <- n1 accept")));
     assert_eq!(copies.count(), 1, "{later:#?}");
 }
 
 #[test]
 fn copies_are_sent_before_they_would_exceed_the_receivers_window() {
     let mut rig = led_by_with(1, 3, |config| config.max_window_entries = 4);
-    let (_, left_out) = prompt_and_left_out(&mut rig);
+    let (_, delayed) = prompt_and_delayed(&mut rig);
     for _ in 0..29 {
         let token = rig.propose(1, b"next");
         rig.settle();
         assert!(happened(&rig, token));
     }
     rig.pass(DELAY + 1);
-    assert_eq!(rig.applied(left_out).len(), 30);
+    assert_eq!(rig.applied(delayed).len(), 30);
     assert!(!rig.transcript().contains(" learn "), "{}", rig.transcript());
 }
 
 #[test]
 fn a_silent_voter_in_the_first_quorum_delays_only_one_entry() {
     let mut rig = led_by(1, 3);
-    let (prompt, left_out) = prompt_and_left_out(&mut rig);
+    let (prompt, delayed) = prompt_and_delayed(&mut rig);
     rig.cut(1, prompt);
     let token = rig.propose(1, b"late");
     rig.settle();
     assert!(!happened(&rig, token), "the entry went only to {prompt}");
     rig.pass(VOTE_DELAY + 1);
-    assert!(happened(&rig, token), "with the vote of {left_out}");
+    assert!(happened(&rig, token), "with the vote of {delayed}");
     let token = rig.propose(1, b"at once");
     rig.settle();
-    assert!(happened(&rig, token), "{left_out} has acknowledged more by now");
+    assert!(happened(&rig, token), "{delayed} has acknowledged more by now");
 }
 
 #[test]
 fn a_voter_with_a_slow_disk_is_not_preferred_right_after_it_catches_up() {
     let mut rig = led_by(1, 3);
-    let (prompt, left_out) = prompt_and_left_out(&mut rig);
+    let (prompt, delayed) = prompt_and_delayed(&mut rig);
     rig.hold_disk(prompt);
     let token = rig.propose(1, b"late");
     rig.pass(VOTE_DELAY + 1);
-    assert!(happened(&rig, token), "with the vote of {left_out}");
+    assert!(happened(&rig, token), "with the vote of {delayed}");
     rig.release_disk(prompt);
     rig.pass(DELAY + 1);
-    assert_eq!(prompt_and_left_out(&mut rig), (left_out, prompt));
+    assert_eq!(prompt_and_delayed(&mut rig), (delayed, prompt));
 }
 
 #[test]
 fn a_voter_with_a_slow_disk_is_preferred_again_after_being_fast_for_a_while() {
     let mut rig = led_by(1, 3);
-    let (prompt, _) = prompt_and_left_out(&mut rig);
+    let (prompt, _) = prompt_and_delayed(&mut rig);
     rig.hold_disk(prompt);
     rig.propose(1, b"late");
     rig.pass(VOTE_DELAY + 1);
@@ -127,7 +127,7 @@ fn a_voter_with_a_slow_disk_is_preferred_again_after_being_fast_for_a_while() {
     rig.pass(DELAY + 1);
     // The voter now acknowledges its delayed copies quickly.
     let is_counted_on = |rig: &mut Rig| {
-        let found = prompt_and_left_out(rig).0 == prompt;
+        let found = prompt_and_delayed(rig).0 == prompt;
         rig.pass(DELAY + 1);
         found
     };
@@ -138,12 +138,12 @@ fn a_voter_with_a_slow_disk_is_preferred_again_after_being_fast_for_a_while() {
 #[test]
 fn a_peer_with_waiting_clients_gets_entries_immediately() {
     let mut rig = led_by(1, 3);
-    let (_, left_out) = prompt_and_left_out(&mut rig);
-    let token = rig.propose(left_out, b"forwarded");
+    let (_, delayed) = prompt_and_delayed(&mut rig);
+    let token = rig.propose(delayed, b"forwarded");
     rig.settle();
     assert!(happened(&rig, token));
-    let (_, left_out) = prompt_and_left_out(&mut rig);
-    let read = rig.read(left_out);
+    let (_, delayed) = prompt_and_delayed(&mut rig);
+    let read = rig.read(delayed);
     rig.settle();
     assert!(matches!(rig.ending(read), Some(Ending::Read(_))));
 }
@@ -165,18 +165,18 @@ fn a_leader_with_a_slow_disk_does_not_count_on_its_own_vote() {
 #[test]
 fn a_successor_without_the_delayed_copies_adopts_the_chosen_entries() {
     let mut rig = led_by(1, 3);
-    let (_, left_out) = prompt_and_left_out(&mut rig);
+    let (_, delayed) = prompt_and_delayed(&mut rig);
     rig.crash(1);
     rig.take(|_| true);
-    rig.elect(left_out);
-    assert_eq!(rig.applied(left_out), ["first"]);
-    assert_eq!(rig.status(left_out).leader.map(|ballot| ballot.node), Some(NodeId(left_out)));
+    rig.elect(delayed);
+    assert_eq!(rig.applied(delayed), ["first"]);
+    assert_eq!(rig.status(delayed).leader.map(|ballot| ballot.node), Some(NodeId(delayed)));
 }
 
 #[test]
 fn all_peers_learn_of_a_membership_change_immediately() {
     let mut rig = led_by(1, 3);
-    prompt_and_left_out(&mut rig);
+    prompt_and_delayed(&mut rig);
     let address = String::from("elsewhere");
     let node = NodeId(1);
     rig.change(1, &[Change::SetAddress { node, address }], false);

@@ -424,6 +424,6 @@ fn a_listen_error_names_the_address() {
             "{error}"
         );
     }
-    let nonsense = TcpConfig { max_frame_bytes: 3, ..TcpConfig::new("127.0.0.1:0") };
-    assert!(matches!(Tcp::bind(nonsense), Err(TransportError::Configuration(_))));
+    let invalid = TcpConfig { max_frame_bytes: 3, ..TcpConfig::new("127.0.0.1:0") };
+    assert!(matches!(Tcp::bind(invalid), Err(TransportError::Configuration(_))));
 }

@@ -86,8 +86,8 @@ async fn untrusted_callers_get_no_introduction_when_tls_is_required() {
 
     let refused = tcp::introduction(&two.address(), TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("does not speak TLS, which this node requires"), "{refused}");
-    let stranger = required(&others).introduction(&two.address(), TIMEOUT).await.unwrap_err();
-    assert!(stranger.to_string().contains("not signed by a trusted CA"), "{stranger}");
+    let untrusted = required(&others).introduction(&two.address(), TIMEOUT).await.unwrap_err();
+    assert!(untrusted.to_string().contains("not signed by a trusted CA"), "{untrusted}");
     // This caller trusts our CA, but its certificate is from another.
     let mixed = tempfile::tempdir().unwrap();
     write(mixed.path(), &others, &["127.0.0.1"], |_| {});

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[&str] = &[
 ];
 
 /// Hash field expiration, available since Redis 7.4.
-pub(super) const DEADLINES: &[&str] = &[
+pub(super) const FIELD_TTLS: &[&str] = &[
     "HEXPIRE key seconds [ NX | XX | GT | LT ] FIELDS 2 name name",
     "HEXPIREAT key moment [ NX | XX | GT | LT ] FIELDS 1 name",
     "HEXPIRETIME key FIELDS 3 name name name",

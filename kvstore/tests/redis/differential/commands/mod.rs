@@ -63,7 +63,7 @@ pub(crate) fn ordinary(random: &mut Random) -> Command {
 }
 
 /// A command that sets or reads hash field TTLs.
-pub(crate) fn field_deadline(random: &mut Random) -> Command {
-    let template = random.pick(hashes::DEADLINES);
+pub(crate) fn field_ttl(random: &mut Random) -> Command {
+    let template = random.pick(hashes::FIELD_TTLS);
     random.command(template)
 }

@@ -8,7 +8,7 @@ use crate::differential::random::Random;
 const BEFORE: &[&str] =
     &["WATCH key", "WATCH [ key ]+", "UNWATCH", "EXEC", "DISCARD", "SET key value", "MULTI", "PING"];
 const BETWEEN: &[&str] = &["PING", "ECHO value", "MULTI", "WATCH key", "UNWATCH", "NOPE value"];
-const BEHIND: &[&str] = &["EXEC", "EXEC", "EXEC", "DISCARD", "EXEC value"];
+const AFTER: &[&str] = &["EXEC", "EXEC", "EXEC", "DISCARD", "EXEC value"];
 
 pub(super) fn next(random: &mut Random) -> Vec<Command> {
     let mut commands = Vec::new();
@@ -39,6 +39,6 @@ pub(super) fn next(random: &mut Random) -> Vec<Command> {
         };
         commands.push(command);
     }
-    commands.push(one_of(random, BEHIND));
+    commands.push(one_of(random, AFTER));
     commands
 }

@@ -63,7 +63,7 @@ fn prefer(node: u64) -> Change {
     Change::SetPriority { node, priority }
 }
 
-fn is_whole(rig: &mut Rig, node: u64) -> bool {
+fn is_intact(rig: &mut Rig, node: u64) -> bool {
     let disk = rig.disk(node).damaged.is_empty();
     disk && rig.status(node).damaged == 0
 }
@@ -77,7 +77,7 @@ fn damaged_chosen_entries_are_learned_again_before_they_are_applied() {
     rig.pass(1_000);
     assert_eq!(rig.applied(3), rig.applied(1));
     assert_eq!(rig.status(3).repaired, 2);
-    assert!(is_whole(&mut rig, 3));
+    assert!(is_intact(&mut rig, 3));
     rig.crash(3);
     rig.restart(3);
     assert_eq!(rig.status(3).damaged, 0, "the repair is durable");
@@ -129,7 +129,7 @@ fn a_damaged_vote_in_the_choosing_quorum_does_not_free_its_slot() {
     rig.pass(5_000);
     assert_eq!(rig.applied(3)[2], "chosen");
     assert!(matches!(rig.ending(other), Some(Ending::Applied(at)) if at > slot));
-    assert!(is_whole(&mut rig, 2));
+    assert!(is_intact(&mut rig, 2));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_s
     rig.pass(5_000);
     for node in 1..=3 {
         assert_eq!(rig.applied(node)[2], "chosen");
-        assert!(is_whole(&mut rig, node));
+        assert!(is_intact(&mut rig, node));
     }
 }
 
@@ -192,7 +192,7 @@ fn an_unrecoverable_slot_is_decided_once_its_record_is_restored() {
     rig.pass(2_000);
     assert_eq!(rig.status(3).leader, leader, "the same leader asks again");
     assert_eq!(rig.applied(3)[2], "chosen");
-    assert!(is_whole(&mut rig, 2));
+    assert!(is_intact(&mut rig, 2));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_damaged_vote_is_recovered_from_the_others_and_overwritten_by_the_new_leader
     rig.restart(1);
     rig.pass(5_000);
     assert_eq!(rig.applied(2)[2], "accepted");
-    assert!(is_whole(&mut rig, 2));
+    assert!(is_intact(&mut rig, 2));
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn the_current_leader_repairs_the_votes_of_a_restarted_follower() {
     restart_damaged(&mut rig, 2, &[slot.0]);
     rig.pass_for(&[1], 300);
     assert_eq!(rig.leader(), Some(1), "there was no election");
-    assert!(is_whole(&mut rig, 2));
+    assert!(is_intact(&mut rig, 2));
     assert_eq!(rig.applied(2)[2], "accepted by two");
 }
 
@@ -236,7 +236,7 @@ fn a_leader_that_restarts_with_damage_does_not_lead_until_it_is_repaired() {
     assert_eq!(rig.status(1).phase, Phase::Follower, "its repair requests were not delivered");
     rig.pass(3_000);
     assert_eq!(rig.applied(1), rig.applied(2));
-    assert!(is_whole(&mut rig, 1));
+    assert!(is_intact(&mut rig, 1));
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn two_nodes_with_different_damage_repair_each_other() {
     restart_damaged(&mut rig, 3, &[4, 5]);
     rig.take(|_| true);
     rig.pass(3_000);
-    assert!(is_whole(&mut rig, 2) && is_whole(&mut rig, 3));
+    assert!(is_intact(&mut rig, 2) && is_intact(&mut rig, 3));
     assert_eq!(rig.applied(2).len(), 5);
     assert_eq!(rig.applied(3).len(), 5);
     assert!(rig.leader().is_some());
@@ -263,7 +263,7 @@ fn damage_found_by_a_read_is_repaired_without_halting() {
     rig.heal();
     rig.pass(2_000);
     assert_eq!(rig.applied(3), rig.applied(1), "n3 learned the entry from n2");
-    assert!(is_whole(&mut rig, 1));
+    assert!(is_intact(&mut rig, 1));
     assert_eq!(rig.leader(), Some(1));
 }
 
@@ -277,7 +277,7 @@ fn a_damaged_entry_that_is_still_in_memory_is_rewritten_from_there() {
     rig.take(|_| true);
     rig.damage(2, slot.0);
     rig.step(2, Input::Damaged { slots: vec![slot] });
-    assert!(is_whole(&mut rig, 2));
+    assert!(is_intact(&mut rig, 2));
     assert!(rig.take(|packet| packet.from == 2).is_empty(), "no peer was asked");
 }
 
@@ -297,7 +297,7 @@ fn a_value_known_chosen_only_by_a_damaged_node_is_recovered_from_the_others() {
     rig.pass(5_000);
     for node in 1..=3 {
         assert_eq!(rig.applied(node)[1], "known to n1 only");
-        assert!(is_whole(&mut rig, node));
+        assert!(is_intact(&mut rig, node));
     }
 }
 
@@ -316,7 +316,7 @@ fn a_node_with_a_damaged_membership_entry_does_not_run_for_election_until_it_is_
     assert_eq!(rig.status(3).standing, Standing::Voter);
     assert_eq!(rig.status(3).membership, *rig.membership());
     assert_eq!(rig.applied(3), rig.applied(1));
-    assert!(is_whole(&mut rig, 3));
+    assert!(is_intact(&mut rig, 3));
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn damage_in_entries_that_peers_have_trimmed_is_repaired_with_a_snapshot() {
     rig.pass(3_000);
     assert_eq!(rig.applied(3), rig.applied(1));
     assert_eq!((rig.status(3).trimmed, rig.status(3).chosen), (Slot(6), Slot(6)));
-    assert!(is_whole(&mut rig, 3));
+    assert!(is_intact(&mut rig, 3));
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn a_leader_keeps_leading_if_its_own_snapshot_will_cover_the_damage() {
     rig.release_snapshots(1);
     rig.pass(500);
     rig.flush(1);
-    assert!(is_whole(&mut rig, 1));
+    assert!(is_intact(&mut rig, 1));
     assert_eq!(rig.status(1).leader, ballot);
 }
 

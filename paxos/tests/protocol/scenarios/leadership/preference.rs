@@ -96,13 +96,13 @@ fn an_explicit_transfer_to_the_current_leader_pins_it() {
 
 #[test]
 fn an_explicit_transfer_to_the_current_leader_is_retransmitted() {
-    let is_told = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
+    let is_transfer_request = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
     let mut rig = with_priorities(&[0, 1, 1]);
     rig.elect(1);
     rig.pass(200);
     let token = rig.transfer(2, Some(1));
-    rig.pass_for_where(&[1, 2, 3], 100, |packet| !is_told(packet));
-    assert_eq!(rig.take(is_told).len(), 1);
+    rig.pass_for_where(&[1, 2, 3], 100, |packet| !is_transfer_request(packet));
+    assert_eq!(rig.take(is_transfer_request).len(), 1);
     assert_eq!(rig.ending(token), None, "the leader has not confirmed the request");
     rig.pass(60_000);
     assert_eq!(rig.ending(token), Some(Ending::Transferred(Ok(NodeId(1)))));
@@ -111,10 +111,10 @@ fn an_explicit_transfer_to_the_current_leader_is_retransmitted() {
 
 #[test]
 fn a_transfer_request_that_never_reaches_the_leader_times_out() {
-    let is_told = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
+    let is_transfer_request = |packet: &Packet| matches!(packet.message, Message::TransferLeadership { .. });
     let mut rig = led_by_1(3);
     let token = rig.transfer(2, Some(1));
-    rig.pass_for_where(&[1, 2, 3], 5_000, |packet| !is_told(packet));
+    rig.pass_for_where(&[1, 2, 3], 5_000, |packet| !is_transfer_request(packet));
     assert_eq!(rig.ending(token), Some(Ending::Transferred(Err(TransferRejection::TimedOut))));
 }
 

@@ -4,7 +4,7 @@ use super::*;
 fn a_node_behind_the_trim_point_gets_a_snapshot_and_votes_again() {
     let mut rig = behind_the_trim_point(on_request());
     rig.pass(2_000);
-    assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
     assert_eq!((rig.status(3).snapshot, rig.status(3).trimmed), (Slot(12), Slot(12)));
     rig.crash(2);
     let token = rig.propose(1, b"needs n3");
@@ -21,7 +21,7 @@ fn entries_are_preferred_to_a_snapshot() {
     assert_eq!(take_snapshot(&mut rig, 1), Slot(10));
     rig.heal();
     rig.pass(2_000);
-    assert!(in_step(&rig, 3, 1));
+    assert!(in_sync(&rig, 3, 1));
     assert_eq!(rig.snapshot(3), Slot::ZERO, "n2 still had the entries");
 }
 
@@ -40,7 +40,7 @@ fn chunks_may_be_lost_and_duplicated() {
                 chunks += 1;
             }
         }
-        assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+        assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
         assert!(chunks > 4);
     }
 }
@@ -50,7 +50,7 @@ fn a_peer_with_an_unreadable_snapshot_does_not_block_the_transfer() {
     let mut rig = behind_the_trim_point(on_request());
     rig.make_snapshots_unreadable(2);
     rig.pass(5_000);
-    assert!(in_step(&rig, 3, 1), "n1 has a snapshot too");
+    assert!(in_sync(&rig, 3, 1), "n1 has a snapshot too");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn fetches_from_peers_with_unreadable_snapshots_back_off() {
         }
     }
     assert!(fetches[0] > 2 && fetches[1] < fetches[0], "{fetches:?}");
-    assert!(!in_step(&rig, 3, 1));
+    assert!(!in_sync(&rig, 3, 1));
 }
 
 /// Lets n3 fetch `count` chunks and returns the sender.
@@ -109,7 +109,7 @@ fn a_transfer_resumes_after_the_sender_restarts() {
             rig.deliver(packet);
         }
     }
-    assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
     assert_eq!(restarted, 0);
 }
 
@@ -125,7 +125,7 @@ fn chunks_that_arrive_after_the_timeout_are_still_accepted() {
             rig.deliver(packet);
         }
     }
-    assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_sender_that_stays_down_is_replaced() {
     let sender = fetch_chunks(&mut rig, 2);
     rig.crash(sender);
     rig.pass(8_000);
-    assert!(in_step(&rig, 3, 3 - sender), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 3 - sender), "{}", rig.transcript());
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_receiver_that_crashes_restarts_the_fetch() {
     rig.take(|_| true);
     rig.restart(3);
     rig.pass(3_000);
-    assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_damaged_snapshot_is_never_installed() {
         }
     }
     assert_eq!(damaged, 2);
-    assert!(in_step(&rig, 3, 1), "{}", rig.transcript());
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn a_crash_between_receiving_and_installing_restarts_from_the_snapshot() {
     assert_eq!(rig.disk(3).trimmed, Slot(12));
     write(&mut rig, 1, 2);
     rig.pass(500);
-    assert!(in_step(&rig, 3, 1));
+    assert!(in_sync(&rig, 3, 1));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
     rig.release_snapshots(3);
     rig.pass(500);
     assert_eq!((rig.status(3).chosen, rig.status(3).fetch), (Slot(12), None));
-    assert!(in_step(&rig, 3, 1));
+    assert!(in_sync(&rig, 3, 1));
 }
 
 #[test]

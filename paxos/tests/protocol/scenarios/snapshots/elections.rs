@@ -27,7 +27,7 @@ fn a_voter_rejects_a_candidate_that_lacks_entries_it_has_trimmed() {
     let leader = rig.leader().expect("n2, or n3 once it has caught up");
     write(&mut rig, leader, 1);
     rig.pass(500);
-    assert!(in_step(&rig, 2, 3), "{}", rig.transcript());
+    assert!(in_sync(&rig, 2, 3), "{}", rig.transcript());
 }
 
 #[test]

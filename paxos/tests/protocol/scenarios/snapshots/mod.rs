@@ -68,7 +68,7 @@ fn behind_the_trim_point(config: Config) -> Rig {
     rig
 }
 
-fn in_step(rig: &Rig, node: u64, other: u64) -> bool {
+fn in_sync(rig: &Rig, node: u64, other: u64) -> bool {
     rig.applied(node) == rig.applied(other)
 }
 

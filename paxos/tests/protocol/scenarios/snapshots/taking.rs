@@ -127,7 +127,7 @@ fn a_restart_from_snapshot_and_tail_restores_the_same_state() {
     }
     rig.pass(2_000);
     assert_eq!(rig.applied(1), before);
-    assert!(in_step(&rig, 1, 2), "n2 has replayed the whole log");
+    assert!(in_sync(&rig, 1, 2), "n2 has replayed the whole log");
 }
 
 #[test]
