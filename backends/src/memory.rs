@@ -39,11 +39,11 @@ pub struct Memory {
 ///
 /// let owner = Owner { cluster: ClusterId::from_name("test"), node: NodeId(1) };
 /// let disk = MemoryDisk::default();
-/// let first_life = Memory::open(&disk, owner)?;
+/// let before_restart = Memory::open(&disk, owner)?;
 /// // ... write, then:
 /// disk.crash(0); // a power failure: what was not synced is gone
-/// let second_life = Memory::open(&disk, owner)?;
-/// # drop((first_life, second_life));
+/// let after_restart = Memory::open(&disk, owner)?;
+/// # drop((before_restart, after_restart));
 /// # Ok::<(), paxos::StorageError>(())
 /// ```
 #[derive(Clone, Debug, Default)]

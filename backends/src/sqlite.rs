@@ -67,8 +67,8 @@ impl Sqlite {
         let engine = SqliteEngine {
             path: directory.join(FILE),
             connection: None,
-            unchecked_bytes: 0,
-            max_unchecked_bytes: CHECKPOINT_BYTES,
+            uncheckpointed_bytes: 0,
+            max_uncheckpointed_bytes: CHECKPOINT_BYTES,
         };
         Store::open(directory, "sqlite", owner, engine).map(Self)
     }
@@ -88,9 +88,9 @@ pub(crate) struct SqliteEngine {
     path: PathBuf,
     connection: Option<SqliteConnection>,
     /// Bytes committed since the last checkpoint.
-    unchecked_bytes: u64,
-    /// A checkpoint runs when `unchecked_bytes` reaches this value.
-    max_unchecked_bytes: u64,
+    uncheckpointed_bytes: u64,
+    /// A checkpoint runs when `uncheckpointed_bytes` reaches this value.
+    max_uncheckpointed_bytes: u64,
 }
 
 impl SqliteEngine {
@@ -102,7 +102,7 @@ impl SqliteEngine {
         let parent = self.path.parent().unwrap_or(Path::new(".")).to_owned();
         if let Some(space) = directory::disk_space(&parent) {
             let share = space.total / CHECKPOINTS_ON_DISK;
-            self.max_unchecked_bytes = share.clamp(MIN_CHECKPOINT_BYTES, CHECKPOINT_BYTES);
+            self.max_uncheckpointed_bytes = share.clamp(MIN_CHECKPOINT_BYTES, CHECKPOINT_BYTES);
         }
         if is_new {
             // Create the file here, because SQLite would leave its permissions to the umask. SQLite's other
@@ -212,7 +212,7 @@ impl SqliteEngine {
     }
 
     async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        self.unchecked_bytes = 0;
+        self.uncheckpointed_bytes = 0;
         // The result is one row: whether it was blocked, pages in the WAL, and pages checkpointed.
         let row = sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(self.connection()?).await;
         let is_blocked = row.and_then(|row| row.try_get::<i64, _>(0));
@@ -285,7 +285,7 @@ impl Engine for SqliteEngine {
         for (key, record) in &changes {
             match record {
                 Some(record) => {
-                    self.unchecked_bytes += (record.len() + ROW_OVERHEAD_BYTES) as u64;
+                    self.uncheckpointed_bytes += (record.len() + ROW_OVERHEAD_BYTES) as u64;
                     rows.push((*key, *record));
                 }
                 None => match deletes.last_mut() {
@@ -306,7 +306,7 @@ impl Engine for SqliteEngine {
             }
             self.execute("COMMIT").await?;
         }
-        if self.unchecked_bytes >= self.max_unchecked_bytes {
+        if self.uncheckpointed_bytes >= self.max_uncheckpointed_bytes {
             self.checkpoint().await?;
         }
         Ok(())
@@ -334,7 +334,7 @@ impl Engine for SqliteEngine {
         Ok(slots.iter().map(|slot| found.remove(slot)).collect())
     }
 
-    async fn give_back(&mut self) -> Result<(), StorageError> {
+    async fn reclaim_space(&mut self) -> Result<(), StorageError> {
         loop {
             // Vacuuming writes the pages that it moves to the WAL first.
             let before = self.free_pages().await?;

@@ -233,10 +233,10 @@ impl Peers {
         // Skip a reordered heartbeat, which `heard` has ignored.
         if peer.last.is_some_and(|(last, _)| last == beat) {
             peer.takes_announcements = true;
-            if let Some(Announcement { clock_millis, facts }) = announcement {
+            if let Some(Announcement { clock_millis, facts: metadata }) = announcement {
                 let clock = WallClock::new(clock_millis, now, round_trip(beat, self.incarnation, now));
                 let before = peer.announced.take().map(|(_, before)| before);
-                peer.announced = Some((facts, before.map_or(clock, |before| before.and_then(clock))));
+                peer.announced = Some((metadata, before.map_or(clock, |before| before.and_then(clock))));
             }
         }
     }
@@ -258,8 +258,8 @@ impl Peers {
     /// `now`.
     pub fn announcements(&self, now: Time) -> BTreeMap<NodeId, Announcement> {
         let announced = |(node, peer): (&NodeId, &Peer)| {
-            let (facts, clock) = peer.announced.as_ref()?;
-            Some((*node, Announcement { clock_millis: clock.millis(now), facts: facts.clone() }))
+            let (metadata, clock) = peer.announced.as_ref()?;
+            Some((*node, Announcement { clock_millis: clock.millis(now), facts: metadata.clone() }))
         };
         self.watched.iter().filter_map(announced).collect()
     }
@@ -372,9 +372,9 @@ mod tests {
         Beat { echo: Some(echo), ..beat(1, sent_millis) }
     }
 
-    fn hear_announce(peers: &mut Peers, beat: Beat, clock_millis: u64, facts: &'static str, now: Time) {
+    fn hear_announce(peers: &mut Peers, beat: Beat, clock_millis: u64, metadata: &'static str, now: Time) {
         peers.heard(PEER, beat, now);
-        peers.announced(PEER, beat, Some(Announcement { clock_millis, facts: facts.into() }), now);
+        peers.announced(PEER, beat, Some(Announcement { clock_millis, facts: metadata.into() }), now);
     }
 
     fn changes_until(peers: &mut Peers, from: u64, to: u64) -> Vec<Change> {

@@ -225,7 +225,8 @@ pub(crate) fn checkpoint(
     machine: &mut dyn StateMachine,
     own: Provenance,
 ) -> Result<Box<dyn SnapshotSource>, MachineError> {
-    let database = machine.persistent().ok_or_else(|| MachineError::new("it is no longer persistent"))?;
+    let database =
+        machine.persistent().ok_or_else(|| MachineError::new("the state machine is no longer persistent"))?;
     Ok(Box::new(Stamped(own, database.checkpoint()?)))
 }
 

@@ -95,7 +95,7 @@ pub(crate) trait Engine: Send + 'static {
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>, StorageError>> + Send;
 
     /// Releases the space of deleted records to the filesystem, as far as possible.
-    fn give_back(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
+    fn reclaim_space(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
         async { Ok(()) }
     }
 
@@ -200,7 +200,7 @@ impl<E: Engine> Store<E> {
     /// If the disk is nearly full, immediately reclaims the space of trimmed and removed entries. Later
     /// writes normally delete those entries incrementally, but may themselves be blocked by the lack of
     /// space.
-    async fn give_back(&mut self) -> Result<(), StorageError> {
+    async fn reclaim_space(&mut self) -> Result<(), StorageError> {
         let State::Running(ledger) = &mut self.state else {
             return Ok(());
         };
@@ -216,7 +216,7 @@ impl<E: Engine> Store<E> {
                 Err(error) => return Err(error),
             }
         }
-        self.engine.give_back().await
+        self.engine.reclaim_space().await
     }
 
     fn running(&mut self, used: &str) -> Result<&mut Ledger, StorageError> {
@@ -272,7 +272,7 @@ impl<E: Engine> Storage for Store<E> {
             Err(error) => return self.fail(error),
         }
         let written = match self.commit(&batch).await {
-            Ok(()) => self.give_back().await,
+            Ok(()) => self.reclaim_space().await,
             failed => failed,
         };
         match written {

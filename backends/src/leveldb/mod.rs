@@ -232,7 +232,7 @@ impl Engine for LevelDbEngine {
     }
 
     /// Forces a compaction. Otherwise deleted records disappear only when later writes trigger one.
-    async fn give_back(&mut self) -> Result<(), StorageError> {
+    async fn reclaim_space(&mut self) -> Result<(), StorageError> {
         let has_space = match (directory::disk_space(&self.path), bytes_in(&self.path)) {
             (Some(space), Ok(held)) => held <= MAX_COMPACTION_BYTES && space.free >= held + SMALL_FILES_BYTES,
             _ => false,
@@ -240,7 +240,7 @@ impl Engine for LevelDbEngine {
         if !has_space {
             return Ok(());
         }
-        self.run("tidying up", |db| {
+        self.run("compacting", |db| {
             // Each call compacts one level.
             (0..MERGED_LEVELS).try_for_each(|_| db.compact_range(&[], STORE_KEY))
         })

@@ -348,8 +348,8 @@ unsafe extern "C" fn authorize(
         let subject = text(subject).unwrap_or_default();
         (hooks_at(hooks), Action { code, subject, detail: text(detail), database: text(database) })
     };
-    let Some(objection) = policy::objection(hooks.caller, &action) else { return sys::SQLITE_OK };
-    hooks.violation.get_or_insert(objection);
+    let Some(reason) = policy::denial_reason(hooks.caller, &action) else { return sys::SQLITE_OK };
+    hooks.violation.get_or_insert(reason);
     sys::SQLITE_DENY
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Action<'a> {
 }
 
 /// Returns the reason why `caller` may not take `action`, or `None` if it is allowed.
-pub(super) fn objection(caller: Caller, action: &Action<'_>) -> Option<&'static str> {
+pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'static str> {
     if caller == Caller::Adapter {
         return None;
     }

@@ -189,7 +189,7 @@ async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> 
         sqlx::query_as(schema).fetch_one(connection.sqlx()).await?;
     if has_tables && !is_replicated && unreplicated == Unreplicated::Reject {
         return Err(invalid(
-            "it holds data that no group has written. To replicate that data, open it on one node with `sql::import` and \
+            "the database has unreplicated data. To replicate it, open the database on one node with `sql::import` and \
              call `Node::bootstrap_group`; start the other nodes without a file"
                 .into(),
         ));
@@ -207,7 +207,7 @@ async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> 
         sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;
     if format != FORMAT {
         return Err(invalid(format!(
-            "it has format {format}, and this release reads format {FORMAT}; upgrade it"
+            "the database has format {format}, but this release supports format {FORMAT}; upgrade the program"
         )));
     }
     let state =

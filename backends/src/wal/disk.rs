@@ -24,16 +24,16 @@ impl OpenFile {
     }
 }
 
-/// Performs file operations. In tests, it can fail every operation after the first `sound_calls`.
+/// Performs file operations. In tests, it can fail every operation after the first `calls_until_fault`.
 #[derive(Debug)]
 pub(super) struct Disk {
     /// The number of operations that succeed before the injected fault.
-    sound_calls: u64,
+    calls_until_fault: u64,
 }
 
 impl Disk {
     pub(super) fn failing_at(call: u64) -> Self {
-        Self { sound_calls: call }
+        Self { calls_until_fault: call }
     }
 
     pub(super) fn create_directory(&mut self, path: &Path) -> Result<(), StorageError> {
@@ -86,7 +86,7 @@ impl Disk {
     }
 
     pub(super) fn write(&mut self, file: &mut OpenFile, bytes: &[u8], at: u64) -> Result<(), StorageError> {
-        if self.sound_calls == 0 {
+        if self.calls_until_fault == 0 {
             // Simulate a torn write.
             let torn = file.file.write_all_at(&bytes[..bytes.len() / 2], at);
             torn.map_err(|error| failed("writing", &file.path, error))?;
@@ -104,9 +104,9 @@ impl Disk {
         path: &Path,
         operation: impl FnOnce() -> io::Result<T>,
     ) -> Result<T, StorageError> {
-        let result = match self.sound_calls.checked_sub(1) {
+        let result = match self.calls_until_fault.checked_sub(1) {
             Some(left) => {
-                self.sound_calls = left;
+                self.calls_until_fault = left;
                 operation()
             }
             None => Err(io::Error::other("injected fault")),

@@ -44,7 +44,7 @@ pub(super) struct Spare {
 
 /// Signals for the thread that prepares files.
 #[derive(Debug, Default)]
-struct Orders {
+struct Signals {
     /// A commit is waiting for the file, so do not pause.
     is_urgent: AtomicBool,
     /// The store is closed.
@@ -57,14 +57,14 @@ pub(super) struct Spares {
     directory: PathBuf,
     ready: Vec<Spare>,
     preparing: Option<JoinHandle<Result<Spare, StorageError>>>,
-    orders: Arc<Orders>,
+    signals: Arc<Signals>,
     /// The next file's number.
     next: u64,
 }
 
 impl Spares {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Self { directory, ready: Vec::new(), preparing: None, orders: Arc::default(), next: 1 }
+        Self { directory, ready: Vec::new(), preparing: None, signals: Arc::default(), next: 1 }
     }
 
     /// Adopts a spare file left by an earlier incarnation.
@@ -133,9 +133,9 @@ impl Spares {
         let Some(preparing) = self.preparing.take() else {
             return;
         };
-        self.orders.is_urgent.store(true, Ordering::Relaxed);
+        self.signals.is_urgent.store(true, Ordering::Relaxed);
         let prepared = preparing.join();
-        self.orders.is_urgent.store(false, Ordering::Relaxed);
+        self.signals.is_urgent.store(false, Ordering::Relaxed);
         match prepared {
             Ok(Ok(spare)) => self.ready.push(spare),
             // Retried when the file is needed.
@@ -147,18 +147,18 @@ impl Spares {
     /// Creates a file of `most` bytes synchronously. If the disk is too full, halves the size repeatedly,
     /// down to `least`.
     fn make(&mut self, most: u64, least: u64) -> Result<(), StorageError> {
-        self.orders.is_urgent.store(true, Ordering::Relaxed);
+        self.signals.is_urgent.store(true, Ordering::Relaxed);
         let mut bytes = most;
         let made = loop {
             let path = self.next_path();
             // Check first: a file that cannot be completed would temporarily take space that others need.
-            let made = require(&self.directory, bytes).and_then(|()| prepare(path, bytes, &self.orders));
+            let made = require(&self.directory, bytes).and_then(|()| prepare(path, bytes, &self.signals));
             if bytes == least || !matches!(made, Err(StorageError::Full { .. })) {
                 break made;
             }
             bytes = whole_blocks(bytes / 2).max(least);
         };
-        self.orders.is_urgent.store(false, Ordering::Relaxed);
+        self.signals.is_urgent.store(false, Ordering::Relaxed);
         self.ready.push(made?);
         Ok(())
     }
@@ -183,9 +183,9 @@ impl Spares {
             return;
         }
         let path = self.next_path();
-        let orders = Arc::clone(&self.orders);
+        let signals = Arc::clone(&self.signals);
         let spawned =
-            thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &orders));
+            thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &signals));
         match spawned {
             Ok(preparing) => self.preparing = Some(preparing),
             Err(error) => {
@@ -219,7 +219,7 @@ impl Spares {
 impl Drop for Spares {
     /// Joins the background thread, so that it cannot touch the files after another store has opened them.
     fn drop(&mut self) {
-        self.orders.stop.store(true, Ordering::Relaxed);
+        self.signals.stop.store(true, Ordering::Relaxed);
         if let Some(preparing) = self.preparing.take() {
             drop(preparing.join());
         }
@@ -227,8 +227,8 @@ impl Drop for Spares {
 }
 
 /// Writes a zero-filled file and syncs it. An incomplete file is deleted, so that it does not waste space.
-fn prepare(path: PathBuf, bytes: u64, orders: &Orders) -> Result<Spare, StorageError> {
-    match fill(&path, bytes, orders) {
+fn prepare(path: PathBuf, bytes: u64, signals: &Signals) -> Result<Spare, StorageError> {
+    match fill(&path, bytes, signals) {
         Ok(()) => Ok(Spare { path, bytes }),
         Err(error) => {
             drop(fs::remove_file(&path));
@@ -237,13 +237,13 @@ fn prepare(path: PathBuf, bytes: u64, orders: &Orders) -> Result<Spare, StorageE
     }
 }
 
-fn fill(path: &Path, bytes: u64, orders: &Orders) -> io::Result<()> {
+fn fill(path: &Path, bytes: u64, signals: &Signals) -> io::Result<()> {
     let mut file = BlockFile::create(path)?;
     let mut zeros = Blocks::default();
     zeros.zeroed(STEP_BYTES);
     let mut filled = 0;
     while filled < bytes {
-        if orders.stop.load(Ordering::Relaxed) {
+        if signals.stop.load(Ordering::Relaxed) {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "the store is closed"));
         }
         zeros.truncate(usize::try_from(bytes - filled).unwrap_or(STEP_BYTES));
@@ -254,7 +254,7 @@ fn fill(path: &Path, bytes: u64, orders: &Orders) -> io::Result<()> {
             file.sync_all()?;
         }
         filled += zeros.as_slice().len() as u64;
-        if !orders.is_urgent.load(Ordering::Relaxed) {
+        if !signals.is_urgent.load(Ordering::Relaxed) {
             thread::sleep(began.elapsed());
         }
     }

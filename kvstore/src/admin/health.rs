@@ -36,7 +36,8 @@ impl Verdict {
                 groups.entry(group.group).or_default().push((report.node_id, group));
             }
         }
-        let worst = groups.values().filter_map(|replicas| judge(replicas)).max_by_key(|(health, _)| *health);
+        let worst =
+            groups.values().filter_map(|replicas| assess_group(replicas)).max_by_key(|(health, _)| *health);
         let alarm = reports.iter().find_map(|report| Some((report.node_id, report.alarms.first()?)));
         let (health, text) = match (worst, alarm) {
             (None, _) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
@@ -50,7 +51,7 @@ impl Verdict {
 }
 
 /// The health of one group, given each answering node's ID and report.
-fn judge(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
+fn assess_group(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
     let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
     let voters: Vec<u64> = newest.members.iter().filter(|it| it.role == "voter").map(|it| it.id).collect();
     let (mut down, mut unreachable) = (Vec::new(), Vec::new());

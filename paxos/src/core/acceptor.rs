@@ -231,8 +231,8 @@ impl Base {
 
     /// Handles the leader's request to quiesce. This replica complies if it is caught up and idle.
     pub(super) fn on_quiesce(&mut self, ballot: Ballot, chosen: Slot, round: u64) {
-        let is_in_step = self.log.chosen() >= chosen && self.has_nothing_to_do();
-        if self.leader() == Some(ballot) && is_in_step && self.nodes.is_alive(ballot.node) {
+        let is_in_sync = self.log.chosen() >= chosen && self.has_nothing_to_do();
+        if self.leader() == Some(ballot) && is_in_sync && self.nodes.is_alive(ballot.node) {
             self.wait_until(None);
             self.send(ballot.node, Message::Rests { ballot, round });
         }

@@ -114,7 +114,7 @@ impl Base {
 
     /// Schedules an election after the leader's node is reported down. That node has already been silent for
     /// one election timeout, so only the random part of the wait remains.
-    pub(super) fn miss_leader(&mut self) {
+    pub(super) fn on_leader_down(&mut self) {
         let soon = self.following.rng.up_to(self.config.election_timeout);
         self.following.election_at = Some(self.now.plus(soon));
     }

@@ -53,13 +53,13 @@ pub(super) struct Granted {
     to: Ballot,
     until: Time,
     /// A previous incarnation may have granted a lease, to any node, that lasts until this time.
-    silent_until: Time,
+    inherited_until: Time,
 }
 
 impl Granted {
     pub(super) fn new(lease: Option<Lease>, now: Time) -> Self {
-        let silent_until = lease.map_or(now, |lease| now.plus(lease.duration));
-        Self { to: Ballot::ZERO, until: now, silent_until }
+        let inherited_until = lease.map_or(now, |lease| now.plus(lease.duration));
+        Self { to: Ballot::ZERO, until: now, inherited_until }
     }
 }
 
@@ -88,8 +88,8 @@ impl Base {
         if planted::is("promise_during_grant") {
             return None;
         }
-        let Granted { to, until, silent_until } = self.following.granted;
-        let bound = if released == Some(to) { silent_until } else { silent_until.max(until) };
+        let Granted { to, until, inherited_until } = self.following.granted;
+        let bound = if released == Some(to) { inherited_until } else { inherited_until.max(until) };
         (self.now < bound).then_some(bound)
     }
 }

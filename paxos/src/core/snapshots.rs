@@ -307,7 +307,7 @@ impl Base {
         let reached = |count: u64, limit: u64| limit > 0 && count >= limit;
         let due = bytes >= own.gap
             && (reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes));
-        if !own.is_wanted && !is_urgent && (!due || self.is_newest_fetched()) {
+        if !own.is_wanted && !is_urgent && (!due || self.is_newest_being_fetched()) {
             return;
         }
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
@@ -344,7 +344,7 @@ impl Base {
     /// Whether a peer is fetching the newest snapshot. The next snapshot is then postponed by up to
     /// `max_laggard_entries`. Otherwise the peer could repeatedly finish a fetch only to find the following
     /// entries trimmed.
-    fn is_newest_fetched(&self) -> bool {
+    fn is_newest_being_fetched(&self) -> bool {
         if self.snapshots.checkpoints.is_some() {
             // A checkpoint does not replace the snapshot that is being fetched, so it need not wait.
             return false;

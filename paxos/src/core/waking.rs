@@ -83,7 +83,7 @@ impl Replica {
                 self.wake();
             }
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {
-            self.base.miss_leader();
+            self.base.on_leader_down();
         }
     }
 

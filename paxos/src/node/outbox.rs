@@ -25,18 +25,18 @@ impl<S> Default for Outbox<S> {
 impl<S: Clone> Outbox<S> {
     /// Records `sender` as the sender of all frames added since the previous call.
     pub(super) fn attribute_to(&mut self, sender: S) {
-        if self.frames.len() > self.signed() {
+        if self.frames.len() > self.attributed_len() {
             self.senders.push((self.frames.len(), sender));
         }
     }
 
     /// Discards the frames added since the last `attribute_to`.
-    pub(super) fn forget_unsigned(&mut self) {
-        self.frames.truncate(self.signed());
+    pub(super) fn discard_unattributed(&mut self) {
+        self.frames.truncate(self.attributed_len());
     }
 
     /// The number of frames that have a sender.
-    fn signed(&self) -> usize {
+    fn attributed_len(&self) -> usize {
         self.senders.last().map_or(0, |(end, _)| *end)
     }
 

@@ -426,7 +426,7 @@ impl<S: Storage> Server<S> {
             match write.done {
                 Done::Removed(reply) => {
                     // The state that these messages report has been deleted.
-                    outbox.forget_unsigned();
+                    outbox.discard_unattributed();
                     let _ = reply.send(());
                 }
                 Done::Written(reply) => _ = reply.send(()),

@@ -253,8 +253,8 @@ impl<P: Proposer> Inner<P> {
             let index = item.index;
             results[index] = Some(Err(item.give_up()));
         }
-        let unsettled = || Err(SessionError::Unknown);
-        results.into_iter().map(|result| result.unwrap_or_else(unsettled)).collect()
+        let unknown = || Err(SessionError::Unknown);
+        results.into_iter().map(|result| result.unwrap_or_else(unknown)).collect()
     }
 
     /// Ensures that a session other than `ended` is open.

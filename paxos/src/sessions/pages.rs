@@ -8,12 +8,12 @@ use core::array;
 pub(super) type SessionIndex = u32;
 
 /// How many items share a page.
-const PAGE_PLACES: usize = 64;
+const ITEMS_PER_PAGE: usize = 64;
 
 /// One item per session index. Cloning takes microseconds, because a page is copied only when it is written
 /// to.
 #[derive(Clone, Debug)]
-pub(super) struct Pages<T>(Vec<Arc<[T; PAGE_PLACES]>>);
+pub(super) struct Pages<T>(Vec<Arc<[T; ITEMS_PER_PAGE]>>);
 
 impl<T: Clone + Default> Pages<T> {
     pub(super) const fn new() -> Self {
@@ -23,16 +23,16 @@ impl<T: Clone + Default> Pages<T> {
     /// `None` if nothing was ever written to the page that holds `index`.
     pub(super) fn get(&self, index: SessionIndex) -> Option<&T> {
         let index = index as usize;
-        self.0.get(index / PAGE_PLACES)?.get(index % PAGE_PLACES)
+        self.0.get(index / ITEMS_PER_PAGE)?.get(index % ITEMS_PER_PAGE)
     }
 
     pub(super) fn get_mut(&mut self, index: SessionIndex) -> &mut T {
         let index = index as usize;
-        let page = index / PAGE_PLACES;
+        let page = index / ITEMS_PER_PAGE;
         if self.0.len() <= page {
             self.grow(page + 1);
         }
-        &mut Arc::make_mut(&mut self.0[page])[index % PAGE_PLACES]
+        &mut Arc::make_mut(&mut self.0[page])[index % ITEMS_PER_PAGE]
     }
 
     #[cold]

@@ -71,12 +71,12 @@ impl Field for Announcement {
     }
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
-        let (clock_millis, facts) = <(u64, Bytes)>::take(from)?;
-        if facts.len() > Self::MAX_METADATA_BYTES {
-            return from.refuse(format!("an announcement of {} bytes exceeds the limit", facts.len()));
+        let (clock_millis, metadata) = <(u64, Bytes)>::take(from)?;
+        if metadata.len() > Self::MAX_METADATA_BYTES {
+            return from.refuse(format!("an announcement of {} bytes exceeds the limit", metadata.len()));
         }
         // Copy, because a long-lived slice would pin the whole receive buffer.
-        Some(Self { clock_millis, facts: Bytes::copy_from_slice(&facts) })
+        Some(Self { clock_millis, facts: Bytes::copy_from_slice(&metadata) })
     }
 }
 
@@ -179,8 +179,8 @@ mod tests {
 
     #[test]
     fn an_oversized_announcement_is_refused() {
-        let facts = Bytes::from(vec![0; Announcement::MAX_METADATA_BYTES + 1]);
-        let announcement = Announcement { clock_millis: 0, facts };
+        let metadata = Bytes::from(vec![0; Announcement::MAX_METADATA_BYTES + 1]);
+        let announcement = Announcement { clock_millis: 0, facts: metadata };
         let frames = Outgoing::encode_announcing_beat(SENDER, &beat(None), announcement).unwrap().to_frames();
         let refused = frames.iter().next().unwrap().beat().unwrap_err();
         assert!(refused.to_string().contains("announcement of 1025 bytes"), "{refused}");

@@ -209,13 +209,13 @@ impl Writer {
             return Ok(Written::Nothing);
         }
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-        let (mut used, mut room) = (0, MAX_WRITE_BYTES);
+        let (mut used, mut remaining) = (0, MAX_WRITE_BYTES);
         for (slice, part) in slices.iter_mut().zip(&self.parts) {
-            let part = &part[..part.len().min(room)];
-            room -= part.len();
+            let part = &part[..part.len().min(remaining)];
+            remaining -= part.len();
             *slice = IoSlice::new(part);
             used += 1;
-            if room == 0 {
+            if remaining == 0 {
                 break;
             }
         }

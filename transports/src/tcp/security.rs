@@ -137,13 +137,13 @@ impl Security {
         };
         let mut first = [0];
         socket.peek(&mut first).await?;
-        let (mut stream, objection) = if first == [handshake::TLS_HANDSHAKE] {
+        let (mut stream, rejection) = if first == [handshake::TLS_HANDSHAKE] {
             let stream = tls
                 .accept(socket)
                 .await
                 .map_err(|error| HandshakeError::Refused(format!("TLS handshake failed: {error}")))?;
-            let objection = tls.check_is_node(&stream, clients).err();
-            (stream, objection)
+            let rejection = tls.check_is_node(&stream, clients).err();
+            (stream, rejection)
         } else {
             let is_refused = tls.is_required();
             (
@@ -151,7 +151,7 @@ impl Security {
                 is_refused.then(|| "the caller does not speak TLS, which this node requires".into()),
             )
         };
-        match objection {
+        match rejection {
             None => Ok(stream),
             Some(why) => handshake::refuse(&mut stream, why).await,
         }

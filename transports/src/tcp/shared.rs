@@ -103,7 +103,7 @@ impl PeerState {
     }
 
     /// Whether `run` is already verified as this peer.
-    pub(super) fn is(&self, run: Option<RunId>) -> bool {
+    pub(super) fn is_verified_as(&self, run: Option<RunId>) -> bool {
         self.reached() == Reached::Run(run) || (run.is_some() && *locked(&self.found) == run)
     }
 

@@ -46,7 +46,7 @@ impl Shared {
         let Some(address) = peer.address() else {
             return Ok(());
         };
-        if peer.is(caller.run) {
+        if peer.is_verified_as(caller.run) {
             return Ok(());
         }
         let called_back = self.security.who_is_at(&address, self.call_back_timeout()).await;
@@ -61,7 +61,7 @@ impl Shared {
             Some(_) => {
                 self.identities.note(Duplicate::new(node, &address, copy));
                 Err(format!(
-                    "duplicate of node {node}: the members know the one at {address}; the caller runs on a copy of its \
+                    "duplicate of node {node}: the original is at {address}; the caller runs on a copy of its \
                      disk, stop it"
                 ))
             }

@@ -66,11 +66,12 @@ impl Attempt {
         }
     }
 
-    /// The command's result if this is its last attempt. `in_doubt`: an earlier attempt's outcome is unknown.
-    pub(super) fn into_result(self, in_doubt: bool) -> WriteResult {
+    /// The command's result if this is its last attempt. `maybe_executed` means that an earlier attempt's
+    /// outcome is unknown.
+    pub(super) fn into_result(self, maybe_executed: bool) -> WriteResult {
         Err(WriteError::Proposal(match self {
             Self::Final(Err(WriteError::Proposal(_))) | Self::Rejected(_) | Self::SessionExpired
-                if in_doubt =>
+                if maybe_executed =>
             {
                 ProposeError::Unknown
             }
@@ -83,16 +84,19 @@ impl Attempt {
 }
 
 /// The positions of the commands of a batch to retry, and the delay that an overloaded group has asked for;
-/// `None` if there are none. Marks the commands that may have been executed in `in_doubt`.
+/// `None` if there are none. Marks the commands that may have been executed in `maybe_executed`.
 ///
 /// To preserve the order, a rejected command is retried only if no later one can have been executed. A
 /// command with an unknown outcome is always retried: a node's proposals are chosen in order and without
 /// gaps, so if a later command was executed, this one was too.
-pub(super) fn retries(attempts: &[Attempt], in_doubt: &mut [bool]) -> Option<(Vec<usize>, Option<Duration>)> {
+pub(super) fn retries(
+    attempts: &[Attempt],
+    maybe_executed: &mut [bool],
+) -> Option<(Vec<usize>, Option<Duration>)> {
     let mut rejected_from = 0;
-    for (at, (attempt, in_doubt)) in attempts.iter().zip(&mut *in_doubt).enumerate() {
-        *in_doubt |= *attempt == Attempt::Unknown;
-        if *in_doubt || matches!(attempt, Attempt::Final(_)) {
+    for (at, (attempt, maybe_executed)) in attempts.iter().zip(&mut *maybe_executed).enumerate() {
+        *maybe_executed |= *attempt == Attempt::Unknown;
+        if *maybe_executed || matches!(attempt, Attempt::Final(_)) {
             rejected_from = at + 1;
         }
     }
@@ -101,8 +105,8 @@ pub(super) fn retries(attempts: &[Attempt], in_doubt: &mut [bool]) -> Option<(Ve
         match attempt {
             Attempt::Unknown => {}
             // An earlier attempt may have been executed in the expired session.
-            Attempt::SessionExpired if in_doubt[at] => continue,
-            Attempt::Rejected(retry_after) if at >= rejected_from || in_doubt[at] => {
+            Attempt::SessionExpired if maybe_executed[at] => continue,
+            Attempt::Rejected(retry_after) if at >= rejected_from || maybe_executed[at] => {
                 delay = Some((*retry_after).max(Duration::from_millis(1)));
             }
             Attempt::SessionExpired if at >= rejected_from => {}

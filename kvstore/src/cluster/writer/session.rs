@@ -221,13 +221,13 @@ impl<P: Proposer> Writer<P> {
         mut attempts: Vec<Attempt>,
         deadline: Instant,
     ) -> Vec<WriteResult> {
-        let mut in_doubt = vec![false; attempts.len()];
+        let mut maybe_executed = vec![false; attempts.len()];
         let mut backoff = INITIAL_BACKOFF;
         let started = Instant::now();
         let timeout = deadline.saturating_duration_since(started);
-        while let Some((positions, delay)) = retries(&attempts, &mut in_doubt) {
+        while let Some((positions, delay)) = retries(&attempts, &mut maybe_executed) {
             // Under overload, keep retrying to slow the client down, but fail after half of the timeout.
-            let is_rejected = delay.is_some() && !positions.iter().any(|at| in_doubt[*at]);
+            let is_rejected = delay.is_some() && !positions.iter().any(|at| maybe_executed[*at]);
             let timeout = if is_rejected { timeout / 2 } else { timeout };
             // Jitter spreads the retries of clients that were rejected together.
             let delay = delay.map_or(backoff, |delay| delay.min(MAX_BACKOFF).mul_f64(0.5 + fastrand::f64()));
@@ -241,7 +241,7 @@ impl<P: Proposer> Writer<P> {
                 };
                 sequences = new;
                 // A command that may have been executed in the expired session must keep its number.
-                renumber(&mut commands, positions.iter().filter(|at| !in_doubt[**at]), &sequences);
+                renumber(&mut commands, positions.iter().filter(|at| !maybe_executed[**at]), &sequences);
             } else {
                 tokio::time::sleep(delay).await;
                 backoff = (backoff * 2).min(MAX_BACKOFF);
@@ -252,8 +252,8 @@ impl<P: Proposer> Writer<P> {
                 attempts[at] = Attempt::of(outcome);
             }
         }
-        let attempts = attempts.into_iter().zip(in_doubt);
-        attempts.map(|(attempt, in_doubt)| attempt.into_result(in_doubt)).collect()
+        let attempts = attempts.into_iter().zip(maybe_executed);
+        attempts.map(|(attempt, maybe_executed)| attempt.into_result(maybe_executed)).collect()
     }
 }
 

@@ -143,7 +143,7 @@ impl Base {
         if is_repaired {
             self.catch_up.damaged.close();
         } else if answers_nothing {
-            self.ask_repairs_of_another_than(from);
+            self.skip_repair_source(from);
         }
         if !newly.is_empty() {
             self.catch_up.missing.close();
@@ -266,7 +266,7 @@ impl Base {
     }
 
     /// Skips a peer that cannot repair the damage, so that the next one, if any, is asked immediately.
-    fn ask_repairs_of_another_than(&mut self, peer: NodeId) {
+    fn skip_repair_source(&mut self, peer: NodeId) {
         let catch_up_sources = self.catch_up_sources(None);
         let all_tried = catch_up_sources.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
         if !all_tried || !self.catch_up.damaged.offers.is_empty() {
@@ -286,7 +286,7 @@ impl Base {
             // well.
             self.on_take_snapshot();
         }
-        self.ask_repairs_of_another_than(from);
+        self.skip_repair_source(from);
     }
 
     /// Whether a peer's snapshot would move the state machine past a damaged entry. The snapshot need not be

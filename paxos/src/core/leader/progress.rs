@@ -243,7 +243,7 @@ impl Progress {
 
     /// Whether the peer's commit index has reached `chosen`, sending is not paused, and its hash has never
     /// differed.
-    pub(super) fn is_in_step(&self, chosen: Slot) -> bool {
+    pub(super) fn is_in_sync(&self, chosen: Slot) -> bool {
         self.known_chosen >= chosen && self.sending.is_possible() && !self.differs
     }
 

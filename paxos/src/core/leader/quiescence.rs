@@ -51,8 +51,8 @@ impl Leader {
     /// Whether every peer is either known to be down, or is alive and has reached the commit index.
     fn all_in_step(&self, base: &Base) -> bool {
         self.peers.iter().all(|peer| {
-            let in_step = base.nodes.is_alive(peer.node) && peer.is_in_step(base.log.chosen());
-            base.nodes.is_down(peer.node) || in_step
+            let in_sync = base.nodes.is_alive(peer.node) && peer.is_in_sync(base.log.chosen());
+            base.nodes.is_down(peer.node) || in_sync
         }) || planted::is("quiesces_without_confirmation")
     }
 

@@ -252,9 +252,9 @@ impl Leader {
             return Some(own);
         }
         let max_lag = base.config.max_window_entries as u64;
-        let is_in_step =
+        let is_in_sync =
             |node| self.may_succeed(base, node).is_ok_and(|holds| base.log.chosen().since(holds) <= max_lag);
-        let fit = |member: &&Member| member.node == own || is_in_step(member.node);
+        let fit = |member: &&Member| member.node == own || is_in_sync(member.node);
         let highest = members.voting().filter(fit).map(|member| member.priority).max()?;
         let mut drawn: Vec<&Member> = members.voting().filter(|member| member.priority == highest).collect();
         if !base.config.balance_leaders && drawn.iter().any(|member| member.node == own) {

@@ -31,7 +31,7 @@ pub(crate) enum Deferred {
 
 impl Deferred {
     /// Merges `later` into `self` if one acknowledgement can cover both. Returns whether it did.
-    fn takes_in(&mut self, later: &Self) -> bool {
+    fn try_merge(&mut self, later: &Self) -> bool {
         match (self, later) {
             (Self::Accepted { ballot, upto, is_sent }, Self::Accepted { ballot: other, upto: later, .. })
                 if ballot == other && (!*is_sent || *later <= *upto) =>
@@ -110,7 +110,7 @@ impl Gate {
         if self.needed <= self.durable {
             return Some(what);
         }
-        if !self.held.back_mut().is_some_and(|(write, last)| *write == self.needed && last.takes_in(&what)) {
+        if !self.held.back_mut().is_some_and(|(write, last)| *write == self.needed && last.try_merge(&what)) {
             self.held.push_back((self.needed, what));
         }
         None

@@ -283,7 +283,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
                 return self.answer_by_lease(node, group, token, queried);
             }
             Event::Succeed { epoch, group, past } if epoch == self.storm.epoch && !self.network.calm => {
-                self.succeed(group, past);
+                self.isolate_successive_leaders(group, past);
             }
             Event::Undo { epoch, undo } if epoch == self.storm.epoch => return self.undo(undo),
             // The event belongs to an earlier incarnation or storm.

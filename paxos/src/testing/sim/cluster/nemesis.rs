@@ -150,7 +150,7 @@ impl<W: Workload> Cluster<'_, W> {
             Fault::Reconfiguration | Fault::LostDisk => {}
             Fault::Succession => {
                 let group = self.random.index(self.groups.len());
-                self.succeed(group, Vec::new());
+                self.isolate_successive_leaders(group, Vec::new());
             }
             Fault::Clog => {
                 let other = self.random.index(self.nodes.len());
@@ -251,7 +251,7 @@ impl<W: Workload> Cluster<'_, W> {
     /// Leaves a new leader connected to one other node, makes it propose, and cuts it off from that node too;
     /// then does the same to the next leader. When the remaining nodes reconnect, they hold values of
     /// different ballots for the same slots. `past` lists the earlier leaders, each with its one peer.
-    pub(super) fn succeed(&mut self, group: usize, mut past: Vec<(usize, usize)>) {
+    pub(super) fn isolate_successive_leaders(&mut self, group: usize, mut past: Vec<(usize, usize)>) {
         let count = self.nodes.len();
         let leaders = (0..count).filter(|node| self.nodes[*node].leads(group));
         let ballot =
