@@ -37,7 +37,7 @@ static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Extends the CRC-64/REDIS checksum `before` with `bytes`. The checksum of no bytes is 0.
 pub fn crc64(before: u64, bytes: &[u8]) -> u64 {
-    // The algorithm is reflected, and the crate expects an initial value that is not.
+    // The CRC is bit-reflected, but the `crc` crate expects an unreflected initial value.
     let mut digest = CRC64.digest_with_initial(before.reverse_bits());
     digest.update(bytes);
     digest.finalize()

@@ -2,7 +2,24 @@
 
 use std::iter;
 
-use super::Dialect;
+/// The listpack encoding in `DUMP` and `RESTORE` payloads. All replicas of a group must use the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Dialect {
+    /// The encoding that Redis uses.
+    Redis,
+    /// The back-length, a copy of an element's length stored after it, uses as few bytes as possible. Redis
+    /// uses one more byte for the lengths 16,383, 2,097,151 and 268,435,455.
+    Shortest,
+}
+
+impl Dialect {
+    /// The size of the back-length that follows a listpack element of `length` bytes.
+    pub(crate) fn back_length_bytes(self, length: usize) -> usize {
+        let length = length + usize::from(self == Self::Redis && length > 127);
+        1 + [127, 16_383, 2_097_151, 268_435_455].iter().filter(|most| length > **most).count()
+    }
+}
 
 /// A decoded element. Integers are converted to decimal strings.
 type Element = Vec<u8>;

@@ -200,7 +200,7 @@ impl Part {
                 commands
             }
             Self::EmptyStream => vec![
-                // Create the stream by way of a temporary consumer group.
+                // `MKSTREAM` creates the empty stream; the consumer group is only temporary.
                 words([b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]),
                 words([b"XGROUP", b"DESTROY", key, b""]),
             ],

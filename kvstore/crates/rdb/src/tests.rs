@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    part::{Field, StreamId},
+    error::Result,
+    part::{Field, Part, StreamId},
     *,
 };
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::BufMut;
 
 use super::{
-    Dialect,
+    packs::Dialect,
     part::{Field, Part, StreamId},
 };
 
