@@ -162,7 +162,7 @@ pub(super) struct Prototype {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capture {
     pub(super) name: u32,
-    /// Whether `place` refers to a local of the enclosing function or to one of its upvalues.
+    /// True if `place` refers to a local of the enclosing function, false if to one of its upvalues.
     pub(super) is_local: bool,
     pub(super) place: u16,
 }

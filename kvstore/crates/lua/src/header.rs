@@ -1,6 +1,9 @@
 //! The optional shebang line of a script, such as `#!lua flags=no-writes,allow-stale`.
 
-use super::NoScript;
+/// The source is not a valid script. The message is the error reply for the client.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NoScript(pub(super) String);
 
 /// The flags that a script declares in its shebang.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -39,7 +39,7 @@
 //! | `machine`, `thread` | executing bytecode: calls, operators, errors, coroutines |
 //! | `heap`, `strings`, `table`, `value` | script data, all freed when the run ends |
 //! | `library`, `options` | the standard library and its per-run state |
-//! | `replies` | converting between Lua values and RESP |
+//! | `host`, `replies` | the interface to the store, and converting between Lua values and RESP |
 //! | `budget` | step and memory limits |
 
 #![forbid(unsafe_code)]
@@ -51,6 +51,7 @@ mod chunk;
 mod compiler;
 mod header;
 mod heap;
+mod host;
 mod lexer;
 mod library;
 mod machine;
@@ -74,37 +75,18 @@ use self::{
     chunk::Chunk,
     heap::Known,
     library::Globals,
-    machine::{Heap, Machine},
+    machine::{Heap, Machine, calls::call_value, execute, innermost_line},
     options::Options,
     thread::Thread,
     value::Value,
 };
 pub use self::{
     budget::{Exhausted, Limits},
-    header::Flags,
+    header::{Flags, NoScript},
+    host::Host,
     library::REDIS_VERSION,
     options::Version,
 };
-
-/// Executes the commands that a script issues.
-pub trait Host {
-    /// Executes a `redis.call`. `arguments` starts with the command name. Appends the reply, which may be an
-    /// error, as RESP3. If a command's reply has a different *structure* in RESP2, the host must use the
-    /// structure for `version`; the interpreter translates only the value types.
-    ///
-    /// Returns the cost of the command in steps, which is charged to the script.
-    fn call(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) -> u64;
-
-    /// Receives a message from `redis.log`. `level` ranges from 0 (debug) to 3 (warning).
-    fn log(&mut self, level: u8, message: &[u8]) {
-        let _ = (level, message);
-    }
-}
-
-/// The source is not a valid script. The message is the error reply for the client.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct NoScript(String);
 
 /// Maximum size of a script. Compiling takes up to 70 ns and 8 bytes of memory per source byte.
 const MAX_SOURCE_BYTES: usize = 1 << 20;
@@ -205,8 +187,8 @@ impl Interpreter {
         let before = reply.len();
         self.heap.budget = Budget::new(invocation.limits);
         let thread = std::mem::take(&mut self.thread);
-        let mut machine =
-            Machine::new(&mut self.heap, host, self.globals.names, Options::new(invocation.seed), thread);
+        let options = Options::new(invocation.seed);
+        let mut machine = Machine::new(&mut self.heap, host, self.globals.names, options, thread, execute);
         let outcome = match start(&mut machine, script, invocation, &self.globals) {
             Ok(value) => replies::write_value(&mut machine, reply, value, 0),
             Err(fault) => Err(fault),
@@ -238,7 +220,7 @@ fn start(
     m.heap.replace_with_strings(globals.keys, invocation.keys)?;
     m.heap.replace_with_strings(globals.arguments, invocation.arguments)?;
     let function = m.heap.load(&script.chunk)?;
-    m.call_value(Value::Function(function), &[])
+    call_value(m, Value::Function(function), &[])
 }
 
 /// Appends the reply for an uncaught error, including the script's SHA-1 and the line that raised it.
@@ -255,6 +237,6 @@ fn write_error(m: &Machine<'_>, script: &Script, error: Value, reply: &mut Bytes
         other => text(other).map(|text| format!("ERR {text}")),
     };
     let message = message.unwrap_or_else(|| format!("ERR the error is a {} value", error.type_name()));
-    let place = m.innermost_line().map_or_else(String::new, |(name, line)| format!(", on @{name}:{line}."));
+    let place = innermost_line(m).map_or_else(String::new, |(name, line)| format!(", on @{name}:{line}."));
     kvstore_resp::write::error(reply, &format!("{message} script: {}{place}", script.sha));
 }

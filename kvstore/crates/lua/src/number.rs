@@ -53,9 +53,9 @@ fn digits(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-/// The length of the leading exponent (`letter`, an optional sign and digits), or 0 if there is none.
-fn exponent(text: &[u8], letter: u8) -> usize {
-    if text.first().is_none_or(|first| first.to_ascii_lowercase() != letter) {
+/// The length of the leading exponent (`marker`, an optional sign and digits), or 0 if there is none.
+fn exponent(text: &[u8], marker: u8) -> usize {
+    if text.first().is_none_or(|first| first.to_ascii_lowercase() != marker) {
         return 0;
     }
     let sign = usize::from(matches!(text.get(1), Some(b'+' | b'-')));

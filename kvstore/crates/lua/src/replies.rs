@@ -2,16 +2,16 @@
 //! directions.
 
 use bytes::{BufMut, BytesMut};
+use kvstore_resp::{number::integer, write};
 
-use super::{
+use crate::{
     budget::Fault,
     heap::Known,
-    machine::Machine,
+    machine::{Machine, operators},
     number,
     options::Version,
     value::{TableId, Text, Value},
 };
-use kvstore_resp::{number::integer, write};
 
 /// Maximum nesting depth of a reply.
 const MAX_DEPTH: usize = 64;
@@ -100,7 +100,7 @@ impl<'r> Reader<'r> {
         for _ in 0..len {
             let key = self.value(m, depth + 1)?;
             let value = if kind == b'%' { self.value(m, depth + 1)? } else { Value::Boolean(true) };
-            m.set_raw(table, key, value)?;
+            operators::set_raw(m, table, key, value)?;
         }
         single(m, if kind == b'%' { b"map" } else { b"set" }, Value::Table(table))
     }
@@ -227,12 +227,12 @@ fn write_line(m: &mut Machine<'_>, out: &mut BytesMut, kind: u8, text: Text) -> 
 fn write_verbatim(m: &mut Machine<'_>, out: &mut BytesMut, text: Text, format: Text) -> Result<(), Fault> {
     m.heap.budget.bytes(text.len())?;
     // The format must be exactly three bytes long.
-    let mut letters = [b' '; 3];
-    for (letter, byte) in letters.iter_mut().zip(m.heap.strings.get(format)) {
-        *letter = *byte;
+    let mut padded = [b' '; 3];
+    for (slot, byte) in padded.iter_mut().zip(m.heap.strings.get(format)) {
+        *slot = *byte;
     }
     out.put_slice(format!("={}\r\n", text.len() + 4).as_bytes());
-    out.put_slice(&letters);
+    out.put_slice(&padded);
     out.put_u8(b':');
     out.put_slice(m.heap.strings.get(text));
     out.put_slice(b"\r\n");

@@ -52,7 +52,7 @@ impl Table {
         &self.list
     }
 
-    /// Whether the keys are exactly `1..=keys`, given that the table has `keys` keys.
+    /// Whether the keys are exactly `1..=keys`, where `keys` is the number of keys in the table.
     pub(super) fn is_array_of(&self, keys: usize) -> bool {
         self.list.iter().take_while(|value| !value.is_nil()).count() == keys
     }

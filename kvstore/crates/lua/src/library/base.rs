@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use super::{
-    super::{
-        budget::Fault,
-        compiler,
-        heap::Known,
-        machine::{Callable, Machine},
-        number,
-        value::{Text, Value},
+use super::check;
+use crate::{
+    budget::Fault,
+    compiler,
+    heap::Known,
+    machine::{
+        Arguments, Callable, Machine, Native, calls, check_writable, library_error, location,
+        operation_error, operators, wrong_argument,
     },
-    Arguments, Native,
+    number,
+    value::{Text, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -42,24 +43,24 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 const MAX_RESULTS: usize = 8_000;
 
 fn assert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    if m.any(arguments, 0)?.is_true() {
+    if check::any(m, arguments, 0)?.is_true() {
         // `assert` returns its arguments, which are already on the stack.
         return Ok(arguments.count);
     }
-    match m.optional_text(arguments, 1)? {
+    match check::optional_text(m, arguments, 1)? {
         Some(message) => {
             let message = String::from_utf8_lossy(m.heap.strings.get(message)).into_owned();
-            Err(m.library_error(&message))
+            Err(library_error(m, &message))
         }
-        None => Err(m.library_error("assertion failed!")),
+        None => Err(library_error(m, "assertion failed!")),
     }
 }
 
 /// The `__index` metamethod of the global table: reading an undefined global is an error.
 pub(super) fn missing_global(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let name = m.text(arguments, 1)?;
+    let name = check::text(m, arguments, 1)?;
     let name = String::from_utf8_lossy(m.heap.strings.get(name)).into_owned();
-    Err(m.library_error(&format!("Script attempted to access nonexistent global variable '{name}'")))
+    Err(library_error(m, &format!("Script attempted to access nonexistent global variable '{name}'")))
 }
 
 /// Always returns 0. Nothing is collected during a run, and memory use must be hidden from scripts because it
@@ -69,11 +70,11 @@ fn collect_garbage(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
 }
 
 fn error(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let level = m.optional_integer(arguments, 1, 1)?;
+    let level = check::optional_integer(m, arguments, 1, 1)?;
     let value = m.argument(arguments, 0);
     let (Value::String(_) | Value::Number(_)) = value else { return Err(Fault::Error(value)) };
-    let message = m.text(arguments, 0)?;
-    let place = usize::try_from(level).ok().filter(|level| *level > 0).map(|level| m.place(level));
+    let message = check::text(m, arguments, 0)?;
+    let place = usize::try_from(level).ok().filter(|level| *level > 0).map(|level| location(m, level));
     let Some(place) = place.filter(|place| !place.is_empty()) else { return Err(Fault::Error(value)) };
     let Value::String(place) = m.heap.new_string(place.as_bytes())? else { return Err(Fault::Error(value)) };
     m.heap.budget.bytes(message.len())?;
@@ -81,74 +82,69 @@ fn error(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn get_metatable(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let value = m.any(arguments, 0)?;
+    let value = check::any(m, arguments, 0)?;
     let shown = m.metamethod(value, Known::Metatable);
     let metatable = m.metatable(value).map_or(Value::Nil, Value::Table);
     m.give(if shown.is_nil() { metatable } else { shown })
 }
 
 fn set_metatable(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     let metatable = match m.argument(arguments, 1) {
         Value::Nil if arguments.count > 1 => None,
         Value::Table(metatable) => Some(metatable),
-        _ => return Err(m.wrong_argument(1, "nil or table expected")),
+        _ => return Err(wrong_argument(m, 1, "nil or table expected")),
     };
     if !m.metamethod(Value::Table(table), Known::Metatable).is_nil() {
-        return Err(m.library_error("cannot change a protected metatable"));
+        return Err(library_error(m, "cannot change a protected metatable"));
     }
-    if m.heap.table(table).frozen {
-        return Err(m.operation_error("Attempt to modify a readonly table"));
-    }
+    check_writable(m, table)?;
     m.heap.table_mut(table).metatable = metatable;
     m.give(Value::Table(table))
 }
 
 fn ipairs(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     let iterator = m.heap.new_native(Callable(next_item), &[])?;
-    m.thread.stack.extend([iterator, Value::Table(table), Value::Number(0.0)]);
-    Ok(3)
+    m.give_all([iterator, Value::Table(table), Value::Number(0.0)])
 }
 
 fn next_item(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let place = Value::Number(m.number(arguments, 1)? + 1.0);
+    let table = check::table(m, arguments, 0)?;
+    let place = Value::Number(check::number(m, arguments, 1)? + 1.0);
     let value = m.heap.get(table, place);
     if value.is_nil() {
         return m.give(Value::Nil);
     }
-    m.thread.stack.extend([place, value]);
-    Ok(2)
+    m.give_all([place, value])
 }
 
 fn pairs(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     let iterator = m.heap.new_native(Callable(next), &[])?;
-    m.thread.stack.extend([iterator, Value::Table(table), Value::Nil]);
-    Ok(3)
+    m.give_all([iterator, Value::Table(table), Value::Nil])
 }
 
 fn next(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     let key = m.argument(arguments, 1);
     m.heap.charge_for_key(key)?;
     let Some(from) = m.heap.table(table).place_after(key, &m.heap.strings) else {
-        return Err(m.operation_error("invalid key to 'next'"));
+        return Err(operation_error(m, "invalid key to 'next'"));
     };
     let found = m.heap.table(table).item_from(from);
     let end = found.map_or(m.heap.table(table).places(), |(_, _, end)| end);
     m.heap.budget.steps(end.saturating_sub(from) / 4)?;
     let Some((key, value, _)) = found else { return m.give(Value::Nil) };
-    m.thread.stack.extend([key, value]);
-    Ok(2)
+    m.give_all([key, value])
 }
 
 /// `pcall`. A caught command error, which is a table with an `err` field, is returned as its message.
 fn protected_call(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    m.any(arguments, 0)?;
-    let outcome = m.protect(
-        |m| m.call_back(arguments.count - 1),
+    check::any(m, arguments, 0)?;
+    let outcome = calls::protect(
+        m,
+        |m| calls::call_back(m, arguments.count - 1),
         |m, error| {
             let text = if let Value::Table(table) = error {
                 m.heap.get_known(table, Known::Err)
@@ -162,13 +158,14 @@ fn protected_call(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
 }
 
 fn protected_call_with_handler(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let handler = m.any(arguments, 1)?;
+    let handler = check::any(m, arguments, 1)?;
     let function = m.argument(arguments, 0);
     let at = m.thread.stack.len();
     m.push(function);
-    let outcome = m.protect(
-        |m| m.call_back(0),
-        |m, error| match m.call_value(handler, &[error]) {
+    let outcome = calls::protect(
+        m,
+        |m| calls::call_back(m, 0),
+        |m, error| match calls::call_value(m, handler, &[error]) {
             Err(Fault::Error(_)) => m.heap.new_string(b"error in error handling"),
             handled => handled,
         },
@@ -183,15 +180,12 @@ fn give_outcome(m: &mut Machine<'_>, at: usize, outcome: Result<usize, Value>) -
             m.thread.stack.insert(at, Value::Boolean(true));
             Ok(results + 1)
         }
-        Err(error) => {
-            m.thread.stack.extend([Value::Boolean(false), error]);
-            Ok(2)
-        }
+        Err(error) => m.give_all([Value::Boolean(false), error]),
     }
 }
 
 fn raw_equal(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (one, other) = (m.any(arguments, 0)?, m.any(arguments, 1)?);
+    let (one, other) = (check::any(m, arguments, 0)?, check::any(m, arguments, 1)?);
     if let (Value::String(one), Value::String(other)) = (one, other) {
         m.heap.budget.charge_scan(one.len().min(other.len()))?;
     }
@@ -199,17 +193,17 @@ fn raw_equal(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
 }
 
 fn raw_get(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let key = m.any(arguments, 1)?;
+    let table = check::table(m, arguments, 0)?;
+    let key = check::any(m, arguments, 1)?;
     m.heap.charge_for_key(key)?;
     m.give(m.heap.get(table, key))
 }
 
 fn raw_set(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let (key, value) = (m.any(arguments, 1)?, m.any(arguments, 2)?);
+    let table = check::table(m, arguments, 0)?;
+    let (key, value) = (check::any(m, arguments, 1)?, check::any(m, arguments, 2)?);
     m.heap.charge_for_key(key)?;
-    m.set_raw(table, key, value)?;
+    operators::set_raw(m, table, key, value)?;
     m.give(Value::Table(table))
 }
 
@@ -220,35 +214,35 @@ fn select(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     {
         return m.give_number(others as f64);
     }
-    let from = m.integer(arguments, 0)?;
+    let from = check::integer(m, arguments, 0)?;
     let skipped = if from < 0 { others as i64 + from } else { from - 1 };
     match usize::try_from(skipped) {
         // The results are the trailing arguments, which are already on the stack.
         Ok(skipped) => Ok(others.saturating_sub(skipped)),
-        Err(_) => Err(m.wrong_argument(0, "index out of range")),
+        Err(_) => Err(wrong_argument(m, 0, "index out of range")),
     }
 }
 
 fn to_number(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let base = m.optional_integer(arguments, 1, 10)?;
+    let base = check::optional_integer(m, arguments, 1, 10)?;
     if base == 10 {
-        let value = m.any(arguments, 0)?;
+        let value = check::any(m, arguments, 0)?;
         let number = m.as_number(value)?;
         return m.give(number.map_or(Value::Nil, Value::Number));
     }
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     match u32::try_from(base) {
         Ok(base @ 2..=36) => {
             m.heap.budget.steps(text.len() / 4)?;
             let number = number::parse_in_base(m.heap.strings.get(text), base);
             m.give(number.map_or(Value::Nil, Value::Number))
         }
-        _ => Err(m.wrong_argument(1, "base out of range")),
+        _ => Err(wrong_argument(m, 1, "base out of range")),
     }
 }
 
 fn to_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let value = m.any(arguments, 0)?;
+    let value = check::any(m, arguments, 0)?;
     let text = shown(m, value)?;
     m.give(text)
 }
@@ -257,7 +251,7 @@ fn to_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
 fn shown(m: &mut Machine<'_>, value: Value) -> Result<Value, Fault> {
     let handler = m.metamethod(value, Known::ToString);
     if !handler.is_nil() {
-        return m.call_value(handler, &[value]);
+        return calls::call_value(m, handler, &[value]);
     }
     match value {
         Value::String(_) => Ok(value),
@@ -277,23 +271,23 @@ fn shown(m: &mut Machine<'_>, value: Value) -> Result<Value, Fault> {
 }
 
 fn type_name(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let name = m.any(arguments, 0)?.type_name();
+    let name = check::any(m, arguments, 0)?.type_name();
     m.give_string(name.as_bytes())
 }
 
 fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let from = m.optional_integer(arguments, 1, 1)?;
+    let table = check::table(m, arguments, 0)?;
+    let from = check::optional_integer(m, arguments, 1, 1)?;
     let to = match m.argument(arguments, 2) {
         Value::Nil => m.heap.table(table).length() as i64,
-        _ => m.integer(arguments, 2)?,
+        _ => check::integer(m, arguments, 2)?,
     };
     if from > to {
         return Ok(0);
     }
     let count = to.checked_sub(from).and_then(|last| usize::try_from(last).ok()?.checked_add(1));
     let Some(count) = count.filter(|count| count + arguments.count <= MAX_RESULTS) else {
-        return Err(m.library_error("too many results to unpack"));
+        return Err(library_error(m, "too many results to unpack"));
     };
     m.heap.budget.steps(count / 2)?;
     for place in from..=to {
@@ -303,24 +297,24 @@ fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn load_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let source = m.text(arguments, 0)?;
-    let name = m.optional_text(arguments, 1)?.unwrap_or(source);
+    let source = check::text(m, arguments, 0)?;
+    let name = check::optional_text(m, arguments, 1)?.unwrap_or(source);
     compile(m, source, name)
 }
 
 /// Compiles the concatenation of the strings that a reader function returns, up to `nil` or an empty string.
 fn load(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let reader = m.function(arguments, 0)?;
-    let name = m.optional_text(arguments, 1)?;
+    let reader = check::function(m, arguments, 0)?;
+    let name = check::optional_text(m, arguments, 1)?;
     let mut source = Text::default();
     loop {
-        match m.call_value(reader, &[])? {
+        match calls::call_value(m, reader, &[])? {
             Value::String(part) if part.len() > 0 => {
                 m.heap.budget.bytes(source.len() + part.len())?;
                 source = m.heap.strings.join(source, part);
             }
             Value::Nil | Value::String(_) => break,
-            _ => return Err(m.library_error("reader function must return a string")),
+            _ => return Err(library_error(m, "reader function must return a string")),
         }
     }
     let name = match name {

@@ -1,8 +1,9 @@
 //! The `bit` library: 32-bit bitwise operations.
 
-use super::{
-    super::{budget::Fault, machine::Machine},
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -24,7 +25,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 /// bits of the mantissa. Numbers too large for this yield whatever bits end up there.
 fn bits(m: &mut Machine<'_>, arguments: Arguments, place: usize) -> Result<i32, Fault> {
     const SHIFT: f64 = 6_755_399_441_055_744.0;
-    Ok((m.number(arguments, place)? + SHIFT).to_bits() as i32)
+    Ok((check::number(m, arguments, place)? + SHIFT).to_bits() as i32)
 }
 
 fn change(m: &mut Machine<'_>, arguments: Arguments, function: impl Fn(i32) -> i32) -> Result<usize, Fault> {

@@ -1,13 +1,12 @@
 //! The `coroutine` library.
 
-use super::{
-    super::{
-        budget::Fault,
-        machine::{Callable, Machine},
-        thread::Thread,
-        value::{ThreadId, Value},
+use crate::{
+    budget::Fault,
+    machine::{
+        Arguments, Callable, Machine, Native, coroutine, library_error, operation_error, wrong_argument,
     },
-    Arguments, Native,
+    thread::Thread,
+    value::{ThreadId, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -25,7 +24,7 @@ const THREAD_BYTES: usize = 512;
 fn new_thread(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault> {
     let function = m.argument(arguments, 0);
     if !m.heap.is_script_function(function) {
-        return Err(m.wrong_argument(0, "Lua function expected"));
+        return Err(wrong_argument(m, 0, "Lua function expected"));
     }
     m.heap.budget.bytes(THREAD_BYTES)?;
     m.heap.threads.push(Thread { stack: vec![function], ..Thread::default() });
@@ -40,14 +39,14 @@ fn create(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 fn thread(m: &mut Machine<'_>, arguments: Arguments) -> Result<ThreadId, Fault> {
     match m.argument(arguments, 0) {
         Value::Thread(thread) => Ok(thread),
-        _ => Err(m.wrong_argument(0, "coroutine expected")),
+        _ => Err(wrong_argument(m, 0, "coroutine expected")),
     }
 }
 
 fn resume(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let thread = thread(m, arguments)?;
-    let handed = m.arguments(arguments)[1..].to_vec();
-    let (succeeded, values) = match m.resume(thread, &handed)? {
+    let passed = m.arguments(arguments)[1..].to_vec();
+    let (succeeded, values) = match coroutine::resume(m, thread, &passed)? {
         Ok(values) => (true, values),
         Err(error) => (false, vec![error]),
     };
@@ -65,34 +64,34 @@ fn wrap(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 
 fn resume_wrapped(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let Value::Thread(thread) = m.heap.cell(m.heap.captured(arguments.captures, 0)) else { return Ok(0) };
-    let handed = m.arguments(arguments).to_vec();
-    match m.resume(thread, &handed)? {
+    let passed = m.arguments(arguments).to_vec();
+    match coroutine::resume(m, thread, &passed)? {
         Ok(values) => {
             m.thread.stack.extend_from_slice(&values);
             Ok(values.len())
         }
         Err(Value::String(message)) => {
             let message = String::from_utf8_lossy(m.heap.strings.get(message)).into_owned();
-            Err(m.library_error(&message))
+            Err(library_error(m, &message))
         }
         Err(error) => Err(Fault::Error(error)),
     }
 }
 
 fn yield_values(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    if m.can_yield() {
+    if coroutine::can_yield(m) {
         return Err(Fault::Yield(arguments.count));
     }
-    Err(m.operation_error("attempt to yield across metamethod/C-call boundary"))
+    Err(operation_error(m, "attempt to yield across metamethod/C-call boundary"))
 }
 
 fn running(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
-    let running = m.running_coroutine();
+    let running = coroutine::running_coroutine(m);
     m.give(running.map_or(Value::Nil, Value::Thread))
 }
 
 fn status(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let thread = thread(m, arguments)?;
-    let status = m.status_name(thread);
+    let status = coroutine::status_name(m, thread);
     m.give_string(status.as_bytes())
 }

@@ -1,8 +1,11 @@
 //! `string.format`, which follows C's `printf`.
 
-use super::{
-    super::{budget::Fault, machine::Machine, number},
-    Arguments,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, library_error, wrong_argument},
+    number,
+    value::Value,
 };
 
 /// The flags, width and precision of a conversion such as `%-5.2f`.
@@ -18,7 +21,7 @@ struct Form {
 }
 
 impl Form {
-    /// Parses the text between `%` and the conversion letter. Also returns its length.
+    /// Parses the text between `%` and the conversion specifier. Also returns its length.
     fn read(text: &[u8]) -> Result<(Self, usize), &'static str> {
         let mut form = Self::default();
         let flags = text.iter().take_while(|byte| b"-+ #0".contains(byte)).count();
@@ -72,11 +75,11 @@ impl Form {
         }
     }
 
-    fn integer(&self, out: &mut Vec<u8>, letter: u8, value: f64) {
-        let signed = matches!(letter, b'd' | b'i');
+    fn integer(&self, out: &mut Vec<u8>, conversion: u8, value: f64) {
+        let signed = matches!(conversion, b'd' | b'i');
         let magnitude =
             if signed { number::to_integer(value).unsigned_abs() } else { number::to_unsigned(value) };
-        let digits = match letter {
+        let digits = match conversion {
             b'x' => format!("{magnitude:x}"),
             b'X' => format!("{magnitude:X}"),
             b'o' => format!("{magnitude:o}"),
@@ -86,7 +89,7 @@ impl Form {
             Some(0) if magnitude == 0 => String::new(),
             precision => format!("{digits:0>width$}", width = precision.unwrap_or(0)),
         };
-        let prefix = match letter {
+        let prefix = match conversion {
             _ if signed => self.sign(number::to_integer(value) < 0),
             b'x' if self.alternative && magnitude != 0 => "0x",
             b'X' if self.alternative && magnitude != 0 => "0X",
@@ -96,10 +99,10 @@ impl Form {
         self.pad_number(out, prefix, &digits, self.precision.is_none());
     }
 
-    fn real(&self, out: &mut Vec<u8>, letter: u8, value: f64) {
+    fn real(&self, out: &mut Vec<u8>, conversion: u8, value: f64) {
         let magnitude = value.abs();
         let precision = self.precision.unwrap_or(6);
-        let mut digits = match (number::not_finite(magnitude), letter.to_ascii_lowercase()) {
+        let mut digits = match (number::not_finite(magnitude), conversion.to_ascii_lowercase()) {
             (Some(text), _) => text.to_owned(),
             (_, b'e') => number::scientific(magnitude, precision),
             (_, b'g') => number::general(magnitude, precision, self.alternative),
@@ -108,7 +111,7 @@ impl Form {
         if self.alternative && magnitude.is_finite() && !digits.contains('.') {
             digits.insert(digits.find('e').unwrap_or(digits.len()), '.');
         }
-        if letter.is_ascii_uppercase() {
+        if conversion.is_ascii_uppercase() {
             digits.make_ascii_uppercase();
         }
         let negative = value.is_sign_negative() && !value.is_nan();
@@ -141,7 +144,7 @@ fn quote(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 pub(super) fn format(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let template = m.text(arguments, 0)?;
+    let template = check::text(m, arguments, 0)?;
     let mut out = Vec::new();
     let (mut at, mut place) = (0, 0);
     while at < template.len() {
@@ -164,19 +167,19 @@ pub(super) fn format(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
                 Form::read(form).map(|(read, len)| (read, len, form.get(len).copied().unwrap_or(0)))
             }
         };
-        let (form, len, letter) = form.map_err(|why| m.library_error(why))?;
+        let (form, len, conversion) = form.map_err(|why| library_error(m, why))?;
         at += len + 1;
         place += 1;
         if place >= arguments.count {
-            return Err(m.wrong_argument(place, "no value"));
+            return Err(wrong_argument(m, place, "no value"));
         }
         let written = out.len();
-        write(m, &mut out, &form, letter, (arguments, place))?;
+        write(m, &mut out, &form, conversion, (arguments, place))?;
         m.heap.budget.bytes(literal + out.len() - written)?;
         m.heap.budget.steps(10)?;
     }
     let text = m.heap.strings.add(&out);
-    m.give(super::super::value::Value::String(text))
+    m.give(Value::String(text))
 }
 
 /// Formats one argument.
@@ -184,27 +187,29 @@ fn write(
     m: &mut Machine<'_>,
     out: &mut Vec<u8>,
     form: &Form,
-    letter: u8,
+    conversion: u8,
     (arguments, place): (Arguments, usize),
 ) -> Result<(), Fault> {
-    match letter {
-        b'd' | b'i' | b'u' | b'x' | b'X' | b'o' => form.integer(out, letter, m.number(arguments, place)?),
+    match conversion {
+        b'd' | b'i' | b'u' | b'x' | b'X' | b'o' => {
+            form.integer(out, conversion, check::number(m, arguments, place)?);
+        }
         b'e' | b'E' | b'f' | b'g' | b'G' => {
-            let number = m.number(arguments, place)?;
+            let number = check::number(m, arguments, place)?;
             let written = out.len();
-            form.real(out, letter, number);
+            form.real(out, conversion, number);
             // Formatting takes about 20 ns per digit.
             m.heap.budget.steps(20 + 3 * (out.len() - written) + 5 * form.precision.unwrap_or(0))?;
         }
         b'c' => {
-            let code = m.integer(arguments, place)? as u8;
+            let code = check::integer(m, arguments, place)? as u8;
             form.pad(out, &[code]);
         }
         b's' | b'q' => {
-            let text = m.text(arguments, place)?;
+            let text = check::text(m, arguments, place)?;
             m.heap.budget.charge_scan(text.len() * 2)?;
             let bytes = m.heap.strings.get(text);
-            if letter == b'q' {
+            if conversion == b'q' {
                 quote(out, bytes);
             } else {
                 form.pad(out, &bytes[..bytes.len().min(form.precision.unwrap_or(usize::MAX))]);
@@ -212,7 +217,7 @@ fn write(
         }
         other => {
             let option = if other == 0 { String::new() } else { char::from(other).to_string() };
-            return Err(m.library_error(&format!("invalid option '%{option}' to 'format'")));
+            return Err(library_error(m, &format!("invalid option '%{option}' to 'format'")));
         }
     }
     Ok(())

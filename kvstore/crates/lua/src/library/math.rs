@@ -1,8 +1,11 @@
 //! The `math` library. Functions whose results vary between platforms use the portable `libm` crate.
 
-use super::{
-    super::{budget::Fault, machine::Machine, number, value::Value},
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, library_error, wrong_argument},
+    number,
+    value::Value,
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -43,7 +46,7 @@ pub(super) const CONSTANTS: &[(&str, Value)] =
     &[("huge", Value::Number(f64::INFINITY)), ("pi", Value::Number(std::f64::consts::PI))];
 
 fn apply(m: &mut Machine<'_>, arguments: Arguments, function: impl Fn(f64) -> f64) -> Result<usize, Fault> {
-    let value = m.number(arguments, 0)?;
+    let value = check::number(m, arguments, 0)?;
     m.heap.budget.steps(2)?;
     m.give_number(function(value))
 }
@@ -54,8 +57,8 @@ fn apply_to_two(
     function: impl Fn(f64, f64) -> f64,
 ) -> Result<usize, Fault> {
     // Check the second argument first, so that errors match what scripts see in Redis.
-    let other = m.number(arguments, 1)?;
-    let one = m.number(arguments, 0)?;
+    let other = check::number(m, arguments, 1)?;
+    let one = check::number(m, arguments, 0)?;
     m.heap.budget.steps(2)?;
     m.give_number(function(one, other))
 }
@@ -66,9 +69,9 @@ fn extreme(
     arguments: Arguments,
     is_better: impl Fn(f64, f64) -> bool,
 ) -> Result<usize, Fault> {
-    let mut best = m.number(arguments, 0)?;
+    let mut best = check::number(m, arguments, 0)?;
     for place in 1..arguments.count {
-        let value = m.number(arguments, place)?;
+        let value = check::number(m, arguments, place)?;
         if is_better(value, best) {
             best = value;
         }
@@ -77,37 +80,33 @@ fn extreme(
 }
 
 fn split_exponent(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (mantissa, exponent) = libm::frexp(m.number(arguments, 0)?);
-    m.push(Value::Number(mantissa));
-    m.push(Value::Number(f64::from(exponent)));
-    Ok(2)
+    let (mantissa, exponent) = libm::frexp(check::number(m, arguments, 0)?);
+    m.give_all([Value::Number(mantissa), Value::Number(f64::from(exponent))])
 }
 
 fn split_fraction(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let value = m.number(arguments, 0)?;
+    let value = check::number(m, arguments, 0)?;
     let fraction = if value.is_infinite() { 0.0 } else { value - value.trunc() };
-    m.push(Value::Number(value.trunc()));
-    m.push(Value::Number(fraction.copysign(value)));
-    Ok(2)
+    m.give_all([Value::Number(value.trunc()), Value::Number(fraction.copysign(value))])
 }
 
 fn random(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let fraction = next_random(&mut m.options.random);
     let (least, most, last) = match arguments.count {
         0 => return m.give_number(fraction),
-        1 => (1.0, m.number(arguments, 0)?.trunc(), 0),
-        2 => (m.number(arguments, 0)?.trunc(), m.number(arguments, 1)?.trunc(), 1),
-        _ => return Err(m.library_error("wrong number of arguments")),
+        1 => (1.0, check::number(m, arguments, 0)?.trunc(), 0),
+        2 => (check::number(m, arguments, 0)?.trunc(), check::number(m, arguments, 1)?.trunc(), 1),
+        _ => return Err(library_error(m, "wrong number of arguments")),
     };
     if least <= most {
         m.give_number((fraction * (most - least + 1.0)).floor() + least)
     } else {
-        Err(m.wrong_argument(last, "interval is empty"))
+        Err(wrong_argument(m, last, "interval is empty"))
     }
 }
 
 fn seed_random(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    m.options.random = number::to_integer(m.number(arguments, 0)?) as u64;
+    m.options.random = number::to_integer(check::number(m, arguments, 0)?) as u64;
     Ok(0)
 }
 

@@ -4,9 +4,9 @@
 
 #![allow(clippy::unnecessary_wraps, reason = "all functions of the library have one type")]
 
-mod arguments;
 mod base;
 mod bits;
+mod check;
 mod coroutines;
 mod format;
 mod json;
@@ -22,7 +22,7 @@ mod tables;
 pub use self::redis::REDIS_VERSION;
 use super::{
     budget::Fault,
-    machine::{Arguments, Callable, Heap, Native},
+    machine::{Callable, Heap, Native},
     value::{TableId, Value},
 };
 

@@ -1,13 +1,11 @@
 //! The `cmsgpack` library.
 
-use super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        number,
-        value::{TableId, Text, Value},
-    },
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, called_name, library_error, operators},
+    number,
+    value::{TableId, Text, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] =
@@ -20,8 +18,9 @@ const MAX_READ_DEPTH: usize = 1_000;
 
 fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if arguments.count == 0 {
-        let (name, _) = m.called_name();
-        return Err(m.library_error(&format!("bad argument #0 to '{name}' (MessagePack pack needs input.)")));
+        let (name, _) = called_name(m);
+        let why = format!("bad argument #0 to '{name}' (MessagePack pack needs input.)");
+        return Err(library_error(m, &why));
     }
     let mut out = Vec::new();
     for place in 0..arguments.count {
@@ -124,31 +123,31 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
 }
 
 fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     read_values(m, text, 0, usize::MAX).map(|(values, _)| values)
 }
 
 fn unpack_one(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let offset = m.optional_integer(arguments, 1, 0)?;
+    let offset = check::optional_integer(m, arguments, 1, 0)?;
     unpack_some(m, arguments, 1, offset)
 }
 
 fn unpack_limit(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let limit = m.integer(arguments, 1)?;
-    let offset = m.optional_integer(arguments, 2, 0)?;
+    let limit = check::integer(m, arguments, 1)?;
+    let offset = check::optional_integer(m, arguments, 2, 0)?;
     unpack_some(m, arguments, limit, offset)
 }
 
 /// Pushes the offset at which to resume (-1 at the end of the input), followed by the decoded values.
 fn unpack_some(m: &mut Machine<'_>, arguments: Arguments, limit: i64, offset: i64) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     let (Ok(wanted), Ok(from)) = (usize::try_from(limit), usize::try_from(offset)) else {
         let why = format!("Invalid request to unpack with offset of {offset} and limit of {}.", text.len());
-        return Err(m.library_error(&why));
+        return Err(library_error(m, &why));
     };
     if from > text.len() {
         let why = format!("Start offset {offset} greater than input length {}.", text.len());
-        return Err(m.library_error(&why));
+        return Err(library_error(m, &why));
     }
     if wanted == 0 {
         return read_values(m, text, from, usize::MAX).map(|(values, _)| values);
@@ -167,7 +166,7 @@ fn read_values(m: &mut Machine<'_>, text: Text, from: usize, most: usize) -> Res
     let mut count = 0;
     while count < most && reader.at < text.len() {
         if count == MAX_RESULTS {
-            return Err(m.library_error("too many results to unpack"));
+            return Err(library_error(m, "too many results to unpack"));
         }
         let value = reader.value(m)?;
         m.push(value);
@@ -214,7 +213,7 @@ impl Reader {
             let table = m.heap.new_table(0, 0)?;
             if length > 0 {
                 if levels.len() == MAX_READ_DEPTH {
-                    return Err(m.library_error("too many nested tables"));
+                    return Err(library_error(m, "too many nested tables"));
                 }
                 levels.push(Level { table, missing: length, items, key: None });
             } else if let Some(complete) = store(m, &mut levels, Value::Table(table))? {
@@ -250,15 +249,14 @@ impl Reader {
             }
             0xdc | 0xdd => Ok(Item::Array(self.unsigned(m, 2 << (first - 0xdc))? as usize)),
             0xde | 0xdf => Ok(Item::Map(self.unsigned(m, 2 << (first - 0xde))? as usize)),
-            _ => Err(m.library_error("Bad data format in input.")),
+            _ => Err(library_error(m, "Bad data format in input.")),
         }
     }
 
     /// Reads a big-endian unsigned integer.
     fn unsigned(&mut self, m: &mut Machine<'_>, bytes: usize) -> Result<u64, Fault> {
-        let Text { start, len } = self.take(m, bytes)?;
-        let bytes = m.heap.strings.get(Text { start, len });
-        Ok(bytes.iter().fold(0, |value, byte| value << 8 | u64::from(*byte)))
+        let text = self.take(m, bytes)?;
+        Ok(m.heap.strings.get(text).iter().fold(0, |value, byte| value << 8 | u64::from(*byte)))
     }
 
     /// Returns a slice of the input, without copying.
@@ -268,17 +266,16 @@ impl Reader {
 
     fn take(&mut self, m: &mut Machine<'_>, length: usize) -> Result<Text, Fault> {
         if self.text.len() - self.at < length {
-            return Err(m.library_error("Missing bytes in input."));
+            return Err(library_error(m, "Missing bytes in input."));
         }
         self.at += length;
         Ok(self.text.slice(self.at - length, self.at))
     }
 }
 
-/// Stores a value in its parent table, and each table that this completes in its own parent. Returns the
-/// top-level value once it is complete.
-fn store(m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<Option<Value>, Fault> {
-    let mut value = value;
+/// Stores a value in its parent table. A table completed by that is stored in its own parent in turn. Returns
+/// the top-level value once it is complete.
+fn store(m: &mut Machine<'_>, levels: &mut Vec<Level>, mut value: Value) -> Result<Option<Value>, Fault> {
     while let Some(level) = levels.last_mut() {
         level.missing -= 1;
         let table = level.table;
@@ -289,7 +286,7 @@ fn store(m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<O
                 m.heap.set(table, place, value)?;
             }
             (None, None) => level.key = Some(value),
-            (None, Some(key)) => m.set_raw(table, key, value)?,
+            (None, Some(key)) => operators::set_raw(m, table, key, value)?,
         }
         if level.missing > 0 {
             return Ok(None);

@@ -1,7 +1,7 @@
 //! Lua pattern matching. Backtracking uses an explicit stack of choice points, so a pattern costs steps but
 //! no native stack space.
 
-use super::super::budget::{Budget, Fault};
+use crate::budget::{Budget, Fault};
 
 const MAX_CAPTURES: usize = 32;
 /// Maximum number of pending choice points.

@@ -1,17 +1,15 @@
 //! The `redis` library: command execution and reply helpers.
 
-use super::{
-    super::{
-        budget::Fault,
-        heap::Known,
-        machine::Machine,
-        number,
-        options::Version,
-        replies::{Reader, wrapped},
-        sha1,
-        value::Value,
-    },
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    heap::Known,
+    machine::{Arguments, Machine, Native},
+    number,
+    options::Version,
+    replies::{Reader, wrapped},
+    sha1,
+    value::Value,
 };
 
 /// The Redis version reported to scripts.
@@ -141,7 +139,7 @@ fn log(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let mut message = Vec::new();
     for place in 1..arguments.count {
         if let Value::String(_) | Value::Number(_) = m.argument(arguments, place) {
-            let text = m.text(arguments, place)?;
+            let text = check::text(m, arguments, place)?;
             m.heap.budget.bytes(text.len())?;
             message.extend((place > 1).then_some(b' '));
             message.extend_from_slice(m.heap.strings.get(text));
@@ -155,7 +153,7 @@ fn set_version(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
     if arguments.count != 1 {
         return Err(refuse(m, "ERR redis.setresp() requires one argument."));
     }
-    m.options.version = match m.integer(arguments, 0)? {
+    m.options.version = match check::integer(m, arguments, 0)? {
         2 => Version::Two,
         3 => Version::Three,
         _ => return Err(refuse(m, "ERR RESP version must be 2 or 3.")),
@@ -167,7 +165,7 @@ fn sha1_hex(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if arguments.count != 1 {
         return Err(refuse(m, "ERR wrong number of arguments"));
     }
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     // Hashing takes about 3 ns per byte.
     m.heap.budget.steps(text.len() / 8)?;
     let hash = sha1::hex(m.heap.strings.get(text));

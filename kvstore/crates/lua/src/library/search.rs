@@ -1,14 +1,13 @@
 //! `string.find`, `match`, `gmatch` and `gsub`.
 
 use super::{
-    super::{
-        budget::{Budget, Fault},
-        machine::{Callable, Machine},
-        value::{Text, Value},
-    },
-    Arguments,
-    arguments::offset,
+    check::{self, offset},
     pattern::{Capture, Failure, Matcher},
+};
+use crate::{
+    budget::{Budget, Fault},
+    machine::{Arguments, Callable, Machine, calls, library_error, operators, wrong_argument},
+    value::{Text, Value},
 };
 
 /// The range of a match, and its captures.
@@ -19,7 +18,7 @@ struct Found {
 }
 
 pub(super) fn find(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (text, pattern) = (m.text(arguments, 0)?, m.text(arguments, 1)?);
+    let (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
     let from = start(m, arguments, text)?;
     let bytes = m.heap.strings.get(pattern);
     let is_plain =
@@ -32,17 +31,13 @@ pub(super) fn find(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, F
     }
     let (strings, budget) = (&m.heap.strings, &mut m.heap.budget);
     match find_plain(strings.get(text), strings.get(pattern), from, budget)? {
-        Some(at) => {
-            m.push(Value::Number((at + 1) as f64));
-            m.push(Value::Number((at + pattern.len()) as f64));
-            Ok(2)
-        }
+        Some(at) => m.give_all([Value::Number((at + 1) as f64), Value::Number((at + pattern.len()) as f64)]),
         None => m.give(Value::Nil),
     }
 }
 
 pub(super) fn first_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (text, pattern) = (m.text(arguments, 0)?, m.text(arguments, 1)?);
+    let (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
     let from = start(m, arguments, text)?;
     match search(m, text, pattern, from, true)? {
         Some(found) => push_captures(m, text, &found, true),
@@ -52,7 +47,7 @@ pub(super) fn first_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<u
 
 /// The offset at which a search starts, taken from the third argument.
 fn start(m: &mut Machine<'_>, arguments: Arguments, text: Text) -> Result<usize, Fault> {
-    let place = m.optional_integer(arguments, 2, 1)?;
+    let place = check::optional_integer(m, arguments, 2, 1)?;
     Ok((offset(place, text.len()).max(0) as usize).min(text.len()))
 }
 
@@ -96,7 +91,7 @@ fn search(
     let captures = std::mem::take(&mut matcher.captures);
     match found.transpose() {
         Ok(found) => Ok(found.map(|(from, to)| Found { from, to, captures })),
-        Err(Failure::Pattern(why)) => Err(m.library_error(why)),
+        Err(Failure::Pattern(why)) => Err(library_error(m, why)),
         Err(Failure::Budget(fault)) => Err(fault),
     }
 }
@@ -117,12 +112,12 @@ fn captured(m: &mut Machine<'_>, text: Text, capture: Capture) -> Result<Value, 
     match capture {
         Capture::Range(from, to) => Ok(Value::String(text.slice(from, to))),
         Capture::Place(at) => Ok(Value::Number((at + 1) as f64)),
-        Capture::Open(_) => Err(m.library_error("unfinished capture")),
+        Capture::Open(_) => Err(library_error(m, "unfinished capture")),
     }
 }
 
 pub(super) fn global_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (text, pattern) = (m.text(arguments, 0)?, m.text(arguments, 1)?);
+    let (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
     let state = [Value::String(text), Value::String(pattern), Value::Number(0.0)];
     let iterator = m.heap.new_native(Callable(next_match), &state)?;
     m.give(iterator)
@@ -146,13 +141,13 @@ fn next_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault>
 }
 
 pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (text, pattern) = (m.text(arguments, 0)?, m.text(arguments, 1)?);
+    let (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
     let replacement = match m.argument(arguments, 2) {
         Value::Number(number) => Value::String(m.number_text(number)?),
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_)) => value,
-        _ => return Err(m.wrong_argument(2, "string/function/table expected")),
+        _ => return Err(wrong_argument(m, 2, "string/function/table expected")),
     };
-    let most = m.optional_integer(arguments, 3, i64::MAX)?;
+    let most = check::optional_integer(m, arguments, 3, i64::MAX)?;
     let anchored = m.heap.strings.get(pattern).first() == Some(&b'^');
     let mut out = Vec::new();
     let (mut copied, mut from, mut replaced) = (0, 0, 0);
@@ -174,9 +169,7 @@ pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<us
         append(m, &mut out, text.slice(copied, text.len()))?;
         Value::String(m.heap.strings.add(&out))
     };
-    m.push(result);
-    m.push(Value::Number(replaced as f64));
-    Ok(2)
+    m.give_all([result, Value::Number(replaced as f64)])
 }
 
 fn append(m: &mut Machine<'_>, out: &mut Vec<u8>, text: Text) -> Result<(), Fault> {
@@ -198,13 +191,13 @@ fn replace(
         Value::String(template) => return fill_in(m, out, text, found, template),
         Value::Table(_) => {
             let key = found.captures.first().map_or(Ok(whole), |capture| captured(m, text, *capture))?;
-            m.index(by, key)?
+            operators::index(m, by, key)?
         }
         _ => {
             let at = m.thread.stack.len();
             m.push(by);
             let captures = push_captures(m, text, found, true)?;
-            let results = m.call_back(captures)?;
+            let results = calls::call_back(m, captures)?;
             let first = if results > 0 { m.thread.stack[at] } else { Value::Nil };
             m.thread.stack.truncate(at);
             first
@@ -217,7 +210,7 @@ fn replace(
             append(m, out, digits)
         }
         _ if !value.is_true() => append(m, out, text.slice(found.from, found.to)),
-        other => Err(m.library_error(&format!("invalid replacement value (a {})", other.type_name()))),
+        other => Err(library_error(m, &format!("invalid replacement value (a {})", other.type_name()))),
     }
 }
 
@@ -243,7 +236,7 @@ fn fill_in(
             Some(digit @ b'1'..=b'9') => match found.captures.get(usize::from(digit - b'1')) {
                 Some(capture) => captured(m, text, *capture)?,
                 None if digit == b'1' && found.captures.is_empty() => whole,
-                None => return Err(m.library_error("invalid capture index")),
+                None => return Err(library_error(m, "invalid capture index")),
             },
             Some(literal) => {
                 out.push(literal);

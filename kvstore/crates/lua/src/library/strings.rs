@@ -1,14 +1,13 @@
 //! The `string` library, apart from pattern matching and formatting.
 
 use super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        value::{Text, Value},
-    },
-    Arguments, Native,
-    arguments::offset,
+    check::{self, offset},
     format, search,
+};
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, library_error, wrong_argument},
+    value::{Text, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -39,12 +38,12 @@ fn part(text: Text, from: i64, to: i64) -> Text {
 }
 
 fn byte(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
-    let from = m.optional_integer(arguments, 1, 1)?;
-    let to = m.optional_integer(arguments, 2, from)?;
+    let text = check::text(m, arguments, 0)?;
+    let from = check::optional_integer(m, arguments, 1, 1)?;
+    let to = check::optional_integer(m, arguments, 2, from)?;
     let part = part(text, from, to);
     if part.len() > MAX_RESULTS {
-        return Err(m.library_error("string slice too long"));
+        return Err(library_error(m, "string slice too long"));
     }
     m.heap.budget.steps(part.len() / 8)?;
     let bytes = m.heap.strings.get(part).iter();
@@ -55,22 +54,22 @@ fn byte(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 fn char(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let mut bytes = Vec::with_capacity(arguments.count);
     for place in 0..arguments.count {
-        match u8::try_from(m.integer(arguments, place)?) {
+        match u8::try_from(check::integer(m, arguments, place)?) {
             Ok(byte) => bytes.push(byte),
-            Err(_) => return Err(m.wrong_argument(place, "invalid value")),
+            Err(_) => return Err(wrong_argument(m, place, "invalid value")),
         }
     }
     m.give_string(&bytes)
 }
 
 fn len(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     m.give_number(text.len() as f64)
 }
 
 /// Returns a copy of the first argument with `change` applied to its bytes.
 fn map(m: &mut Machine<'_>, arguments: Arguments, change: impl FnOnce(&mut [u8])) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     m.heap.budget.bytes(text.len())?;
     let changed = m.heap.strings.add_changed(text, change);
     m.give(Value::String(changed))
@@ -89,8 +88,8 @@ fn reverse(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn repeat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
-    let times = m.integer(arguments, 1)?.max(0) as usize;
+    let text = check::text(m, arguments, 0)?;
+    let times = check::integer(m, arguments, 1)?.max(0) as usize;
     m.heap.budget.bytes(text.len().saturating_mul(times))?;
     let repeated = m.heap.strings.get(text).repeat(if text.len() == 0 { 0 } else { times });
     let repeated = m.heap.strings.add(&repeated);
@@ -98,8 +97,8 @@ fn repeat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn sub(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = m.text(arguments, 0)?;
-    let from = m.integer(arguments, 1)?;
-    let to = m.optional_integer(arguments, 2, -1)?;
+    let text = check::text(m, arguments, 0)?;
+    let from = check::integer(m, arguments, 1)?;
+    let to = check::optional_integer(m, arguments, 2, -1)?;
     m.give(Value::String(part(text, from, to)))
 }

@@ -1,13 +1,11 @@
 //! The `struct` library: packs numbers and strings in C's binary layout.
 
-use super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        number,
-        value::{Text, Value},
-    },
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, library_error, wrong_argument},
+    number,
+    value::{Text, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("size", size), ("unpack", unpack)];
@@ -34,6 +32,19 @@ enum Item {
     Padding,
 }
 
+impl Item {
+    /// The size in bytes, or 0 if it depends on the data.
+    const fn size(self) -> usize {
+        match self {
+            Self::Float => 4,
+            Self::Double => 8,
+            Self::Padding => 1,
+            Self::Bytes(bytes) | Self::Integer { bytes, .. } => bytes,
+            Self::Text => 0,
+        }
+    }
+}
+
 /// A parser for format strings.
 struct Format {
     text: Text,
@@ -51,19 +62,19 @@ impl Format {
     fn next(&mut self, m: &mut Machine<'_>, written: usize) -> Result<Option<(Item, usize)>, Fault> {
         while self.at < self.text.len() {
             m.heap.budget.steps(1)?;
-            let letter = m.heap.strings.get(self.text)[self.at];
+            let option = m.heap.strings.get(self.text)[self.at];
             self.at += 1;
-            let item = match letter {
-                b'b' | b'B' => integer(1, letter == b'b'),
-                b'h' | b'H' => integer(2, letter == b'h'),
-                b'l' | b'L' | b'T' => integer(8, letter == b'l'),
+            let item = match option {
+                b'b' | b'B' => integer(1, option == b'b'),
+                b'h' | b'H' => integer(2, option == b'h'),
+                b'l' | b'L' | b'T' => integer(8, option == b'l'),
                 b'i' | b'I' => {
                     let bytes = self.number(m)?.unwrap_or(4);
                     if bytes > MAX_INTEGER {
                         let why = format!("integral size {bytes} is larger than limit of {MAX_INTEGER}");
-                        return Err(m.library_error(&why));
+                        return Err(library_error(m, &why));
                     }
-                    integer(bytes, letter == b'i')
+                    integer(bytes, option == b'i')
                 }
                 b'f' => Item::Float,
                 b'd' => Item::Double,
@@ -72,20 +83,20 @@ impl Format {
                 b'c' => Item::Bytes(self.number(m)?.unwrap_or(1)),
                 b' ' => continue,
                 b'<' | b'>' => {
-                    self.little = letter == b'<';
+                    self.little = option == b'<';
                     continue;
                 }
                 b'!' => {
                     self.alignment = self.number(m)?.unwrap_or(MAX_ALIGNMENT);
                     if !self.alignment.is_power_of_two() {
                         let why = format!("alignment {} is not a power of 2", self.alignment);
-                        return Err(m.library_error(&why));
+                        return Err(library_error(m, &why));
                     }
                     continue;
                 }
                 other => {
                     let option = char::from(other);
-                    return Err(m.wrong_argument(0, &format!("invalid format option '{option}'")));
+                    return Err(wrong_argument(m, 0, &format!("invalid format option '{option}'")));
                 }
             };
             return Ok(Some((item, self.padding(item, written))));
@@ -99,7 +110,7 @@ impl Format {
         while let Some(digit @ b'0'..=b'9') = m.heap.strings.get(self.text).get(self.at) {
             let value = number.unwrap_or(0) * 10 + usize::from(digit - b'0');
             if value > i32::MAX as usize {
-                return Err(m.library_error("integral size overflow"));
+                return Err(library_error(m, "integral size overflow"));
             }
             number = Some(value);
             self.at += 1;
@@ -109,12 +120,7 @@ impl Format {
 
     /// The number of padding bytes needed to align `item`.
     fn padding(&self, item: Item, written: usize) -> usize {
-        let size = match item {
-            Item::Integer { bytes, .. } => bytes,
-            Item::Float => 4,
-            Item::Double => 8,
-            _ => 1,
-        };
+        let size = if let Item::Bytes(_) = item { 1 } else { item.size() };
         let alignment = size.min(self.alignment);
         if alignment > 1 { (alignment - (written & (alignment - 1))) & (alignment - 1) } else { 0 }
     }
@@ -133,24 +139,20 @@ const fn integer(bytes: usize, signed: bool) -> Item {
 }
 
 fn size(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let mut format = Format::new(m.text(arguments, 0)?);
+    let mut format = Format::new(check::text(m, arguments, 0)?);
     let mut size = 0;
     while let Some((item, padding)) = format.next(m, size)? {
-        size += padding
-            + match item {
-                Item::Float => 4,
-                Item::Double => 8,
-                Item::Padding => 1,
-                Item::Bytes(0) => return Err(m.wrong_argument(0, "option 'c0' has no fixed size")),
-                Item::Text => return Err(m.wrong_argument(0, "option 's' has no fixed size")),
-                Item::Bytes(bytes) | Item::Integer { bytes, .. } => bytes,
-            };
+        match item {
+            Item::Bytes(0) => return Err(wrong_argument(m, 0, "option 'c0' has no fixed size")),
+            Item::Text => return Err(wrong_argument(m, 0, "option 's' has no fixed size")),
+            _ => size += padding + item.size(),
+        }
     }
     m.give_number(size as f64)
 }
 
 fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let mut format = Format::new(m.text(arguments, 0)?);
+    let mut format = Format::new(check::text(m, arguments, 0)?);
     let mut out = Vec::new();
     let mut place = 1;
     while let Some((item, padding)) = format.next(m, out.len())? {
@@ -158,27 +160,27 @@ fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
         out.resize(written + padding, 0);
         match item {
             Item::Integer { bytes, .. } => {
-                let number = number::to_unsigned(m.number(arguments, place)?);
+                let number = number::to_unsigned(check::number(m, arguments, place)?);
                 // Integers wider than 8 bytes are zero-extended.
                 let mut integer = number.to_le_bytes().to_vec();
                 integer.resize(bytes, 0);
                 out.extend(format.ordered(integer));
             }
             Item::Float => {
-                let number = m.number(arguments, place)? as f32;
+                let number = check::number(m, arguments, place)? as f32;
                 let bits = if number.is_nan() { 0x7fc0_0000 } else { number.to_bits() };
                 out.extend(format.ordered(bits.to_le_bytes().to_vec()));
             }
             Item::Double => {
-                let number = m.number(arguments, place)?;
+                let number = check::number(m, arguments, place)?;
                 out.extend(format.ordered(number::bits(number).to_le_bytes().to_vec()));
             }
             Item::Padding => out.push(0),
             Item::Bytes(_) | Item::Text => {
-                let text = m.text(arguments, place)?;
+                let text = check::text(m, arguments, place)?;
                 let wanted = if let Item::Bytes(bytes @ 1..) = item { bytes } else { text.len() };
                 if wanted > text.len() {
-                    return Err(m.wrong_argument(place + 1, "string too short"));
+                    return Err(wrong_argument(m, place + 1, "string too short"));
                 }
                 m.heap.budget.bytes(wanted)?;
                 out.extend_from_slice(m.heap.strings.get(text.slice(0, wanted)));
@@ -193,26 +195,19 @@ fn pack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let mut format = Format::new(m.text(arguments, 0)?);
-    let data = m.text(arguments, 1)?;
-    let place = m.optional_integer(arguments, 2, 1)?;
+    let mut format = Format::new(check::text(m, arguments, 0)?);
+    let data = check::text(m, arguments, 1)?;
+    let place = check::optional_integer(m, arguments, 2, 1)?;
     if place == 0 {
-        return Err(m.wrong_argument(2, "offset must be 1 or greater"));
+        return Err(wrong_argument(m, 2, "offset must be 1 or greater"));
     }
     let mut at = usize::try_from(place - 1).unwrap_or(usize::MAX / 2);
     let from = m.thread.stack.len();
     while let Some((item, padding)) = format.next(m, at)? {
         at += padding;
-        let size = match item {
-            Item::Float => 4,
-            Item::Double => 8,
-            Item::Padding => 1,
-            Item::Bytes(0) => stated_size(m, from)?,
-            Item::Bytes(bytes) | Item::Integer { bytes, .. } => bytes,
-            Item::Text => 0,
-        };
+        let size = if item == Item::Bytes(0) { stated_size(m, from)? } else { item.size() };
         if at > data.len() || data.len() - at < size {
-            return Err(m.wrong_argument(1, "data string too short"));
+            return Err(wrong_argument(m, 1, "data string too short"));
         }
         let mut part = data.slice(at, at + size);
         at += size;
@@ -222,7 +217,7 @@ fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
             Item::Text => {
                 let rest = m.heap.strings.get(data.slice(at, data.len()));
                 let Some(length) = rest.iter().position(|byte| *byte == 0) else {
-                    return Err(m.library_error("unfinished string in data"));
+                    return Err(library_error(m, "unfinished string in data"));
                 };
                 m.heap.budget.charge_scan(length)?;
                 part = data.slice(at, at + length);
@@ -235,7 +230,7 @@ fn unpack(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
         };
         m.push(value);
         if m.thread.stack.len() - from > 7_900 {
-            return Err(m.library_error("too many results to unpack"));
+            return Err(library_error(m, "too many results to unpack"));
         }
     }
     m.push(Value::Number((at + 1) as f64));
@@ -250,7 +245,7 @@ fn stated_size(m: &mut Machine<'_>, from: usize) -> Result<usize, Fault> {
             m.thread.stack.pop();
             Ok(size)
         }
-        _ => Err(m.library_error("format 'c0' needs a previous size")),
+        _ => Err(library_error(m, "format 'c0' needs a previous size")),
     }
 }
 

@@ -1,13 +1,11 @@
 //! The `table` library.
 
-use super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        number,
-        value::{TableId, Text, VALUE_BYTES, Value},
-    },
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, calls, check_writable, library_error, operators},
+    number,
+    value::{Text, VALUE_BYTES, Value},
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -23,10 +21,10 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 ];
 
 fn concat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let separator = m.optional_text(arguments, 1)?.unwrap_or_default();
-    let table = m.table(arguments, 0)?;
-    let from = m.optional_integer(arguments, 2, 1)?;
-    let to = m.optional_integer(arguments, 3, m.heap.table(table).length() as i64)?;
+    let separator = check::optional_text(m, arguments, 1)?.unwrap_or_default();
+    let table = check::table(m, arguments, 0)?;
+    let from = check::optional_integer(m, arguments, 2, 1)?;
+    let to = check::optional_integer(m, arguments, 3, m.heap.table(table).length() as i64)?;
     let mut joined = Text::default();
     for place in from..=to {
         let value = m.heap.get(table, Value::Number(place as f64));
@@ -47,7 +45,7 @@ fn concat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
             other => {
                 let kind = other.type_name();
                 let why = format!("invalid value ({kind}) at index {place} in table for 'concat'");
-                return Err(m.library_error(&why));
+                return Err(library_error(m, &why));
             }
         };
     }
@@ -56,13 +54,13 @@ fn concat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 
 /// Calls a function for each key and value, until it returns a value other than `nil`.
 fn for_each(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let function = m.function(arguments, 1)?;
+    let table = check::table(m, arguments, 0)?;
+    let function = check::function(m, arguments, 1)?;
     let mut from = 0;
     while let Some((key, value, next)) = m.heap.table(table).item_from(from) {
         m.heap.budget.steps(next.saturating_sub(from) / 4)?;
         from = next;
-        let result = m.call_value(function, &[key, value])?;
+        let result = calls::call_value(m, function, &[key, value])?;
         if !result.is_nil() {
             return m.give(result);
         }
@@ -71,11 +69,11 @@ fn for_each(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn for_each_item(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    let function = m.function(arguments, 1)?;
+    let table = check::table(m, arguments, 0)?;
+    let function = check::function(m, arguments, 1)?;
     for place in 1..=m.heap.table(table).length() {
         let place = Value::Number(place as f64);
-        let result = m.call_value(function, &[place, m.heap.get(table, place)])?;
+        let result = calls::call_value(m, function, &[place, m.heap.get(table, place)])?;
         if !result.is_nil() {
             return m.give(result);
         }
@@ -84,16 +82,16 @@ fn for_each_item(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fau
 }
 
 fn length(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     m.give_number(m.heap.table(table).length() as f64)
 }
 
 fn set_length(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
-    Err(m.library_error("'setn' is obsolete"))
+    Err(library_error(m, "'setn' is obsolete"))
 }
 
 fn largest_number(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
+    let table = check::table(m, arguments, 0)?;
     m.heap.budget.steps(m.heap.table(table).places() / 4)?;
     let numbers = m.heap.table(table).iter().filter_map(|(key, _)| match key {
         Value::Number(number) => Some(number),
@@ -103,22 +101,14 @@ fn largest_number(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
     m.give_number(largest)
 }
 
-/// Fails if the table belongs to the read-only library.
-fn check_changeable(m: &mut Machine<'_>, table: TableId) -> Result<(), Fault> {
-    if m.heap.table(table).frozen {
-        return Err(m.operation_error("Attempt to modify a readonly table"));
-    }
-    Ok(())
-}
-
 fn insert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    check_changeable(m, table)?;
+    let table = check::table(m, arguments, 0)?;
+    check_writable(m, table)?;
     let end = m.heap.table(table).length() as i64 + 1;
     let (place, value) = match arguments.count {
         2 => (end, m.argument(arguments, 1)),
-        3 => (m.integer(arguments, 1)?, m.argument(arguments, 2)),
-        _ => return Err(m.library_error("wrong number of arguments to 'insert'")),
+        3 => (check::integer(m, arguments, 1)?, m.argument(arguments, 2)),
+        _ => return Err(library_error(m, "wrong number of arguments to 'insert'")),
     };
     let moved = usize::try_from(end.saturating_sub(place)).unwrap_or(0);
     let is_listed = place >= 1 && moved > 0 && !value.is_nil();
@@ -139,10 +129,10 @@ fn insert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn remove(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    check_changeable(m, table)?;
+    let table = check::table(m, arguments, 0)?;
+    check_writable(m, table)?;
     let end = m.heap.table(table).length() as i64;
-    let place = m.optional_integer(arguments, 1, end)?;
+    let place = check::optional_integer(m, arguments, 1, end)?;
     if !(1..=end).contains(&place) {
         return Ok(0);
     }
@@ -161,11 +151,11 @@ fn remove(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn sort(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let table = m.table(arguments, 0)?;
-    check_changeable(m, table)?;
+    let table = check::table(m, arguments, 0)?;
+    check_writable(m, table)?;
     let order = match m.argument(arguments, 1) {
         Value::Nil => None,
-        _ => Some(m.function(arguments, 1)?),
+        _ => Some(check::function(m, arguments, 1)?),
     };
     let length = m.heap.table(table).length();
     m.heap.budget.bytes(length * VALUE_BYTES)?;
@@ -173,8 +163,8 @@ fn sort(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let sorted = merge_sort(values, |left, right| {
         m.heap.budget.steps(1)?;
         match order {
-            Some(order) => m.call_value(order, &[left, right]).map(Value::is_true),
-            None => m.less(left, right),
+            Some(order) => calls::call_value(m, order, &[left, right]).map(Value::is_true),
+            None => operators::less(m, left, right),
         }
     })?;
     m.heap.table_mut(table).replace_list(&sorted);

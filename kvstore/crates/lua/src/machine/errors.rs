@@ -1,173 +1,188 @@
 //! Runtime error messages, with the source location and the name of the offending variable.
 
-use super::{Machine, Running};
+use super::state::{Machine, Running};
 use crate::{
     budget::Fault,
     chunk::{Chunk, Count, LocalName, Op},
     thread::Frame,
-    value::Value,
+    value::{TableId, Value},
 };
 
 /// Describes an operand by its kind ("local", "field" and so on) and its name in the script.
 type Name = (&'static str, String);
 
-impl Machine<'_> {
-    fn error_with(&mut self, message: &str) -> Fault {
-        match self.heap.new_string(message.as_bytes()) {
-            Ok(message) => Fault::Error(message),
-            Err(fault) => fault,
+fn error_with(m: &mut Machine<'_>, message: &str) -> Fault {
+    m.heap.new_string(message.as_bytes()).map_or_else(|fault| fault, Fault::Error)
+}
+
+/// The error for an invalid operation. It includes a location only if Lua code attempted the operation.
+pub(crate) fn operation_error(m: &mut Machine<'_>, message: &str) -> Fault {
+    let prefix = if m.running == Running::Script { location(m, 1) } else { String::new() };
+    error_with(m, &(prefix + message))
+}
+
+/// An error raised by a native function, located at the Lua code that called it.
+pub(crate) fn library_error(m: &mut Machine<'_>, message: &str) -> Fault {
+    let prefix = location(m, 1);
+    error_with(m, &(prefix + message))
+}
+
+/// The `name:line: ` prefix for the function `level` frames above the current native function. Empty if
+/// that function is native too.
+pub(crate) fn location(m: &Machine<'_>, level: usize) -> String {
+    let Some((frame, next)) = caller(m, level) else { return String::new() };
+    line_of(m, frame, next).map_or_else(String::new, |(name, line)| format!("{name}:{line}: "))
+}
+
+/// The chunk name and current line of the innermost Lua frame.
+pub(crate) fn innermost_line(m: &Machine<'_>) -> Option<(String, u32)> {
+    line_of(m, m.thread.frames.last()?, m.next)
+}
+
+fn line_of(m: &Machine<'_>, frame: &Frame, next: usize) -> Option<(String, u32)> {
+    let loaded = m.heap.chunk_at(frame.prototype.chunk);
+    let line = loaded.chunk.lines.get(next - 1 - loaded.code)?;
+    Some((String::from_utf8_lossy(&loaded.chunk.name).into_owned(), *line))
+}
+
+/// The Lua frame at stack level `level`, and the index of its next instruction.
+fn caller<'m>(m: &'m Machine<'_>, level: usize) -> Option<(&'m Frame, usize)> {
+    if m.running == (Running::Native { from_script: false }) {
+        // The caller at level 1 is native, and higher levels are not inspected.
+        return None;
+    }
+    let mut at = 1;
+    for (depth, frame) in m.thread.frames.iter().rev().enumerate() {
+        if at >= level {
+            let next = if depth == 0 { m.next } else { frame.next };
+            return (at == level).then_some((frame, next));
         }
+        // A native caller, or a frame replaced by a tail call, also counts as a level.
+        at += 1 + usize::from(frame.from_native) + usize::from(frame.is_tail_call);
     }
+    None
+}
 
-    /// The error for an invalid operation. It includes a location only if Lua code attempted the operation.
-    pub(crate) fn operation_error(&mut self, message: &str) -> Fault {
-        let place = if self.running == Running::Script { self.place(1) } else { String::new() };
-        self.error_with(&(place + message))
+/// Fails if the table belongs to the read-only library.
+#[inline]
+pub(crate) fn check_writable(m: &mut Machine<'_>, table: TableId) -> Result<(), Fault> {
+    if m.heap.table(table).frozen {
+        return Err(operation_error(m, "Attempt to modify a readonly table"));
     }
+    Ok(())
+}
 
-    /// An error raised by a native function, located at the Lua code that called it.
-    pub(crate) fn library_error(&mut self, message: &str) -> Fault {
-        let place = self.place(1);
-        self.error_with(&(place + message))
+pub(super) fn order_error(m: &mut Machine<'_>, left: Value, right: Value) -> Fault {
+    let (left, right) = (left.type_name(), right.type_name());
+    let message = if left == right {
+        format!("attempt to compare two {left} values")
+    } else {
+        format!("attempt to compare {left} with {right}")
+    };
+    operation_error(m, &message)
+}
+
+/// The error for indexing `value`. It names the variable only if `value` is the instruction's own
+/// operand, `object`, and was not reached through a metatable.
+pub(super) fn index_error(m: &mut Machine<'_>, value: Value, object: Value) -> Fault {
+    let above = match instruction(m) {
+        Some(Op::Field(_) | Op::Method(_)) => 0,
+        Some(Op::Index | Op::SetField(_)) => 1,
+        Some(Op::SetIndex) => 2,
+        Some(Op::SetBelow(distance)) => usize::from(distance) + 2,
+        _ => usize::MAX,
+    };
+    let is_named = m.heap.strings.same(value, object);
+    type_error(m, "index", value, if is_named { above } else { usize::MAX })
+}
+
+/// The error for an operand of the wrong type. `above` is the number of values that were above it on the
+/// stack before the instruction.
+pub(super) fn type_error(m: &mut Machine<'_>, what: &str, value: Value, above: usize) -> Fault {
+    if let Err(fault) = charge_for_name(m) {
+        return fault;
     }
+    let name = if m.running == Running::Script { name_of(m, above) } else { None };
+    let kind = value.type_name();
+    let message = match name {
+        Some((origin, name)) => format!("attempt to {what} {origin} '{name}' (a {kind} value)"),
+        None => format!("attempt to {what} a {kind} value"),
+    };
+    operation_error(m, &message)
+}
 
-    /// The `name:line: ` prefix for the function `level` frames above the current native function. Empty if
-    /// that function is native too.
-    pub(crate) fn place(&self, level: usize) -> String {
-        let Some((frame, next)) = self.caller(level) else { return String::new() };
-        self.line_of(frame, next).map_or_else(String::new, |(name, line)| format!("{name}:{line}: "))
-    }
+/// Charges for finding a variable name, which may scan the whole chunk.
+fn charge_for_name(m: &mut Machine<'_>) -> Result<(), Fault> {
+    let Some(frame) = m.thread.frames.last() else { return Ok(()) };
+    let chunk = &m.heap.chunk_at(frame.prototype.chunk).chunk;
+    m.heap.budget.steps((chunk.code.len() + chunk.locals.len()) / 16)
+}
 
-    /// The chunk name and current line of the innermost Lua frame.
-    pub(crate) fn innermost_line(&self) -> Option<(String, u32)> {
-        self.line_of(self.thread.frames.last()?, self.next)
-    }
-
-    fn line_of(&self, frame: &Frame, next: usize) -> Option<(String, u32)> {
-        let loaded = self.heap.chunk_at(frame.prototype.chunk);
-        let line = loaded.chunk.lines.get(next - 1 - loaded.code)?;
-        Some((String::from_utf8_lossy(&loaded.chunk.name).into_owned(), *line))
-    }
-
-    /// The Lua frame at stack level `level`, and the index of its next instruction.
-    fn caller(&self, level: usize) -> Option<(&Frame, usize)> {
-        if self.running == (Running::Native { from_script: false }) {
-            // The caller at level 1 is native, and higher levels are not inspected.
-            return None;
+/// The name by which the script called the running native function, and whether it was a method call.
+pub(crate) fn called_name(m: &Machine<'_>) -> (String, bool) {
+    let called = match instruction(m) {
+        Some(Op::Call { arguments, .. } | Op::TailCall { arguments }) if caller(m, 1).is_some() => {
+            name_of(m, width(arguments))
         }
-        let mut at = 1;
-        for (depth, frame) in self.thread.frames.iter().rev().enumerate() {
-            if at >= level {
-                let next = if depth == 0 { self.next } else { frame.next };
-                return (at == level).then_some((frame, next));
-            }
-            // A native caller, or a frame replaced by a tail call, also counts as a level.
-            at += 1 + usize::from(frame.from_native) + usize::from(frame.is_tail_call);
+        Some(Op::ForEach(_)) => Some(("", "(for generator)".to_owned())),
+        _ => None,
+    };
+    called.map_or_else(|| ("?".to_owned(), false), |(kind, name)| (name, kind == "method"))
+}
+
+/// The current instruction.
+fn instruction(m: &Machine<'_>) -> Option<Op> {
+    m.heap.code.get(m.next.checked_sub(1)?).copied()
+}
+
+/// Names an operand of the current instruction by scanning back to the instruction that pushed it.
+fn name_of(m: &Machine<'_>, mut above: usize) -> Option<Name> {
+    let frame = m.thread.frames.last()?;
+    let start = frame.prototype.start as usize;
+    for at in (start..m.next - 1).rev() {
+        let (taken, left) = effect(m.heap.code[at]);
+        if above < left {
+            return name_at(m, at, above, frame);
         }
-        None
+        above = above.checked_sub(left)? + taken;
     }
+    None
+}
 
-    pub(super) fn order_error(&mut self, left: Value, right: Value) -> Fault {
-        let (left, right) = (left.type_name(), right.type_name());
-        self.operation_error(&if left == right {
-            format!("attempt to compare two {left} values")
-        } else {
-            format!("attempt to compare {left} with {right}")
-        })
+/// Names the result of the instruction `at` that is `above` slots below the top of the stack.
+fn name_at(m: &Machine<'_>, at: usize, above: usize, frame: &Frame) -> Option<Name> {
+    let loaded = m.heap.chunk_at(frame.prototype.chunk);
+    let chunk = &loaded.chunk;
+    let at = at - loaded.code;
+    if ends_alternatives(chunk, at + 1) {
+        return None;
     }
+    let (kind, name) = match chunk.code[at] {
+        Op::Local(slot) => ("local", local_name(chunk, at, slot)?),
+        Op::Captured(place) => ("upvalue", m.heap.capture(frame.prototype, place).name),
+        Op::Global(name) => ("global", name),
+        Op::Field(name) => ("field", name),
+        Op::Method(name) if above == 1 => ("method", name),
+        Op::Index => match chunk.code[at.checked_sub(1)?] {
+            Op::Constant(key) if chunk.is_string(key) => ("field", key),
+            _ => return Some(("field", "?".to_owned())),
+        },
+        _ => return None,
+    };
+    Some((kind, String::from_utf8_lossy(chunk.string(name)).into_owned()))
+}
 
-    /// The error for indexing `value`. It names the variable only if `value` is the instruction's own
-    /// operand, `object`, and was not reached through a metatable.
-    pub(super) fn index_error(&mut self, value: Value, object: Value) -> Fault {
-        let above = match self.instruction() {
-            Some(Op::Field(_) | Op::Method(_)) => 0,
-            Some(Op::Index | Op::SetField(_)) => 1,
-            Some(Op::SetIndex) => 2,
-            Some(Op::SetBelow(distance)) => usize::from(distance) + 2,
-            _ => usize::MAX,
-        };
-        let is_named = self.heap.strings.same(value, object);
-        self.type_error("index", value, if is_named { above } else { usize::MAX })
+/// Builds the error `bad argument #1 to 'name' (why)` for the zero-based position `place`.
+pub(crate) fn wrong_argument(m: &mut Machine<'_>, place: usize, why: &str) -> Fault {
+    if let Err(fault) = charge_for_name(m) {
+        return fault;
     }
-
-    /// The error for an operand of the wrong type. `above` is the number of values that were above it on the
-    /// stack before the instruction.
-    pub(super) fn type_error(&mut self, what: &str, value: Value, above: usize) -> Fault {
-        if let Err(fault) = self.charge_for_name() {
-            return fault;
-        }
-        let is_script = self.running == Running::Script;
-        let name = if is_script { self.name_of(above) } else { None };
-        let name = name.map_or_else(String::new, |(kind, name)| format!("{kind} '{name}' "));
-        let kind = value.type_name();
-        self.operation_error(&if name.is_empty() {
-            format!("attempt to {what} a {kind} value")
-        } else {
-            format!("attempt to {what} {name}(a {kind} value)")
-        })
-    }
-
-    /// Charges for finding a variable name, which may scan the whole chunk.
-    pub(crate) fn charge_for_name(&mut self) -> Result<(), Fault> {
-        let Some(frame) = self.thread.frames.last() else { return Ok(()) };
-        let chunk = &self.heap.chunk_at(frame.prototype.chunk).chunk;
-        self.heap.budget.steps((chunk.code.len() + chunk.locals.len()) / 16)
-    }
-
-    /// The name by which the script called the running native function, and whether it was a method call.
-    pub(crate) fn called_name(&self) -> (String, bool) {
-        let called = match self.instruction() {
-            Some(Op::Call { arguments, .. } | Op::TailCall { arguments }) if self.caller(1).is_some() => {
-                self.name_of(width(arguments))
-            }
-            Some(Op::ForEach(_)) => Some(("", "(for generator)".to_owned())),
-            _ => None,
-        };
-        called.map_or_else(|| ("?".to_owned(), false), |(kind, name)| (name, kind == "method"))
-    }
-
-    /// The current instruction.
-    fn instruction(&self) -> Option<Op> {
-        self.heap.code.get(self.next.checked_sub(1)?).copied()
-    }
-
-    /// Names an operand of the current instruction by scanning back to the instruction that pushed it.
-    fn name_of(&self, above: usize) -> Option<Name> {
-        let frame = self.thread.frames.last()?;
-        let start = frame.prototype.start as usize;
-        let mut above = above;
-        for at in (start..self.next - 1).rev() {
-            let (taken, left) = effect(self.heap.code[at]);
-            if above < left {
-                return self.name_at(at, above, frame);
-            }
-            above = above.checked_sub(left)? + taken;
-        }
-        None
-    }
-
-    /// Names the result of the instruction `at` that is `above` slots below the top of the stack.
-    fn name_at(&self, at: usize, above: usize, frame: &Frame) -> Option<Name> {
-        let loaded = self.heap.chunk_at(frame.prototype.chunk);
-        let chunk = &loaded.chunk;
-        let at = at - loaded.code;
-        if ends_alternatives(chunk, at + 1) {
-            return None;
-        }
-        let (kind, name) = match chunk.code[at] {
-            Op::Local(slot) => ("local", local_name(chunk, at, slot)?),
-            Op::Captured(place) => ("upvalue", self.heap.capture(frame.prototype, place).name),
-            Op::Global(name) => ("global", name),
-            Op::Field(name) => ("field", name),
-            Op::Method(name) if above == 1 => ("method", name),
-            Op::Index => match chunk.code[at.checked_sub(1)?] {
-                Op::Constant(key) if chunk.is_string(key) => ("field", key),
-                _ => return Some(("field", "?".to_owned())),
-            },
-            _ => return None,
-        };
-        Some((kind, String::from_utf8_lossy(chunk.string(name)).into_owned()))
-    }
+    let (name, is_method) = called_name(m);
+    let message = match place + 1 - usize::from(is_method) {
+        0 => format!("calling '{name}' on bad self ({why})"),
+        place => format!("bad argument #{place} to '{name}' ({why})"),
+    };
+    library_error(m, &message)
 }
 
 /// Whether an `and` or `or` expression ends just before `instruction`. If so, its value has no single origin.

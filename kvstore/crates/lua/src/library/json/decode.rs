@@ -1,13 +1,11 @@
 //! The JSON decoder. It keeps an explicit stack, so nesting uses no native stack space.
 
-use super::super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        number,
-        value::{TableId, Text, Value},
-    },
-    Arguments,
+use crate::{
+    budget::Fault,
+    library::check,
+    machine::{Arguments, Machine, library_error, wrong_argument},
+    number,
+    value::{TableId, Text, Value},
 };
 
 /// A token and its name in error messages.
@@ -27,7 +25,7 @@ enum Level {
 
 struct Reader {
     text: Text,
-    /// The offset of the next unread byte, followed by that of the most recent token.
+    /// The offset of the next unread byte. The field after it is the offset of the most recent token.
     at: usize,
     start: usize,
     allows_invalid: bool,
@@ -35,9 +33,9 @@ struct Reader {
 
 pub(super) fn decode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if arguments.count != 1 {
-        return Err(m.wrong_argument(0, "expected 1 argument"));
+        return Err(wrong_argument(m, 0, "expected 1 argument"));
     }
-    let text = m.text(arguments, 0)?;
+    let text = check::text(m, arguments, 0)?;
     let mut reader = Reader { text, at: 0, start: 0, allows_invalid: m.options.json.decode_invalid };
     let mut levels = Vec::new();
     let mut token = reader.next(m)?;
@@ -89,9 +87,8 @@ impl Reader {
     fn open(&self, m: &mut Machine<'_>, depth: usize) -> Result<TableId, Fault> {
         if depth as i64 >= m.options.json.decode_depth {
             let (depth, at) = (depth + 1, self.start + 1);
-            return Err(m.library_error(&format!(
-                "Found too many nested data structures ({depth}) at character {at}"
-            )));
+            let why = format!("Found too many nested data structures ({depth}) at character {at}");
+            return Err(library_error(m, &why));
         }
         m.heap.new_table(0, 0)
     }
@@ -107,7 +104,7 @@ impl Reader {
         }
     }
 
-    /// Stores a value in its parent table, and each table that this completes in its own parent.
+    /// Stores a value in its parent table. A table completed by that is stored in its own parent in turn.
     fn store(&mut self, m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<Stored, Fault> {
         let mut value = value;
         loop {
@@ -146,7 +143,7 @@ impl Reader {
     fn expected(&self, m: &mut Machine<'_>, what: &str, found: Token) -> Fault {
         let (Token::Sign(found) | Token::Value(found, _) | Token::Error(found)) = found;
         let at = self.start + 1;
-        m.library_error(&format!("Expected {what} but found {found} at character {at}"))
+        library_error(m, &format!("Expected {what} but found {found} at character {at}"))
     }
 
     fn next(&mut self, m: &mut Machine<'_>) -> Result<Token, Fault> {
@@ -193,7 +190,7 @@ impl Reader {
         }
     }
 
-    /// Reads a string. One without escapes is a slice of the input and is not copied.
+    /// Reads a string. If it has no escapes, it is a slice of the input and is not copied.
     fn string(&mut self, m: &mut Machine<'_>) -> Result<Token, Fault> {
         let text = m.heap.strings.get(self.text);
         let from = self.at + 1;

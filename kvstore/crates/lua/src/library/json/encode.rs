@@ -1,16 +1,11 @@
 //! The JSON encoder. It keeps an explicit stack, so nesting uses no native stack space.
 
-use super::{
-    super::{
-        super::{
-            budget::Fault,
-            machine::Machine,
-            number,
-            value::{TableId, Text, Value},
-        },
-        Arguments,
-    },
-    Invalid,
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, library_error, wrong_argument},
+    number,
+    options::Invalid,
+    value::{TableId, Text, Value},
 };
 
 /// A partially encoded table and the position within it.
@@ -21,7 +16,7 @@ enum Level {
 
 pub(super) fn encode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if arguments.count != 1 {
-        return Err(m.wrong_argument(0, "expected 1 argument"));
+        return Err(wrong_argument(m, 0, "expected 1 argument"));
     }
     let mut out = Vec::new();
     let mut levels = Vec::new();
@@ -51,7 +46,7 @@ fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, levels: &mut Vec<Level>, value:
         Value::Table(table) => {
             if levels.len() as i64 >= m.options.json.encode_depth {
                 let depth = levels.len() + 1;
-                return Err(m.library_error(&format!("Cannot serialise, excessive nesting ({depth})")));
+                return Err(library_error(m, &format!("Cannot serialise, excessive nesting ({depth})")));
             }
             levels.push(if let Some(length) = array_length(m, table)? {
                 out.push(b'[');
@@ -164,7 +159,7 @@ fn write_string(m: &mut Machine<'_>, out: &mut Vec<u8>, text: Text) -> Result<()
 
 fn escape(out: &mut Vec<u8>, text: &[u8]) {
     for byte in text {
-        let letter = match byte {
+        let escape = match byte {
             b'"' | b'\\' | b'/' => *byte,
             8 => b'b',
             12 => b'f',
@@ -181,10 +176,10 @@ fn escape(out: &mut Vec<u8>, text: &[u8]) {
                 continue;
             }
         };
-        out.extend([b'\\', letter]);
+        out.extend([b'\\', escape]);
     }
 }
 
 fn cannot(m: &mut Machine<'_>, value: Value, why: &str) -> Fault {
-    m.library_error(&format!("Cannot serialise {}: {why}", value.type_name()))
+    library_error(m, &format!("Cannot serialise {}: {why}", value.type_name()))
 }

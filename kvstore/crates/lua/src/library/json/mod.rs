@@ -4,14 +4,12 @@ mod decode;
 mod encode;
 
 use self::{decode::decode, encode::encode};
-use super::{
-    super::{
-        budget::Fault,
-        machine::Machine,
-        options::{Invalid, Settings},
-        value::Value,
-    },
-    Arguments, Native,
+use super::check;
+use crate::{
+    budget::Fault,
+    machine::{Arguments, Machine, Native, operators, wrong_argument},
+    options::{Invalid, Settings},
+    value::Value,
 };
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -53,11 +51,11 @@ fn within(
     place: usize,
     (least, most): (i64, i64),
 ) -> Result<i64, Fault> {
-    let value = m.integer(arguments, place)?;
+    let value = check::integer(m, arguments, place)?;
     if (least..=most).contains(&value) {
         Ok(value)
     } else {
-        Err(m.wrong_argument(place, &format!("expected integer between {least} and {most}")))
+        Err(wrong_argument(m, place, &format!("expected integer between {least} and {most}")))
     }
 }
 
@@ -73,10 +71,11 @@ fn sparse_array(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Faul
         m.options.json.sparse_safe = within(m, arguments, 2, ANY)?;
     }
     let settings = m.options.json;
-    m.push(Value::Boolean(settings.sparse_convert));
-    m.push(Value::Number(settings.sparse_ratio as f64));
-    m.push(Value::Number(settings.sparse_safe as f64));
-    Ok(3)
+    m.give_all([
+        Value::Boolean(settings.sparse_convert),
+        Value::Number(settings.sparse_ratio as f64),
+        Value::Number(settings.sparse_safe as f64),
+    ])
 }
 
 fn encode_invalid_numbers(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
@@ -85,13 +84,13 @@ fn encode_invalid_numbers(m: &mut Machine<'_>, arguments: Arguments) -> Result<u
         Value::Boolean(true) => Invalid::Written,
         Value::Boolean(false) => Invalid::Refused,
         _ => {
-            let option = m.text(arguments, 0)?;
+            let option = check::text(m, arguments, 0)?;
             let option = String::from_utf8_lossy(m.heap.strings.get(option)).into_owned();
             match &*option {
                 "off" => Invalid::Refused,
                 "on" => Invalid::Written,
                 "null" => Invalid::Null,
-                _ => return Err(m.wrong_argument(0, &format!("invalid option '{option}'"))),
+                _ => return Err(wrong_argument(m, 0, &format!("invalid option '{option}'"))),
             }
         }
     };
@@ -117,6 +116,6 @@ fn keep_buffer(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
 /// Returns the `cjson` table itself, because a run has only one set of settings.
 fn new(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
     let name = m.heap.new_string(b"cjson")?;
-    let this = m.index(Value::Table(m.globals), name)?;
+    let this = operators::index(m, Value::Table(m.globals), name)?;
     m.give(this)
 }

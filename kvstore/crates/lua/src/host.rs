@@ -1,0 +1,20 @@
+//! The interface from a script to the store.
+
+use bytes::BytesMut;
+
+use super::options::Version;
+
+/// Executes the commands that a script issues.
+pub trait Host {
+    /// Executes a `redis.call`. `arguments` starts with the command name. Appends the reply, which may be an
+    /// error, as RESP3. If a command's reply has a different *structure* in RESP2, the host must use the
+    /// structure for `version`; the interpreter translates only the value types.
+    ///
+    /// Returns the cost of the command in steps, which is charged to the script.
+    fn call(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) -> u64;
+
+    /// Receives a message from `redis.log`. `level` ranges from 0 (debug) to 3 (warning).
+    fn log(&mut self, level: u8, message: &[u8]) {
+        let _ = (level, message);
+    }
+}

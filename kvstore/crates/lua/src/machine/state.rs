@@ -1,0 +1,189 @@
+//! The state of a run, and the calling convention for native functions, which are written in Rust.
+
+#![allow(clippy::unnecessary_wraps, reason = "`give` and `give_all` produce the result of a native function")]
+
+use bytes::BytesMut;
+
+use crate::{
+    budget::Fault,
+    chunk::Count,
+    heap::{self, Known},
+    host::Host,
+    number,
+    options::Options,
+    thread::Thread,
+    value::{TableId, Text, ThreadId, Value},
+};
+
+pub(crate) type Heap = heap::Heap<Callable>;
+
+/// The location of a call's arguments on the stack, and of the callee's upvalues.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arguments {
+    pub(crate) first: usize,
+    pub(crate) count: usize,
+    pub(crate) captures: u32,
+}
+
+/// A native function pushes its results and returns their count.
+pub(crate) type Native = fn(&mut Machine<'_>, Arguments) -> Result<usize, Fault>;
+
+/// A native function as stored in the heap.
+#[derive(Clone, Copy)]
+pub(crate) struct Callable(pub(crate) Native);
+
+/// The dispatch loop. Lua makes it mutually recursive with calls: an instruction can invoke a metamethod or
+/// `pcall`, which runs more instructions. Calls therefore reach the loop through this function value.
+type Dispatch = fn(&mut Machine<'_>) -> Result<(), Fault>;
+
+/// The running coroutine, and the depth of native callbacks at which it was resumed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Coroutine {
+    pub(super) thread: ThreadId,
+    pub(super) nested: usize,
+}
+
+/// The kind of code that is executing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Running {
+    Script,
+    /// A native function, called either by Lua code or by another native function.
+    Native {
+        from_script: bool,
+    },
+}
+
+/// The state of one run of a script.
+pub(crate) struct Machine<'r> {
+    pub(crate) heap: &'r mut Heap,
+    pub(crate) host: &'r mut dyn Host,
+    pub(crate) thread: Thread,
+    pub(super) dispatch: Dispatch,
+    /// The running coroutine, or `None` on the main thread.
+    pub(super) coroutine: Option<Coroutine>,
+    /// Index of the next instruction.
+    pub(super) next: usize,
+    pub(super) running: Running,
+    /// Current nesting depth of callbacks from native functions.
+    pub(super) nested: usize,
+    pub(crate) globals: TableId,
+    pub(crate) options: Options,
+    /// Reusable buffer for command replies.
+    pub(crate) reply: BytesMut,
+}
+
+impl<'r> Machine<'r> {
+    pub(crate) fn new(
+        heap: &'r mut Heap,
+        host: &'r mut dyn Host,
+        globals: TableId,
+        options: Options,
+        thread: Thread,
+        dispatch: Dispatch,
+    ) -> Self {
+        Self {
+            heap,
+            host,
+            thread,
+            dispatch,
+            coroutine: None,
+            next: 0,
+            running: Running::Native { from_script: false },
+            nested: 0,
+            globals,
+            options,
+            reply: BytesMut::new(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, value: Value) {
+        self.thread.stack.push(value);
+    }
+
+    #[inline]
+    pub(super) fn pop(&mut self) -> Value {
+        self.thread.stack.pop().unwrap_or_default()
+    }
+
+    /// Resolves a possibly open count to the actual number of values.
+    pub(super) const fn count(&self, count: Count) -> usize {
+        count.fixed() + if count.is_open() { self.thread.open } else { 0 }
+    }
+
+    /// Moves the top `count` values down to `at`, then truncates them or pads them with `nil` to match
+    /// `wanted`.
+    #[inline]
+    pub(super) fn leave_results(&mut self, at: usize, count: usize, wanted: Count) {
+        let stack = &mut self.thread.stack;
+        let from = stack.len() - count;
+        if from > at {
+            stack.copy_within(from.., at);
+            stack.truncate(at + count);
+        }
+        if wanted.is_open() {
+            self.thread.open = count;
+        } else {
+            stack.resize(at + wanted.fixed(), Value::Nil);
+        }
+    }
+
+    /// The argument at `place`, or `nil` if it is absent.
+    pub(crate) fn argument(&self, arguments: Arguments, place: usize) -> Value {
+        if place < arguments.count { self.thread.stack[arguments.first + place] } else { Value::Nil }
+    }
+
+    pub(crate) fn arguments(&self, arguments: Arguments) -> &[Value] {
+        &self.thread.stack[arguments.first..arguments.first + arguments.count]
+    }
+
+    /// Pushes a single result and returns the result count.
+    pub(crate) fn give(&mut self, value: Value) -> Result<usize, Fault> {
+        self.push(value);
+        Ok(1)
+    }
+
+    pub(crate) fn give_all<const N: usize>(&mut self, values: [Value; N]) -> Result<usize, Fault> {
+        self.thread.stack.extend(values);
+        Ok(N)
+    }
+
+    pub(crate) fn give_number(&mut self, number: f64) -> Result<usize, Fault> {
+        self.give(Value::Number(number))
+    }
+
+    pub(crate) fn give_string(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
+        let string = self.heap.new_string(bytes)?;
+        self.give(string)
+    }
+
+    pub(crate) fn metatable(&self, value: Value) -> Option<TableId> {
+        match value {
+            Value::Table(table) => self.heap.table(table).metatable,
+            Value::String(_) => self.heap.string_metatable,
+            _ => None,
+        }
+    }
+
+    pub(crate) fn metamethod(&self, value: Value, name: Known) -> Value {
+        self.metatable(value).map_or(Value::Nil, |metatable| self.heap.get_known(metatable, name))
+    }
+
+    /// Coerces a number or a numeric string to a number.
+    pub(crate) fn as_number(&mut self, value: Value) -> Result<Option<f64>, Fault> {
+        Ok(match value {
+            Value::Number(number) => Some(number),
+            Value::String(text) => {
+                self.heap.budget.steps(text.len() / 4)?;
+                number::parse(self.heap.strings.get(text))
+            }
+            _ => None,
+        })
+    }
+
+    pub(crate) fn number_text(&mut self, number: f64) -> Result<Text, Fault> {
+        self.heap.budget.steps(number::steps(number))?;
+        self.heap.budget.bytes(24)?;
+        Ok(self.heap.strings.join_number(Text::default(), number))
+    }
+}
