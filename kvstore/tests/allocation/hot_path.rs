@@ -59,21 +59,14 @@ impl Cluster {
 }
 
 async fn started() -> (SocketAddr, Vec<Node>, watch::Sender<bool>) {
-    let mut listeners = Vec::new();
-    for _ in 0..3 {
-        listeners.push(std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    }
-    let addresses: Vec<_> =
-        listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
-    drop(listeners);
-    let members = (1..).zip(&addresses);
-    let membership = Membership::new(members.map(|(id, address)| Member::voter(NodeId(id), address.clone())));
+    let transports = [1, 2, 3].map(|id| (id, Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap()));
+    let voters = transports.iter().map(|(id, tcp)| Member::voter(NodeId(*id), tcp.local_addr().to_string()));
+    let membership = Membership::new(voters);
     let stop = watch::Sender::new(false);
     let (mut nodes, mut served) = (Vec::new(), Vec::new());
-    for (id, address) in (1..).zip(&addresses) {
+    for (id, transport) in transports {
         let owner = Owner { cluster: ClusterId::from_name("hot path"), node: NodeId(id) };
         let config = Config { storage_thread: false, ..Config::default() };
-        let transport = Tcp::bind(TcpConfig::new(address.clone())).unwrap();
         let node = Node::spawn(config, Memory::volatile(owner), transport).await.unwrap();
         let machine = Sessions::with_limits(Machine::default(), session_limits());
         let group = node.add_group(GROUP, membership.clone(), machine).await.unwrap();

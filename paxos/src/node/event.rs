@@ -61,7 +61,8 @@ pub(super) enum Event {
     Queried {
         executed: Vec<Executed>,
         postponed: Vec<Token>,
-        took: Duration,
+        /// `None` if a query was declared slow, which says nothing about the others.
+        took: Option<Duration>,
     },
     /// A parallel read has ended.
     ViewClosed(Executed),

@@ -33,9 +33,12 @@ fn local_state(client: &mut Connection) -> String {
         writeln!(dump, "{query}: {}", text(&ask(client, &words(query))))
             .expect("writing to a string cannot fail");
     }
-    let status: String = redis::cmd("KV.STATUS").query(client).expect("a status");
-    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
-    dump + &format!("digest {}\n", status["groups"][0]["digest"])
+    let digest = eventually("the state machine is idle and reports its digest", || {
+        let status: String = redis::cmd("KV.STATUS").query(client).expect("a status");
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        status["groups"][0]["digest"].as_str().map(str::to_owned).ok_or("no digest")
+    });
+    dump + &format!("digest {digest:?}\n")
 }
 
 /// A single-node cluster, killed on drop. It always advertises the same addresses, because the digest covers

@@ -42,7 +42,9 @@ impl Driver {
                 self.machine.reclaim(machine, self.machine.applied());
             }
             Event::Queried { executed, postponed, took } => {
-                self.offload_queries.note(took, iteration.clock_read_at);
+                if let Some(took) = took {
+                    self.offload_queries.note(took, iteration.clock_read_at);
+                }
                 self.queried(executed, &postponed);
             }
             Event::ViewClosed(executed) => self.view_closed(executed),

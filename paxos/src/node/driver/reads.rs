@@ -115,7 +115,8 @@ impl Driver {
         self.reads.yields_to_apply = true;
         let tokens: Vec<_> = iter::from_fn(|| self.reads.serial.pop_first()).take(MAX_BATCH_READS).collect();
         let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.start_read(token)).collect();
-        if jobs.iter().any(|job| machine.declares_slow_query(&job.queries)) {
+        let is_declared_slow = jobs.iter().any(|job| machine.declares_slow_query(&job.queries));
+        if is_declared_slow {
             self.waiting.pause_timeouts(now);
         }
         let shared = self.shared.clone();
@@ -130,7 +131,7 @@ impl Driver {
                 }
             }
             shared.notify(Event::MachineReturned(machine));
-            Event::Queried { executed, postponed, took: began.elapsed() }
+            Event::Queried { executed, postponed, took: (!is_declared_slow).then(|| began.elapsed()) }
         });
     }
 
