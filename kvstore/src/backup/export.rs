@@ -1,10 +1,13 @@
 //! The formats of `kvstore export`: RESP commands for any Redis, and JSON lines.
 
-use std::io::{self, Write};
+use std::{
+    borrow::Cow,
+    io::{self, Write},
+    ops::Range,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bytes::BytesMut;
-use kvstore_engine::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::format::Record;
@@ -24,10 +27,10 @@ impl RespWriter {
             self.selected = record.database;
             command(&mut self.bytes, &[b"SELECT", self.selected.to_string().as_bytes()]);
         }
-        if record.kind == Kind::String {
-            write_string(&mut self.bytes, record.key, record.value, record.deadline);
-        } else {
+        if record.has_commands() {
             write_collection(&mut self.bytes, record.key, record.value, record.deadline, record.is_more);
+        } else {
+            write_any_string(&mut self.bytes, record.key, record.value, record.deadline);
         }
         to.write_all(&self.bytes)?;
         self.bytes.clear();
@@ -43,7 +46,47 @@ pub fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Opti
     }
 }
 
-/// Appends `commands`, preceded by `DEL` unless they continue a collection, and followed by `PEXPIREAT` if
+/// Appends the commands that store a string, in parts if it exceeds one command. Returns their number.
+pub(crate) fn write_any_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Option<u64>) -> usize {
+    /// More than the framing and the options of `SET`.
+    const OVERHEAD_BYTES: usize = 128;
+    if value.len() <= STRING_PART_BYTES
+        || key.len() + value.len() + OVERHEAD_BYTES <= Limits::default().max_command_bytes
+    {
+        write_string(out, key, value, deadline);
+        return 1;
+    }
+    let (mut commands, mut count) = (BytesMut::new(), 0);
+    for part in string_parts(key, value.len(), |range| value[range].into()) {
+        commands.extend_from_slice(&part);
+        count += 1;
+    }
+    count + write_collection(out, key, &commands, deadline, false)
+}
+
+/// The most bytes of a string that one `SETRANGE` command carries.
+const STRING_PART_BYTES: usize = 256 << 10;
+
+/// The `SETRANGE` commands that build a string of `len` bytes, which `read` supplies. Parts that consist of
+/// zeros are left out, except for the last one, which sets the length.
+pub(super) fn string_parts<'a>(
+    key: &[u8],
+    len: usize,
+    read: impl Fn(Range<usize>) -> Cow<'a, [u8]>,
+) -> impl Iterator<Item = BytesMut> {
+    static ZEROS: [u8; STRING_PART_BYTES] = [0; STRING_PART_BYTES];
+    (0..len).step_by(STRING_PART_BYTES).filter_map(move |start| {
+        let end = len.min(start + STRING_PART_BYTES);
+        let part = read(start..end);
+        (end == len || *part != ZEROS).then(|| {
+            let mut out = BytesMut::new();
+            command(&mut out, &[b"SETRANGE", key, start.to_string().as_bytes(), &part]);
+            out
+        })
+    })
+}
+
+/// Appends `commands`, preceded by `DEL` unless they continue a value, and followed by `PEXPIREAT` if
 /// there is an expiry time. Returns the number of `DEL` and `PEXPIREAT` commands added.
 pub fn write_collection(
     out: &mut BytesMut,
@@ -102,10 +145,10 @@ pub struct JsonLine {
     value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
-    /// The commands that rebuild a collection.
+    /// The commands that rebuild a collection or continue a long string.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     commands: Vec<Vec<Text>>,
-    /// Whether this line continues the previous line's collection.
+    /// Whether this line continues the previous line's value.
     #[serde(default, rename = "goes_on", skip_serializing_if = "std::ops::Not::not")]
     is_continuation: bool,
     /// In milliseconds since the Unix epoch.
@@ -131,13 +174,13 @@ pub struct Entry {
 pub enum Contents {
     /// A string.
     String(Vec<u8>),
-    /// A collection.
+    /// A collection, or a part of a long string.
     Made {
         /// The RESP commands that rebuild it.
         commands: BytesMut,
         /// The number of commands.
         count: usize,
-        /// Whether the commands continue the previous entry's collection.
+        /// Whether the commands continue the previous entry's value.
         is_more: bool,
     },
 }
@@ -163,14 +206,14 @@ impl JsonLine {
         let (key, key_base64) = encode(record.key);
         let (database, expires_at) = (record.database, record.deadline);
         let mut line = Self { database, key, key_base64, expires_at, ..Self::default() };
-        if record.kind == Kind::String {
-            (line.value, line.value_base64) = encode(record.value);
-        } else {
+        if record.has_commands() {
             let (mut buffer, mut parser) = (record.value.to_vec(), Parser::new(Limits::NONE));
             parser.parse(&mut buffer).map_err(io::Error::other)?;
             let words = |index| parser.command(index, &buffer).from(0).map(Text::of).collect();
             line.commands = (0..parser.len()).map(words).collect();
             line.is_continuation = record.is_more;
+        } else {
+            (line.value, line.value_base64) = encode(record.value);
         }
         serde_json::to_writer(&mut to, &line)?;
         to.write_all(b"\n")
@@ -201,6 +244,8 @@ impl JsonLine {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_engine::Kind;
+
     use super::*;
 
     const TEXT: Record<'static> = Record {

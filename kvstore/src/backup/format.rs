@@ -11,7 +11,8 @@
 //!
 //! A record's type is 0 for a string, or the number of a collection's [`Kind`]. The value of a collection is
 //! the RESP commands that rebuild it. A large collection spans several records: all but the first have 128
-//! added to their type.
+//! added to their type. So does a string of more than 16 MiB: its first record has an empty value, and the
+//! others have the type 192 and `SETRANGE` commands. Releases before 0.2.1 reject that type.
 //!
 //! Numbers are little-endian. An expiry time is in milliseconds since the Unix epoch, or 0 for none. Each
 //! checksum is the CRC-32C of all preceding bytes except the checksums, so missing, repeated and reordered
@@ -34,6 +35,9 @@ const TRAILER: u8 = 3;
 
 /// Set in the type of a record that continues the previous one.
 const IS_MORE: u8 = 128;
+/// The type of a record that continues a string. Earlier releases would take [`IS_MORE`] alone for a whole
+/// string.
+const MORE_OF_STRING: u8 = IS_MORE | 64;
 
 /// A block is closed after the record that brings it to at least this size.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -104,12 +108,12 @@ impl Header {
     }
 }
 
-/// A key and its value, or one part of a large collection.
+/// A key and its value, or one part of a large value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     /// The type of the value.
     pub kind: Kind,
-    /// Whether this record continues the previous record's collection.
+    /// Whether this record continues the previous record's value.
     pub is_more: bool,
     /// The database number.
     pub database: u8,
@@ -119,8 +123,15 @@ pub struct Record<'a> {
     pub deadline: Option<u64>,
     /// The key.
     pub key: &'a [u8],
-    /// A string's value, or the commands that rebuild a collection.
+    /// A string's value, or the commands that rebuild a collection or continue any value.
     pub value: &'a [u8],
+}
+
+impl Record<'_> {
+    /// Whether `value` holds RESP commands rather than a string.
+    pub fn has_commands(&self) -> bool {
+        self.kind != Kind::String || self.is_more
+    }
 }
 
 /// Writes a backup.
@@ -147,8 +158,12 @@ impl<W: Write> Writer<W> {
     /// Appends a record.
     pub fn record(&mut self, record: &Record<'_>) -> io::Result<()> {
         let block = &mut self.block;
-        let more = if record.is_more { IS_MORE } else { 0 };
-        block.extend([record.kind.number() | more, record.database]);
+        let record_type = match (record.kind, record.is_more) {
+            (kind, false) => kind.number(),
+            (Kind::String, true) => MORE_OF_STRING,
+            (kind, true) => kind.number() | IS_MORE,
+        };
+        block.extend([record_type, record.database]);
         block.extend(record.revision.to_le_bytes());
         block.extend(record.deadline.unwrap_or_default().to_le_bytes());
         for string in [record.key, record.value] {
@@ -283,7 +298,7 @@ impl<R: Read> Reader<R> {
             }
         }
         let mut rest = self.block.get(self.next..).unwrap_or_default();
-        if let Some(kind) = rest.first().filter(|kind| Kind::from_number(**kind & !IS_MORE).is_none()) {
+        if let Some(kind) = rest.first().filter(|kind| kind_of(**kind).is_none()) {
             return Err(FileError::Newer(format!("a value of type {kind}")));
         }
         let Some(record) = take_record(&mut rest) else {
@@ -346,6 +361,10 @@ impl<R: Read> Reader<R> {
     }
 }
 
+fn kind_of(record_type: u8) -> Option<Kind> {
+    if record_type == MORE_OF_STRING { Some(Kind::String) } else { Kind::from_number(record_type & !IS_MORE) }
+}
+
 fn take_record<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
     let (head, tail) = rest.split_first_chunk::<18>()?;
     *rest = tail;
@@ -353,7 +372,7 @@ fn take_record<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
     let (revision, deadline) = numbers.split_first_chunk()?;
     let deadline = u64::from_le_bytes(*deadline.first_chunk()?);
     Some(Record {
-        kind: Kind::from_number(kind & !IS_MORE)?,
+        kind: kind_of(*kind)?,
         is_more: kind & IS_MORE != 0,
         database: *database,
         revision: u64::from_le_bytes(*revision),
@@ -433,6 +452,24 @@ mod tests {
         }
         assert!(read(&[&file[..], b"x"].concat()).unwrap_err().to_string().contains("after the trailer"));
         assert!(matches!(read(b"REDIS0011"), Err(FileError::Foreign)));
+    }
+
+    #[test]
+    fn the_continuation_of_a_string_has_a_type_that_earlier_releases_reject() {
+        let record = Record {
+            kind: Kind::String,
+            is_more: true,
+            database: 0,
+            revision: 1,
+            deadline: None,
+            key: b"k",
+            value: b"v",
+        };
+        let mut writer = Writer::new(Vec::new(), &Header::default()).unwrap();
+        writer.record(&record).unwrap();
+        assert_eq!(writer.block[0], 192);
+        assert_eq!(Kind::from_number(writer.block[0] & !IS_MORE), None);
+        assert_eq!(take_record(&mut &writer.block[..]), Some(record));
     }
 
     /// Every later version must read these bytes.

@@ -12,11 +12,18 @@ use paxos::{
     StateMachine, sessions::Sessions,
 };
 
-use super::format::{FileError, GroupHeader, Header, Reader, Record, Writer};
+use super::{
+    export::string_parts,
+    format::{FileError, GroupHeader, Header, Reader, Record, Writer},
+};
 use crate::rdb::part;
 
 /// The slot of a restored group's first snapshot.
 const FIRST_SLOT: Slot = Slot(1);
+
+/// A longer string is written in parts. Strings can only exceed this from cluster version 4 on, so earlier
+/// releases can read every backup of the versions that they know.
+const MAX_WHOLE_STRING_BYTES: usize = 16 << 20;
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
 pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
@@ -31,8 +38,16 @@ pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<
     }
     while let Some(record) = backup.record()? {
         let state = &mut states[shards.group_of(record.key)];
-        let Record { kind, database, revision, deadline, key, value, .. } = record;
-        let record = BackupRecord { kind, database, revision, expires_at: deadline, key, value };
+        let Record { kind, database, revision, deadline, key, value, is_more } = record;
+        let record = BackupRecord {
+            kind,
+            is_continuation: is_more,
+            database,
+            revision,
+            expires_at: deadline,
+            key,
+            value,
+        };
         restore_record(state, &record).map_err(FileError::Newer)?;
     }
     Ok(states)
@@ -92,16 +107,22 @@ fn write_state(file: &mut Writer<impl Write>, state: &Store) -> io::Result<()> {
             revision: stored.revision(),
             deadline: stored.expires_at(),
             key: stored.key(),
-            value: stored.value(),
+            value: &[],
         };
-        if record.kind == Kind::String {
+        let len = stored.string_len();
+        if record.kind != Kind::String {
+            for (number, part) in parts(stored).enumerate() {
+                commands.clear();
+                part::encode([&part], record.key, &mut commands);
+                file.record(&Record { is_more: number > 0, value: &commands, ..record })?;
+            }
+        } else if len <= MAX_WHOLE_STRING_BYTES {
+            file.record(&Record { value: &stored.read_string(0..len), ..record })?;
+        } else {
             file.record(&record)?;
-            continue;
-        }
-        for (number, part) in parts(stored).enumerate() {
-            commands.clear();
-            part::encode([&part], record.key, &mut commands);
-            file.record(&Record { is_more: number > 0, value: &commands, ..record })?;
+            for part in string_parts(record.key, len, |range| stored.read_string(range)) {
+                file.record(&Record { is_more: true, value: &part, ..record })?;
+            }
         }
     }
     Ok(())

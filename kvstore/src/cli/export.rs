@@ -41,7 +41,7 @@ enum Format {
     /// Commands for any Redis: redis-cli --pipe < FILE
     #[default]
     Resp,
-    /// JSON lines, one object per key or part of a collection
+    /// JSON lines, one object per key or part of a large value
     Json,
 }
 

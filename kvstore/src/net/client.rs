@@ -135,7 +135,8 @@ impl Client {
             }
             Ok(())
         };
-        let outcome = within(self.timeout, exchange).await;
+        // The timeout applies to every 4 MiB, because one large value may take hundreds of them.
+        let outcome = within(self.timeout.saturating_mul(1 + (bytes.len() >> 22) as u32), exchange).await;
         outcome.map_err(|cause| ClientError::NoReply { address: self.address.clone(), cause })
     }
 }

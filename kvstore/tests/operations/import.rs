@@ -233,6 +233,54 @@ fn a_large_collection_is_imported_and_an_oversized_element_is_reported() {
     assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
 }
 
+/// Longer than a command and than a record of a backup.
+const LONG_BYTES: usize = 20 << 20;
+
+fn long_string() -> Vec<u8> {
+    let mut value = vec![0; LONG_BYTES];
+    value[..5].copy_from_slice(b"start");
+    value[(5 << 20) - 3..][..6].copy_from_slice(b"\xffacros");
+    value
+}
+
+fn assert_has_long_string(cluster: &Cluster, source: &str) {
+    let mut client = cluster.connect(1);
+    let value: Vec<u8> = redis::cmd("GET").arg("l").query(&mut client).expect("a string");
+    assert!(value == long_string(), "{source}: {} bytes", value.len());
+    assert_eq!(redis::cmd("PEXPIRETIME").arg("l").query(&mut client), Ok(4_000_000_000_000_u64), "{source}");
+}
+
+#[test]
+fn a_long_string_survives_import_backup_restore_and_export() {
+    let cluster = cluster();
+    let head = [&b"REDIS0009\xfc"[..], &4_000_000_000_000_u64.to_le_bytes(), b"\0\x01l\x80"].concat();
+    import(
+        &cluster,
+        &[&head[..], &(LONG_BYTES as u32).to_be_bytes(), &long_string(), &[0xff], &[0; 8]].concat(),
+    );
+    assert_has_long_string(&cluster, "an RDB file");
+
+    let at = |name: &str| cluster.directory.path().join(name).display().to_string();
+    let done = |words: &[&str]| {
+        let output = kvstore(&cluster, words);
+        assert!(output.status.success(), "{words:?}: {}", output_text(&output));
+    };
+    done(&["backup", "save", &at("backup")]);
+    done(&["export", &at("lines"), "--format", "json"]);
+    done(&["export", &at("commands")]);
+    for from in ["backup", "lines", "commands"] {
+        redis::cmd("SETRANGE")
+            .arg("l")
+            .arg(10 << 20)
+            .arg("stale")
+            .exec(&mut cluster.connect(1))
+            .expect("a write");
+        done(&["import", &at(from)]);
+        assert_has_long_string(&cluster, from);
+    }
+    assert_has_long_string(&Cluster::start(1, &["--restore", &at("backup")]), "a restore");
+}
+
 #[test]
 fn import_follows_redirects() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "6", "--route", "redirect"]);

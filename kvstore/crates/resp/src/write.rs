@@ -57,6 +57,14 @@ pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(b"\r\n");
 }
 
+/// Appends a bulk string that consists of `pieces`, whose lengths must add up to `len`.
+pub fn bulk_of_pieces<'a>(out: &mut BytesMut, len: usize, pieces: impl IntoIterator<Item = &'a [u8]>) {
+    out.reserve(len + 24);
+    header(out, b'$', len as i64);
+    pieces.into_iter().for_each(|piece| out.put_slice(piece));
+    out.put_slice(b"\r\n");
+}
+
 /// Appends a command as an array of bulk strings.
 pub fn command(out: &mut BytesMut, args: &[&[u8]]) {
     array(out, args.len());

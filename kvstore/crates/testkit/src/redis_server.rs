@@ -27,8 +27,6 @@ impl RedisServer {
         let socket = directory.path().join("redis");
         let mut command = Command::new(program);
         command.args(["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket"]).arg(&socket);
-        // Match the maximum value size of `kvstore`.
-        command.args(["--proto-max-bulk-len", "16777216"]);
         command.current_dir(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         let server = command.spawn().expect("redis-server starts");
         Some(Self { server, socket, _directory: directory })

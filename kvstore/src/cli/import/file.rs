@@ -8,7 +8,6 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
-use kvstore_engine::Kind;
 
 use super::{
     aof::Aof,
@@ -18,7 +17,7 @@ use super::{
 use crate::{
     backup::{
         Reader, Record,
-        export::{Contents, Entry, JsonLine},
+        export::{Contents, Entry, JsonLine, write_any_string},
     },
     rdb::Snapshot,
     resp::{Limits, Parser},
@@ -27,7 +26,8 @@ use crate::{
 const BUFFER_BYTES: usize = 256 << 10;
 /// Enough of a file to see its format, including the auxiliary fields of an RDB file.
 const HEAD_BYTES: u64 = 4 << 10;
-const MAX_JSON_LINE_BYTES: u64 = 64 << 20;
+/// A line may hold a string of 16 MiB in which every byte is escaped as six.
+const MAX_JSON_LINE_BYTES: u64 = 128 << 20;
 /// `redis-cli --rdb -` leaves the end marker of the replication protocol after the snapshot.
 const END_MARKER_BYTES: usize = 40;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -172,15 +172,14 @@ fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
         sink.report.warn(format!("the backup may be incomplete: {caveat}"));
     }
     join_parts(sink, || {
-        let Some(Record { kind, database, deadline, key, value, is_more, .. }) = backup.record()? else {
-            return Ok(None);
-        };
-        let value = if kind == Kind::String {
-            Contents::String(value.to_vec())
-        } else {
+        let Some(record) = backup.record()? else { return Ok(None) };
+        let Record { database, deadline, key, value, is_more, .. } = record;
+        let value = if record.has_commands() {
             let (mut commands, mut parser) = (BytesMut::from(value), Parser::new(Limits::NONE));
             parser.parse(&mut commands)?;
             Contents::Made { commands, count: parser.len(), is_more }
+        } else {
+            Contents::String(value.to_vec())
         };
         Ok(Some(Entry { database: database.into(), key: key.to_vec(), value, deadline }))
     })
@@ -202,21 +201,28 @@ fn read_json_lines(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
     })
 }
 
-/// Joins the records of each collection, so that it is stored as a whole and gets its TTL last.
+/// Joins the records of each value, so that it is stored as a whole and gets its TTL last.
 fn join_parts(sink: &mut Sink, mut next: impl FnMut() -> Result<Option<Entry>>) -> Result<()> {
     let Some(mut current) = next()? else { return Ok(()) };
     while let Some(record) = next()? {
         let is_same_key = (current.database, &current.key) == (record.database, &record.key);
-        if let Contents::Made { commands, count, .. } = &mut current.value
-            && let Contents::Made { commands: more, count: added, is_more: true } = &record.value
-            && is_same_key
-        {
-            commands.extend_from_slice(more);
-            *count += added;
-        } else {
+        let (Contents::Made { commands: more, count: added, is_more: true }, true) =
+            (&record.value, is_same_key)
+        else {
             sink.add_encoded(&current)?;
             current = record;
-        }
+            continue;
+        };
+        let (mut commands, count, is_more) = match current.value {
+            Contents::Made { commands, count, is_more } => (commands, count, is_more),
+            Contents::String(start) => {
+                let mut commands = BytesMut::new();
+                let count = write_any_string(&mut commands, &current.key, &start, None);
+                (commands, count, false)
+            }
+        };
+        commands.extend_from_slice(more);
+        current.value = Contents::Made { commands, count: count + added, is_more };
     }
     sink.add_encoded(&current)
 }

@@ -113,10 +113,7 @@ impl Sink {
         }
         let mut bytes = BytesMut::new();
         let (count, what) = match value {
-            Contents::String(value) => {
-                export::write_string(&mut bytes, key, value, *deadline);
-                (1, "string")
-            }
+            Contents::String(value) => (export::write_any_string(&mut bytes, key, value, *deadline), "key"),
             Contents::Made { commands, count, is_more } => (
                 count + export::write_collection(&mut bytes, key, commands, *deadline, *is_more),
                 "collection with a part",

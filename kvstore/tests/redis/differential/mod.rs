@@ -10,6 +10,7 @@ mod commands;
 mod compare;
 mod described;
 mod events;
+mod large_strings;
 mod payloads;
 mod random;
 mod same;

@@ -254,7 +254,9 @@ impl Random {
             "about" if self.one_in(6) => self.argument("pattern"),
             "about" => self.pick(&["user:*", "k*", "*", "#", "*->1", "user:*->7", "*->", "nosort"]).into(),
             "type" => self.pick(&["string", "STRING", "hash", "set", "zset", "nonsense", ""]).into(),
-            "bit" if self.one_in(20) => self.pick(&["134217728", "4294967295", "#1", "-1", "x"]).into(),
+            "bit" if self.one_in(20) => {
+                self.pick(&["131071", "131072", "4294967296", "#1", "-1", "x"]).into()
+            }
             "bit" => self.0.u32(..200).to_string().into(),
             "field" if self.one_in(10) => {
                 self.pick(&["u64", "i65", "u0", "i", "x8", "U8", "8", "u-1"]).into()

@@ -26,7 +26,7 @@ const HOSTILE: &[(&str, &str)] = &[
     ("return cjson.decode(('['):rep(1e6))", "nest"),
     ("return string.format('%99999d', 1)", "invalid"),
     ("return {pcall(string.rep, 'x', -1), unpack({}, 1, 1e7)}", "unpack"),
-    ("for i = 1, 1000 do redis.call('setrange', KEYS[1], 16000000, 'x') end", "too many steps"),
+    ("for i = 1, 1e6 do redis.call('setrange', KEYS[1] .. i, 5e8, 'x') end", "too m"),
     (
         "redis.call('setrange', KEYS[1], 16000000, 'x') for i = 1, 99 do redis.call('get', KEYS[1]) end",
         "too m",

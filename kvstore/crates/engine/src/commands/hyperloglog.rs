@@ -15,8 +15,11 @@ operations! {
         .access_first_and_rest(key::READ_AND_INSERT, key::READ);
 }
 
+/// No valid HyperLogLog is this long, so a longer string fails in the same way as its beginning.
+const MAX_READ_BYTES: usize = 64 << 10;
+
 fn sketch(ctx: &Context<'_>, key: &[u8]) -> Outcome<Option<Sketch>> {
-    ctx.string(key)?.map(Sketch::read).transpose()
+    ctx.string(key)?.map(|value| Sketch::read(&value.read(0..MAX_READ_BYTES))).transpose()
 }
 
 fn store(ctx: &mut Context<'_>, key: &[u8], sketch: Sketch) {
@@ -52,7 +55,9 @@ fn merged(ctx: &Context<'_>, keys: Operands<'_>) -> Outcome<Union> {
 fn pfcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let mut keys = operands.clone();
     let known = match (keys.next(), keys.next()) {
-        (Some(key), None) => ctx.string(key)?.map(cached_count).transpose()?.flatten(),
+        (Some(key), None) => {
+            ctx.string(key)?.map(|value| cached_count(&value.read(0..MAX_READ_BYTES))).transpose()?.flatten()
+        }
         _ => None,
     };
     let count = match known {

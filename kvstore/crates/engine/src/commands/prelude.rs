@@ -7,5 +7,5 @@ pub(crate) use super::common::*;
 pub(crate) use crate::{
     exec::{Classes, Context, cost, operations, reads, writes},
     spec::{CommandError, Keys, Operands, Outcome, invalid, key_specs as key},
-    store::{Kind, Record},
+    store::{Kind, Record, StringRef},
 };

@@ -92,7 +92,9 @@ fn decode<'a>(dispatch: &dyn Dispatch, command: &'a [u8]) -> Outcome<Queued<'a>>
 
 /// The size of a command's operands, and of the strings stored under those that are keys.
 fn touched_bytes(ctx: &Context<'_>, operands: Operands<'_>) -> usize {
-    let bytes = |operand: &[u8]| operand.len() + ctx.get(operand).map_or(0, |record| record.value().len());
+    let bytes = |operand: &[u8]| {
+        operand.len() + ctx.get(operand).map_or(0, |record| ctx.touched_string_bytes(record))
+    };
     COMMAND_BYTES + operands.map(bytes).sum::<usize>()
 }
 

@@ -8,8 +8,8 @@ use super::{
     cost::{self, Meter, Price},
     events::{Classes, Event, EventBuffer},
 };
-use crate::spec::{ClusterVersion, CommandError, Header, Outcome};
-use crate::store::{Keyspace, Kind, Previous, Record, Store, Tables, TablesRef, mix};
+use crate::spec::{ClusterVersion, CommandError, Header, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
+use crate::store::{Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, mix};
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
 /// The store, as a command may use it.
@@ -229,6 +229,7 @@ impl<'a> Context<'a> {
     /// Stores the value of `record` at `key`.
     pub(crate) fn copy_value(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
         self.charge(cost::MEMBER_BYTES, record.packed_bytes());
+        self.charge(cost::STRING_PASS, record.string().rewritten_bytes());
         self.keyspace_mut().put_value_of(record, key, expires_at);
     }
 
@@ -241,8 +242,41 @@ impl<'a> Context<'a> {
 
     // Strings
 
-    pub(crate) fn string(&self, key: &[u8]) -> Outcome<Option<&[u8]>> {
-        Ok(self.find(key, Kind::String)?.map(Record::value))
+    /// Whether long strings are stored in chunks, so that a command pays only for the part that it touches.
+    pub(crate) fn has_chunked_strings(&self) -> bool {
+        self.version() >= ClusterVersion::V4
+    }
+
+    pub(crate) fn max_string_bytes(&self) -> usize {
+        if self.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES }
+    }
+
+    /// The bytes of a stored string that a script or transaction is charged for naming its key.
+    pub(crate) fn touched_string_bytes(&self, record: &Record) -> usize {
+        if self.has_chunked_strings() { 0 } else { record.string_len() }
+    }
+
+    /// Charges for a write to `string` that extends it to `end` bytes if it is shorter. Padding takes no
+    /// time here, but its price bounds the size of the data that a short command can create.
+    pub(crate) fn charge_string_write(&self, string: StringRef<'_>, end: usize) {
+        self.charge(cost::STRING_PASS, string.rewritten_bytes() + end.saturating_sub(string.len()));
+    }
+
+    /// Before strings had chunks, a write paid for all bytes up to its offset.
+    pub(crate) fn charge_string_offset(&self, offset: usize) {
+        if !self.has_chunked_strings() {
+            self.charge(cost::STRING_BYTES, offset);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn string(&self, key: &[u8]) -> Outcome<Option<StringRef<'_>>> {
+        Ok(self.find(key, Kind::String)?.map(Record::string))
+    }
+
+    pub(crate) fn put_string(&mut self, key: &[u8], string: StringRef<'_>, expires_at: Option<u64>) {
+        let revision = self.store().revision();
+        self.keyspace_mut().put_string(key, string, revision, expires_at);
     }
 
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8]) {

@@ -21,6 +21,9 @@ pub(crate) const GLOB_STEPS: Price = one_per(16);
 
 /// Creating or serializing a string that is much longer than the command.
 pub(crate) const STRING_BYTES: Price = one_per(64);
+/// Padding, scanning or rewriting a stored string.
+pub(crate) const STRING_PASS: Price =
+    Price { since: ClusterVersion::V4, ..one_per(256).reports(Overrun::Bytes) };
 pub(crate) const BITOP_BYTES: Price = one_per(256);
 pub(crate) const BITFIELD_OPERATION: Price = each(2);
 pub(crate) const LCS_COMPARISONS: Price = one_per(10);

@@ -68,7 +68,7 @@ impl Replay {
             name: record.key().to_vec(),
             deadline: record.expires_at(),
             value: match record.kind() {
-                Kind::String => Value::String(record.value().to_vec()),
+                Kind::String => Value::String(record.string().read_all().into_owned()),
                 _ => Value::Parts(parts(record).collect()),
             },
         })

@@ -8,11 +8,13 @@ use crate::exec::{Context, Dispatch};
 use crate::spec::{CommandError, DATABASES, Header, Outcome};
 use crate::store::{Kind, Store};
 
-/// A key in a backup, or a continuation of a large collection.
+/// A key in a backup, or a continuation of a large value.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupRecord<'a> {
     /// The type of the value.
     pub kind: Kind,
+    /// Whether this record continues the value of the previous one.
+    pub is_continuation: bool,
     /// The number of the database.
     pub database: u8,
     /// The revision of the last write to the key.
@@ -21,14 +23,14 @@ pub struct BackupRecord<'a> {
     pub expires_at: Option<u64>,
     /// The key.
     pub key: &'a [u8],
-    /// For a string, its value. For a collection, the RESP commands that build or extend it.
+    /// The value of a string, or the RESP commands that build a collection or continue any value.
     pub value: &'a [u8],
 }
 
 /// Adds a record to a store from [`Store::for_restore`], keeping its revision and expiry time. The error is a
 /// noun phrase that names what this release does not support.
 pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<(), String> {
-    let BackupRecord { kind, database, revision, expires_at, key, value } = *record;
+    let BackupRecord { kind, is_continuation, database, revision, expires_at, key, value } = *record;
     let (clock, current_revision) = (store.clock(), store.revision());
     if database >= DATABASES {
         return Err(format!("a database {database}"));
@@ -37,7 +39,7 @@ pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<()
     if expires_at.is_some_and(|time| time <= clock) {
         return Ok(());
     }
-    if kind == Kind::String {
+    if kind == Kind::String && !is_continuation {
         store.database_mut(database).insert_with_expiry(key, value, revision, expires_at);
         return Ok(());
     }

@@ -20,13 +20,18 @@
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
 //! each row.
+//!
+//! From cluster version 4 on, a string that is stored in chunks has the kind 128. Its value is its length,
+//! the number of pieces, and `offset bytes` for each piece. All other bytes are zero.
 
 use std::io::{self, BufWriter, Read, Write};
 
 use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
-use crate::store::{Keyspace, Kind, NodeAddresses, Record, Store, Tables, Users};
+use crate::store::{
+    Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users, is_zero,
+};
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
 
@@ -50,6 +55,9 @@ const SCRIPTS: u64 = 3;
 
 const USERS: u64 = 4;
 
+/// Takes the place of the [`Kind`] for a string that is written in pieces.
+const SPARSE_STRING: u64 = 128;
+
 impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
@@ -62,7 +70,7 @@ impl SnapshotSource for Frozen {
             for record in store.database(0).iter() {
                 out.number(record.revision())?;
                 out.string(record.key())?;
-                out.string(record.value())?;
+                out.string(&record.string().read_all())?;
             }
             write_nodes(&mut out, store)?;
         } else {
@@ -78,12 +86,7 @@ impl SnapshotSource for Frozen {
                     out.number(record.revision())?;
                     out.number(record.expires_at().unwrap_or_default())?;
                     out.string(record.key())?;
-                    out.number(record.kind().number().into())?;
-                    if record.kind() == Kind::String {
-                        out.string(record.value())?;
-                    } else {
-                        write_tables(&mut out, record)?;
-                    }
+                    write_value(&mut out, record)?;
                 }
             }
             out.section(NODES, store.nodes.len() as u64)?;
@@ -105,6 +108,25 @@ impl SnapshotSource for Frozen {
         inner.write_all(&sum.to_le_bytes())?;
         inner.flush()
     }
+}
+
+fn write_value(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
+    let string = record.string();
+    let Some(bytes) = string.as_flat() else { return write_sparse_string(out, string) };
+    out.number(record.kind().number().into())?;
+    if record.kind() == Kind::String { out.string(bytes) } else { write_tables(out, record) }
+}
+
+fn write_sparse_string(out: &mut Writer<impl Write>, string: StringRef<'_>) -> io::Result<()> {
+    let pieces = string.pieces(0..string.len()).filter(|(_, piece)| !is_zero(piece));
+    out.number(SPARSE_STRING)?;
+    out.number(string.len() as u64)?;
+    out.number(pieces.clone().count() as u64)?;
+    for (offset, piece) in pieces {
+        out.number(offset as u64)?;
+        out.string(piece)?;
+    }
+    Ok(())
 }
 
 fn write_tables(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
@@ -223,10 +245,26 @@ fn read_database(from: &mut Checksummed<impl Read>, keys: u64, keyspace: &mut Ke
                 let tables = read_tables(from, kind)?;
                 keyspace.put_tables(&key, kind, tables, revision, expires_at);
             }
+            None if kind == SPARSE_STRING => {
+                keyspace.put_string(&key, read_sparse_string(from)?.view(), revision, expires_at);
+            }
             None => return Err(invalid("the snapshot has an unknown value type: upgrade this node")),
         }
     }
     Ok(())
+}
+
+fn read_sparse_string(from: &mut Checksummed<impl Read>) -> io::Result<StringBuf> {
+    let (len, mut string) = (from.take_length()?, StringBuf::default());
+    string.pad(len);
+    for _ in 0..from.take_varint()? {
+        let (offset, piece) = (from.take_length()?, from.take_string()?);
+        if offset + piece.len() > len {
+            return Err(invalid("a piece of a string in the snapshot lies beyond its end"));
+        }
+        string.write(offset, &piece);
+    }
+    Ok(string)
 }
 
 fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind) -> io::Result<Tables> {
@@ -323,8 +361,13 @@ impl<R: Read> Checksummed<R> {
         Ok(u64::from_le_bytes(number))
     }
 
-    fn take_string(&mut self) -> io::Result<Vec<u8>> {
+    fn take_length(&mut self) -> io::Result<usize> {
         let bytes = usize::try_from(self.take_varint()?).ok().filter(|bytes| *bytes <= MAX_STRING_BYTES);
-        self.take(bytes.ok_or_else(|| invalid("a string of the snapshot is too long"))?)
+        bytes.ok_or_else(|| invalid("a string of the snapshot is too long"))
+    }
+
+    fn take_string(&mut self) -> io::Result<Vec<u8>> {
+        let bytes = self.take_length()?;
+        self.take(bytes)
     }
 }

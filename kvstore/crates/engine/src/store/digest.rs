@@ -43,6 +43,18 @@ pub(crate) fn row_digest(key: &[u8], value: &[u8]) -> u64 {
     absorb(absorb(OTHER, key), value)
 }
 
+/// The unit in which [`blocks_digest`] hashes a long string.
+pub(super) const BLOCK_BYTES: usize = 64;
+
+/// The sum of the digests of the whole blocks in `bytes`, which start at `offset` in their string. A write
+/// updates the sum from the blocks that it touches. Blocks of zeros add nothing, so padding takes no time.
+pub(super) fn blocks_digest(offset: usize, bytes: &[u8]) -> u64 {
+    let blocks = bytes.as_chunks::<BLOCK_BYTES>().0.iter().zip(offset / BLOCK_BYTES..);
+    blocks
+        .filter(|(block, _)| **block != [0; BLOCK_BYTES])
+        .fold(0, |sum, (block, index)| sum.wrapping_add(absorb(mix(index as u64), block)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

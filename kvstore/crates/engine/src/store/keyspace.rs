@@ -1,13 +1,17 @@
 //! The keys and values of one database, organized by hash slot.
 
+use std::collections::HashSet;
+
 use triomphe::Arc;
 
 use super::{
+    chunks::Chunks,
     expiry::ExpiryIndex,
     kind::Kind,
     prefetch::{PREFETCH_BATCH, prefetch_records},
     record::{Contribution, HashedKey, POSITION_BITS, Record},
     slot::HashSlot,
+    string::{MAX_FLAT_BYTES, StringRef},
     tables::Tables,
 };
 use crate::spec::{HASH_SLOTS, hash_slot};
@@ -41,6 +45,11 @@ pub struct Keyspace {
     pub(crate) previous: Previous,
     /// The undo log. `Some` while writes may have to be rolled back.
     undo_log: Option<Vec<UndoEntry>>,
+    /// Keys that the innermost scope has saved. A short undo log is searched instead.
+    saved_keys: HashSet<Box<[u8]>>,
+    /// The longest string that is stored in one piece. Unlimited before cluster version 4, where the digest
+    /// of a string can only be computed from all its bytes.
+    max_flat_bytes: usize,
     /// A reusable buffer for assembling records. Empty between writes.
     scratch: Vec<u8>,
 }
@@ -82,6 +91,8 @@ impl Default for Keyspace {
             revision: 0,
             previous: Previous::default(),
             undo_log: None,
+            saved_keys: HashSet::new(),
+            max_flat_bytes: usize::MAX,
             scratch: Vec::new(),
         }
     }
@@ -162,7 +173,7 @@ impl Keyspace {
 
     /// Stores a string at the current revision, with an optional expiry time.
     pub fn set_with_expiry(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) {
-        self.put(key, [value], self.revision, expires_at);
+        self.insert_with_expiry(key, value, self.revision, expires_at);
     }
 
     /// Replaces the value of a key at the current revision, keeping its TTL.
@@ -178,32 +189,93 @@ impl Keyspace {
 
     /// Stores a string with an explicit revision and expiry time.
     pub fn insert_with_expiry(&mut self, key: &[u8], value: &[u8], revision: u64, expires_at: Option<u64>) {
-        self.put(key, [value], revision, expires_at);
+        if value.len() <= self.max_flat_bytes {
+            self.put_flat(key, [value], revision, expires_at);
+        } else {
+            self.put_chunks(key, Chunks::of(value), revision, expires_at);
+        }
     }
 
     /// Appends to a string, treating a missing key as empty. Returns the new length in bytes.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> usize {
-        let before = self.get(key).cloned();
-        let value = before.as_ref().map_or(&[][..], Record::value);
-        let expires_at = before.as_ref().and_then(Record::expires_at);
-        self.put(key, [value, suffix], self.revision, expires_at);
-        value.len() + suffix.len()
+        self.splice(key, None, suffix)
     }
 
     /// Overwrites part of a string at `offset`, padding with zero bytes if the string is shorter. Returns the
     /// new length in bytes.
     pub fn overwrite(&mut self, key: &[u8], offset: usize, part: &[u8]) -> usize {
-        let before = self.get(key).cloned();
-        let value = before.as_ref().map_or(&[][..], Record::value);
-        let (head, rest) = value.split_at(offset.min(value.len()));
-        let gap = vec![0; offset - head.len()];
-        let tail = rest.get(part.len()..).unwrap_or_default();
-        let expires_at = before.as_ref().and_then(Record::expires_at);
-        self.put(key, [head, &gap, part, tail], self.revision, expires_at);
-        offset + part.len() + tail.len()
+        self.splice(key, Some(offset), part)
     }
 
-    fn put<const PARTS: usize>(
+    /// Writes `part` at `offset`, or else at the end of the string. Returns the new length.
+    fn splice(&mut self, key: &[u8], offset: Option<usize>, part: &[u8]) -> usize {
+        let (record, revision) = (self.get(key), self.revision);
+        let string = record.map(Record::string).unwrap_or_default();
+        let (offset, expires_at) = (offset.unwrap_or(string.len()), record.and_then(Record::expires_at));
+        let len = string.len().max(offset + part.len());
+        match string {
+            StringRef::Chunked(_) => self.write_chunks(key, offset, part),
+            StringRef::Flat(value) if len > self.max_flat_bytes => {
+                let mut chunks = Chunks::of(value);
+                chunks.write(offset, part);
+                self.put_chunks(key, chunks, revision, expires_at);
+            }
+            StringRef::Flat(_) => {
+                let before = record.cloned();
+                let value = before.as_ref().map_or(&[][..], Record::value);
+                let (head, rest) = value.split_at(offset.min(value.len()));
+                let gap = vec![0; offset - head.len()];
+                let tail = rest.get(part.len()..).unwrap_or_default();
+                self.put_flat(key, [head, &gap, part, tail], revision, expires_at);
+            }
+        }
+        len
+    }
+
+    fn write_chunks(&mut self, key: &[u8], offset: usize, part: &[u8]) {
+        self.save(key);
+        if let Some(record) = slot_mut(&mut self.pages, key).get_mut(&HashedKey::of(key)) {
+            let before = record.contribution();
+            record.write_chunks(offset, part, self.revision);
+            let contribution = record.contribution();
+            self.count(key, contribution, Some(before));
+        }
+    }
+
+    /// Stores a string. Its layout depends only on its length and the cluster version, so its digest is the
+    /// same on a replica that was restored from a snapshot.
+    pub(crate) fn put_string(
+        &mut self,
+        key: &[u8],
+        string: StringRef<'_>,
+        revision: u64,
+        expires_at: Option<u64>,
+    ) {
+        match string {
+            StringRef::Chunked(chunks) if chunks.len() > self.max_flat_bytes => {
+                self.put_chunks(key, chunks.clone(), revision, expires_at);
+            }
+            _ => self.insert_with_expiry(key, &string.read_all(), revision, expires_at),
+        }
+    }
+
+    /// Stores long strings in chunks from now on, and converts those that exist.
+    pub(super) fn enable_chunks(&mut self) {
+        self.max_flat_bytes = MAX_FLAT_BYTES;
+        let long = self.iter().take(self.keys as usize).filter(|record| record.is_long_flat_string());
+        // Collecting keys rather than records lets each conversion free its original at once.
+        for key in long.map(|record| record.key().to_vec()).collect::<Vec<_>>() {
+            if let Some(record) = self.stored(&key).cloned() {
+                self.put_string(&key, record.string(), record.revision(), record.expires_at());
+            }
+        }
+    }
+
+    fn put_chunks(&mut self, key: &[u8], chunks: Chunks, revision: u64, expires_at: Option<u64>) {
+        self.put_record(key, Record::of_chunks(&HashedKey::of(key), chunks, revision, expires_at));
+    }
+
+    fn put_flat<const PARTS: usize>(
         &mut self,
         key: &[u8],
         value: [&[u8]; PARTS],
@@ -261,7 +333,7 @@ impl Keyspace {
     /// Copies the value of `record` to `key` at the current revision.
     pub(crate) fn put_value_of(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
         match record.kind() {
-            Kind::String => self.set_with_expiry(key, record.value(), expires_at),
+            Kind::String => self.put_string(key, record.string(), self.revision, expires_at),
             kind => self.put_tables(key, kind, record.to_tables(), self.revision, expires_at),
         }
     }
@@ -362,9 +434,15 @@ impl Keyspace {
         (self.clock, self.revision) = (other.clock, other.revision);
     }
 
+    /// An empty keyspace with the same clock, revision and string layout.
+    pub(super) fn empty_like(&self) -> Self {
+        let Self { clock, revision, max_flat_bytes, .. } = *self;
+        Self { clock, revision, max_flat_bytes, ..Self::default() }
+    }
+
     /// Removes all keys, keeping the revision and the clock.
     pub fn clear(&mut self) {
-        let mut empty = Self { revision: self.revision, clock: self.clock, ..Self::default() };
+        let mut empty = self.empty_like();
         empty.undo_log = self.undo_log.take();
         let old = std::mem::replace(self, empty);
         if let Some(undo_log) = &mut self.undo_log {
@@ -389,6 +467,7 @@ impl Keyspace {
 
     /// Begins a scope whose writes can be rolled back.
     pub(crate) fn begin(&mut self) -> Mark {
+        self.saved_keys = HashSet::new();
         let mark = Mark(self.undo_log.as_ref().map(Vec::len));
         match &mut self.undo_log {
             Some(undo_log) => undo_log.push(UndoEntry::Scope),
@@ -411,15 +490,20 @@ impl Keyspace {
             UndoEntry::Record(key, _) => Some(&**key),
             UndoEntry::All(_) | UndoEntry::Scope => None,
         });
-        if !recent.any(|saved| saved == key) {
-            let before = self.stored(key).cloned();
-            self.undo_log.get_or_insert_default().push(UndoEntry::Record(key.into(), before));
+        if recent.any(|saved| saved == key) || self.saved_keys.contains(key) {
+            return;
         }
+        if undo_log.len() >= RECENT_KEYS {
+            self.saved_keys.insert(key.into());
+        }
+        let before = self.stored(key).cloned();
+        self.undo_log.get_or_insert_default().push(UndoEntry::Record(key.into(), before));
     }
 
     /// Commits the writes made after `since`.
     pub(crate) fn commit(&mut self, since: Mark) {
         if since == Mark::OUTERMOST {
+            self.saved_keys = HashSet::new();
             for undo_log in self.undo_log.take().into_iter().flatten() {
                 if let UndoEntry::All(before) = undo_log {
                     before.discard();
@@ -444,6 +528,7 @@ impl Keyspace {
                 }
             }
         }
+        self.saved_keys = HashSet::new();
         self.undo_log = since.0.map(|_| undo_log);
     }
 }
@@ -474,7 +559,8 @@ enum UndoEntry {
     Scope,
 }
 
-/// Repeated writes to a key are deduplicated against this many of the scope's latest entries.
+/// Repeated writes to a key are deduplicated against this many of the scope's latest entries, and in a
+/// longer undo log also against a set of keys.
 const RECENT_KEYS: usize = 16;
 
 /// A savepoint: the length of the undo log when a scope began, or `None` for the outermost scope.

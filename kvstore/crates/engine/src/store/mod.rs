@@ -3,6 +3,7 @@
 //! A `Store` has a `Keyspace` for each database. A keyspace maps keys to `Record`s, each of which holds a
 //! string or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
 
+mod chunks;
 pub(crate) mod cursor;
 pub(crate) mod digest;
 mod expiry;
@@ -14,11 +15,13 @@ mod record_tree;
 mod scripts;
 mod slot;
 pub(crate) mod state;
+mod string;
 mod table;
 pub(crate) mod tables;
 pub(crate) mod users;
 
 pub(crate) use self::{
+    chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
     digest::{key_hash, mix},
     keyspace::{Keyspace, Previous},
@@ -26,6 +29,7 @@ pub(crate) use self::{
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
     state::{NodeAddresses, Store, Totals},
+    string::{StringBuf, StringRef},
     table::{Row, Rows, Table},
     tables::{Tables, TablesRef},
     users::Users,

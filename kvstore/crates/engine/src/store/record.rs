@@ -1,12 +1,14 @@
 //! A key with its value and metadata.
 
-use std::{cmp::Ordering, fmt};
+use std::{borrow::Cow, cmp::Ordering, fmt, mem, ops::Range};
 
 use triomphe::Arc;
 
 use super::{
+    chunks::Chunks,
     digest::{key_hash, mix, record_digest},
     kind::Kind,
+    string::{MAX_FLAT_BYTES, StringRef},
     table::Table,
     tables::{self, Tables, TablesRef},
 };
@@ -42,7 +44,7 @@ const KIND_AT: u32 = 28;
 
 const LENGTH_BITS: u32 = (1 << KIND_AT) - 1;
 
-/// A key and its value. A string or small collection is stored with its key in a single allocation, which
+/// A key and its value. A small string or collection is stored with its key in a single allocation, which
 /// snapshots share. This keeps the memory touched by an overwrite small, which matters because cache misses
 /// dominate its cost.
 #[derive(Clone)]
@@ -56,7 +58,7 @@ pub struct Record {
 enum Stored {
     /// The header, key and value in one allocation.
     Inline(Arc<[u8]>),
-    /// A collection that is too large to copy on every write.
+    /// A value that is too large to copy on every write.
     Large(Arc<Large>),
 }
 
@@ -66,7 +68,13 @@ const _: () = assert!(size_of::<Record>() == 24, "a hash slot holds many records
 struct Large {
     /// The header and the key.
     head: Box<[u8]>,
-    tables: Vec<Table>,
+    body: Body,
+}
+
+#[derive(Clone)]
+enum Body {
+    Tables(Vec<Table>),
+    String(Chunks),
 }
 
 /// A collection with more rows than this is slow to free, so it is dropped on a background thread. Shared
@@ -74,12 +82,37 @@ struct Large {
 /// version.
 const MAX_ROWS_DROPPED_INLINE: usize = 50_000;
 
+/// The same for the chunks of a string.
+const MAX_CHUNKS_DROPPED_INLINE: usize = 8_192;
+
 impl Drop for Large {
     fn drop(&mut self) {
-        if self.tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_INLINE)) {
-            let tables = std::mem::take(&mut self.tables);
-            // If spawning fails, the closure and the tables are dropped on this thread.
-            let _ = std::thread::Builder::new().name("drop-value".into()).spawn(move || drop(tables));
+        let is_slow = match &self.body {
+            Body::Tables(tables) => {
+                tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_INLINE))
+            }
+            Body::String(chunks) => chunks.owned_chunks() > MAX_CHUNKS_DROPPED_INLINE,
+        };
+        if is_slow {
+            let body = mem::replace(&mut self.body, Body::Tables(Vec::new()));
+            // If spawning fails, the closure and the value are dropped on this thread.
+            let _ = std::thread::Builder::new().name("drop-value".into()).spawn(move || drop(body));
+        }
+    }
+}
+
+impl Large {
+    fn tables(&self) -> &[Table] {
+        match &self.body {
+            Body::Tables(tables) => tables,
+            Body::String(_) => &[],
+        }
+    }
+
+    fn take_tables(&mut self) -> Vec<Table> {
+        match &mut self.body {
+            Body::Tables(tables) => mem::take(tables),
+            Body::String(_) => Vec::new(),
         }
     }
 }
@@ -104,6 +137,37 @@ impl Record {
         record
     }
 
+    /// Builds the record of a long string.
+    pub(super) fn of_chunks(
+        name: &HashedKey<'_>,
+        chunks: Chunks,
+        revision: u64,
+        expires_at: Option<u64>,
+    ) -> Self {
+        let mut head = Vec::with_capacity(HEADER_BYTES + EXPIRY_BYTES + name.key.len());
+        begin(&mut head, name, Kind::String, expires_at);
+        set_head(&mut head, revision, chunks_digest(key_digest(name.hash, expires_at), &chunks, revision));
+        let large = Large { head: head.into(), body: Body::String(chunks) };
+        Self { hash: name.hash, stored: Stored::Large(Arc::new(large)) }
+    }
+
+    /// Overwrites part of a string that is stored in chunks. Does nothing to any other record.
+    pub(super) fn write_chunks(&mut self, offset: usize, part: &[u8], revision: u64) {
+        let key_digest = key_digest(self.hash, self.expires_at());
+        if let Stored::Large(large) = &mut self.stored
+            && let Large { head, body: Body::String(chunks) } = Arc::make_mut(large)
+        {
+            chunks.write(offset, part);
+            set_head(head, revision, chunks_digest(key_digest, chunks, revision));
+        }
+    }
+
+    /// Whether this is a string that is stored in one piece although it is long enough for chunks.
+    pub(super) fn is_long_flat_string(&self) -> bool {
+        // The first test does not read the record's memory, which keeps a pass over all keys fast.
+        self.inline_bytes() > MAX_FLAT_BYTES && self.string().len() > MAX_FLAT_BYTES
+    }
+
     /// Builds a collection record.
     pub(super) fn of_tables(
         scratch: &mut Vec<u8>,
@@ -123,7 +187,10 @@ impl Record {
             tables.pack(scratch);
             Stored::Inline(Arc::from(&scratch[..]))
         } else {
-            Stored::Large(Arc::new(Large { head: scratch[..].into(), tables: tables.into_tables() }))
+            Stored::Large(Arc::new(Large {
+                head: scratch[..].into(),
+                body: Body::Tables(tables.into_tables()),
+            }))
         };
         scratch.clear();
         Self { hash: name.hash, stored }
@@ -133,7 +200,7 @@ impl Record {
     pub(super) fn to_tables(&self) -> Tables {
         match &self.stored {
             Stored::Inline(_) => Tables::unpack(self.kind(), self.key_and_rest().1),
-            Stored::Large(large) => Tables::of(large.tables.clone()),
+            Stored::Large(large) => Tables::of(large.tables().to_vec()),
         }
     }
 
@@ -148,7 +215,7 @@ impl Record {
         let mut tables = match &mut self.stored {
             Stored::Inline(_) => self.to_tables(),
             // Move the tables out: a second reference would make every write copy its path through the tree.
-            Stored::Large(large) => Tables::of(std::mem::take(&mut Arc::make_mut(large).tables)),
+            Stored::Large(large) => Tables::of(Arc::make_mut(large).take_tables()),
         };
         let result = work(&mut tables);
         let revision = if tables.is_changed() { revision } else { self.revision() };
@@ -157,7 +224,7 @@ impl Record {
                 let digest = tables_digest(key_digest(hash, expires_at), kind, &tables, revision);
                 let large = Arc::make_mut(large);
                 set_head(&mut large.head, revision, digest);
-                large.tables = tables.into_tables();
+                large.body = Body::Tables(tables.into_tables());
             }
             _ => {
                 let name = HashedKey { hash, key: self.key() };
@@ -171,7 +238,7 @@ impl Record {
     /// whether it did.
     pub(super) fn overwrite(&mut self, value: &[u8], revision: u64, expires_at: Option<u64>) -> bool {
         let has_same_layout = self.kind() == Kind::String
-            && value.len() == self.value().len()
+            && value.len() == self.string().len()
             && expires_at.is_some() == self.expires_at().is_some();
         let Stored::Inline(bytes) = &mut self.stored else {
             return false;
@@ -242,8 +309,37 @@ impl Record {
     }
 
     /// The value of a string. Empty for a collection.
+    ///
+    /// A long string is stored in chunks. This copies them, and the record keeps the copy until its next
+    /// write. [`read_string`](Self::read_string) keeps nothing.
     pub fn value(&self) -> &[u8] {
-        if self.kind() == Kind::String { self.key_and_rest().1 } else { &[] }
+        match self.string() {
+            StringRef::Flat(bytes) => bytes,
+            StringRef::Chunked(chunks) => chunks.contiguous(),
+        }
+    }
+
+    /// The length of a string, or 0 for a collection.
+    pub fn string_len(&self) -> usize {
+        self.string().len()
+    }
+
+    /// The part of `range` that lies within a string. Empty for a collection.
+    pub fn read_string(&self, range: Range<usize>) -> Cow<'_, [u8]> {
+        self.string().read(range)
+    }
+
+    /// The value of a string. Empty for a collection.
+    #[inline]
+    pub(crate) fn string(&self) -> StringRef<'_> {
+        match &self.stored {
+            Stored::Inline(_) if self.kind() == Kind::String => StringRef::Flat(self.key_and_rest().1),
+            Stored::Inline(_) => StringRef::default(),
+            Stored::Large(large) => match &large.body {
+                Body::String(chunks) => StringRef::Chunked(chunks),
+                Body::Tables(_) => StringRef::default(),
+            },
+        }
     }
 
     /// The tables of a collection. Empty for a string.
@@ -251,7 +347,7 @@ impl Record {
         match &self.stored {
             Stored::Inline(_) if self.kind() == Kind::String => TablesRef::default(),
             Stored::Inline(_) => TablesRef::packed(self.key_and_rest().1),
-            Stored::Large(large) => TablesRef::tables(&large.tables),
+            Stored::Large(large) => TablesRef::tables(large.tables()),
         }
     }
 
@@ -282,9 +378,9 @@ impl Record {
     /// The size of the value in bytes.
     pub(crate) fn value_bytes(&self) -> usize {
         match &self.stored {
-            Stored::Inline(_) if self.kind() == Kind::String => self.value().len(),
+            _ if self.kind() == Kind::String => self.string().len(),
             Stored::Inline(_) => tables::packed_bytes(self.key_and_rest().1),
-            Stored::Large(large) => tables::sums(&large.tables).0,
+            Stored::Large(large) => tables::sums(large.tables()).0,
         }
     }
 
@@ -345,6 +441,11 @@ fn seal(bytes: &mut [u8], value_at: usize, key_hash: u64, revision: u64, expires
     set_head(bytes, revision, digest);
 }
 
+/// The digest of a string record that is stored in chunks.
+fn chunks_digest(key_digest: u64, chunks: &Chunks, revision: u64) -> u64 {
+    record_digest(!key_digest, &chunks.digest().to_le_bytes(), revision)
+}
+
 /// The digest of a collection record.
 fn tables_digest(key_digest: u64, kind: Kind, tables: &Tables, revision: u64) -> u64 {
     let (_, content) = tables.sums();
@@ -379,7 +480,7 @@ impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
             .field("key", &self.key().escape_ascii().to_string())
-            .field("value", &self.value().escape_ascii().to_string())
+            .field("value", &self.read_string(0..MAX_FLAT_BYTES).escape_ascii().to_string())
             .field("revision", &self.revision())
             .finish()
     }

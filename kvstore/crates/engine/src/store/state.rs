@@ -67,7 +67,8 @@ pub struct Store {
 impl Store {
     /// An empty store at the newest cluster version, for a group that is restored from a backup.
     pub fn for_restore(shards: Shards, clock: u64, revision: u64) -> Self {
-        let mut store = Self { level: ClusterVersion::NEWEST, shards, ..Self::default() };
+        let mut store = Self::default();
+        store.upgrade(ClusterVersion::NEWEST, Some(shards));
         store.set_clock_and_revision(clock, revision);
         store
     }
@@ -79,6 +80,9 @@ impl Store {
 
     /// Raises the cluster version, unless it is already as high.
     pub(crate) fn upgrade(&mut self, version: ClusterVersion, shards: Option<Shards>) {
+        if self.level < ClusterVersion::V4 && version >= ClusterVersion::V4 {
+            self.databases_mut().for_each(|(_, keyspace)| keyspace.enable_chunks());
+        }
         self.level = self.level.max(version);
         self.shards = shards.unwrap_or(self.shards);
     }
@@ -147,8 +151,7 @@ impl Store {
             return &mut self.space;
         }
         self.others.entry(number).or_insert_with(|| {
-            let mut new = Keyspace::default();
-            new.copy_clock_from(&self.space);
+            let mut new = self.space.empty_like();
             if self.space.has_undo_log() {
                 new.begin();
             }
@@ -206,7 +209,7 @@ impl Store {
         if let Totals { keys, bytes, expiring_keys: 0 } = self.totals() {
             return (keys, bytes);
         }
-        let bytes = |record: &Record| (record.key().len() + record.value().len()) as u64;
+        let bytes = |record: &Record| (record.key().len() + record.string_len()) as u64;
         self.records().fold((0, 0), |sum, (_, record)| (sum.0 + 1, sum.1 + bytes(record)))
     }
 

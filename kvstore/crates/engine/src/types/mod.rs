@@ -31,6 +31,6 @@ pub(crate) use self::{
         Consumer, Delivery, Entry, Group, Id, Pending, ReadProgress, Stream, StreamMut, encode_fields,
         unsigned,
     },
-    string::{count_ones, first_bit, is_set, mask, substring},
+    string::{Bitwise, count_ones, first_bit, is_set, mask, substring},
     zset::{AddOptions, Added, SCORE_BYTES, Scored, SortedSet, SortedSetMut},
 };

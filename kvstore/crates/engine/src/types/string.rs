@@ -1,24 +1,24 @@
 //! Strings, as ranges of bytes or of bits. Bit 0 is the most significant bit of the first byte.
 
-use std::ops::Range;
+use std::{cmp::Reverse, ops::Range};
 
-/// The inclusive range `first..=last`, clamped to the string. Negative positions count from the end.
-pub(crate) fn substring(value: &[u8], first: i64, last: i64) -> &[u8] {
+use crate::store::{CHUNK_BYTES, StringBuf, StringRef, is_zero};
+
+/// The inclusive range `first..=last`, clamped to a string of `len` bytes. Negative positions count from the
+/// end.
+pub(crate) fn substring(len: usize, first: i64, last: i64) -> Range<usize> {
     // Redis checks this before clamping, which would turn two positions before the start into the first byte.
     if first < 0 && last < 0 && first > last {
-        return &[];
+        return 0..0;
     }
-    let len = value.len() as i64;
+    let len = len as i64;
     let resolved = |position: i64| if position < 0 { (len + position).max(0) } else { position };
     let (first, last) = (resolved(first), resolved(last).min(len - 1));
-    if first > last {
-        return &[];
-    }
-    value.get(first as usize..=last as usize).unwrap_or_default()
+    if first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
 
-pub(crate) fn is_set(value: &[u8], offset: usize) -> bool {
-    value.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
+pub(crate) fn is_set(value: StringRef<'_>, offset: usize) -> bool {
+    value.byte(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
 }
 
 /// The mask of a bit within its byte.
@@ -26,33 +26,78 @@ pub(crate) const fn mask(offset: usize) -> u8 {
     0x80 >> (offset % 8)
 }
 
-/// The number of set bits in a range.
-pub(crate) fn count_ones(value: &[u8], bits: &Range<usize>) -> u32 {
-    let bytes = value.get(bits.start / 8..bits.end.div_ceil(8)).unwrap_or_default();
-    let (eights, rest) = bytes.as_chunks::<8>();
-    let all = eights.iter().map(|eight| u64::from_ne_bytes(*eight).count_ones()).sum::<u32>()
-        + rest.iter().map(|byte| byte.count_ones()).sum::<u32>();
-    let outside = |byte: Option<&u8>, mask: u8| byte.map_or(0, |byte| (byte & mask).count_ones());
-    let tail_mask = if bits.end.is_multiple_of(8) { 0 } else { 0xff >> (bits.end % 8) };
-    all - outside(bytes.first(), !(0xff >> (bits.start % 8))) - outside(bytes.last(), tail_mask)
+/// The bytes that hold a range of bits.
+const fn bytes_of(bits: &Range<usize>) -> Range<usize> {
+    bits.start / 8..bits.end.div_ceil(8)
+}
+
+/// The number of set bits in a range, which must lie within the string.
+pub(crate) fn count_ones(value: StringRef<'_>, bits: &Range<usize>) -> u64 {
+    let count = |(_, piece): (usize, &[u8])| {
+        let (eights, rest) = piece.as_chunks::<8>();
+        eights.iter().map(|eight| u64::from_ne_bytes(*eight).count_ones()).sum::<u32>()
+            + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()
+    };
+    let bytes = bytes_of(bits);
+    let outside = (bytes.start * 8..bits.start).chain(bits.end..bytes.end * 8);
+    let all: u64 = value.pieces(bytes).filter(|(_, piece)| !is_zero(piece)).map(count).map(u64::from).sum();
+    all - outside.filter(|offset| is_set(value, *offset)).count() as u64
 }
 
 /// The offset of the first bit in a range that equals `wanted`.
-pub(crate) fn first_bit(value: &[u8], bits: &Range<usize>, wanted: bool) -> Option<usize> {
-    let first_byte = bits.start / 8;
-    let bytes = value.get(first_byte..bits.end.div_ceil(8))?;
-    let flip = if wanted { 0 } else { 0xff };
-    let head = 0xff >> (bits.start % 8);
-    let (first, rest) = bytes.split_first()?;
-    let (at, byte) = match (first ^ flip) & head {
-        0 => rest
-            .iter()
-            .map(|byte| byte ^ flip)
-            .enumerate()
-            .find(|(_, byte)| *byte != 0)
-            .map(|(at, byte)| (at + 1, byte))?,
-        byte => (0, byte),
-    };
-    let offset = (first_byte + at) * 8 + byte.leading_zeros() as usize;
-    (offset < bits.end).then_some(offset)
+pub(crate) fn first_bit(value: StringRef<'_>, bits: &Range<usize>, wanted: bool) -> Option<usize> {
+    static ONES: [u8; CHUNK_BYTES] = [0xff; CHUNK_BYTES];
+    let other_byte = if wanted { 0 } else { 0xff };
+    let is_skipped = |piece: &[u8]| if wanted { is_zero(piece) } else { ONES.starts_with(piece) };
+    let pieces = value.pieces(bytes_of(bits)).filter(|(_, piece)| !is_skipped(piece));
+    let bytes =
+        pieces.flat_map(|(start, piece)| (start..).zip(piece)).filter(|(_, byte)| **byte != other_byte);
+    let mut offsets = bytes.flat_map(|(at, byte)| {
+        (at * 8..at * 8 + 8).filter(move |offset| (byte & mask(*offset) != 0) == wanted)
+    });
+    offsets.find(|offset| bits.contains(offset))
+}
+
+/// An operation of `BITOP`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bitwise {
+    And,
+    Or,
+    Xor,
+    Not,
+}
+
+impl Bitwise {
+    /// Combines strings, of which the shorter ones count as padded with zeros. `Not` takes one string.
+    pub(crate) fn apply(self, mut sources: Vec<StringRef<'_>>) -> StringBuf {
+        // Sources drop out at their end, so that many short ones next to a long one stay cheap.
+        sources.sort_unstable_by_key(|source| Reverse(source.len()));
+        let mut result = StringBuf::default();
+        let Some((longest, others)) = sources.split_first() else { return result };
+        result.pad(longest.len());
+        let shortest = others.last().unwrap_or(longest);
+        let end = if self == Self::And { shortest.len() } else { longest.len() };
+        let mut bytes = Vec::new();
+        for (offset, piece) in longest.pieces(0..end) {
+            piece.clone_into(&mut bytes);
+            for other in others.iter().take_while(|other| other.len() > offset) {
+                self.combine(&mut bytes, &other.read(offset..offset + piece.len()));
+            }
+            if self == Self::Not {
+                bytes.iter_mut().for_each(|byte| *byte = !*byte);
+            }
+            result.write(offset, &bytes);
+        }
+        result
+    }
+
+    fn combine(self, bytes: &mut [u8], other: &[u8]) {
+        let pairs = bytes.iter_mut().zip(other);
+        match self {
+            Self::And => pairs.for_each(|(byte, other)| *byte &= other),
+            _ if is_zero(other) => {}
+            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
+            Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+        }
+    }
 }

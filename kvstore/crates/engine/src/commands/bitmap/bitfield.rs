@@ -2,7 +2,8 @@
 
 use super::bits::{offset, out_of_range};
 use crate::commands::prelude::*;
-use crate::spec::{KeyFlags, MAX_VALUE_BYTES};
+use crate::spec::KeyFlags;
+use crate::store::{CHUNK_BYTES, StringBuf};
 use crate::types::BitField;
 
 operations! {
@@ -16,7 +17,7 @@ operations! {
 }
 
 /// Parses a type such as `u8`, and an offset: in bits or, after `#`, in multiples of the field's width.
-fn parse_field(kind: &[u8], at: &[u8]) -> Outcome<BitField> {
+fn parse_field(ctx: &Context<'_>, kind: &[u8], at: &[u8]) -> Outcome<BitField> {
     let (is_signed, width) = match kind {
         [b'i', width @ ..] => (true, width),
         [b'u', width @ ..] => (false, width),
@@ -31,12 +32,12 @@ fn parse_field(kind: &[u8], at: &[u8]) -> Outcome<BitField> {
     let offset = match at {
         [b'#', index @ ..] => {
             let first = number::integer(index).and_then(|index| index.checked_mul(bits));
-            number::digits(first.unwrap_or(-1), offset)?
+            number::digits(first.unwrap_or(-1), |at| offset(ctx, at))?
         }
-        at => offset(at)?,
+        at => offset(ctx, at)?,
     };
     let field = BitField { is_signed, bits: bits as u32, offset };
-    if field.end() > MAX_VALUE_BYTES { Err(out_of_range()) } else { Ok(field) }
+    if field.end() > ctx.max_string_bytes() { Err(out_of_range()) } else { Ok(field) }
 }
 
 /// How to handle a value that does not fit the field.
@@ -58,7 +59,7 @@ enum Step {
     Add(i64, Overflow),
 }
 
-fn parse(operands: Operands<'_>) -> Outcome<Vec<(BitField, Step)>> {
+fn parse(ctx: &Context<'_>, operands: Operands<'_>) -> Outcome<Vec<(BitField, Step)>> {
     let operands: Vec<&[u8]> = operands.collect();
     let mut rest = &operands[..];
     let mut steps = Vec::new();
@@ -66,11 +67,11 @@ fn parse(operands: Operands<'_>) -> Outcome<Vec<(BitField, Step)>> {
     while let [name, arguments @ ..] = rest {
         rest = match arguments {
             [kind, at, rest @ ..] if is(name, "GET") => {
-                steps.push((parse_field(kind, at)?, Step::Get));
+                steps.push((parse_field(ctx, kind, at)?, Step::Get));
                 rest
             }
             [kind, at, number, rest @ ..] if is(name, "SET") || is(name, "INCRBY") => {
-                let field = parse_field(kind, at)?;
+                let field = parse_field(ctx, kind, at)?;
                 let number = integer(number)?;
                 let step = if is(name, "SET") { Step::Set } else { Step::Add };
                 steps.push((field, step(number, overflow)));
@@ -87,12 +88,11 @@ fn parse(operands: Operands<'_>) -> Outcome<Vec<(BitField, Step)>> {
     Ok(steps)
 }
 
-/// Executes the steps and writes a reply for each. `value` must be long enough for all fields that are
-/// written.
-fn run(steps: &[(BitField, Step)], value: &mut [u8], reply: &mut BytesMut) {
+/// Executes the steps and writes a reply for each.
+fn run(steps: &[(BitField, Step)], value: &mut StringBuf, reply: &mut BytesMut) {
     write::array(reply, steps.len());
     for (field, step) in steps {
-        let old = field.get(value);
+        let old = field.get(value.view());
         let (wanted, overflow) = match *step {
             Step::Get => (old, Overflow::Wrap),
             Step::Set(number, overflow) if field.is_signed => (number.into(), overflow),
@@ -123,17 +123,22 @@ fn written_bytes(steps: &[(BitField, Step)]) -> Option<usize> {
 
 fn bitfield(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let steps = parse(operands)?;
+    let steps = parse(ctx, operands)?;
     ctx.charge(cost::BITFIELD_OPERATION, steps.len());
     let present = ctx.string(key)?.unwrap_or_default();
-    let mut value = present.to_vec();
-    let written = written_bytes(&steps).unwrap_or_default();
-    ctx.charge(cost::STRING_BYTES, written);
-    value.resize(value.len().max(written), 0);
+    let Some(end) = written_bytes(&steps) else { return reply_fields(&steps, present, reply) };
+    ctx.charge_string_offset(end);
+    ctx.charge_string_write(present, end);
+    let mut value = StringBuf::from(present);
+    value.pad(end);
     run(&steps, &mut value, reply);
+    let value = value.view();
+    let is_changed = |(field, _): &(BitField, Step)| value.read(field.bytes()) != present.read(field.bytes());
     // An unchanged value keeps its revision.
-    if value != present {
-        ctx.set_keeping_expiry(key, &value);
+    if value.len() != present.len() || steps.iter().any(is_changed) {
+        // Each further field may lie in another chunk.
+        ctx.charge(cost::STRING_PASS, value.len().min((steps.len() - 1) * CHUNK_BYTES));
+        ctx.put_string(key, value, ctx.get(key).and_then(Record::expires_at));
         ctx.notify(Classes::STRING, "setbit", key);
     }
     Ok(())
@@ -141,13 +146,18 @@ fn bitfield(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
 
 fn bitfield_ro(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let steps = parse(operands)?;
+    let steps = parse(ctx, operands)?;
     ctx.charge(cost::BITFIELD_OPERATION, steps.len());
     if written_bytes(&steps).is_some() {
         return Err(invalid("BITFIELD_RO only supports the GET subcommand"));
     }
-    let mut value = ctx.string(key)?.unwrap_or_default().to_vec();
-    run(&steps, &mut value, reply);
+    reply_fields(&steps, ctx.string(key)?.unwrap_or_default(), reply)
+}
+
+/// Replies to steps that only read.
+fn reply_fields(steps: &[(BitField, Step)], value: StringRef<'_>, reply: &mut BytesMut) -> Outcome {
+    write::array(reply, steps.len());
+    steps.iter().for_each(|(field, _)| write::integer(reply, field.get(value) as i64));
     Ok(())
 }
 

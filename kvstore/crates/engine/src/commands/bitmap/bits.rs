@@ -3,8 +3,7 @@
 use std::ops::Range;
 
 use crate::commands::prelude::*;
-use crate::spec::MAX_VALUE_BYTES;
-use crate::types::{count_ones, first_bit, is_set, mask};
+use crate::types::{Bitwise, count_ones, first_bit, is_set, mask};
 
 operations! {
     group = "bitmap";
@@ -22,13 +21,13 @@ operations! {
     SETBIT = writes(306, setbit).named("setbit", 4, Keys::ONE).deny_oom();
 }
 
-/// The maximum total size of the sources of `BITOP`.
+/// The maximum total size of the sources of `BITOP` before cluster version 4.
 const MAX_READ_BYTES: usize = 256 << 20;
 
 /// Parses a bit offset, which must lie within a string of the maximum size.
-pub(super) fn offset(text: &[u8]) -> Outcome<usize> {
+pub(super) fn offset(ctx: &Context<'_>, text: &[u8]) -> Outcome<usize> {
     let offset = integer_in::<usize>(text);
-    offset.filter(|offset| offset / 8 < MAX_VALUE_BYTES).ok_or_else(out_of_range)
+    offset.filter(|offset| offset / 8 < ctx.max_string_bytes()).ok_or_else(out_of_range)
 }
 
 pub(super) fn out_of_range() -> CommandError {
@@ -36,23 +35,24 @@ pub(super) fn out_of_range() -> CommandError {
 }
 
 fn getbit(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, offset) = (operands.required()?, offset(operands.required()?)?);
+    let (key, offset) = (operands.required()?, offset(ctx, operands.required()?)?);
     let value = ctx.string(key)?.unwrap_or_default();
     reply_integer(reply, is_set(value, offset))
 }
 
 fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let offset = offset(operands.required()?)?;
+    let offset = offset(ctx, operands.required()?)?;
     let bit = keyword(operands.required()?, [("0", false), ("1", true)]);
     let bit = bit.ok_or_else(|| invalid("bit is not an integer or out of range"))?;
     let value = ctx.string(key)?.unwrap_or_default();
-    let (byte, was) = (value.get(offset / 8).copied(), is_set(value, offset));
+    let (byte, was) = (value.byte(offset / 8), is_set(value, offset));
     // An unchanged value keeps its revision.
     if byte.is_none() || was != bit {
         let byte = byte.unwrap_or_default();
         let byte = if bit { byte | mask(offset) } else { byte & !mask(offset) };
-        ctx.charge(cost::STRING_BYTES, offset / 8);
+        ctx.charge_string_offset(offset / 8);
+        ctx.charge_string_write(value, offset / 8 + 1);
         ctx.keyspace_mut().overwrite(key, offset / 8, &[byte]);
         ctx.notify(Classes::STRING, "setbit", key);
     }
@@ -95,7 +95,8 @@ fn bitcount(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         }
         _ => return Err(CommandError::Syntax),
     };
-    reply_count(reply, count_ones(value, &bits).into())
+    ctx.try_charge(cost::STRING_PASS, bits.len() / 8)?;
+    reply_count(reply, count_ones(value, &bits))
 }
 
 fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -117,7 +118,9 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
         return reply_integer(reply, if wanted { -1 } else { 0 });
     };
     let bits = unit.bits(value.len(), first.unwrap_or(0), last.unwrap_or(-1));
-    let found = first_bit(value, &bits, wanted).map(|offset| offset as i64);
+    let found = first_bit(value, &bits, wanted);
+    ctx.charge(cost::STRING_PASS, (found.unwrap_or(bits.end) - bits.start) / 8);
+    let found = found.map(|offset| offset as i64);
     // Without an explicit end, the string counts as padded with zeros.
     let zeros_follow = !wanted && last.is_none() && !bits.is_empty();
     reply_integer(reply, found.unwrap_or(if zeros_follow { bits.end as i64 } else { -1 }))
@@ -125,51 +128,34 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
 
 fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (name, destination) = (operands.required()?, operands.required()?);
-    let (is_not, is_and) = (is(name, "NOT"), is(name, "AND"));
-    let combine: fn(&mut u8, u8) = if is_and {
-        |byte, other| *byte &= other
-    } else if is(name, "OR") {
-        |byte, other| *byte |= other
-    } else if is(name, "XOR") || is_not {
-        |byte, other| *byte ^= other
-    } else {
-        return Err(CommandError::Syntax);
-    };
-    if is_not && operands.clone().count() > 1 {
+    let known = [("AND", Bitwise::And), ("OR", Bitwise::Or), ("XOR", Bitwise::Xor), ("NOT", Bitwise::Not)];
+    let operation = keyword(name, known).ok_or(CommandError::Syntax)?;
+    if operation == Bitwise::Not && operands.clone().count() > 1 {
         return Err(invalid("BITOP NOT must be called with a single source key."));
     }
-    for key in operands.clone() {
-        ctx.string(key)?;
-    }
-    let value = |key: &[u8]| ctx.get(key).map_or(&[][..], Record::value);
-    let lengths = || operands.clone().map(|key| value(key).len());
-    let read_bytes: usize = lengths().sum();
-    if read_bytes > MAX_READ_BYTES {
+    operands.clone().required()?;
+    let sources = operands.map(|key| ctx.string(key).map(Option::unwrap_or_default));
+    let sources = sources.collect::<Outcome<Vec<_>>>()?;
+    let read_bytes: usize = sources.iter().map(|source| source.len()).sum();
+    if ctx.has_chunked_strings() {
+        ctx.try_charge(cost::BITOP_BYTES, read_bytes)?;
+        // The result is hashed and stored.
+        ctx.charge(cost::STRING_BYTES, sources.iter().map(|source| source.len()).max().unwrap_or_default());
+    } else if read_bytes > MAX_READ_BYTES {
         return Err(invalid(format!(
             "the values have {read_bytes} bytes, BITOP may read {MAX_READ_BYTES}; name fewer keys at once"
         )));
+    } else {
+        ctx.charge(cost::BITOP_BYTES, read_bytes);
     }
-    ctx.charge(cost::BITOP_BYTES, read_bytes);
-    let longest = lengths().max().unwrap_or_default();
-    let mut result = value(operands.required()?).to_vec();
-    for key in operands {
-        // Pad only at the end, so that many short sources next to a long one stay cheap.
-        let value = value(key);
-        let length = if is_and { result.len().min(value.len()) } else { result.len().max(value.len()) };
-        result.resize(length, 0);
-        result.iter_mut().zip(value).for_each(|(byte, other)| combine(byte, *other));
-    }
-    result.resize(longest, 0);
-    if is_not {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-    }
-    if result.is_empty() {
+    let result = operation.apply(sources);
+    if result.view().is_empty() {
         ctx.delete(destination);
     } else {
-        ctx.set(destination, &result);
+        ctx.put_string(destination, result.view(), None);
         ctx.notify(Classes::STRING, "set", destination);
     }
-    reply_count(reply, result.len() as u64)
+    reply_count(reply, result.view().len() as u64)
 }
 
 #[cfg(test)]

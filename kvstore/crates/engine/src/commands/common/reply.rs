@@ -1,10 +1,13 @@
 //! Writing replies, within the size limit.
 
+use std::ops::Range;
+
 use bytes::{BufMut, BytesMut};
 use kvstore_resp::write;
 
 use crate::exec::{Context, cost};
 use crate::spec::{MAX_REPLY_BYTES, Outcome, invalid};
+use crate::store::StringRef;
 
 /// The estimated RESP overhead of a string.
 const FRAME_BYTES: usize = 8;
@@ -22,14 +25,44 @@ pub(crate) fn write_optional(reply: &mut BytesMut, string: Option<&[u8]>) {
     }
 }
 
+/// Writes a stored string or a null. Fails if the string exceeds the size limit.
+#[inline]
+pub(crate) fn write_stored(reply: &mut BytesMut, string: Option<StringRef<'_>>) -> Outcome {
+    match string {
+        Some(string) => write_range(reply, string, 0..string.len()),
+        None => reply_null(reply),
+    }
+}
+
+/// Writes a range that lies within a stored string. Fails if it exceeds the size limit.
+#[inline]
+pub(crate) fn write_range(reply: &mut BytesMut, string: StringRef<'_>, range: Range<usize>) -> Outcome {
+    let len = range.len();
+    if len > MAX_REPLY_BYTES {
+        return Err(invalid(format!(
+            "the string has {len} bytes, one reply may have {MAX_REPLY_BYTES}; read it in parts with GETRANGE"
+        )));
+    }
+    match string.as_flat() {
+        Some(bytes) => write::bulk(reply, &bytes[range]),
+        None => write::bulk_of_pieces(reply, len, string.pieces(range).map(|(_, piece)| piece)),
+    }
+    Ok(())
+}
+
 /// Counts the strings of a reply and charges for them. Fails if they exceed the size limit or the budget.
 pub(crate) fn check_reply_size<'a>(
     ctx: &Context<'_>,
     strings: impl Iterator<Item = &'a [u8]>,
 ) -> Outcome<usize> {
+    check_reply_lengths(ctx, strings.map(<[u8]>::len))
+}
+
+/// Like [`check_reply_size`], given the lengths of the strings.
+pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item = usize>) -> Outcome<usize> {
     let (mut count, mut bytes) = (0, 0);
-    for string in strings {
-        (count, bytes) = (count + 1, bytes + string.len() + FRAME_BYTES);
+    for len in lengths {
+        (count, bytes) = (count + 1, bytes + len + FRAME_BYTES);
     }
     if bytes > MAX_REPLY_BYTES {
         return Err(invalid(format!(

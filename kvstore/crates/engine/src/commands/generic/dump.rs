@@ -12,7 +12,7 @@ use kvstore_rdb::{
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
-use crate::spec::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+use crate::spec::{MAX_REPLY_BYTES, MAX_STRING_BYTES, MAX_VALUE_BYTES};
 use crate::store::Previous;
 use crate::types::parts;
 
@@ -28,6 +28,9 @@ operations! {
 
 /// The maximum memory that decoding a payload may allocate.
 const MAX_UNPACKED_BYTES: usize = 128 << 20;
+
+/// The RDB value type of a string.
+const STRING_TYPE: u8 = 0;
 
 /// The last RDB value type that nodes of cluster version 2 can read.
 const LAST_TYPE_OF_VERSION_2: u8 = 26;
@@ -45,7 +48,7 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     }
     ctx.charge(cost::STRING_BYTES, record.value_bytes());
     let (mut payload, version) = if record.kind() == Kind::String {
-        string_value(record.value())
+        string_value(&record.string().read_all())
     } else {
         let parts =
             parts(record).map(|part| ctx.try_charge(cost::MEMBER_BYTES, part.bytes(&[])).map(|()| part));
@@ -130,13 +133,18 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
     let bad = || invalid("Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
     let mut reader = Snapshot::within(&mut rest, dialect(ctx));
+    let (max_string_bytes, memory) = if *kind == STRING_TYPE && ctx.has_chunked_strings() {
+        (MAX_STRING_BYTES, MAX_STRING_BYTES + MAX_UNPACKED_BYTES)
+    } else {
+        (MAX_VALUE_BYTES, MAX_UNPACKED_BYTES)
+    };
     if ctx.is_metered() {
-        reader.limit(MAX_VALUE_BYTES, MAX_UNPACKED_BYTES);
+        reader.limit(max_string_bytes, memory);
     } else if *kind > LAST_TYPE_OF_VERSION_2 {
         return Err(bad());
     }
     let value = reader.value(*kind);
-    ctx.charge(cost::MEMBER_BYTES, MAX_UNPACKED_BYTES.saturating_sub(reader.memory_budget()));
+    ctx.charge(cost::MEMBER_BYTES, memory.saturating_sub(reader.memory_budget()));
     let value = value.map_err(|error| match error {
         RdbError::TooLarge => {
             invalid("the value is too large for one command; 'kvstore import' takes larger ones")
@@ -144,7 +152,7 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
         _ => bad(),
     })?;
     match value {
-        Value::String(string) if string.len() > MAX_VALUE_BYTES => Err(CommandError::ValueTooLong),
+        Value::String(string) if string.len() > max_string_bytes => Err(CommandError::ValueTooLong),
         Value::Other(what) => Err(invalid(format!("the payload holds a {what}, which cannot be restored"))),
         value if rest.is_empty() => Ok(value),
         _ => Err(bad()),

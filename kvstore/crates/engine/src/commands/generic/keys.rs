@@ -77,6 +77,8 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         ctx.in_database(target, |ctx| {
             let may_write = replaces || ctx.get(to).is_none();
             if may_write {
+                // The copy shares its chunks, but snapshots and backups hold both strings in full.
+                ctx.charge(cost::STRING_PASS, record.string_len());
                 store_as_new(ctx, &record, to);
                 ctx.notify(Classes::GENERIC, "copy_to", to);
             }

@@ -34,8 +34,8 @@ const MAX_PACKED_MEMBERS: usize = 128;
 fn encoding(record: &Record) -> &'static str {
     let is_short = record.element_count() <= MAX_PACKED_MEMBERS;
     match record.kind() {
-        Kind::String if number::integer(record.value()).is_some() => "int",
-        Kind::String if record.value().len() <= MAX_EMBEDDED_BYTES => "embstr",
+        Kind::String if record.string().as_flat().and_then(number::integer).is_some() => "int",
+        Kind::String if record.string_len() <= MAX_EMBEDDED_BYTES => "embstr",
         Kind::String => "raw",
         Kind::Stream => "stream",
         Kind::Set if Set::of(record.tables()).is_intset() => "intset",

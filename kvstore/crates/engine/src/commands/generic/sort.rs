@@ -47,18 +47,18 @@ impl<'a> Pattern<'a> {
         Ok(Self::Key { prefix, suffix, field })
     }
 
-    fn find(self, ctx: &'a Context<'_>, member: &'a [u8]) -> Outcome<Option<&'a [u8]>> {
+    fn find(self, ctx: &'a Context<'_>, member: &'a [u8]) -> Outcome<Option<StringRef<'a>>> {
         let Self::Key { prefix, suffix, field } = self else {
-            return Ok(matches!(self, Self::Member).then_some(member));
+            return Ok(matches!(self, Self::Member).then_some(StringRef::Flat(member)));
         };
         let key = [prefix, member, suffix].concat();
         ctx.try_charge(cost::MEMBER_LOOKUP, 1)?;
         ctx.try_charge(cost::COMPARED_BYTES, key.len())?;
         let record = ctx.get(&key);
         Ok(record.and_then(|record| match (record.kind(), field) {
-            (Kind::String, None) => Some(record.value()),
+            (Kind::String, None) => Some(record.string()),
             (Kind::Hash, Some(field)) => {
-                Hash::of(record.tables(), ctx.clock()).get(field).map(|field| field.value)
+                Hash::of(record.tables(), ctx.clock()).get(field).map(|field| StringRef::Flat(field.value))
             }
             _ => None,
         }))
@@ -154,7 +154,7 @@ impl<'a> Request<'a> {
         wanted: Range<usize>,
     ) -> Outcome<Vec<&'a [u8]>> {
         let weigh = |(weight, member): Weighed<'a>| {
-            let weight = weight.map_or(Some(0.0), float::parse_weight)?;
+            let weight = weight.map_or(Some(0.0), |weight| float::parse_weight(&weight.read_all()))?;
             // Normalize negative zero.
             Some((weight + 0.0, member))
         };
@@ -171,9 +171,9 @@ impl<'a> Request<'a> {
     }
 
     /// Applies the `GET` patterns.
-    fn strings(&self, ctx: &'a Context<'_>, members: Vec<&'a [u8]>) -> Outcome<Vec<Option<&'a [u8]>>> {
+    fn strings(&self, ctx: &'a Context<'_>, members: Vec<&'a [u8]>) -> Outcome<Vec<Option<StringRef<'a>>>> {
         if self.gets.is_empty() {
-            return Ok(members.into_iter().map(Some).collect());
+            return Ok(members.into_iter().map(StringRef::Flat).map(Some).collect());
         }
         ctx.try_charge(cost::MEMBER_VISIT, members.len().saturating_mul(self.gets.len()))?;
         let of_each = |member| self.gets.iter().map(move |get| get.find(ctx, member));
@@ -193,7 +193,7 @@ fn members<'a>(ctx: &Context<'_>, record: &'a Record, positions: Range<usize>) -
 }
 
 /// A member's sort key, if it has one, and the member.
-type Weighed<'a> = (Option<&'a [u8]>, &'a [u8]);
+type Weighed<'a> = (Option<StringRef<'a>>, &'a [u8]);
 
 /// All members with their sort keys.
 fn weighed<'a>(ctx: &'a Context<'_>, record: &'a Record, by: Pattern<'a>) -> Outcome<Vec<Weighed<'a>>> {
@@ -201,7 +201,7 @@ fn weighed<'a>(ctx: &'a Context<'_>, record: &'a Record, by: Pattern<'a>) -> Out
     ctx.try_charge(cost::SORT_ELEMENT, all.len())?;
     let weigh = |member| {
         let weight = by.find(ctx, member)?;
-        ctx.try_charge(cost::COMPARED_BYTES, weight.map_or(0, <[u8]>::len))?;
+        ctx.try_charge(cost::COMPARED_BYTES, weight.map_or(0, StringRef::len))?;
         Ok((weight, member))
     };
     all.into_iter().map(weigh).collect()
@@ -216,9 +216,10 @@ fn sort(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let strings = request.strings(ctx, request.members(ctx, key)?)?;
     let strings = strings.iter().copied().map(Option::unwrap_or_default);
     // The result can be much larger than the data, because `GET` may repeat a string.
-    let count = check_reply_size(ctx, strings.clone())?;
-    ctx.try_charge(cost::MEMBER_BYTES, strings.clone().map(<[u8]>::len).sum())?;
-    let list = list::build(strings);
+    let count = check_reply_lengths(ctx, strings.clone().map(StringRef::len))?;
+    ctx.try_charge(cost::MEMBER_BYTES, strings.clone().map(StringRef::len).sum())?;
+    let strings: Vec<_> = strings.map(StringRef::read_all).collect();
+    let list = list::build(strings.iter().map(|string| &**string));
     ctx.replace(destination, Kind::List, list, "sortstore");
     reply_count(reply, count as u64)
 }
@@ -230,7 +231,9 @@ fn sort_ro(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
 
 fn reply_sorted(ctx: &Context<'_>, key: &[u8], request: &Request<'_>, reply: &mut BytesMut) -> Outcome {
     let strings = request.strings(ctx, request.members(ctx, key)?)?;
-    write::array(reply, check_reply_size(ctx, strings.iter().copied().map(Option::unwrap_or_default))?);
-    strings.into_iter().for_each(|string| write_optional(reply, string));
-    Ok(())
+    write::array(
+        reply,
+        check_reply_lengths(ctx, strings.iter().map(|string| string.map_or(0, StringRef::len)))?,
+    );
+    strings.into_iter().try_for_each(|string| write_stored(reply, string))
 }

@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 use crate::commands::prelude::*;
-use crate::spec::{KeyFlags, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+use crate::spec::{KeyFlags, MAX_REPLY_BYTES};
 use crate::types::{LongDouble, substring};
 
 operations! {
@@ -57,12 +57,12 @@ operations! {
 }
 
 fn get(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    reply_optional(reply, ctx.string(operands.required()?)?)
+    write_stored(reply, ctx.string(operands.required()?)?)
 }
 
 fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let values = operands.clone().filter_map(|key| ctx.get(key));
-    let bytes: usize = values.map(|record| record.value().len()).sum();
+    let bytes: usize = values.map(Record::string_len).sum();
     if bytes > MAX_REPLY_BYTES {
         return Err(invalid(format!(
             "the values have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer keys at once"
@@ -71,7 +71,7 @@ fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outc
     write::array(reply, operands.clone().count());
     for key in operands {
         // As in Redis, a value of another type yields a null.
-        write_optional(reply, ctx.string(key).ok().flatten());
+        write_stored(reply, ctx.string(key).ok().flatten())?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
         TtlOption::Set(unit, amount) => Some(unit.expires_at(ctx, amount, "set")?),
     };
     if get {
-        write_optional(reply, ctx.string(key)?);
+        write_stored(reply, ctx.string(key)?)?;
     }
     let allowed = if_exists.is_none_or(|wanted| ctx.get(key).is_some() == wanted);
     if allowed {
@@ -159,10 +159,12 @@ fn msetnx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -
 
 fn append(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, suffix) = (operands.required()?, operands.required()?);
-    let present = ctx.string(key)?.map_or(0, <[u8]>::len);
-    if present + suffix.len() > MAX_VALUE_BYTES {
+    let present = ctx.string(key)?.unwrap_or_default();
+    let end = present.len() + suffix.len();
+    if end > ctx.max_string_bytes() {
         return Err(CommandError::ValueTooLong);
     }
+    ctx.charge_string_write(present, end);
     let len = ctx.keyspace_mut().append(key, suffix);
     ctx.notify(Classes::STRING, "append", key);
     reply_count(reply, len as u64)
@@ -188,7 +190,7 @@ fn decrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn add(ctx: &mut Context<'_>, key: &[u8], amount: i64, reply: &mut BytesMut) -> Outcome {
-    let present = ctx.string(key)?.map_or(Ok(0), integer)?;
+    let present = ctx.string(key)?.map_or(Ok(0), |text| integer(text.as_flat().unwrap_or_default()))?;
     let sum = present.checked_add(amount).ok_or(CommandError::Overflow)?;
     number::digits(sum, |text| ctx.set_keeping_expiry(key, text));
     ctx.notify(Classes::STRING, "incrby", key);
@@ -197,7 +199,7 @@ fn add(ctx: &mut Context<'_>, key: &[u8], amount: i64, reply: &mut BytesMut) -> 
 
 fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, old, new) = (operands.required()?, operands.required()?, operands.required()?);
-    let equal = ctx.string(key)? == Some(old);
+    let equal = ctx.string(key)? == Some(StringRef::Flat(old));
     if equal {
         ctx.set_keeping_expiry(key, new);
         ctx.notify(Classes::STRING, "set", key);
@@ -207,14 +209,14 @@ fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
 
 fn getdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    write_optional(reply, ctx.string(key)?);
+    write_stored(reply, ctx.string(key)?)?;
     ctx.delete(key);
     Ok(())
 }
 
 fn getset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, value) = (operands.required()?, operands.required()?);
-    write_optional(reply, ctx.string(key)?);
+    write_stored(reply, ctx.string(key)?)?;
     ctx.set(key, value);
     ctx.notify(Classes::STRING, "set", key);
     Ok(())
@@ -223,7 +225,7 @@ fn getset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 fn incrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, amount) = (operands.required()?, operands.required()?);
     let number = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotAFloat);
-    let present = number(ctx.string(key)?.unwrap_or(b"0"))?;
+    let present = number(ctx.string(key)?.map_or(b"0", |text| text.as_flat().unwrap_or_default()))?;
     let sum = present.plus(number(amount)?);
     let sum = sum.ok_or_else(|| invalid("increment would produce NaN or Infinity"))?.to_string();
     ctx.set_keeping_expiry(key, sum.as_bytes());
@@ -235,14 +237,15 @@ fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
     let (key, offset) = (operands.required()?, integer(operands.required()?)?);
     let part = operands.required()?;
     let offset = usize::try_from(offset).map_err(|_| invalid("offset is out of range"))?;
-    let present = ctx.string(key)?.map_or(0, <[u8]>::len);
+    let present = ctx.string(key)?.unwrap_or_default();
     let len = if part.is_empty() {
         // An empty write neither creates the key nor pads its value.
-        present
-    } else if offset.saturating_add(part.len()) > MAX_VALUE_BYTES {
+        present.len()
+    } else if offset.saturating_add(part.len()) > ctx.max_string_bytes() {
         return Err(CommandError::ValueTooLong);
     } else {
-        ctx.charge(cost::STRING_BYTES, offset);
+        ctx.charge_string_offset(offset);
+        ctx.charge_string_write(present, offset + part.len());
         let len = ctx.keyspace_mut().overwrite(key, offset, part);
         ctx.notify(Classes::STRING, "setrange", key);
         len
@@ -254,7 +257,7 @@ fn getrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let key = operands.required()?;
     let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
     let value = ctx.string(key)?.unwrap_or_default();
-    reply_bulk(reply, substring(value, first, last))
+    write_range(reply, value, substring(value.len(), first, last))
 }
 
 fn set_expiring(
@@ -292,15 +295,19 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
             ttl = ttl.with(ctx, option, &mut operands)?;
         }
     }
-    let Some(record) = ctx.find(key, Kind::String)?.cloned() else { return reply_null(reply) };
-    if let TtlOption::Set(unit, amount) = ttl {
-        let expires_at = unit.expires_at(ctx, amount, "getex")?;
+    let Some(record) = ctx.find(key, Kind::String)? else { return reply_null(reply) };
+    let new_expiry = match ttl {
+        TtlOption::Set(unit, amount) => Some(unit.expires_at(ctx, amount, "getex")?),
+        _ => None,
+    };
+    write_stored(reply, Some(record.string()))?;
+    if let Some(expires_at) = new_expiry {
         expire_at(ctx, key, expires_at);
     } else if persist && record.expires_at().is_some() {
         ctx.set_expiry(key, None);
         ctx.notify(Classes::GENERIC, "persist", key);
     }
-    reply_optional(reply, Some(record.value()))
+    Ok(())
 }
 
 /// `SET` reads the key only with the `GET` option.

@@ -62,6 +62,9 @@ fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
         )));
     }
     ctx.charge(cost::LCS_COMPARISONS, one.len() * other.len());
+    // The limit above does not bound a string that is compared with an empty one.
+    let copies = [one, other].map(|string| string.read(0..one.len() * other.len()));
+    let [one, other] = [&*copies[0], &*copies[1]];
     let common = Subsequence::of(one, other);
     if options.length {
         return reply_count(reply, common.length);

@@ -118,7 +118,10 @@ impl<'a, 's> Caller<'a, 's> {
 
     /// The size of the strings stored at these keys.
     fn string_bytes(&self, keys: &[&[u8]]) -> usize {
-        keys.iter().filter_map(|key| self.ctx.get(key)).map(|record| record.value().len()).sum()
+        keys.iter()
+            .filter_map(|key| self.ctx.get(key))
+            .map(|record| self.ctx.touched_string_bytes(record))
+            .sum()
     }
 }
 

@@ -100,7 +100,15 @@ fn a_backup_may_hold_longer_commands_than_clients_send_and_keys_that_have_just_e
         write::command(&mut value, words);
         restore_record(
             &mut store,
-            &BackupRecord { kind, database: 0, revision: 1, expires_at, key: words[1], value: &value },
+            &BackupRecord {
+                kind,
+                is_continuation: false,
+                database: 0,
+                revision: 1,
+                expires_at,
+                key: words[1],
+                value: &value,
+            },
         )
         .unwrap();
     };

@@ -7,5 +7,6 @@ mod golden;
 mod kinds;
 mod log;
 mod scans;
+mod strings;
 mod typed;
 mod workload;

@@ -1,0 +1,158 @@
+//! Access to a string, whether it is stored in one piece or in chunks.
+
+use std::{borrow::Cow, cmp::Ordering, ops::Range};
+
+use super::chunks::{CHUNK_BYTES, Chunks, split_at_chunks};
+
+/// From cluster version 4 on, a longer string is stored in chunks and has the digest of its chunks. This is
+/// replicated behavior.
+pub(crate) const MAX_FLAT_BYTES: usize = 16 << 10;
+
+/// A read-only view of a string.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StringRef<'a> {
+    Flat(&'a [u8]),
+    Chunked(&'a Chunks),
+}
+
+impl Default for StringRef<'_> {
+    fn default() -> Self {
+        Self::Flat(&[])
+    }
+}
+
+impl<'a> StringRef<'a> {
+    pub(crate) const fn len(self) -> usize {
+        match self {
+            Self::Flat(bytes) => bytes.len(),
+            Self::Chunked(chunks) => chunks.len(),
+        }
+    }
+
+    pub(crate) const fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// The bytes, unless they are in chunks. Such a string is too long to be a number.
+    pub(crate) const fn as_flat(self) -> Option<&'a [u8]> {
+        match self {
+            Self::Flat(bytes) => Some(bytes),
+            Self::Chunked(_) => None,
+        }
+    }
+
+    /// The bytes that a small write or a new TTL may have to copy.
+    pub(crate) const fn rewritten_bytes(self) -> usize {
+        match self {
+            Self::Flat(bytes) => bytes.len(),
+            Self::Chunked(_) => CHUNK_BYTES,
+        }
+    }
+
+    /// The part of `range` that lies within the string, as offsets and bytes. All strings are split at the
+    /// same offsets, the multiples of [`CHUNK_BYTES`].
+    pub(crate) fn pieces(self, range: Range<usize>) -> impl Iterator<Item = (usize, &'a [u8])> + Clone {
+        split_at_chunks(range.start..range.end.min(self.len())).map(move |range| match self {
+            Self::Flat(bytes) => (range.start, &bytes[range]),
+            Self::Chunked(chunks) => (range.start, chunks.piece(range)),
+        })
+    }
+
+    /// The part of `range` that lies within the string. Copies it if it spans several chunks.
+    pub(crate) fn read(self, range: Range<usize>) -> Cow<'a, [u8]> {
+        if let Self::Flat(bytes) = self {
+            return bytes.get(range.start..range.end.min(bytes.len())).unwrap_or_default().into();
+        }
+        let mut pieces = self.pieces(range).map(|(_, piece)| piece);
+        if pieces.clone().nth(1).is_none() {
+            return pieces.next().unwrap_or_default().into();
+        }
+        pieces.collect::<Vec<_>>().concat().into()
+    }
+
+    /// The whole string. The caller must bound its length, because chunks are copied.
+    pub(crate) fn read_all(self) -> Cow<'a, [u8]> {
+        self.read(0..self.len())
+    }
+
+    pub(crate) fn byte(self, offset: usize) -> Option<u8> {
+        self.read(offset..offset + 1).first().copied()
+    }
+}
+
+impl Ord for StringRef<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Flat(one), Self::Flat(other)) => one.cmp(other),
+            _ => self.pieces(0..self.len()).cmp(other.pieces(0..other.len())),
+        }
+    }
+}
+
+impl PartialOrd for StringRef<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for StringRef<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for StringRef<'_> {}
+
+/// A string that is being built or edited outside the keyspace.
+#[derive(Debug)]
+pub(crate) enum StringBuf {
+    Flat(Vec<u8>),
+    /// Longer than [`MAX_FLAT_BYTES`].
+    Chunked(Chunks),
+}
+
+impl Default for StringBuf {
+    fn default() -> Self {
+        Self::Flat(Vec::new())
+    }
+}
+
+/// Chunks are shared with the original until they are written.
+impl From<StringRef<'_>> for StringBuf {
+    fn from(string: StringRef<'_>) -> Self {
+        match string {
+            StringRef::Flat(bytes) => Self::Flat(bytes.to_vec()),
+            StringRef::Chunked(chunks) => Self::Chunked(chunks.clone()),
+        }
+    }
+}
+
+impl StringBuf {
+    pub(crate) fn view(&self) -> StringRef<'_> {
+        match self {
+            Self::Flat(bytes) => StringRef::Flat(bytes),
+            Self::Chunked(chunks) => StringRef::Chunked(chunks),
+        }
+    }
+
+    /// Extends the string with zeros to at least `len` bytes.
+    pub(crate) fn pad(&mut self, len: usize) {
+        self.write(len, &[]);
+    }
+
+    /// Overwrites the bytes at `offset`, padding with zeros if the string is shorter.
+    pub(crate) fn write(&mut self, offset: usize, part: &[u8]) {
+        let end = offset + part.len();
+        match self {
+            Self::Chunked(chunks) => chunks.write(offset, part),
+            Self::Flat(bytes) if end > bytes.len().max(MAX_FLAT_BYTES) => {
+                *self = Self::Chunked(Chunks::of(bytes));
+                self.write(offset, part);
+            }
+            Self::Flat(bytes) => {
+                bytes.resize(bytes.len().max(end), 0);
+                bytes[offset..end].copy_from_slice(part);
+            }
+        }
+    }
+}
