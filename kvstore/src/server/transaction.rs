@@ -9,8 +9,12 @@ use crate::{
 
 /// The size limit of a transaction, below that of a log entry.
 const MAX_BYTES: usize = 15 << 20;
-/// The limit on queued commands, and on watched keys.
-const MAX_COUNT: usize = 64 << 10;
+const MAX_COMMANDS: usize = 1 << 20;
+const MAX_WATCHED_KEYS: usize = 64 << 10;
+/// The rest of a log entry has space for the length prefixes of this many commands.
+const UNCOUNTED_PREFIXES: usize = 64 << 10;
+/// The longest length prefix of a command.
+const PREFIX_BYTES: usize = 4;
 
 #[derive(Debug)]
 pub(super) enum Queued {
@@ -102,9 +106,19 @@ impl Transaction {
         [number(self.watched.len() as u64)].into_iter().chain(watched).chain(commands).collect()
     }
 
-    /// Adds `bytes` to the transaction's size. Fails if the size or `count` (commands or keys) is too large.
-    pub(super) fn reserve(&mut self, bytes: usize, count: usize) -> Result<(), RequestError> {
-        if self.bytes + bytes > MAX_BYTES || count > MAX_COUNT {
+    /// Adds a command to the transaction's size. Fails if it does not fit.
+    pub(super) fn reserve_command(&mut self, bytes: usize) -> Result<(), RequestError> {
+        let prefix = if self.queued.len() < UNCOUNTED_PREFIXES { 0 } else { PREFIX_BYTES };
+        self.reserve(prefix + bytes, self.queued.len() < MAX_COMMANDS)
+    }
+
+    /// Adds `count` watched keys to the transaction's size. Fails if they do not fit.
+    pub(super) fn reserve_watched(&mut self, bytes: usize, count: usize) -> Result<(), RequestError> {
+        self.reserve(bytes, self.watched.len() + count <= MAX_WATCHED_KEYS)
+    }
+
+    fn reserve(&mut self, bytes: usize, is_count_allowed: bool) -> Result<(), RequestError> {
+        if self.bytes + bytes > MAX_BYTES || !is_count_allowed {
             return Err(invalid!("the transaction is too large; split it"));
         }
         self.bytes += bytes;

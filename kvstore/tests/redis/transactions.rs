@@ -136,6 +136,15 @@ fn unwatch_releases_the_watch_limit() {
     }
 }
 
+#[test]
+fn a_transaction_may_have_more_than_65_536_commands() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut transaction = pipe();
+    (0..70_000).for_each(|_| _ = transaction.incr("n", 1).ignore());
+    let (count,): (u32,) = transaction.atomic().get("n").query(&mut cluster.connect(1)).unwrap();
+    assert_eq!(count, 70_000);
+}
+
 /// Sends `first` while the node cannot serve requests, and `later` once it can. Returns the reply to `first`.
 fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) -> String {
     let mut stream = eventually("the node listens", || TcpStream::connect(("127.0.0.1", cluster.resp[0])));

@@ -15,6 +15,11 @@ pub(crate) fn new_store() -> Store {
     Store::for_restore(Shards::default(), 0, 0)
 }
 
+/// A store at cluster version 3, whose lower limits are quicker to reach.
+pub(crate) fn store_before_v4() -> Store {
+    Replica::at(ClusterVersion::METERED).machine.store().clone()
+}
+
 pub(crate) fn context(store: &mut Store) -> Context<'_> {
     Context::for_write(store, None, Header { time: Some(0), ..Header::default() })
 }
@@ -100,7 +105,7 @@ impl Replica {
         self.machine.try_apply_one(payload).unwrap()
     }
 
-    fn encode(&self, operation: &Operation, operands: &[&[u8]]) -> Bytes {
+    pub(crate) fn encode(&self, operation: &Operation, operands: &[&[u8]]) -> Bytes {
         let header = Header { time: Some(self.now), ..Header::default() };
         codec::encoded_with(header, 0, operation.code, operands.iter().copied()).freeze()
     }

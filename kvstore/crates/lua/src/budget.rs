@@ -11,7 +11,7 @@ pub struct Limits {
     /// Maximum number of steps. A step is one instruction, or a few nanoseconds of work within an
     /// instruction, such as copying 32 bytes.
     pub steps: u64,
-    /// Maximum bytes allocated for strings, tables and functions, capped at 1 GiB. Nothing is freed until the
+    /// Maximum bytes allocated for strings, tables and functions, capped at 2 GiB. Nothing is freed until the
     /// run ends.
     pub bytes: u64,
 }
@@ -48,6 +48,9 @@ pub(super) enum Fault {
 /// Copying or comparing this many bytes costs one step.
 const BYTES_PER_STEP: usize = 32;
 
+/// Strings have 32-bit offsets, and this leaves a margin for the few bytes that are not charged.
+const MAX_BYTES: u64 = 2 << 30;
+
 /// The remaining budget of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
@@ -57,7 +60,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { steps: limits.steps, bytes: limits.bytes.min(1 << 30) }
+        Self { steps: limits.steps, bytes: limits.bytes.min(MAX_BYTES) }
     }
 
     /// Used while building the library, which all runs share.

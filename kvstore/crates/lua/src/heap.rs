@@ -181,6 +181,11 @@ impl<N: Copy> Heap<N> {
         self.functions.shrink_to(1 << 12);
         self.captures.shrink_to(1 << 12);
         self.cells.shrink_to(1 << 12);
+        self.threads.shrink_to(1 << 12);
+        self.code.shrink_to(1 << 16);
+        self.constants.shrink_to(1 << 12);
+        self.prototypes.shrink_to(1 << 12);
+        self.chunks.shrink_to(1 << 12);
     }
 
     /// Loads a chunk and returns its main function.

@@ -13,6 +13,12 @@ pub trait Host {
     /// Returns the cost of the command in steps, which is charged to the script.
     fn call(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) -> u64;
 
+    /// The steps to charge for each call of a library function, in addition to those that the function counts.
+    /// A call takes several times as long as an instruction.
+    fn library_call_steps(&self) -> u64 {
+        0
+    }
+
     /// Receives a message from `redis.log`. `level` ranges from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, message: &[u8]) {
         let _ = (level, message);

@@ -89,7 +89,7 @@ pub use self::{
 };
 
 /// Maximum size of a script. Compiling takes up to 70 ns and 8 bytes of memory per source byte.
-const MAX_SOURCE_BYTES: usize = 1 << 20;
+const MAX_SOURCE_BYTES: usize = 16 << 20;
 
 /// A compiled script.
 #[derive(Clone, Debug)]

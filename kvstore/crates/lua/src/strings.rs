@@ -52,6 +52,18 @@ impl Strings {
         copy
     }
 
+    /// Adds `times` copies of `text` as one string, without a temporary copy of the result.
+    pub(super) fn add_repeated(&mut self, text: Text, times: usize) -> Text {
+        let (start, len) = (self.bytes.len(), text.len() * times);
+        self.bytes.reserve(len);
+        self.bytes.extend_from_within(text.start as usize..text.start as usize + text.len().min(len));
+        while self.bytes.len() < start + len {
+            let done = self.bytes.len() - start;
+            self.bytes.extend_from_within(start..start + done.min(len - done));
+        }
+        Text { start: start as u32, len: len as u32 }
+    }
+
     /// Appends `more` to `text`, which is copied first unless it is the newest string.
     pub(super) fn join(&mut self, text: Text, more: Text) -> Text {
         let text = self.newest(text);

@@ -76,7 +76,7 @@ async fn add_watched_keys(cx: &mut Context<'_>) -> HandlerResult {
     let (coordinator, database) = (cx.env.coordinator, cx.session.database);
     let group = coordinator.route(cx.caller(), Keys::ALL, cx.args, false)?;
     let transaction = &mut cx.local.transaction;
-    transaction.reserve(cx.args.from(1).map(<[u8]>::len).sum(), transaction.watched.len() + cx.args.len())?;
+    transaction.reserve_watched(cx.args.from(1).map(<[u8]>::len).sum(), cx.args.len() - 1)?;
     let keys: Vec<Bytes> = cx.args.from(1).map(Bytes::copy_from_slice).collect();
     let watched = coordinator.inspect(group, move |machine| {
         let state = machine.database(database, None);
@@ -105,10 +105,7 @@ pub(in crate::server) fn queue(
         let tracked = spec.read_keys(args).filter(|_| session.tracks_reads());
         let tracked: Vec<Bytes> = tracked.map(Bytes::copy_from_slice).collect();
         let (Queued::Replicated(bytes) | Queued::Local(bytes)) = &queued;
-        transaction.reserve(
-            bytes.len() + tracked.iter().map(Bytes::len).sum::<usize>(),
-            transaction.queued.len() + 1,
-        )?;
+        transaction.reserve_command(bytes.len() + tracked.iter().map(Bytes::len).sum::<usize>())?;
         transaction.queued.push(queued);
         transaction.tracked_reads.extend(tracked);
         transaction.permissions.get_or_insert_with(|| session.access.permissions().unwrap_or_default());

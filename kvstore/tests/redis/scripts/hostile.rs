@@ -6,6 +6,11 @@ use std::time::Duration;
 use kvstore_testkit::Cluster;
 use redis::{ErrorKind, Value, cmd};
 
+/// Uses all but one million of the budget's 256 million cost units, which would otherwise take a debug
+/// build minutes. A copy of the list costs a million units for its memory, but is copy-on-write and fast.
+const USE_MOST_OF_THE_BUDGET: &str =
+    "for i = 1, 255 do redis.call('copy', 'list', 'copy') redis.call('del', 'copy') end";
+
 /// Each script, with a fragment of its expected error.
 const HOSTILE: &[(&str, &str)] = &[
     ("while true do end", "too many steps"),
@@ -17,12 +22,12 @@ const HOSTILE: &[(&str, &str)] = &[
     ("local function f() return f() end return f()", "too many steps"),
     ("local function f() return 1 + f() end return f()", "stack overflow"),
     ("return redis.call('set', ('x'):rep(2 ^ 24 + 1), '')", "exceeds maximum allowed size"),
-    ("return ('x'):rep(1e9)", "too much memory"),
+    ("return ('xxx'):rep(1e9)", "too much memory"),
     ("local t = {} for i = 1, 1e9 do t[i] = i end", "too m"),
-    ("local s = 'x' while true do s = s .. s end", "too much memory"),
+    ("local s = 'x' while true do s = s .. s end", "too m"),
     ("return (('a'):rep(160)):find('a-a-a-a-a-a-a-a-b')", "too many steps"),
     ("return (('a'):rep(99999)):gsub('a?', ('x'):rep(9999))", "too m"),
-    ("local s = ('x'):rep(1e6) local t = {} for i = 1, 100 do t[i] = s end return t", "too m"),
+    ("local s = ('x'):rep(1e6) local t = {} for i = 1, 1e4 do t[i] = s end return t", "too m"),
     ("return cjson.decode(('['):rep(1e6))", "nest"),
     ("return string.format('%99999d', 1)", "invalid"),
     ("return {pcall(string.rep, 'x', -1), unpack({}, 1, 1e7)}", "unpack"),
@@ -45,8 +50,14 @@ fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     client.set_read_timeout(Some(Duration::from_mins(2))).expect("a timeout");
     let mut other = cluster.connect(1);
     let _: () = cmd("SET").arg("k").arg("kept").query(&mut client).unwrap();
+    let element = "x".repeat(4_000_000);
+    cmd("RPUSH").arg("list").arg(&element).arg(&element).exec(&mut client).unwrap();
     for (script, why) in HOSTILE {
-        let told = cmd("EVAL").arg(script).arg(1).arg("k").query::<Value>(&mut client);
+        let told = cmd("EVAL")
+            .arg(format!("{USE_MOST_OF_THE_BUDGET} {script}"))
+            .arg(1)
+            .arg("k")
+            .query::<Value>(&mut client);
         let told = match told {
             Err(error) if error.kind() != ErrorKind::Io => error.to_string(),
             told => panic!("{script}: {told:?}"),
@@ -59,6 +70,7 @@ fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     // All scripts in a transaction share one cost budget.
     let loops = "for i = 1, 3e5 do local x = i end return redis.call('incr', KEYS[1])";
     cmd("MULTI").exec(&mut client).unwrap();
+    cmd("EVAL").arg(USE_MOST_OF_THE_BUDGET).arg(0).exec(&mut client).unwrap();
     for _ in 0..50 {
         cmd("EVAL").arg(loops).arg(1).arg("n").exec(&mut client).unwrap();
     }

@@ -29,6 +29,7 @@ fn store(ctx: &mut Context<'_>, key: &[u8], sketch: Sketch) {
 
 fn pfadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
+    ctx.charge(cost::HYPERLOGLOG_WRITE, 1);
     let found = sketch(ctx, key)?;
     let mut is_changed = found.is_none();
     let mut sketch = found.unwrap_or_else(Sketch::new);
@@ -70,6 +71,7 @@ fn pfcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> O
 fn pfmerge(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let union = merged(ctx, operands.clone())?;
     let key = operands.required()?;
+    ctx.charge(cost::HYPERLOGLOG_WRITE, 1);
     let mut sketch = sketch(ctx, key)?.unwrap_or_else(Sketch::new);
     sketch.merge(union);
     store(ctx, key, sketch);

@@ -21,7 +21,7 @@ operations! {
     /// Returns the intersection of sets.
     SINTER = reads(404, sinter).named("sinter", -2, Keys::ALL).slow();
     /// Returns the size of the intersection of sets.
-    SINTERCARD = reads(405, sintercard).named("sintercard", -3, Keys::counted(1)).movable_keys();
+    SINTERCARD = reads(405, sintercard).named("sintercard", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the intersection of sets.
     SINTERSTORE = writes(406, sinterstore).named("sinterstore", -3, Keys::ALL).deny_oom()
         .access_first_and_rest(key::OVERWRITE, key::READ).slow();
@@ -51,6 +51,7 @@ operations! {
 
 fn sadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
+    ctx.charge(cost::SET_ADD, operands.clone().count());
     let added = ctx.update_set(key, |set| operands.filter(|name| set.insert(name)).count())?;
     if added > 0 {
         ctx.notify(Classes::SET, "sadd", key);

@@ -68,13 +68,14 @@ pub(crate) fn apply_entry(
     let operation = registry::by_opcode(code).ok_or_else(|| unknown_opcode(code))?;
     store.advance(header.time);
     let mut ctx = Context::for_write(store, Some(events), header);
+    let budget = ctx.budget();
     ctx.charge(cost::COMMAND, 1);
     let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
     if ctx.version() > ClusterVersion::NEWEST {
         return Err(ctx.version().unsupported());
     }
     finish_reply(outcome, reply);
-    Ok(cost::BUDGET - ctx.budget())
+    Ok(budget - ctx.budget())
 }
 
 /// Answers a query in the empty buffer `reply`. Returns the cost units used. `seed` drives random choices,
@@ -87,7 +88,7 @@ pub(crate) fn answer_query(store: &Store, query: &[u8], seed: u64, reply: &mut B
             let operation = registry::by_opcode(code).ok_or_else(|| invalid(unknown_opcode(code)))?;
             let mut ctx = Context::for_query(store, header, seed);
             let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
-            used = cost::BUDGET - ctx.budget();
+            used = ctx.limits().cost_units - ctx.budget();
             outcome
         });
     finish_reply(outcome, reply);

@@ -7,7 +7,7 @@
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, Operation, reads_nested, writes_nested};
-use crate::spec::{MAX_REPLY_BYTES, codec, finish_reply, normalize_nulls};
+use crate::spec::{Limits, codec, finish_reply, normalize_nulls};
 
 operations! {
     group = "";
@@ -18,9 +18,7 @@ operations! {
     EXEC_READ = reads_nested(261, exec).timed();
 }
 
-/// The most bytes of operands, stored strings and replies that a transaction may touch.
-const MAX_TOUCHED_BYTES: usize = 256 << 20;
-/// Each command counts as this many bytes in addition to those.
+/// Each command counts as this many bytes in addition to its operands, stored strings and reply.
 const COMMAND_BYTES: usize = 64;
 
 struct Queued<'a> {
@@ -40,24 +38,28 @@ fn exec(
     }
     let commands = operands.map(|command| decode(dispatch, command)).collect::<Result<Vec<_>, _>>()?;
     write::array(reply, commands.len());
+    let Limits { transaction_bytes, reply_bytes, .. } = *ctx.limits();
     let mut touched = 0;
     ctx.atomically(|ctx| {
         for Queued { operation, database, operands } in commands {
-            let mut own = reply.split_off(reply.len());
+            let (mut own, touched_before) = (reply.split_off(reply.len()), touched);
             ctx.in_database(database, |ctx| {
                 touched += touched_bytes(ctx, operands.clone());
                 ctx.charge(cost::COMMAND, 1);
-                finish_reply(dispatch.execute(ctx, operation, operands, &mut own), &mut own);
+                let outcome = ctx.charging_growth(|ctx| dispatch.execute(ctx, operation, operands, &mut own));
+                finish_reply(outcome, &mut own);
             });
             if !ctx.is_read_only() {
                 normalize_nulls(&mut own);
             }
             touched += own.len();
             reply.unsplit(own);
-            if touched > MAX_TOUCHED_BYTES || reply.len() > MAX_REPLY_BYTES {
-                return Err(too_large(&format!(
-                    "touches more than {MAX_TOUCHED_BYTES} bytes, or answers more than {MAX_REPLY_BYTES}"
-                )));
+            ctx.charge(cost::TRANSACTION_BYTES, touched - touched_before);
+            if transaction_bytes.is_some_and(|max| touched > max) || reply.len() > reply_bytes {
+                return Err(too_large(&match transaction_bytes {
+                    Some(max) => format!("touches more than {max} bytes, or answers more than {reply_bytes}"),
+                    None => format!("has a reply of more than {reply_bytes} bytes"),
+                }));
             }
             if ctx.budget() == 0 {
                 return Err(too_large("takes too long"));
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
     use crate::{
         op::{GEOPOS, GET, SETRANGE},
-        testing::{context, encoded, execute, new_store},
+        testing::{context, encoded, execute, new_store, store_before_v4},
     };
 
     #[test]
@@ -123,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_transaction_whose_reply_is_too_large_is_rolled_back() {
-        let mut store = new_store();
+        let mut store = store_before_v4();
         let (grow, get) = (encoded(SETRANGE, &["k", "15000000", "x"]), encoded(GET, &["k"]));
         let operands = [&b"0"[..], &grow, &get, &get, &get, &get, &get];
         let error = execute(&mut context(&mut store), EXEC, &operands).unwrap_err().to_string();

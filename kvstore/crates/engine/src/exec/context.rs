@@ -8,8 +8,8 @@ use super::{
     cost::{self, Meter, Price},
     events::{Classes, Event, EventBuffer},
 };
-use crate::spec::{ClusterVersion, CommandError, Header, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
-use crate::store::{Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, mix};
+use crate::spec::{ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
+use crate::store::{Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, mix};
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
 /// The store, as a command may use it.
@@ -41,19 +41,14 @@ impl<'a> Context<'a> {
         header: Header,
     ) -> Self {
         let random = Cell::new(mix(store.revision()));
-        Self {
-            access: Access::Exclusive(store),
-            is_read_only: false,
-            events,
-            header,
-            meter: Meter::new(cost::BUDGET),
-            random,
-        }
+        let meter = Meter::new(Limits::at(store.version()).cost_units);
+        Self { access: Access::Exclusive(store), is_read_only: false, events, header, meter, random }
     }
 
     pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
         let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
-        Self { access, is_read_only: true, events: None, header, meter: Meter::new(cost::BUDGET), random }
+        let meter = Meter::new(Limits::at(store.version()).cost_units);
+        Self { access, is_read_only: true, events: None, header, meter, random }
     }
 
     // Scopes
@@ -91,6 +86,23 @@ impl<'a> Context<'a> {
             self.events.iter_mut().for_each(|events| events.truncate(recorded));
         }
         outcome
+    }
+
+    /// Runs a command of a script or transaction, and makes it cost at least as much as the data that it adds.
+    /// This bounds the memory that a short log entry can fill.
+    pub(crate) fn charging_growth<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        /// The memory of a key in addition to its name and value, including its entry in the undo log.
+        const KEY_BYTES: u64 = 128;
+        if self.is_read_only || self.version() < ClusterVersion::V4 {
+            return work(self);
+        }
+        let size = |Totals { keys, bytes, .. }| keys * KEY_BYTES + bytes;
+        let (before, budget) = (size(self.store().totals()), self.budget());
+        let result = work(self);
+        let growth = size(self.store().totals()).saturating_sub(before);
+        let cost = self.cost(cost::ALLOCATED_BYTES, growth as usize);
+        self.meter.set_remaining(self.budget().min(budget.saturating_sub(cost)));
+        result
     }
 
     pub(crate) fn in_database<T>(&mut self, database: u8, work: impl FnOnce(&mut Self) -> T) -> T {
@@ -173,6 +185,10 @@ impl<'a> Context<'a> {
     }
 
     // Costs
+
+    pub(crate) fn limits(&self) -> &'static Limits {
+        Limits::at(self.version())
+    }
 
     /// The cost units that are left.
     pub(crate) fn budget(&self) -> u64 {

@@ -1,22 +1,33 @@
 //! The cost table and the meter.
 //!
-//! A cost unit is roughly 30 ns of work. Every replica, and every restart, repeats the work of a command, so
-//! each command has a budget, which a script or transaction shares with the commands in it. Costs decide
-//! which commands fail, so they are replicated behavior: a price may only change with a new cluster version,
-//! in [`Price::total`].
+//! A cost unit is roughly 30 ns of work, or 8 bytes of memory. Every replica, and every restart, repeats the
+//! work of a command, so each command has a [budget](crate::spec::Limits), which a script or transaction
+//! shares with the commands in it. Costs decide which commands fail, so they are replicated behavior: a price
+//! may only change with a new cluster version.
+//!
+//! A price follows the measured time of a release build. It should not exceed one unit for every 4 ns that
+//! Redis takes for the same work, so that the budget covers a second of Redis' time.
 
 use std::cell::Cell;
 
 use crate::spec::{ClusterVersion, Overrun};
 
-/// The budget of one command or query.
-pub(crate) const BUDGET: u64 = 4_000_000;
+const V4: ClusterVersion = ClusterVersion::V4;
 
 /// A command of the log or of a transaction.
 pub(crate) const COMMAND: Price = each(5);
+/// Data that a script or transaction adds, and memory that a short command can multiply.
+pub(crate) const ALLOCATED_BYTES: Price = one_per(8).since(V4).reports(Overrun::Bytes);
+/// Measuring a reply that turns out to be too large, which a script could otherwise repeat for free.
+pub(crate) const REJECTED_REPLY: Price = each(16_000_000).since(V4);
 /// Iterating over all hash slots, even if they are empty.
 pub(crate) const SLOT_SWEEP: Price = each(4_000);
+/// Finding the position at which `SCAN` or `RANDOMKEY` starts.
+pub(crate) const KEY_SEEK: Price = each(40).before_v4(SLOT_SWEEP);
+/// Moving on to the next hash slot from there.
+pub(crate) const SLOT_VISITS: Price = one_per(4).since(V4);
 pub(crate) const KEY_VISIT: Price = each(4);
+pub(crate) const RANDOM_KEY_CANDIDATE: Price = each(2).since(V4);
 pub(crate) const GLOB_STEPS: Price = one_per(16);
 
 /// Creating or serializing a string that is much longer than the command.
@@ -24,16 +35,17 @@ pub(crate) const STRING_BYTES: Price = one_per(64);
 /// Padding, scanning or rewriting a stored string.
 pub(crate) const STRING_PASS: Price =
     Price { since: ClusterVersion::V4, ..one_per(256).reports(Overrun::Bytes) };
-pub(crate) const BITOP_BYTES: Price = one_per(256);
+pub(crate) const BITOP_BYTES: Price = one_per(32).before_v4(one_per(256));
 pub(crate) const BITFIELD_OPERATION: Price = each(2);
 pub(crate) const LCS_COMPARISONS: Price = one_per(10);
 pub(crate) const HYPERLOGLOG_KEY: Price = each(400).reports(Overrun::Entries);
+/// Decoding a HyperLogLog in order to change it.
+pub(crate) const HYPERLOGLOG_WRITE: Price = each(200).since(V4);
 
 /// Copying a packed collection in order to change it.
 pub(crate) const PACKED_BYTES: Price = one_per(256);
 /// Copying or hashing members.
-pub(crate) const MEMBER_BYTES: Price =
-    Price { since: ClusterVersion::METERED, ..one_per(64).reports(Overrun::Bytes) };
+pub(crate) const MEMBER_BYTES: Price = one_per(64).since(ClusterVersion::METERED).reports(Overrun::Bytes);
 /// Hashing or comparing the members of sets, and the weights of `SORT`.
 pub(crate) const COMPARED_BYTES: Price = one_per(32);
 pub(crate) const MEMBER_VISIT: Price = each(2);
@@ -46,68 +58,116 @@ pub(crate) const SORT_ELEMENT: Price = each(10);
 
 pub(crate) const LIST_VISITS: Price = one_per(4);
 pub(crate) const LIST_COMPARED_BYTES: Price = one_per(256);
-pub(crate) const LIST_WRITE: Price = each(40);
+pub(crate) const LIST_WRITE: Price = each(8).before_v4(each(40));
 pub(crate) const LIST_BUILD_ELEMENT: Price = each(2);
 
+pub(crate) const SET_ADD: Price = each(16).since(V4);
 pub(crate) const SET_UNION_MEMBER: Price = each(4);
 pub(crate) const SET_BUILD_MEMBER: Price = each(8);
 
-pub(crate) const ZSET_WRITE: Price = each(100);
+pub(crate) const ZSET_WRITE: Price = each(50).before_v4(each(100));
 pub(crate) const ZSET_UNION_MEMBER: Price = each(10);
 pub(crate) const ZSET_BUILD_MEMBER: Price = each(20);
 /// Computing the distance of a member from the center of a search.
 pub(crate) const GEO_CANDIDATE: Price = each(8);
 
-pub(crate) const STREAM_READ: Price = each(4).reports(Overrun::Entries);
+pub(crate) const STREAM_READ: Price = each(16).before_v4(each(4)).reports(Overrun::Entries);
 pub(crate) const STREAM_PENDING_READ: Price = each(8).reports(Overrun::Entries);
 /// Describing a group, a consumer or a pending entry.
 pub(crate) const STREAM_INFO_ITEM: Price = each(16).reports(Overrun::Entries);
-pub(crate) const STREAM_WRITE: Price = each(80).reports(Overrun::Entries);
+pub(crate) const STREAM_WRITE: Price = each(30).before_v4(each(80)).reports(Overrun::Entries);
 /// Delivering or acknowledging an entry, which changes the lists of both the group and the consumer.
-pub(crate) const STREAM_PENDING_WRITE: Price = each(160).reports(Overrun::Entries);
-pub(crate) const STREAM_CLAIM: Price = each(240).reports(Overrun::Entries);
+pub(crate) const STREAM_PENDING_WRITE: Price = each(40).before_v4(each(160)).reports(Overrun::Entries);
+pub(crate) const STREAM_CLAIM: Price = each(60).before_v4(each(240)).reports(Overrun::Entries);
 
 pub(crate) const SCRIPT_COMPILATION: Price = each(1_000).reports(Overrun::Script);
 pub(crate) const SCRIPT_SOURCE_BYTE: Price = each(1).reports(Overrun::Script);
-/// A step of the Lua interpreter.
-pub(crate) const SCRIPT_STEP: Price = each(1);
+/// Steps of the Lua interpreter.
+pub(crate) const SCRIPT_STEPS: Price = one_per(4).before_v4(each(1));
+/// Calling a function of Lua's library, in addition to the steps that it counts.
+pub(crate) const SCRIPT_LIBRARY_CALL: Price = each(2).since(V4);
 /// A `redis.call`, in addition to what the command itself is charged.
-pub(crate) const SCRIPT_CALL: Price = each(4);
+pub(crate) const SCRIPT_CALL: Price = each(16).before_v4(each(4));
+/// An argument of a `redis.call`. This covers the key lookups, which commands do not pay for themselves.
+pub(crate) const SCRIPT_CALL_ARGUMENT: Price = each(8).since(V4);
 /// The arguments, stored strings and reply of a `redis.call`.
-pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(32);
+pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(128).before_v4(one_per(32));
+/// The same for a command of a transaction.
+pub(crate) const TRANSACTION_BYTES: Price = one_per(128).since(V4);
 
-/// An entry of the cost table: `units` for every `per` items, rounded down.
+/// `units` for every `per` items, rounded down.
+#[derive(Clone, Copy, Debug)]
+struct Rate {
+    units: u64,
+    per: usize,
+}
+
+impl Rate {
+    #[inline]
+    const fn total(self, items: usize) -> u64 {
+        self.units.saturating_mul((items / self.per) as u64)
+    }
+
+    const fn times(self, passes: usize) -> Self {
+        Self { units: self.units.saturating_mul(passes as u64), ..self }
+    }
+}
+
+/// An entry of the cost table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Price {
-    units: u64,
-    pub(crate) per: usize,
+    rate: Rate,
+    rate_before_v4: Rate,
     /// At earlier cluster versions the work is free.
     since: ClusterVersion,
     overrun: Overrun,
 }
 
 const fn each(units: u64) -> Price {
-    Price { units, per: 1, since: ClusterVersion::FIRST, overrun: Overrun::Members }
+    Price::new(Rate { units, per: 1 })
 }
 
 const fn one_per(items: usize) -> Price {
-    Price { per: items, ..each(1) }
+    Price::new(Rate { units: 1, per: items })
 }
 
 impl Price {
+    const fn new(rate: Rate) -> Self {
+        Self { rate, rate_before_v4: rate, since: ClusterVersion::FIRST, overrun: Overrun::Members }
+    }
+
+    const fn since(self, since: ClusterVersion) -> Self {
+        Self { since, ..self }
+    }
+
+    const fn before_v4(self, earlier: Self) -> Self {
+        Self { rate_before_v4: earlier.rate, ..self }
+    }
+
     const fn reports(self, overrun: Overrun) -> Self {
         Self { overrun, ..self }
     }
 
     /// The price of doing the same work `passes` times.
     pub(crate) const fn times(self, passes: usize) -> Self {
-        Self { units: self.units.saturating_mul(passes as u64), ..self }
+        Self { rate: self.rate.times(passes), rate_before_v4: self.rate_before_v4.times(passes), ..self }
+    }
+
+    /// The number of items that one unit pays for, given a price of the form `one_per(items)`.
+    pub(crate) fn items_per_unit(self, version: ClusterVersion) -> u64 {
+        (if version >= V4 { self.rate.per } else { self.rate_before_v4.per }) as u64
     }
 
     /// The cost of `items` at a cluster version.
     #[inline]
     pub(crate) fn total(self, items: usize, version: ClusterVersion) -> u64 {
-        if version < self.since { 0 } else { self.units.saturating_mul((items / self.per) as u64) }
+        if version < self.since {
+            0
+        } else if version < V4 {
+            self.rate_before_v4.total(items)
+        } else {
+            self.rate.total(items)
+        }
     }
 }
 
@@ -138,7 +198,7 @@ impl Meter {
             Overrun::Bytes => cost < before || version < price.since,
             _ => cost <= before,
         };
-        if !is_covered && price.overrun == Overrun::Entries {
+        if !is_covered && price.overrun == Overrun::Entries && version < V4 {
             self.set_remaining(before);
         }
         if is_covered { Ok(()) } else { Err(price.overrun) }

@@ -83,10 +83,11 @@ fn likely_key(command: &[u8]) -> Option<&[u8]> {
     operands.nth(if [EVAL.code, EVALSHA.code].contains(&code) { 2 } else { 0 })
 }
 
-/// Empties the buffer, whatever a failure left in it, and ensures capacity for a few replies.
+/// Empties the buffer, whatever a failure left in it, and ensures capacity for a few replies. The rest of a
+/// huge reply's allocation is released, because it would keep all of it alive.
 fn prepare(buffer: &mut BytesMut) {
     buffer.clear();
-    if buffer.capacity() < 256 {
+    if !(256..=1 << 20).contains(&buffer.capacity()) {
         *buffer = BytesMut::with_capacity(REPLY_CHUNK_BYTES);
     }
 }

@@ -1,13 +1,69 @@
 //! Limits that are replicated behavior.
 
+use super::version::ClusterVersion;
+
 /// The number of databases. They are numbered from 0.
 pub const DATABASES: u8 = 16;
 /// The maximum size of an argument, and of a string before cluster version 4.
 pub(crate) const MAX_VALUE_BYTES: usize = 16 << 20;
 /// The size to which a string can grow from cluster version 4 on, as in Redis.
 pub(crate) const MAX_STRING_BYTES: usize = 512 << 20;
-/// The maximum size of the keys and values in one reply.
-pub const MAX_REPLY_BYTES: usize = 64 << 20;
+/// The maximum size of the keys and values in one reply, at the newest cluster version.
+pub const MAX_REPLY_BYTES: usize = 1 << 30;
 /// The most keys and fields that one [`TICK`](crate::op::TICK) removes, which bounds its latency. This is
 /// replicated behavior. If more are due, the leader proposes the next tick at once.
 pub const MAX_EXPIRED_PER_TICK: usize = 1_000;
+
+/// The limits of one command, transaction or script that depend on the cluster version.
+#[derive(Debug)]
+pub(crate) struct Limits {
+    /// The budget of cost units.
+    pub(crate) cost_units: u64,
+    pub(crate) reply_bytes: usize,
+    /// The steps and the memory of a script. Steps also count against the budget.
+    pub(crate) script: kvstore_lua::Limits,
+    pub(crate) script_source_bytes: usize,
+    /// The size of a transaction's operands, stored strings and replies.
+    pub(crate) transaction_bytes: Option<usize>,
+    /// The memory that decoding the payload of `RESTORE` may allocate.
+    pub(crate) unpacked_bytes: usize,
+    /// The product of the two lengths in `LCS`.
+    pub(crate) lcs_comparisons: usize,
+    /// The size of the database for `KEYS` in a transaction or a script.
+    pub(crate) keys_visited: u64,
+    /// The entries that `XREADGROUP` delivers regardless of `COUNT`, so that a large backlog does not exceed
+    /// the budget.
+    pub(crate) entries_delivered: usize,
+}
+
+impl Limits {
+    /// These admit whatever Redis finishes within a second. Where there is no limit, the budget is the bound.
+    const CURRENT: Self = Self {
+        cost_units: 256_000_000,
+        reply_bytes: MAX_REPLY_BYTES,
+        script: kvstore_lua::Limits { steps: u64::MAX, bytes: 2 << 30 },
+        script_source_bytes: 16 << 20,
+        transaction_bytes: None,
+        unpacked_bytes: 1 << 30,
+        // Redis rejects more, because its table would exceed 512 MiB.
+        lcs_comparisons: 128 << 20,
+        keys_visited: u64::MAX,
+        entries_delivered: 2_000_000,
+    };
+
+    const BEFORE_V4: Self = Self {
+        cost_units: 4_000_000,
+        reply_bytes: 64 << 20,
+        script: kvstore_lua::Limits { steps: 2_000_000, bytes: 64 << 20 },
+        script_source_bytes: 1 << 20,
+        transaction_bytes: Some(256 << 20),
+        unpacked_bytes: 128 << 20,
+        lcs_comparisons: 16 << 20,
+        keys_visited: 1 << 19,
+        entries_delivered: 10_000,
+    };
+
+    pub(crate) fn at(version: ClusterVersion) -> &'static Self {
+        if version >= ClusterVersion::V4 { &Self::CURRENT } else { &Self::BEFORE_V4 }
+    }
+}

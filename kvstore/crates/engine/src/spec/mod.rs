@@ -22,7 +22,7 @@ pub(crate) use self::{
     flags::Flags,
     key_specs::{Call, KeyFlags, KeySpecs, Permission},
     keys::Keys,
-    limits::{DATABASES, MAX_EXPIRED_PER_TICK, MAX_REPLY_BYTES, MAX_STRING_BYTES, MAX_VALUE_BYTES},
+    limits::{DATABASES, Limits, MAX_EXPIRED_PER_TICK, MAX_STRING_BYTES, MAX_VALUE_BYTES},
     patterns::{Denied, Patterns},
     reply::{Outcome, Reply, finish_reply, normalize_nulls},
     slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},

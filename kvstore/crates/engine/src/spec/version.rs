@@ -23,6 +23,8 @@ impl ClusterVersion {
     /// ACL checks in scripts apply per key spec and per subcommand, and new users have an ID.
     ///
     /// Strings can grow to 512 MiB. Long ones have a digest that a write updates incrementally.
+    ///
+    /// The limits on work and memory admit whatever Redis finishes within a second.
     pub const V4: Self = Self(4);
     /// The newest version that this release knows.
     pub const NEWEST: Self = Self::V4;

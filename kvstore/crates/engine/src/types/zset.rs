@@ -104,9 +104,27 @@ impl<'a> SortedSet<'a> {
         self.ranks.find(&next.to_be_bytes()).unwrap_or_else(|at| at)
     }
 
-    /// The number of members that sort before `name`, or also equal it if `or_equal` is set. Assumes that all
-    /// members have the same score.
+    /// The number of members that sort before `name`, or also equal it if `or_equal` is set. Assumes that the
+    /// names ascend with the ranks, as they do if all scores are equal.
     pub(crate) fn before(self, name: &[u8], or_equal: bool) -> usize {
+        let score_at = |rank| self.at(rank).map(|(_, score)| ordered(score));
+        if score_at(0) == score_at(self.len().saturating_sub(1)) {
+            return self.before_at_lowest_score(name, or_equal);
+        }
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.at(middle).is_some_and(|(member, _)| member < name || or_equal && member == name) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+
+    /// Like [`before`](Self::before), but counts only the members that have the lowest score.
+    pub(crate) fn before_at_lowest_score(self, name: &[u8], or_equal: bool) -> usize {
         let score = self.at(0).map_or(0.0, |(_, score)| score);
         match self.ranks.find(&rank_key(name, score)) {
             Ok(at) => at + usize::from(or_equal),

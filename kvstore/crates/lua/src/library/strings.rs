@@ -91,8 +91,7 @@ fn repeat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let text = check::text(m, arguments, 0)?;
     let times = check::integer(m, arguments, 1)?.max(0) as usize;
     m.heap.budget.bytes(text.len().saturating_mul(times))?;
-    let repeated = m.heap.strings.get(text).repeat(if text.len() == 0 { 0 } else { times });
-    let repeated = m.heap.strings.add(&repeated);
+    let repeated = m.heap.strings.add_repeated(text, times);
     m.give(Value::String(repeated))
 }
 

@@ -98,6 +98,7 @@ pub(super) fn call(m: &mut Machine<'_>, arguments: usize, results: Count) -> Res
             Ok(true)
         }
         Code::Native(Callable(native)) => {
+            m.heap.budget.steps(m.library_call_steps)?;
             let running = m.running;
             m.running = Running::Native { from_script: running == Running::Script };
             let arguments = Arguments { first: at + 1, count: arguments, captures: function.captures };

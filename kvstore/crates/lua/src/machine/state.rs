@@ -66,6 +66,8 @@ pub(crate) struct Machine<'r> {
     pub(super) running: Running,
     /// Current nesting depth of callbacks from native functions.
     pub(super) nested: usize,
+    /// The value of [`Host::library_call_steps`].
+    pub(super) library_call_steps: usize,
     pub(crate) globals: TableId,
     pub(crate) options: Options,
     /// Reusable buffer for command replies.
@@ -82,6 +84,7 @@ impl<'r> Machine<'r> {
         dispatch: Dispatch,
     ) -> Self {
         Self {
+            library_call_steps: host.library_call_steps() as usize,
             heap,
             host,
             thread,

@@ -208,8 +208,8 @@ fn scripts_that_are_slow_to_compile_are_rejected() {
     let nested = format!("return function() local {} ", locals.join(", ")).repeat(60);
     let source = nested + &"x = y ".repeat(50_000);
     assert!(run(&mut store, &source, &[], &[]).ends_with("functions that are nested too deeply"));
-    let long = "--".to_owned() + &"x".repeat(1 << 20);
-    assert_eq!(run(&mut store, &long, &[], &[]), "error ERR a script has at most 1048576 bytes");
+    let long = "--".to_owned() + &"x".repeat(16 << 20);
+    assert_eq!(run(&mut store, &long, &[], &[]), "error ERR a script has at most 16777216 bytes");
 }
 
 #[test]

@@ -190,7 +190,7 @@ mod tests {
         let commands: Vec<_> = (0..100).map(set).collect();
         let operands = [&b"0"[..]].into_iter().chain(commands.iter().map(|command| &command[..]));
         let mut ctx = context(&mut store);
-        ctx.charge(cost::SCRIPT_STEP, cost::BUDGET as usize / 10 * 9);
+        ctx.charge(cost::SCRIPT_STEPS, (ctx.budget() as usize - 400_000) * 4);
         let error = execute(&mut ctx, EXEC, &operands.collect::<Vec<_>>()).unwrap_err().to_string();
         assert!(error.contains("takes too long; nothing of it has happened"), "{error}");
         assert!(store.space.is_empty());

@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use kvstore_resp::write;
 
 use crate::exec::{Context, cost};
-use crate::spec::{MAX_REPLY_BYTES, Outcome, invalid};
+use crate::spec::{Outcome, invalid};
 use crate::store::StringRef;
 
 /// The estimated RESP overhead of a string.
@@ -25,7 +25,7 @@ pub(crate) fn write_optional(reply: &mut BytesMut, string: Option<&[u8]>) {
     }
 }
 
-/// Writes a stored string or a null. Fails if the string exceeds the size limit.
+/// Writes a stored string or a null. Every string fits the size limit of a reply.
 #[inline]
 pub(crate) fn write_stored(reply: &mut BytesMut, string: Option<StringRef<'_>>) -> Outcome {
     match string {
@@ -34,20 +34,29 @@ pub(crate) fn write_stored(reply: &mut BytesMut, string: Option<StringRef<'_>>) 
     }
 }
 
-/// Writes a range that lies within a stored string. Fails if it exceeds the size limit.
+/// Writes a range that lies within a stored string.
 #[inline]
 pub(crate) fn write_range(reply: &mut BytesMut, string: StringRef<'_>, range: Range<usize>) -> Outcome {
     let len = range.len();
-    if len > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the string has {len} bytes, one reply may have {MAX_REPLY_BYTES}; read it in parts with GETRANGE"
-        )));
-    }
     match string.as_flat() {
         Some(bytes) => write::bulk(reply, &bytes[range]),
         None => write::bulk_of_pieces(reply, len, string.pieces(range).map(|(_, piece)| piece)),
     }
     Ok(())
+}
+
+/// Fails if a reply of `bytes` exceeds the size limit. `message` receives that limit.
+pub(crate) fn check_reply_bytes(
+    ctx: &Context<'_>,
+    bytes: usize,
+    message: impl FnOnce(usize) -> String,
+) -> Outcome {
+    let max = ctx.limits().reply_bytes;
+    if bytes <= max {
+        return Ok(());
+    }
+    ctx.charge(cost::REJECTED_REPLY, 1);
+    Err(invalid(message(max)))
 }
 
 /// Counts the strings of a reply and charges for them. Fails if they exceed the size limit or the budget.
@@ -64,11 +73,9 @@ pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item
     for len in lengths {
         (count, bytes) = (count + 1, bytes + len + FRAME_BYTES);
     }
-    if bytes > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the result would have {bytes} bytes, it may have {MAX_REPLY_BYTES}; ask for less at once"
-        )));
-    }
+    check_reply_bytes(ctx, bytes, |max| {
+        format!("the result would have {bytes} bytes, it may have {max}; ask for less at once")
+    })?;
     ctx.try_charge(cost::MEMBER_VISIT, count)?;
     Ok(count)
 }

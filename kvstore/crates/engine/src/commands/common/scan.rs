@@ -31,10 +31,11 @@ pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> 
     if key.is_empty() {
         return Ok(matches!(pattern, b"" | b"*"));
     }
-    let max = ctx.budget() * cost::GLOB_STEPS.per as u64;
+    let steps_per_unit = cost::GLOB_STEPS.items_per_unit(ctx.version());
+    let max = ctx.budget() * steps_per_unit;
     let mut left = max;
     let found = glob::matches_within(pattern, key, &mut left);
-    ctx.charge(cost::GLOB_STEPS, ((max - left) as usize).next_multiple_of(cost::GLOB_STEPS.per));
+    ctx.charge(cost::GLOB_STEPS, (max - left).next_multiple_of(steps_per_unit) as usize);
     found.ok_or_else(|| invalid("the pattern takes too long; name fewer keys with it, or use fewer stars"))
 }
 

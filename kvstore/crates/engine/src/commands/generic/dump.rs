@@ -12,7 +12,7 @@ use kvstore_rdb::{
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
-use crate::spec::{MAX_REPLY_BYTES, MAX_STRING_BYTES, MAX_VALUE_BYTES};
+use crate::spec::{MAX_STRING_BYTES, MAX_VALUE_BYTES};
 use crate::store::Previous;
 use crate::types::parts;
 
@@ -20,14 +20,11 @@ operations! {
     group = "generic";
 
     /// Serializes a value for RESTORE, here or in Redis.
-    DUMP = reads(316, dump).named("dump", 2, Keys::ONE);
+    DUMP = reads(316, dump).named("dump", 2, Keys::ONE).slow();
     /// Creates a key from the result of DUMP, here or in Redis.
     RESTORE = writes_nested(317, restore).named("restore", -4, Keys::ONE).deny_oom().timed()
         .access(key::OVERWRITE).slow();
 }
-
-/// The maximum memory that decoding a payload may allocate.
-const MAX_UNPACKED_BYTES: usize = 128 << 20;
 
 /// The RDB value type of a string.
 const STRING_TYPE: u8 = 0;
@@ -41,17 +38,18 @@ fn dialect(ctx: &Context<'_>) -> Dialect {
 
 fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let Some(record) = ctx.get(operands.required()?) else { return reply_null(reply) };
-    if record.value_bytes() > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the value has more than the {MAX_REPLY_BYTES} bytes that one reply may have"
-        )));
-    }
+    check_reply_bytes(ctx, record.value_bytes(), |max| {
+        format!("the value has more than the {max} bytes that one reply may have")
+    })?;
     ctx.charge(cost::STRING_BYTES, record.value_bytes());
     let (mut payload, version) = if record.kind() == Kind::String {
         string_value(&record.string().read_all())
     } else {
-        let parts =
-            parts(record).map(|part| ctx.try_charge(cost::MEMBER_BYTES, part.bytes(&[])).map(|()| part));
+        let parts = parts(record).map(|part| {
+            let bytes = part.bytes(&[]);
+            ctx.try_charge(cost::MEMBER_BYTES, bytes)?;
+            ctx.try_charge(cost::ALLOCATED_BYTES, bytes).map(|()| part)
+        });
         value(parts.collect::<Result<_, _>>()?, dialect(ctx))
     };
     payload.put_u16_le(version);
@@ -132,19 +130,19 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
     let (value, [_, _]) = checked.split_last_chunk().ok_or_else(corrupt)?;
     let bad = || invalid("Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
+    let max_unpacked = ctx.limits().unpacked_bytes;
     let mut reader = Snapshot::within(&mut rest, dialect(ctx));
-    let (max_string_bytes, memory) = if *kind == STRING_TYPE && ctx.has_chunked_strings() {
-        (MAX_STRING_BYTES, MAX_STRING_BYTES + MAX_UNPACKED_BYTES)
-    } else {
-        (MAX_VALUE_BYTES, MAX_UNPACKED_BYTES)
-    };
+    let max_string_bytes =
+        if *kind == STRING_TYPE && ctx.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES };
     if ctx.is_metered() {
-        reader.limit(max_string_bytes, memory);
+        reader.limit(max_string_bytes, max_unpacked);
     } else if *kind > LAST_TYPE_OF_VERSION_2 {
         return Err(bad());
     }
     let value = reader.value(*kind);
-    ctx.charge(cost::MEMBER_BYTES, memory.saturating_sub(reader.memory_budget()));
+    let unpacked = max_unpacked.saturating_sub(reader.memory_budget());
+    ctx.charge(cost::MEMBER_BYTES, unpacked);
+    ctx.charge(cost::ALLOCATED_BYTES, unpacked);
     let value = value.map_err(|error| match error {
         RdbError::TooLarge => {
             invalid("the value is too large for one command; 'kvstore import' takes larger ones")
@@ -177,10 +175,14 @@ pub(crate) fn rebuild(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, key: &[u8]
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        ClusterVersion,
+        testing::{Replica, context, new_store},
+    };
     use proptest::prelude::*;
 
     fn decode_payload(payload: &[u8]) -> Result<Value, CommandError> {
-        super::decode_payload(&crate::testing::context(&mut crate::testing::new_store()), payload)
+        super::decode_payload(&context(&mut new_store()), payload)
     }
 
     #[test]
@@ -190,8 +192,12 @@ mod tests {
         // An empty stream with a group whose name of 1 MiB is repeated for each of 200 consumers.
         let (name, consumers) = (vec![b'g'; 1 << 20], b"\x01c\0\0\0\0\0\0\0\0\0".repeat(200));
         let stream = [&b"\x0f\0\0\0\0\x01\x80\0\x10\0\0"[..], &name, b"\0\0\0\x40\xc8", &consumers].concat();
+        // Cluster version 4 has a higher limit.
+        assert!(decode_payload(&payload(&stream)).is_ok());
         for value in [list, stream] {
-            let error = decode_payload(&payload(&value)).map(drop).unwrap_err().to_string();
+            let reply =
+                Replica::at(ClusterVersion::METERED).call(&[b"RESTORE", b"k", b"0", &payload(&value)]);
+            let error = String::from_utf8_lossy(&reply);
             assert!(error.contains("too large for one command"), "{error}");
         }
     }

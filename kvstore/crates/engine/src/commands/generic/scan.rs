@@ -1,7 +1,7 @@
 //! Commands that iterate over keys.
 
 use crate::commands::prelude::*;
-use crate::spec::{HASH_SLOTS, MAX_REPLY_BYTES};
+use crate::spec::HASH_SLOTS;
 use crate::store::{Cursor, POSITION_BITS, mix};
 
 operations! {
@@ -61,7 +61,7 @@ pub(crate) fn scan_page<'a>(
     end: u16,
     options: &ScanOptions<'_>,
 ) -> Outcome<(Cursor, Vec<&'a [u8]>)> {
-    let (mut seen, mut bytes, mut found) = (0, 0, Vec::new());
+    let (first_slot, mut seen, mut bytes, mut found) = (next.slot, 0, 0, Vec::new());
     'page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
         for record in ctx.keyspace().walk(next.slot, next.position) {
             // Records with the same position must be on the same page.
@@ -79,17 +79,16 @@ pub(crate) fn scan_page<'a>(
         }
         next = Cursor::at(next.slot + 1);
     }
-    ctx.charge(cost::SLOT_SWEEP, 1);
-    ctx.charge(cost::KEY_VISIT, seen as usize);
     // Skip empty hash slots, so that scanning few keys takes few pages.
     while next.slot < end && ctx.keyspace().is_empty_slot(next.slot) {
         next = Cursor::at(next.slot + 1);
     }
-    if bytes > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the keys at one place have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}"
-        )));
-    }
+    ctx.charge(cost::KEY_SEEK, 1);
+    ctx.charge(cost::SLOT_VISITS, (next.slot - first_slot).into());
+    ctx.charge(cost::KEY_VISIT, seen as usize);
+    check_reply_bytes(ctx, bytes, |max| {
+        format!("the keys at one place have {bytes} bytes, one reply may have {max}")
+    })?;
     Ok((next, found))
 }
 
@@ -123,16 +122,14 @@ fn scan_all(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     reply_keys(reply, &found)
 }
 
-/// The most keys that `KEYS` visits in a transaction or a script.
-const MAX_KEYS_VISITED: u64 = 1 << 19;
-
 fn keys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let pattern = operands.required()?;
     ctx.charge(cost::SLOT_SWEEP, 1);
     ctx.charge(cost::KEY_VISIT, ctx.keyspace().len() as usize);
-    if ctx.keyspace().len() > MAX_KEYS_VISITED {
+    let max = ctx.limits().keys_visited;
+    if ctx.keyspace().len() > max {
         return Err(invalid(format!(
-            "there are more than {MAX_KEYS_VISITED} keys; use SCAN, or KEYS outside of transactions and scripts"
+            "there are more than {max} keys; use SCAN, or KEYS outside of transactions and scripts"
         )));
     }
     let mut found = Vec::new();
@@ -142,11 +139,9 @@ fn keys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         }
     }
     let bytes: usize = found.iter().map(|key| key.len()).sum();
-    if bytes > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the keys that match have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; use SCAN"
-        )));
-    }
+    check_reply_bytes(ctx, bytes, |max| {
+        format!("the keys that match have {bytes} bytes, one reply may have {max}; use SCAN")
+    })?;
     reply_keys(reply, &found)
 }
 
@@ -164,13 +159,17 @@ fn randomkey(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
 
 /// A key that is selected by `seed`.
 pub(crate) fn random_key<'a>(ctx: &'a Context<'_>, seed: u64) -> Option<&'a [u8]> {
-    ctx.charge(cost::SLOT_SWEEP, 1);
+    ctx.charge(cost::KEY_SEEK, 1);
     let (first, choice) = (mix(seed), mix(!seed) as usize);
     let (slot, position) = ((first % u64::from(HASH_SLOTS)) as u16, first >> (64 - POSITION_BITS));
     let keyspace = ctx.keyspace();
-    let after = (slot + 1..HASH_SLOTS).chain(0..=slot).flat_map(|slot| keyspace.walk(slot, 0));
+    let (mut slots_visited, mut keys_visited) = (0, 0);
+    let slots = (slot + 1..HASH_SLOTS).chain(0..=slot).inspect(|_| slots_visited += 1);
+    let after = slots.flat_map(|slot| keyspace.walk(slot, 0));
     let keys = keyspace.walk(slot, position).chain(after).take(MAX_KEYS_TRIED.min(keyspace.len() as usize));
-    let live = keys.filter(|record| !record.is_expired(ctx.clock()));
+    let live = keys.inspect(|_| keys_visited += 1).filter(|record| !record.is_expired(ctx.clock()));
     let live: Vec<&Record> = live.take(CANDIDATES).collect();
+    ctx.charge(cost::SLOT_VISITS, slots_visited);
+    ctx.charge(cost::RANDOM_KEY_CANDIDATE, keys_visited);
     live.get(choice % live.len().max(1)).map(|record| record.key())
 }

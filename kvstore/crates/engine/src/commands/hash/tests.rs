@@ -151,6 +151,10 @@ fn reads_that_exceed_the_budget_or_the_reply_size_are_rejected() {
         replica.ask("HSET h a 1");
         assert!(replica.ask(line).starts_with("-ERR so many members"), "{line}");
     }
+    assert!(replica.ask(&format!("HSET h a {}", "x".repeat(1 << 20))).starts_with(':'));
+    assert!(replica.ask("HRANDFIELD h -1025 WITHVALUES").starts_with("-ERR the result would have"));
+
+    let mut replica = Replica::at(crate::ClusterVersion::METERED);
     let value = vec![b'x'; 15 << 20];
     for field in [b"a", b"b", b"c", b"d", b"e"] {
         replica.call(&[b"HSET", b"h", field, &value]);

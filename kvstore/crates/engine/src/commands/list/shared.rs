@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use crate::commands::prelude::*;
-use crate::spec::MAX_REPLY_BYTES;
 use crate::types::{End, List, Work};
 
 /// The estimated RESP overhead of an element.
@@ -25,11 +24,9 @@ pub(super) fn write_elements(
 ) -> Outcome {
     let bytes: usize = list.range(positions.clone()).map(|element| element.len() + FRAME_BYTES).sum();
     charge_search(ctx, positions.len(), 0);
-    if bytes > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the elements have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer at once"
-        )));
-    }
+    check_reply_bytes(ctx, bytes, |max| {
+        format!("the elements have {bytes} bytes, one reply may have {max}; ask for fewer at once")
+    })?;
     write::array(reply, positions.len());
     let mut write = |element| write::bulk(reply, element);
     match from {

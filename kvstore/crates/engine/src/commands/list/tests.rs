@@ -8,7 +8,7 @@ use super::{index::*, push_pop::*};
 use crate::{
     Operation, Record,
     op::{PEXPIREAT, TYPE},
-    testing::{new_store, run},
+    testing::{new_store, run, store_before_v4},
     types::list::End,
 };
 
@@ -194,7 +194,7 @@ fn rotating_a_list_of_one_element_keeps_its_ttl() {
 
 #[test]
 fn elements_that_exceed_the_reply_size_are_rejected_and_kept() {
-    let mut store = new_store();
+    let mut store = store_before_v4();
     let element = "x".repeat(15 << 20);
     for _ in 0..5 {
         run(&mut store, RPUSH, &["a", &element]);

@@ -17,7 +17,7 @@ operations! {
     /// Returns the intersection of sorted sets.
     ZINTER = reads(482, zinter).named("zinter", -3, Keys::counted(1)).movable_keys().slow();
     /// Returns the size of the intersection of sorted sets.
-    ZINTERCARD = reads(483, zintercard).named("zintercard", -3, Keys::counted(1)).movable_keys();
+    ZINTERCARD = reads(483, zintercard).named("zintercard", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the intersection of sorted sets.
     ZINTERSTORE = writes(484, zinterstore).named("zinterstore", -4, Keys::one_and_counted()).deny_oom()
         .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();

@@ -1,9 +1,9 @@
-//! Commands on ranges of ranks, of scores, or of names among members with equal scores. Every range is first
-//! resolved to ranks.
+//! Commands on ranges of ranks, of scores, or of names. Every range is first resolved to ranks.
 
 use std::ops::Range;
 
 use crate::commands::prelude::*;
+use crate::spec::ClusterVersion;
 use crate::types::{Scored, SortedSet, float};
 
 operations! {
@@ -78,7 +78,7 @@ impl<'a> Bounds<'a> {
     }
 
     /// The ranks of the members in the range.
-    fn ranks(self, zset: SortedSet<'_>) -> Range<usize> {
+    fn ranks(self, zset: SortedSet<'_>, version: ClusterVersion) -> Range<usize> {
         let (start, end) = match self {
             Self::Ranks(first, last) => {
                 let len = zset.len() as i64;
@@ -91,6 +91,9 @@ impl<'a> Bounds<'a> {
             Self::Names(first, last) => {
                 let before = |name: Name<'_>, or_equal| match name {
                     Name::Min => 0,
+                    Name::Is(name) if version < ClusterVersion::V4 => {
+                        zset.before_at_lowest_score(name, or_equal)
+                    }
                     Name::Is(name) => zset.before(name, or_equal),
                     Name::Max => zset.len(),
                 };
@@ -178,8 +181,8 @@ impl<'a> Query<'a> {
     }
 
     /// The ranks of the selected members.
-    fn ranks(&self, zset: SortedSet<'_>) -> Range<usize> {
-        let Range { start, end } = self.bounds.ranks(zset);
+    fn ranks(&self, zset: SortedSet<'_>, version: ClusterVersion) -> Range<usize> {
+        let Range { start, end } = self.bounds.ranks(zset, version);
         let count = (end - start).saturating_sub(self.skip).min(self.max_count);
         if count == 0 {
             return 0..0;
@@ -194,7 +197,7 @@ impl<'a> Query<'a> {
 
     fn reply_range(&self, ctx: &Context<'_>, key: &[u8], reply: &mut BytesMut) -> Outcome {
         let zset = ctx.zset(key)?;
-        let ranks = self.ranks(zset);
+        let ranks = self.ranks(zset, ctx.version());
         let count = check_reply_size(ctx, zset.range(ranks.clone()).map(|(member, _)| member))?;
         if self.with_scores {
             write::pairs(reply, count);
@@ -256,7 +259,7 @@ fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
     let (destination, key) = (operands.required()?, operands.required()?);
     let query = Query::parse(operands, None, None, true)?;
     let zset = ctx.zset(key)?;
-    let ranks = query.ranks(zset);
+    let ranks = query.ranks(zset, ctx.version());
     let count = ranks.len();
     let tables = build_zset(ctx, count, zset.range(ranks))?;
     ctx.replace(destination, Kind::Zset, tables, "zrangestore");
@@ -266,7 +269,7 @@ fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
 fn count(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, by: By) -> Outcome {
     let key = operands.required()?;
     let bounds = Bounds::parse(by, operands.required()?, operands.required()?)?;
-    reply_count(reply, bounds.ranks(ctx.zset(key)?).len() as u64)
+    reply_count(reply, bounds.ranks(ctx.zset(key)?, ctx.version()).len() as u64)
 }
 
 fn zcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -287,7 +290,7 @@ fn remove(
     let key = operands.required()?;
     let bounds = Bounds::parse(by, operands.required()?, operands.required()?)?;
     let zset = ctx.zset(key)?;
-    let ranks = bounds.ranks(zset);
+    let ranks = bounds.ranks(zset, ctx.version());
     let count = ranks.len();
     if count > 0 {
         ctx.try_charge(cost::ZSET_WRITE, count.min(zset.len() - count))?;

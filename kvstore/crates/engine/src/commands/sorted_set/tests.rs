@@ -1,6 +1,6 @@
 //! Sorted set and geo behavior that is newer than the Redis of the differential tests.
 
-use crate::testing::Replica;
+use crate::{ClusterVersion, testing::Replica};
 
 #[test]
 fn replies_are_those_of_redis_7_4() {
@@ -37,4 +37,21 @@ fn geo_searches_are_sorted_as_the_options_specify() {
     ] {
         assert_eq!(replica.ask(&format!("{search}{options}")), expected, "{options}");
     }
+}
+
+#[test]
+fn a_range_of_names_is_found_if_the_scores_rise_with_the_names() {
+    let add = ("ZADD k 10 ant 20 bee 20 cat 40 dog", ":4");
+    Replica::new().check(&[
+        add,
+        ("ZRANGE k [bee [cat BYLEX", "*2 $3 bee $3 cat"),
+        ("ZRANGEBYLEX k (bee + LIMIT 1 1", "*1 $3 dog"),
+        ("ZREVRANGEBYLEX k (dog [b", "*2 $3 cat $3 bee"),
+        ("ZLEXCOUNT k [a [z", ":4"),
+        ("ZLEXCOUNT k [e [z", ":0"),
+        ("ZRANGESTORE d k - (cat BYLEX", ":2"),
+        ("ZREMRANGEBYLEX k (ant [cat", ":2"),
+        ("ZRANGE k 0 -1", "*2 $3 ant $3 dog"),
+    ]);
+    Replica::at(ClusterVersion::METERED).check(&[add, ("ZREMRANGEBYLEX k (ant [cat", ":0")]);
 }

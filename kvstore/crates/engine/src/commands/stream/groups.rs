@@ -194,7 +194,7 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         write::bulk(reply, stream.name(delivery.consumer));
         write::count(reply, now.saturating_sub(delivery.at));
         write::integer(reply, delivery.count as i64);
-        check_length(reply)?;
+        check_length(ctx, reply)?;
     }
     Ok(())
 }
@@ -230,9 +230,6 @@ pub(crate) fn undelivered(ctx: &Context<'_>, key: &[u8], name: &[u8]) -> Outcome
     Ok(stream.entries().len() - stream.up_to(group.last))
 }
 
-/// The most entries that one command delivers, regardless of `COUNT`, because each is a write.
-const MAX_DELIVERED: usize = 10_000;
-
 /// The suffix of the `NOGROUP` error.
 const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 
@@ -249,7 +246,8 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     let request = ReadRequest::parse(ctx, operands, true)?;
     let (group, consumer) = request.group.unwrap_or_default();
     let now = ctx.time()?;
-    let (mut reads, mut left) = (Vec::new(), MAX_DELIVERED);
+    let max_delivered = ctx.limits().entries_delivered;
+    let (mut reads, mut left) = (Vec::new(), max_delivered);
     let mut named = BTreeSet::new();
     for (key, id) in &request.streams {
         let (stream, found) = find_group(ctx, key, group, IN_XREADGROUP)?;
@@ -277,7 +275,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         }
         reads.push(StreamRead { key, after, max });
     }
-    ctx.try_charge(cost::STREAM_PENDING_WRITE, MAX_DELIVERED - left)?;
+    ctx.try_charge(cost::STREAM_PENDING_WRITE, max_delivered - left)?;
     let (mut served, mut lists) = (0, BytesMut::new());
     for read in reads {
         let (is_new, is_served) =

@@ -81,7 +81,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         }
     }
     // The names of groups and consumers can be long.
-    check_length(reply)
+    check_length(ctx, reply)
 }
 
 /// The `COUNT` of `XINFO STREAM FULL` without that option.
@@ -176,7 +176,7 @@ fn describe_group(
         write::bulk(reply, stream.name(delivery.consumer));
         write::integer(reply, delivery.at as i64);
         write::integer(reply, delivery.count as i64);
-        check_length(reply)?;
+        check_length(ctx, reply)?;
     }
     let consumers = stream.consumers(group);
     ctx.try_charge(cost::STREAM_INFO_ITEM, consumers.len())?;
@@ -200,7 +200,7 @@ fn describe_group(
             write::integer(reply, delivery.at as i64);
             write::integer(reply, delivery.count as i64);
         }
-        check_length(reply)?;
+        check_length(ctx, reply)?;
     }
     Ok(())
 }

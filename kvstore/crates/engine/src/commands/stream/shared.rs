@@ -3,15 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::commands::prelude::*;
-use crate::spec::MAX_REPLY_BYTES;
 use crate::types::{Consumer, Entry, Group, Id, Stream, StreamMut};
 
 /// Fails if the reply already exceeds the size limit.
-pub(super) fn check_length(reply: &BytesMut) -> Outcome {
-    if reply.len() <= MAX_REPLY_BYTES {
-        return Ok(());
-    }
-    Err(invalid(format!("one reply may have {MAX_REPLY_BYTES} bytes; ask for less at once")))
+pub(super) fn check_length(ctx: &Context<'_>, reply: &BytesMut) -> Outcome {
+    check_reply_bytes(ctx, reply.len(), |max| format!("one reply may have {max} bytes; ask for less at once"))
 }
 
 pub(super) fn invalid_id() -> CommandError {
@@ -77,13 +73,12 @@ pub(super) fn charge_entries<'a>(ctx: &Context<'_>, entries: impl Iterator<Item 
     let (mut count, mut bytes) = (0, 0);
     for entry in entries {
         (count, bytes) = (count + 1, bytes + entry.bytes());
-        if bytes > MAX_REPLY_BYTES {
-            return Err(invalid(format!(
-                "the entries have more than {MAX_REPLY_BYTES} bytes, the most of one reply; ask for fewer with COUNT"
-            )));
-        }
+        check_reply_bytes(ctx, bytes, |max| {
+            format!("the entries have more than {max} bytes, the most of one reply; ask for fewer with COUNT")
+        })?;
     }
     ctx.try_charge(cost::STREAM_READ, count)?;
+    ctx.try_charge(cost::ALLOCATED_BYTES, bytes)?;
     ctx.try_charge(cost::MEMBER_BYTES, bytes)
 }
 

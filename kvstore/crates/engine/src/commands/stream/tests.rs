@@ -12,7 +12,7 @@ use crate::{
     exec::events::EventBuffer,
     op::{UPGRADE, named},
     parts,
-    testing::context,
+    testing::{context, store_before_v4},
 };
 
 /// The timestamp of all commands.
@@ -158,16 +158,16 @@ fn approximate_trimming_removes_multiples_of_a_hundred() {
 
 #[test]
 fn a_command_that_would_take_too_long_changes_nothing() {
-    let mut store = store();
+    let mut store = store_before_v4();
     for _ in 0..3 {
         run(&mut store, &format!("XADD s * f {}", "v".repeat(30 << 20)));
     }
     run(&mut store, "XGROUP CREATE s g 0");
-    let digest = store.digest();
+    let (digest, revision) = (store.digest(), store.revision());
     for line in ["XRANGE s - +", "XREAD STREAMS s 0", "XREADGROUP GROUP g a STREAMS s >"] {
         assert!(run(&mut store, line).contains("the most of one reply"), "{line}");
     }
-    store.space.revision = 4;
+    store.space.revision = revision;
     assert_eq!(store.digest(), digest);
 }
 

@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 use crate::commands::prelude::*;
-use crate::spec::{KeyFlags, MAX_REPLY_BYTES};
+use crate::spec::KeyFlags;
 use crate::types::{LongDouble, substring};
 
 operations! {
@@ -63,11 +63,9 @@ fn get(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
 fn mget(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let values = operands.clone().filter_map(|key| ctx.get(key));
     let bytes: usize = values.map(Record::string_len).sum();
-    if bytes > MAX_REPLY_BYTES {
-        return Err(invalid(format!(
-            "the values have {bytes} bytes, one reply may have {MAX_REPLY_BYTES}; ask for fewer keys at once"
-        )));
-    }
+    check_reply_bytes(ctx, bytes, |max| {
+        format!("the values have {bytes} bytes, one reply may have {max}; ask for fewer keys at once")
+    })?;
     write::array(reply, operands.clone().count());
     for key in operands {
         // As in Redis, a value of another type yields a null.

@@ -10,9 +10,6 @@ operations! {
     LCS = reads(301, lcs).named("lcs", -3, Keys::TWO).slow();
 }
 
-/// The maximum product of the two lengths. This many comparisons take about 50 ms.
-const MAX_COMPARED: usize = 16 << 20;
-
 #[derive(Debug, Default)]
 struct Options {
     length: bool,
@@ -54,9 +51,10 @@ fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
     };
     let (one, other) = (string(one)?, string(other)?);
     let options = Options::parse(operands)?;
-    if one.len().saturating_mul(other.len()) > MAX_COMPARED {
+    let max = ctx.limits().lcs_comparisons;
+    if one.len().saturating_mul(other.len()) > max {
         return Err(invalid(format!(
-            "the values have {} and {} bytes; LCS takes those whose lengths have a product of {MAX_COMPARED} at the most",
+            "the values have {} and {} bytes; LCS takes those whose lengths have a product of {max} at the most",
             one.len(),
             other.len()
         )));

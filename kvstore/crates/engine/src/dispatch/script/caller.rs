@@ -14,6 +14,11 @@ const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discar
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
 
+/// The most that one script writes to the node's log, so that an infinite loop cannot fill the disk.
+const MAX_LOGGED_BYTES: usize = 64 << 20;
+/// The estimated size of a log line without its message.
+const LOG_LINE_BYTES: usize = 128;
+
 /// Executes the calls of one script.
 pub(super) struct Caller<'a, 's> {
     dispatch: &'a dyn Dispatch,
@@ -24,8 +29,10 @@ pub(super) struct Caller<'a, 's> {
     grant: Option<&'a Grant<'a>>,
     /// Whether to reject commands that add data. Cleared by the first write, as in Redis.
     is_out_of_memory: bool,
-    /// The cost units that the commands have charged to the context.
+    /// The cost that the commands have charged to the context, in steps.
     charged: u64,
+    /// The size of the messages that the script has logged.
+    logged_bytes: usize,
     /// The current command, encoded as in the log.
     command: BytesMut,
 }
@@ -39,12 +46,26 @@ impl<'a, 's> Caller<'a, 's> {
         is_out_of_memory: bool,
     ) -> Self {
         let group = ctx.store().shards.group_of(keys.first().copied().unwrap_or_default());
-        Self { dispatch, ctx, group, grant, is_out_of_memory, charged: 0, command: BytesMut::new() }
+        Self {
+            dispatch,
+            ctx,
+            group,
+            grant,
+            is_out_of_memory,
+            charged: 0,
+            logged_bytes: 0,
+            command: BytesMut::new(),
+        }
     }
 
     /// Charges the rest of the `steps` that the interpreter has counted, which include the commands' costs.
     pub(super) fn finish(&self, steps: u64) {
-        self.ctx.charge(cost::SCRIPT_STEP, steps.saturating_sub(self.charged) as usize);
+        self.ctx.charge(cost::SCRIPT_STEPS, steps.saturating_sub(self.charged) as usize);
+    }
+
+    /// Converts cost units to steps of the interpreter.
+    fn steps(&self, units: u64) -> u64 {
+        units * cost::SCRIPT_STEPS.items_per_unit(self.ctx.version())
     }
 
     /// Executes a call. Returns the number of bytes that it touched, excluding its reply.
@@ -68,7 +89,7 @@ impl<'a, 's> Caller<'a, 's> {
         codec::encode(&mut self.command, operation.code, operands.iter().copied());
         let (_, operands) = codec::decode(&self.command)?;
         self.is_out_of_memory &= !operation.is_write();
-        self.dispatch.execute(self.ctx, operation, operands, reply)?;
+        self.ctx.charging_growth(|ctx| self.dispatch.execute(ctx, operation, operands, reply))?;
         Ok(before + self.command.len() + if operation.is_write() { self.string_bytes(&keys) } else { 0 })
     }
 
@@ -134,17 +155,29 @@ impl Host for Caller<'_, '_> {
     fn call(&mut self, arguments: &[&[u8]], _: Version, reply: &mut BytesMut) -> u64 {
         let before = self.ctx.budget();
         let outcome = self.execute(arguments, reply);
-        let charged = before - self.ctx.budget();
+        let charged = self.steps(before - self.ctx.budget());
         self.charged += charged;
         let touched = *outcome.as_ref().unwrap_or(&0);
         finish_reply(outcome.map(drop), reply);
         normalize_nulls(reply);
-        charged
-            + self.ctx.cost(cost::SCRIPT_CALL, 1)
-            + self.ctx.cost(cost::SCRIPT_CALL_BYTES, touched + reply.len())
+        let call = self.ctx.cost(cost::SCRIPT_CALL, 1)
+            + self.ctx.cost(cost::SCRIPT_CALL_ARGUMENT, arguments.len())
+            + self.ctx.cost(cost::SCRIPT_CALL_BYTES, touched + reply.len());
+        charged + self.steps(call)
+    }
+
+    fn library_call_steps(&self) -> u64 {
+        self.steps(self.ctx.cost(cost::SCRIPT_LIBRARY_CALL, 1))
     }
 
     fn log(&mut self, level: u8, message: &[u8]) {
+        if self.logged_bytes > MAX_LOGGED_BYTES {
+            return;
+        }
+        self.logged_bytes += LOG_LINE_BYTES + message.len();
+        if self.logged_bytes > MAX_LOGGED_BYTES {
+            return tracing::warn!("a script logged more than {MAX_LOGGED_BYTES} bytes; dropping the rest");
+        }
         let message = String::from_utf8_lossy(message);
         match level {
             3 => tracing::warn!(%message, "redis.log"),
@@ -159,13 +192,13 @@ mod tests {
     use super::*;
     use crate::{
         dispatch::dispatcher::Dispatcher,
-        testing::{context, new_store},
+        testing::{context, store_before_v4},
     };
 
     /// Replicas with different costs would stop a long script at different points.
     #[test]
     fn a_call_costs_the_same_in_every_release() {
-        let mut store = new_store();
+        let mut store = store_before_v4();
         let members = ["missing"; 1_000].map(str::as_bytes);
         let positions = [&[&b"GEOPOS"[..], b"key"], &members[..]].concat();
         for (call, steps) in [(&positions[..], 10_348), (&[b"GET", b"key"], 4)] {

@@ -5,12 +5,12 @@
 
 use std::cell::RefCell;
 
-use kvstore_lua::{Interpreter, Invocation, Limits, Script, sha1};
+use kvstore_lua::{Exhausted, Interpreter, Invocation, Limits, Script, sha1};
 
 use super::{caller::Caller, grant::Grant};
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, reads_nested, writes_nested};
-use crate::spec::Opcode;
+use crate::spec::{ClusterVersion, Opcode};
 
 operations! {
     group = "scripting";
@@ -91,12 +91,18 @@ fn run(
     };
     let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code) && !script.flags().allow_oom;
     let mut interpret = |ctx: &mut Context<'_>| {
-        let limits = Limits::default();
-        let limits = Limits { steps: limits.steps.min(ctx.budget()), ..limits };
+        let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
+        let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
+        let limits = Limits { steps: limits.steps.min(affordable), ..limits };
         let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };
+        // At earlier versions the memory limit alone bounds the reply.
+        let is_reply_limited = ctx.version() >= ClusterVersion::V4;
         let mut caller = Caller::new(dispatch, ctx, keys, grant, is_out_of_memory);
         INTERPRETER.with_borrow_mut(|interpreter| {
-            let outcome = interpreter.run(&script, &invocation, &mut caller, reply);
+            let mut outcome = interpreter.run(&script, &invocation, &mut caller, reply);
+            if is_reply_limited && reply.len() > reply_bytes {
+                outcome = Err(Exhausted::Bytes);
+            }
             caller.finish(limits.steps - interpreter.steps_left());
             outcome.map_err(|exhausted| CommandError::Verbatim(exhausted.to_string()))
         })
@@ -122,6 +128,10 @@ fn load(ctx: &mut Context<'_>, source: &[u8]) -> Outcome<Script> {
     }
     ctx.try_charge(cost::SCRIPT_COMPILATION, 1)?;
     ctx.try_charge(cost::SCRIPT_SOURCE_BYTE, source.len())?;
+    let max = ctx.limits().script_source_bytes;
+    if source.len() > max {
+        return Err(invalid(format!("a script has at most {max} bytes")));
+    }
     let script = Script::compile(source).map_err(|error| CommandError::Verbatim(error.to_string()))?;
     if !ctx.is_read_only() {
         let revision = ctx.store().revision();

@@ -16,23 +16,35 @@ fn megabytes(count: usize) -> String {
 
 #[test]
 fn a_short_command_that_processes_a_large_member_repeatedly_is_rejected() {
-    let mut replica = Replica::new();
-    for begin in ["HSET h g 1 f", "ZADD z 1", "XADD s 1 f"] {
+    for (version, repetitions) in [(3, 300), (4, 20_000)] {
+        let mut replica = Replica::at(ClusterVersion(version));
+        for begin in ["HSET h g 1 f", "ZADD z 1", "XADD s 1 f"] {
+            replica.ask(&format!("{begin} {}", megabytes(1)));
+        }
+        replica.check(&[("XGROUP CREATE s new 0", "+OK"), ("XGROUP CREATE s old 0", "+OK")]);
+        replica.ask("XREADGROUP GROUP old c STREAMS s >");
+        let before = replica.machine.store().space.digest();
+        let often = |word: &str| vec![word; repetitions].join(" ");
+        for line in [
+            format!("HEXPIRE h 100 FIELDS {repetitions} {}", often("f")),
+            format!("ZUNIONSTORE d {repetitions} {}", often("z")),
+            format!("ZINTERSTORE d {repetitions} {}", often("z")),
+            format!("XREADGROUP GROUP old c STREAMS {} {}", often("s"), often("0")),
+            format!("XREADGROUP GROUP new c STREAMS s {} > {}", often("s"), often("0")),
+        ] {
+            assert!(replica.ask(&line).starts_with("-ERR so many bytes take too long"), "{line}");
+        }
+        assert_eq!(replica.machine.store().space.digest(), before);
+    }
+}
+
+#[test]
+fn a_script_pays_for_the_large_members_that_it_copies() {
+    let mut replica = Replica::at(ClusterVersion::METERED);
+    for begin in ["HSET h g 1 f", "ZADD z 1"] {
         replica.ask(&format!("{begin} {}", megabytes(1)));
     }
-    replica.check(&[("XGROUP CREATE s new 0", "+OK"), ("XGROUP CREATE s old 0", "+OK")]);
-    replica.ask("XREADGROUP GROUP old c STREAMS s >");
     let before = replica.machine.store().space.digest();
-    let often = |word: &str| [word; 300].join(" ");
-    for line in [
-        format!("HEXPIRE h 100 FIELDS 300 {}", often("f")),
-        format!("ZUNIONSTORE d 300 {}", often("z")),
-        format!("ZINTERSTORE d 300 {}", often("z")),
-        format!("XREADGROUP GROUP old c STREAMS {} {}", often("s"), often("0")),
-        format!("XREADGROUP GROUP new c STREAMS s {} > {}", often("s"), often("0")),
-    ] {
-        assert!(replica.ask(&line).starts_with("-ERR so many bytes take too long"), "{line}");
-    }
     for call in
         ["'COPY','z',i", "'EXPIRE','z',i", "'ZRANGESTORE',i,'z',0,0", "'HEXPIRE','h',i,'FIELDS',1,'f'"]
     {
@@ -47,14 +59,14 @@ fn a_short_command_that_processes_a_large_member_repeatedly_is_rejected() {
 fn a_sorted_set_that_exceeds_the_budget_is_rejected_before_it_is_built() {
     let (mut store, member) = (new_store(), megabytes(1));
     let ctx = context(&mut store);
-    let members = std::iter::repeat_n((member.as_bytes(), 1.0), 300);
-    let taken = allocation_counter::measure(|| assert!(build_zset(&ctx, 300, members).is_err()));
+    let members = std::iter::repeat_n((member.as_bytes(), 1.0), 20_000);
+    let taken = allocation_counter::measure(|| assert!(build_zset(&ctx, 20_000, members).is_err()));
     assert!(taken.bytes_total < 1 << 10, "{taken:?}");
 }
 
 #[test]
 fn a_dump_pays_for_each_copy_of_a_consumer_s_name() {
-    let mut replica = Replica::new();
+    let mut replica = Replica::at(ClusterVersion::METERED);
     (0..300).for_each(|_| _ = replica.ask("XADD s * f v"));
     replica.ask("XGROUP CREATE s g 0");
     replica.ask(&format!("XREADGROUP GROUP g {} STREAMS s >", megabytes(1)));

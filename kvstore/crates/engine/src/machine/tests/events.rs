@@ -39,13 +39,13 @@ fn a_node_receives_only_the_classes_that_it_subscribes_to_and_they_are_new_once_
 fn a_transaction_that_is_rolled_back_emits_no_events() {
     let (mut machine, feed) = subscribed(Classes::ALL);
     let set = encoded(op::SET, &["k", "1"]);
-    let grow = encoded(op::SETRANGE, &["k", "15000000", "x"]);
-    let get = encoded(op::GET, &["k"]);
+    let add = encoded(op::SADD, &["s", "a"]);
+    let too_long = encoded(op::SRANDMEMBER, &["s", "-1000000000"]);
     let mut exec = |operands: &[&[u8]]| {
         machine.apply_one(crate::codec::encoded(0, op::EXEC.code, operands.iter().copied()).freeze());
         feed.take()
     };
-    assert_eq!(exec(&[b"0", &set, &grow, &get, &get, &get, &get, &get]), []);
+    assert_eq!(exec(&[b"0", &set, &add, &too_long]), []);
     assert_eq!(exec(&[b"0", &set]).len(), 2, "new, set");
 }
 

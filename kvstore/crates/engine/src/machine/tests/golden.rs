@@ -48,6 +48,6 @@ fn released_cluster_versions_behave_as_recorded() {
 fn cluster_version_4_behaves_as_recorded() {
     assert_eq!(
         fingerprint(4),
-        [0x4c94_dc59_f1af_f623, 0x28cc_4d24_589c_63da, 0xf0e9_a65c_46d5_98a9, 0x2e73_e239_57bb_31b5]
+        [0x21d0_00bc_98cd_60b6, 0xd192_479e_6812_fcec, 0xcf04_d693_c90c_2fd3, 0x72a5_a6f5_fca5_e226]
     );
 }

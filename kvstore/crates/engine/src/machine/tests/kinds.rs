@@ -5,7 +5,7 @@ use paxos::StateMachine;
 use proptest::prelude::*;
 
 use crate::{
-    codec,
+    ClusterVersion, codec,
     op::{MEMORY_USAGE, named},
     testing::Replica,
 };
@@ -168,8 +168,8 @@ proptest! {
 
 #[test]
 fn a_restore_that_exceeds_the_budget_keeps_the_old_value() {
-    let mut replica = Replica::new();
-    for thousand in 0..100_u32 {
+    let mut replica = Replica::at(ClusterVersion::METERED);
+    for thousand in 0..41_u32 {
         let members = (0..1_000).flat_map(|number| ["1".to_owned(), format!("{thousand}:{number}")]);
         let words: Vec<String> = ["ZADD".to_owned(), "many".to_owned()].into_iter().chain(members).collect();
         replica.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>());

@@ -6,6 +6,7 @@ mod events;
 mod golden;
 mod kinds;
 mod log;
+mod long_commands;
 mod scans;
 mod strings;
 mod typed;
