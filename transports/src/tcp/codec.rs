@@ -173,7 +173,7 @@ mod tests {
         let mut oversized = BytesMut::from(&frame(1)[..]);
         oversized[3..7].copy_from_slice(&((1 << 20) as u32 + 1).to_le_bytes());
         for (buffer, expected) in
-            [(&mut damaged, "damaged"), (&mut stranger, "not a frame"), (&mut oversized, "at most")]
+            [(&mut damaged, "damaged"), (&mut stranger, "not a frame"), (&mut oversized, "exceeds the limit")]
         {
             match take(buffer) {
                 Err(error) => assert!(error.to_string().contains(expected), "{error}"),

@@ -22,7 +22,7 @@ use crate::{
         new_file::cannot_write,
         options::{ClientOptions, OutputFormat},
         request,
-        terminal::{Table, print, print_json, print_line},
+        terminal::{Table, eprint_line, print, print_json, print_line},
     },
     net::{redact, with_host, without_default_login},
 };
@@ -153,7 +153,13 @@ async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) 
         table.row(vec!["p99, us".into(), format!("{here:.0}"), format!("{there:.0}"), format!("{ratio:.2}")]);
         print_line!("{table}medians of {rounds} rounds; in parentheses, the interquartile range");
     }
-    Ok(exit(&pairs.into_iter().flatten().collect::<Vec<_>>()))
+    let runs: Vec<Summary> = pairs.into_iter().flatten().collect();
+    if let Some(run) = runs.iter().find(|run| run.errors > 0 || run.commands == 0) {
+        eprint_line!(
+            "The comparison is unreliable: in at least one round, commands failed or none completed: {run}"
+        );
+    }
+    Ok(exit(&runs))
 }
 
 /// The value below which `share` of `values` lie.

@@ -53,16 +53,16 @@ fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     let element = "x".repeat(4_000_000);
     cmd("RPUSH").arg("list").arg(&element).arg(&element).exec(&mut client).unwrap();
     for (script, why) in HOSTILE {
-        let told = cmd("EVAL")
+        let reply = cmd("EVAL")
             .arg(format!("{USE_MOST_OF_THE_BUDGET} {script}"))
             .arg(1)
             .arg("k")
             .query::<Value>(&mut client);
-        let told = match told {
+        let reply = match reply {
             Err(error) if error.kind() != ErrorKind::Io => error.to_string(),
-            told => panic!("{script}: {told:?}"),
+            reply => panic!("{script}: {reply:?}"),
         };
-        assert!(told.contains(why), "{script}: {told}");
+        assert!(reply.contains(why), "{script}: {reply}");
         let value: String = cmd("GET").arg("k").query(&mut other).expect("the node keeps running");
         assert_eq!(value, "kept", "{script}");
     }
@@ -74,9 +74,9 @@ fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     for _ in 0..50 {
         cmd("EVAL").arg(loops).arg(1).arg("n").exec(&mut client).unwrap();
     }
-    let told = cmd("EXEC").query::<Value>(&mut client);
-    let told = told.map_err(|error| error.to_string());
-    assert!(told.as_ref().is_err_and(|error| error.contains("takes too long")), "{told:?}");
+    let reply = cmd("EXEC").query::<Value>(&mut client);
+    let reply = reply.map_err(|error| error.to_string());
+    assert!(reply.as_ref().is_err_and(|error| error.contains("takes too long")), "{reply:?}");
     let count: Option<i64> = cmd("GET").arg("n").query(&mut other).unwrap();
     assert_eq!(count, None, "the transaction was rolled back");
 }
