@@ -48,7 +48,7 @@ pub fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Opti
 
 /// Appends the commands that store a string, in parts if it exceeds one command. Returns their number.
 pub(crate) fn write_any_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Option<u64>) -> usize {
-    /// More than the framing and the options of `SET`.
+    /// An upper bound on the size of the framing and the options of `SET`.
     const OVERHEAD_BYTES: usize = 128;
     if value.len() <= STRING_PART_BYTES
         || key.len() + value.len() + OVERHEAD_BYTES <= Limits::default().max_command_bytes

@@ -11,8 +11,9 @@
 //!
 //! A record's type is 0 for a string, or the number of a collection's [`Kind`]. The value of a collection is
 //! the RESP commands that rebuild it. A large collection spans several records: all but the first have 128
-//! added to their type. So does a string of more than 16 MiB: its first record has an empty value, and the
-//! others have the type 192 and `SETRANGE` commands. Releases before 0.2.1 reject that type.
+//! added to their type. A string of more than 16 MiB also spans several records: its first record has an
+//! empty value, and the others have the type 192 and `SETRANGE` commands. Releases before 0.2.1 reject that
+//! type.
 //!
 //! Numbers are little-endian. An expiry time is in milliseconds since the Unix epoch, or 0 for none. Each
 //! checksum is the CRC-32C of all preceding bytes except the checksums, so missing, repeated and reordered
@@ -35,8 +36,8 @@ const TRAILER: u8 = 3;
 
 /// Set in the type of a record that continues the previous one.
 const IS_MORE: u8 = 128;
-/// The type of a record that continues a string. Earlier releases would take [`IS_MORE`] alone for a whole
-/// string.
+/// The type of a record that continues a string. Earlier releases would misread a record of type [`IS_MORE`]
+/// as a whole string.
 const MORE_OF_STRING: u8 = IS_MORE | 64;
 
 /// A block is closed after the record that brings it to at least this size.

@@ -21,8 +21,8 @@ use crate::rdb::part;
 /// The slot of a restored group's first snapshot.
 const FIRST_SLOT: Slot = Slot(1);
 
-/// A longer string is written in parts. Strings can only exceed this from cluster version 4 on, so earlier
-/// releases can read every backup of the versions that they know.
+/// A string longer than this is written in parts. Such strings exist only from cluster version 4 on, so older
+/// releases can still read backups taken at earlier cluster versions.
 const MAX_WHOLE_STRING_BYTES: usize = 16 << 20;
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.

@@ -135,7 +135,7 @@ impl Client {
             }
             Ok(())
         };
-        // The timeout applies to every 4 MiB, because one large value may take hundreds of them.
+        // Allow one more timeout period per 4 MiB sent, because a single value can be hundreds of MiB.
         let outcome = within(self.timeout.saturating_mul(1 + (bytes.len() >> 22) as u32), exchange).await;
         outcome.map_err(|cause| ClientError::NoReply { address: self.address.clone(), cause })
     }

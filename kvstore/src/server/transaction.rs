@@ -11,7 +11,8 @@ use crate::{
 const MAX_BYTES: usize = 15 << 20;
 const MAX_COMMANDS: usize = 1 << 20;
 const MAX_WATCHED_KEYS: usize = 64 << 10;
-/// The rest of a log entry has space for the length prefixes of this many commands.
+/// The length prefixes of this many commands do not count towards a transaction's size limit, because they
+/// fit in the margin between that limit and the size limit of a log entry.
 const UNCOUNTED_PREFIXES: usize = 64 << 10;
 /// The longest length prefix of a command.
 const PREFIX_BYTES: usize = 4;

@@ -233,7 +233,7 @@ fn a_large_collection_is_imported_and_an_oversized_element_is_reported() {
     assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
 }
 
-/// Longer than a command and than a record of a backup.
+/// Too long to fit in one command or in one backup record.
 const LONG_BYTES: usize = 20 << 20;
 
 fn long_string() -> Vec<u8> {

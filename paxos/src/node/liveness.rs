@@ -70,8 +70,9 @@ pub struct PeerHealth {
     /// An estimate of the peer's current wall clock, as the time since the Unix epoch. `None` in the same
     /// cases as [`announced`](Self::announced).
     pub wall_clock: Option<Duration>,
-    /// Bounds on the peer's wall clock now. Delayed heartbeats skew [`wall_clock`](Self::wall_clock) but only
-    /// widen these, so use them wherever safety depends on time. `None` until a round trip has completed.
+    /// Bounds on the peer's current wall clock. Delayed heartbeats skew [`wall_clock`](Self::wall_clock) but
+    /// only widen these bounds, so use the bounds wherever safety depends on time. `None` until a round trip
+    /// has completed.
     pub wall_clock_bounds: Option<RangeInclusive<Duration>>,
 }
 

@@ -26,7 +26,7 @@ use crate::{
 const BUFFER_BYTES: usize = 256 << 10;
 /// Enough of a file to see its format, including the auxiliary fields of an RDB file.
 const HEAD_BYTES: u64 = 4 << 10;
-/// A line may hold a string of 16 MiB in which every byte is escaped as six.
+/// A line may hold a string of 16 MiB in which every byte is escaped as six characters.
 const MAX_JSON_LINE_BYTES: u64 = 128 << 20;
 /// `redis-cli --rdb -` leaves the end marker of the replication protocol after the snapshot.
 const END_MARKER_BYTES: usize = 40;

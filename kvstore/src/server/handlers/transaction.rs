@@ -114,8 +114,8 @@ pub(in crate::server) fn queue(
     add().inspect_err(|_| transaction.fail())
 }
 
-/// The engine's implementation of a command. If a handler covers all groups for a keyless command, the
-/// engine's implementation qualifies only if there is a single group.
+/// The engine's implementation of a command. A keyless command whose handler covers all groups can use it
+/// only if there is a single group.
 fn engine_operation(env: Env<'_>, spec: &CommandSpec, args: Args<'_>) -> Option<&'static Operation> {
     match env.table.resolve(env, spec, args) {
         Run::Group(operation) => Some(operation),
@@ -229,7 +229,7 @@ pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &T
     env.coordinator.encode(env.caller(session), operation, operands.iter().map(|operand| &operand[..]))
 }
 
-/// Converts the group's reply to a transaction without local commands into that of `EXEC`.
+/// Converts the group's reply into the reply to `EXEC`, for a transaction that has no local commands.
 pub(in crate::server) fn write_reply(out: &mut BytesMut, reply: &[u8], resp3: bool) {
     match Reply::of(reply) {
         Reply::Array(replies) => {

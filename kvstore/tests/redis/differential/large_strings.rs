@@ -39,7 +39,7 @@ fn random_commands_on_long_strings_get_the_same_replies_as_in_redis() {
     let mut random = fastrand::Rng::with_seed(super::setting("AS_REDIS_SEED", 1));
     let random_command = |_| {
         let [key, other] = [(); 2].map(|()| random.choice(["a", "b", "c"]).expect("a key"));
-        // Offsets cluster, so that commands meet each other's bytes.
+        // Offsets are close together, so that commands touch overlapping bytes.
         let at = random.choice([0, 16_300, 129_000, 1 << 20]).expect("an offset") + random.usize(..200);
         let (bit, len) = (at * 8 + random.usize(..8), random.choice([1, 70, 9_000]).expect("a length"));
         let (flag, operation) = (random.u8(..2), random.choice(["AND", "OR", "XOR"]).expect("an operation"));

@@ -6,8 +6,9 @@ use std::time::Duration;
 use kvstore_testkit::Cluster;
 use redis::{ErrorKind, Value, cmd};
 
-/// Uses all but one million of the budget's 256 million cost units, which would otherwise take a debug
-/// build minutes. A copy of the list costs a million units for its memory, but is copy-on-write and fast.
+/// Uses all but one million of the budget's 256 million cost units. Spending them on real work would take
+/// minutes in a debug build. A copy of the list costs a million units for its memory, but is copy-on-write
+/// and fast.
 const USE_MOST_OF_THE_BUDGET: &str =
     "for i = 1, 255 do redis.call('copy', 'list', 'copy') redis.call('del', 'copy') end";
 

@@ -5,8 +5,8 @@ use core::mem;
 use super::Log;
 use crate::types::{Ballot, Slot};
 
-/// Every slot from `max(start, chosen + 1)` up to `received` has been accepted at `ballot`, and up to
-/// `durable` it is also durable. Invariant: `durable <= received`.
+/// Every slot from `max(start, chosen + 1)` up to `received` has been accepted at `ballot`. Of these, the
+/// slots up to `durable` are also on disk. Invariant: `durable <= received`.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Followed {
     /// The ballot of the current or most recent leader.

@@ -15,7 +15,8 @@ operations! {
         .access_first_and_rest(key::READ_AND_INSERT, key::READ);
 }
 
-/// No valid HyperLogLog is this long, so a longer string fails in the same way as its beginning.
+/// The maximum number of bytes to read from a string. No valid HyperLogLog is this long, so truncating a
+/// longer string does not change the error.
 const MAX_READ_BYTES: usize = 64 << 10;
 
 fn sketch(ctx: &Context<'_>, key: &[u8]) -> Outcome<Option<Sketch>> {

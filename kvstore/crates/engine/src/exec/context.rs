@@ -88,7 +88,7 @@ impl<'a> Context<'a> {
         outcome
     }
 
-    /// Runs a command of a script or transaction, and makes it cost at least as much as the data that it adds.
+    /// Runs a command of a script or transaction, and charges it at least the price of the data that it adds.
     /// This bounds the memory that a short log entry can fill.
     pub(crate) fn charging_growth<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         /// The memory of a key in addition to its name and value, including its entry in the undo log.
@@ -267,18 +267,20 @@ impl<'a> Context<'a> {
         if self.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES }
     }
 
-    /// The bytes of a stored string that a script or transaction is charged for naming its key.
+    /// How many bytes of a stored string a script or transaction pays for when one of its commands names the
+    /// key.
     pub(crate) fn touched_string_bytes(&self, record: &Record) -> usize {
         if self.has_chunked_strings() { 0 } else { record.string_len() }
     }
 
-    /// Charges for a write to `string` that extends it to `end` bytes if it is shorter. Padding takes no
-    /// time here, but its price bounds the size of the data that a short command can create.
+    /// Charges for a write to `string` that ends at offset `end`. Padding the string takes no time, but is
+    /// charged in order to limit how much data a short command can create.
     pub(crate) fn charge_string_write(&self, string: StringRef<'_>, end: usize) {
         self.charge(cost::STRING_PASS, string.rewritten_bytes() + end.saturating_sub(string.len()));
     }
 
-    /// Before strings had chunks, a write paid for all bytes up to its offset.
+    /// Charges for all bytes up to `offset`, but only at cluster versions that do not store strings in
+    /// chunks.
     pub(crate) fn charge_string_offset(&self, offset: usize) {
         if !self.has_chunked_strings() {
             self.charge(cost::STRING_BYTES, offset);

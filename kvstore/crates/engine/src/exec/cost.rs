@@ -16,7 +16,7 @@ const V4: ClusterVersion = ClusterVersion::V4;
 
 /// A command of the log or of a transaction.
 pub(crate) const COMMAND: Price = each(5);
-/// Data that a script or transaction adds, and memory that a short command can multiply.
+/// Data that a script or transaction adds, and large allocations that a short command can cause.
 pub(crate) const ALLOCATED_BYTES: Price = one_per(8).since(V4).reports(Overrun::Bytes);
 /// Measuring a reply that turns out to be too large, which a script could otherwise repeat for free.
 pub(crate) const REJECTED_REPLY: Price = each(16_000_000).since(V4);
@@ -24,7 +24,7 @@ pub(crate) const REJECTED_REPLY: Price = each(16_000_000).since(V4);
 pub(crate) const SLOT_SWEEP: Price = each(4_000);
 /// Finding the position at which `SCAN` or `RANDOMKEY` starts.
 pub(crate) const KEY_SEEK: Price = each(40).before_v4(SLOT_SWEEP);
-/// Moving on to the next hash slot from there.
+/// Advancing a scan to the next hash slot.
 pub(crate) const SLOT_VISITS: Price = one_per(4).since(V4);
 pub(crate) const KEY_VISIT: Price = each(4);
 pub(crate) const RANDOM_KEY_CANDIDATE: Price = each(2).since(V4);
@@ -92,7 +92,7 @@ pub(crate) const SCRIPT_CALL: Price = each(16).before_v4(each(4));
 pub(crate) const SCRIPT_CALL_ARGUMENT: Price = each(8).since(V4);
 /// The arguments, stored strings and reply of a `redis.call`.
 pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(128).before_v4(one_per(32));
-/// The same for a command of a transaction.
+/// The arguments, stored strings and reply of a command in a transaction.
 pub(crate) const TRANSACTION_BYTES: Price = one_per(128).since(V4);
 
 /// `units` for every `per` items, rounded down.

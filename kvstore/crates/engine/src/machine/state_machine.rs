@@ -83,8 +83,8 @@ fn likely_key(command: &[u8]) -> Option<&[u8]> {
     operands.nth(if [EVAL.code, EVALSHA.code].contains(&code) { 2 } else { 0 })
 }
 
-/// Empties the buffer, whatever a failure left in it, and ensures capacity for a few replies. The rest of a
-/// huge reply's allocation is released, because it would keep all of it alive.
+/// Discards anything that a failure left in the buffer, and ensures capacity for a few replies. A very large
+/// buffer is replaced, because reusing its spare capacity would keep the whole allocation alive.
 fn prepare(buffer: &mut BytesMut) {
     buffer.clear();
     if !(256..=1 << 20).contains(&buffer.capacity()) {
@@ -101,7 +101,7 @@ impl StateMachine for Machine {
         let is_slow = |code| registry::by_opcode(code).is_some_and(|operation| operation.is_slow);
         let Ok((code, mut operands)) = codec::decode(command) else { return false };
         if code == EXEC.code || code == EXEC_READ.code {
-            // A watched key that looks like a command only costs time.
+            // A watched key may be mistaken for a slow command, which is harmless apart from the time lost.
             return operands.any(|queued| codec::decode(queued).is_ok_and(|(code, _)| is_slow(code)));
         }
         is_slow(code)

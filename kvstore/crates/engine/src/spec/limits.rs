@@ -29,15 +29,16 @@ pub(crate) struct Limits {
     pub(crate) unpacked_bytes: usize,
     /// The product of the two lengths in `LCS`.
     pub(crate) lcs_comparisons: usize,
-    /// The size of the database for `KEYS` in a transaction or a script.
+    /// The maximum number of keys that the database may hold when `KEYS` runs in a transaction or a script.
     pub(crate) keys_visited: u64,
-    /// The entries that `XREADGROUP` delivers regardless of `COUNT`, so that a large backlog does not exceed
-    /// the budget.
+    /// The maximum number of entries that `XREADGROUP` delivers, even with a higher `COUNT`, so that a large
+    /// backlog does not exceed the budget.
     pub(crate) entries_delivered: usize,
 }
 
 impl Limits {
-    /// These admit whatever Redis finishes within a second. Where there is no limit, the budget is the bound.
+    /// These limits allow any command that Redis finishes within a second. Work that has no limit of its own
+    /// is bounded by the budget.
     const CURRENT: Self = Self {
         cost_units: 256_000_000,
         reply_bytes: MAX_REPLY_BYTES,

@@ -45,7 +45,7 @@ pub struct Keyspace {
     pub(crate) previous: Previous,
     /// The undo log. `Some` while writes may have to be rolled back.
     undo_log: Option<Vec<UndoEntry>>,
-    /// Keys that the innermost scope has saved. A short undo log is searched instead.
+    /// Keys that the innermost scope has saved. Filled only once the undo log is too long to search.
     saved_keys: HashSet<Box<[u8]>>,
     /// The longest string that is stored in one piece. Unlimited before cluster version 4, where the digest
     /// of a string can only be computed from all its bytes.
@@ -207,7 +207,7 @@ impl Keyspace {
         self.splice(key, Some(offset), part)
     }
 
-    /// Writes `part` at `offset`, or else at the end of the string. Returns the new length.
+    /// Writes `part` at `offset`, or appends it if `offset` is `None`. Returns the new length.
     fn splice(&mut self, key: &[u8], offset: Option<usize>, part: &[u8]) -> usize {
         let (record, revision) = (self.get(key), self.revision);
         let string = record.map(Record::string).unwrap_or_default();
@@ -559,8 +559,8 @@ enum UndoEntry {
     Scope,
 }
 
-/// Repeated writes to a key are deduplicated against this many of the scope's latest entries, and in a
-/// longer undo log also against a set of keys.
+/// How many of the scope's latest undo entries are searched to see whether a key is already saved. Once the
+/// undo log has this many entries, further keys are also recorded in `saved_keys`.
 const RECENT_KEYS: usize = 16;
 
 /// A savepoint: the length of the undo log when a scope began, or `None` for the outermost scope.

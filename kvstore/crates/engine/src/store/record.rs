@@ -82,7 +82,7 @@ enum Body {
 /// version.
 const MAX_ROWS_DROPPED_INLINE: usize = 50_000;
 
-/// The same for the chunks of a string.
+/// A string with more unshared chunks than this is dropped on a background thread.
 const MAX_CHUNKS_DROPPED_INLINE: usize = 8_192;
 
 impl Drop for Large {
@@ -310,8 +310,8 @@ impl Record {
 
     /// The value of a string. Empty for a collection.
     ///
-    /// A long string is stored in chunks. This copies them, and the record keeps the copy until its next
-    /// write. [`read_string`](Self::read_string) keeps nothing.
+    /// A long string is stored in chunks. This method copies them into one buffer, which the record keeps
+    /// until its next write. [`read_string`](Self::read_string) keeps no copy.
     pub fn value(&self) -> &[u8] {
         match self.string() {
             StringRef::Flat(bytes) => bytes,

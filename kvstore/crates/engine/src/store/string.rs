@@ -4,8 +4,8 @@ use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
 use super::chunks::{CHUNK_BYTES, Chunks, split_at_chunks};
 
-/// From cluster version 4 on, a longer string is stored in chunks and has the digest of its chunks. This is
-/// replicated behavior.
+/// From cluster version 4 on, a string longer than this is stored in chunks, and its digest is computed by
+/// `Chunks`. This is replicated behavior.
 pub(crate) const MAX_FLAT_BYTES: usize = 16 << 10;
 
 /// A read-only view of a string.
@@ -33,7 +33,7 @@ impl<'a> StringRef<'a> {
         self.len() == 0
     }
 
-    /// The bytes, unless they are in chunks. Such a string is too long to be a number.
+    /// The bytes, or `None` if the string is stored in chunks. A chunked string is too long to be a number.
     pub(crate) const fn as_flat(self) -> Option<&'a [u8]> {
         match self {
             Self::Flat(bytes) => Some(bytes),

@@ -70,7 +70,7 @@ pub(crate) enum Bitwise {
 impl Bitwise {
     /// Combines strings, of which the shorter ones count as padded with zeros. `Not` takes one string.
     pub(crate) fn apply(self, mut sources: Vec<StringRef<'_>>) -> StringBuf {
-        // Sources drop out at their end, so that many short ones next to a long one stay cheap.
+        // Each source is skipped once it ends, so combining many short strings with a long one stays cheap.
         sources.sort_unstable_by_key(|source| Reverse(source.len()));
         let mut result = StringBuf::default();
         let Some((longest, others)) = sources.split_first() else { return result };

@@ -104,8 +104,8 @@ impl<'a> SortedSet<'a> {
         self.ranks.find(&next.to_be_bytes()).unwrap_or_else(|at| at)
     }
 
-    /// The number of members that sort before `name`, or also equal it if `or_equal` is set. Assumes that the
-    /// names ascend with the ranks, as they do if all scores are equal.
+    /// The number of members that sort before `name`, including `name` itself if `or_equal` is set. Assumes
+    /// that the names ascend with the ranks, as they do if all scores are equal.
     pub(crate) fn before(self, name: &[u8], or_equal: bool) -> usize {
         let score_at = |rank| self.at(rank).map(|(_, score)| ordered(score));
         if score_at(0) == score_at(self.len().saturating_sub(1)) {

@@ -136,7 +136,7 @@ fn bitfield(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
     let is_changed = |(field, _): &(BitField, Step)| value.read(field.bytes()) != present.read(field.bytes());
     // An unchanged value keeps its revision.
     if value.len() != present.len() || steps.iter().any(is_changed) {
-        // Each further field may lie in another chunk.
+        // Each field after the first may lie in a different chunk.
         ctx.charge(cost::STRING_PASS, value.len().min((steps.len() - 1) * CHUNK_BYTES));
         ctx.put_string(key, value, ctx.get(key).and_then(Record::expires_at));
         ctx.notify(Classes::STRING, "setbit", key);

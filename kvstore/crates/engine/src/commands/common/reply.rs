@@ -45,7 +45,7 @@ pub(crate) fn write_range(reply: &mut BytesMut, string: StringRef<'_>, range: Ra
     Ok(())
 }
 
-/// Fails if a reply of `bytes` exceeds the size limit. `message` receives that limit.
+/// Fails if a reply of `bytes` exceeds the size limit. `message` builds the error text from that limit.
 pub(crate) fn check_reply_bytes(
     ctx: &Context<'_>,
     bytes: usize,

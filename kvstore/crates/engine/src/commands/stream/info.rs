@@ -84,7 +84,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     check_length(ctx, reply)
 }
 
-/// The `COUNT` of `XINFO STREAM FULL` without that option.
+/// The default `COUNT` of `XINFO STREAM FULL`.
 const DEFAULT_COUNT: usize = 10;
 
 /// The number of entries in a node of Redis' radix tree, from which the reported node counts are derived.

@@ -60,7 +60,8 @@ fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> O
         )));
     }
     ctx.charge(cost::LCS_COMPARISONS, one.len() * other.len());
-    // The limit above does not bound a string that is compared with an empty one.
+    // If one string is empty, the limit above does not bound the other, so read no more bytes than the
+    // product of the lengths.
     let copies = [one, other].map(|string| string.read(0..one.len() * other.len()));
     let [one, other] = [&*copies[0], &*copies[1]];
     let common = Subsequence::of(one, other);

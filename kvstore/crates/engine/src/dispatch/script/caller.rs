@@ -14,7 +14,8 @@ const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discar
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
 
-/// The most that one script writes to the node's log, so that an infinite loop cannot fill the disk.
+/// The maximum number of bytes that one script may log with `redis.log`, so that an infinite loop cannot fill
+/// the disk.
 const MAX_LOGGED_BYTES: usize = 64 << 20;
 /// The estimated size of a log line without its message.
 const LOG_LINE_BYTES: usize = 128;
@@ -58,7 +59,8 @@ impl<'a, 's> Caller<'a, 's> {
         }
     }
 
-    /// Charges the rest of the `steps` that the interpreter has counted, which include the commands' costs.
+    /// Charges for the `steps` that the interpreter has counted, minus the commands' costs, which have
+    /// already been charged.
     pub(super) fn finish(&self, steps: u64) {
         self.ctx.charge(cost::SCRIPT_STEPS, steps.saturating_sub(self.charged) as usize);
     }

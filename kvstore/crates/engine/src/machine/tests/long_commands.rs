@@ -1,5 +1,5 @@
-//! From cluster version 4 on, whatever Redis finishes within a second works, and everything else is still
-//! bounded.
+//! From cluster version 4 on, any command that Redis finishes within a second succeeds, and longer commands
+//! are still limited.
 
 use bytes::{Bytes, BytesMut};
 
@@ -117,8 +117,8 @@ fn xreadgroup_delivers_more_than_ten_thousand_entries() {
     assert!(replica.ask("XREADGROUP GROUP g c NOACK STREAMS s >").contains(" *10001 "));
 }
 
-/// Each script handles 1,000 items, for each of which Redis 7.4 took this many nanoseconds on the machine that
-/// the prices were measured on.
+/// Scripts that handle 1,000 items each, with the nanoseconds per item that Redis 7.4 took. These times and
+/// the prices were measured on the same machine.
 const REDIS_NANOS: &[(&str, u64)] = &[
     ("for i = 1, 1000 do end", 4),
     ("local x = 0 for i = 1, 1000 do x = x + i end", 7),
