@@ -131,7 +131,7 @@ async fn write_through(run: &Run, node: usize) -> Result<(), String> {
             let mut client =
                 Client::connect(address, ATTEMPT_TIMEOUT).await.map_err(|error| error.to_string())?;
             let reply =
-                client.call(&[b"SET", b"probe", b"value"]).await.map_err(|error| error.to_string())?;
+                client.call(&[b"SET", b"write", b"value"]).await.map_err(|error| error.to_string())?;
             if reply.to_text() == "OK" { Ok(()) } else { Err(reply.to_text()) }
         };
         match stored.await {
