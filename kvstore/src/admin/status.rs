@@ -27,6 +27,16 @@ pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupI
 
 /// The report for a client of this kind of listener.
 pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
+    let data_bytes = cluster.totals().await.iter().flatten().map(|totals| totals.bytes).sum();
+    Report { data_bytes, ..report_without_data_size(cluster, services, listener).await }
+}
+
+/// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long command.
+pub(crate) async fn report_without_data_size(
+    cluster: &Cluster,
+    services: &Services,
+    listener: ListenerKind,
+) -> Report {
     let (mut groups, mut alarms) = (Vec::new(), Vec::new());
     for (replica, status) in cluster.replicas.iter().zip(cluster.statuses().await) {
         alarms.extend(group_alarms(replica, &status).map(|alarm| format!("group {} {alarm}", replica.id())));
@@ -53,7 +63,7 @@ pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: Lis
         resp: cluster.directory.own_addresses(listener).resp,
         http: settings.addresses.http.clone(),
         clients: services.clients.len(),
-        data_bytes: cluster.totals().await.iter().flatten().map(|totals| totals.bytes).sum(),
+        data_bytes: 0,
         disk: (usage.disk_free.get(), usage.disk_used.get()),
         traffic: services.traffic.recent(),
         leader_changes: cluster.view.leader_changes(),

@@ -81,7 +81,8 @@ async fn livez(State(server): State<Arc<Server>>) -> (StatusCode, String) {
 
 /// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
 async fn readyz(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
-    let report = report(&server).await;
+    let report =
+        status::report_without_data_size(&server.cluster, &server.services, ListenerKind::Plain).await;
     let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
     if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
         for group in &report.groups {

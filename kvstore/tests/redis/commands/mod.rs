@@ -48,6 +48,20 @@ fn client_kill_maxage_disconnects_only_older_clients() {
 }
 
 #[test]
+fn the_readiness_check_answers_while_a_script_runs() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    client.write_all(b"EVAL 'while true do end' 0\r\n").unwrap();
+    for _ in 0..5 {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        assert_eq!(http::get(cluster.http[0], "/readyz").unwrap().body, "ready\n");
+    }
+    client.set_nonblocking(true).unwrap();
+    let pending = client.read(&mut [0]).unwrap_err();
+    assert_eq!(pending.kind(), std::io::ErrorKind::WouldBlock, "the script is still running");
+}
+
+#[test]
 fn any_node_serves_any_client() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     for writer in 1..=3 {
