@@ -255,7 +255,8 @@ impl Pipeline {
         let keys = operation.command.keys;
         let read_keys = if is_write { 0 } else { keys.of(args).count() };
         let group = || env.coordinator.route(env.caller(io.session), keys, args, !is_write).ok();
-        if !self.try_join(is_write, read_keys, group, io) && !self.start_batch(is_write, read_keys, io).await
+        if !self.try_join(is_write, operation.is_slow(), read_keys, group, io)
+            && !self.start_batch(is_write, read_keys, io).await
         {
             return false;
         }
@@ -278,7 +279,7 @@ impl Pipeline {
     async fn add_transaction(&mut self, call: Call, group: usize, io: &mut Io<'_>) -> bool {
         let is_write = self.local.transaction.has_writes;
         let read_keys = if is_write { 0 } else { self.local.transaction.queued.len() };
-        if !self.try_join(is_write, read_keys, || Some(group), io)
+        if !self.try_join(is_write, self.local.transaction.has_slow_commands, read_keys, || Some(group), io)
             && !self.start_batch(is_write, read_keys, io).await
         {
             return false;
@@ -302,6 +303,7 @@ impl Pipeline {
     fn try_join(
         &mut self,
         is_write: bool,
+        is_slow: bool,
         read_keys: usize,
         group: impl FnOnce() -> Option<usize>,
         io: &Io<'_>,
@@ -309,9 +311,11 @@ impl Pipeline {
         self.read_keys += read_keys;
         match (self.is_write_batch, is_write) {
             (true, true) => self.batch.mixed_group().is_none_or(|mixed| group() == Some(mixed)),
-            // An invalidation caused by a later write could overtake the reply to a tracked read.
+            // An invalidation caused by a later write could overtake the reply to a tracked read. An
+            // interleaved read runs in the event loop, which a slow one would block.
             (true, false) => {
-                io.session.tracking.is_none()
+                !is_slow
+                    && io.session.tracking.is_none()
                     && group().is_some_and(|group| self.batch.can_interleave(io.env.cluster, group))
             }
             (false, true) => false,

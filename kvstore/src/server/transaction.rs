@@ -49,6 +49,7 @@ pub(super) struct Transaction {
     pub(super) queued: Vec<Queued>,
     pub(super) watched: Vec<WatchedKey>,
     pub(super) has_writes: bool,
+    pub(super) has_slow_commands: bool,
     /// The user's permissions when the first command was queued.
     pub(super) permissions: Option<String>,
     /// The group of all keys, and the first key.

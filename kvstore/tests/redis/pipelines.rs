@@ -102,3 +102,26 @@ fn large_values_are_read_as_they_were_between_two_writes() {
         assert_eq!((value.len(), value[0]), (1_000_001, letter));
     }
 }
+
+#[test]
+fn a_read_that_may_be_slow_splits_the_batch() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    let applied = || cluster.status(1).unwrap()["groups"][0]["applied"].as_u64().unwrap();
+    let mut commits = |read: &[(&str, &str)]| {
+        let steps = [&[("SET a 1", "+OK")], read, &[("SET a 2", "+OK")]].concat();
+        let before = applied();
+        run(
+            &mut client,
+            &steps.iter().map(|(line, reply)| ((*line).into(), (*reply).into())).collect::<Vec<_>>(),
+        );
+        applied() - before
+    };
+    eventually("a short read is interleaved", || match commits(&[("EXISTS a", ":1")]) {
+        1 => Ok(()),
+        slots => Err(slots.to_string()),
+    });
+    let script = "EVAL_RO return(7) 1 a";
+    assert!(commits(&[(script, ":7")]) >= 2);
+    assert!(commits(&[("MULTI", "+OK"), (script, "+QUEUED"), ("EXEC", "*1 (:7)")]) >= 2);
+}

@@ -142,6 +142,7 @@ fn prepare_replicated(
         return Err(RequestError::CrossSlot);
     }
     transaction.has_writes |= operation.is_write();
+    transaction.has_slow_commands |= operation.is_slow();
     Ok(Queued::Replicated(Coordinator::encode_queued(caller, operation, args)))
 }
 

@@ -113,8 +113,7 @@ pub struct Operation {
     pub(crate) blocking: Option<(Kind, Timeout)>,
     /// Another operation has the same opcode.
     pub(crate) is_alias: bool,
-    /// Its work is not bounded by its arguments, and it is rare or costly enough to justify two thread switches.
-    pub(crate) is_slow: bool,
+    is_slow: bool,
     is_script: bool,
     /// With at least this many operands, it needs a timestamp.
     timed_from: usize,
@@ -151,6 +150,12 @@ impl Operation {
     #[inline]
     pub const fn is_script(&self) -> bool {
         self.is_script
+    }
+
+    /// Whether it can take long enough that it must not run in the event loop.
+    #[inline]
+    pub const fn is_slow(&self) -> bool {
+        self.is_slow
     }
 
     /// Whether a call with this many operands needs a timestamp in its header.

@@ -8,7 +8,7 @@ use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
 use super::{database::Database, feed::Feed, interleaved::InterleavedReads, snapshot};
 use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, answer_query, apply_entry, registry};
-use crate::exec::{Event, EventBuffer};
+use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
 use crate::store::{PREFETCH_BATCH, Store};
 
@@ -98,7 +98,7 @@ impl StateMachine for Machine {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        let is_slow = |code| registry::by_opcode(code).is_some_and(|operation| operation.is_slow);
+        let is_slow = |code| registry::by_opcode(code).is_some_and(Operation::is_slow);
         let Ok((code, mut operands)) = codec::decode(command) else { return false };
         if code == EXEC.code || code == EXEC_READ.code {
             // A watched key may be mistaken for a slow command, which is harmless apart from the time lost.
