@@ -106,7 +106,7 @@ fn list_names(catalog: &Catalog, args: Args<'_>, reply: &mut BytesMut) -> Handle
 
 /// Writes an entry of `COMMAND INFO`.
 fn describe(name: &str, command: &Command, parts: &[Named], reply: &mut BytesMut) {
-    let Keys { first, last, step, .. } = command.keys;
+    let Keys { first, last, step, .. } = if command.keys.first == 0 { Keys::NONE } else { command.keys };
     write::array(reply, 10);
     texts(reply, &[name]);
     write::integer(reply, command.arity as i64);
@@ -134,8 +134,8 @@ enum Step {
         step: usize,
         limit: i64,
     },
-    /// `numkeys`, followed by the keys.
-    KeyNum,
+    /// `numkeys`, followed by the keys at this distance from each other.
+    KeyNum(usize),
     Unknown,
 }
 
@@ -150,7 +150,7 @@ fn key_specs(name: &str, command: &Command) -> Vec<(KeyFlags, Step, Step)> {
         let last = if keys.last < 0 { keys.last } else { keys.last.saturating_sub_unsigned(start) };
         (flags, Index(start), Range { last, step: keys.step, limit: 0 })
     };
-    let counted = |flags| (flags, Index(keys.count_at), KeyNum);
+    let counted = |flags| (flags, Index(keys.count_at), KeyNum(keys.step.max(1)));
     let stored = |flags, keyword| (flags, Keyword(keyword, keys.options_at), one);
     let first_key = (first, Index(keys.first), one);
     match others {
@@ -192,7 +192,9 @@ fn describe_step(name: &str, step: Step, reply: &mut BytesMut) {
         Step::Range { last, step, limit } => {
             ("range", None, &[("lastkey", last as i64), ("keystep", step as i64), ("limit", limit)])
         }
-        Step::KeyNum => ("keynum", None, &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+        Step::KeyNum(step) => {
+            ("keynum", None, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)])
+        }
         Step::Unknown => ("unknown", None, &[]),
     };
     texts(reply, &[name]);

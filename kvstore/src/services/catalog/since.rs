@@ -65,6 +65,11 @@ const NAMES: &[(&str, &str)] = &[
     ),
     ("7.2.0", "client|no-touch client|setinfo waitaof"),
     ("7.4.0", "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),
+    ("8.0.0", "hgetdel hgetex hsetex"),
+    ("8.2.0", "xackdel xdelex"),
+    ("8.4.0", "delex digest msetex"),
+    // Only Valkey has this command.
+    ("9.0.0", "delifeq"),
 ];
 
 /// `name` is that of a command, or the full name of a subcommand.

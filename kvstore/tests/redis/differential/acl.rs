@@ -13,7 +13,7 @@ const CALLS: &str = "set K v GET, bitfield K GET u8 0, bitfield K OVERFLOW SAT S
     xreadgroup GROUP g c STREAMS K 0, lmpop 2 K K LEFT, zmpop 1 K MIN, blmpop 0 1 K LEFT, bzmpop 0 2 K K MIN, \
     sintercard 2 K K, zintercard 1 K, zdiff 2 K K, zinter 1 K, zunion 2 K K, zdiffstore K 1 K, \
     zinterstore K 1 K, zunionstore K 2 r K, bitop AND K K, mset K v K v, blpop K K 0, pfmerge K K, select 0, \
-    subscribe K K, psubscribe r*, config nope";
+    subscribe K K, psubscribe r*, config nope, msetex 2 K v K v, set K v IFEQ v, delex K IFEQ v";
 
 const USERS: &[&str] = &[
     "+@all %R~r %W~w ~rw &r &w*",
@@ -79,6 +79,9 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
     let is_7_4 = their_entries.contains_key("hexpire");
     let mut found = Vec::new();
     let mut calls: Vec<String> = CALLS.split(", ").flat_map(expand).collect();
+    if !their_entries.contains_key("digest") {
+        calls.retain(|call| !call.starts_with("msetex") && !call.contains("IFEQ"));
+    }
     let mut lines = Vec::new();
     for (name, entry) in &their_entries {
         let Some(own) = our_entries.get(name) else {

@@ -100,6 +100,7 @@ pub(crate) fn run(
     count: u64,
 ) -> Differences {
     let is_recent = theirs.knows("HEXPIRE");
+    let is_redis_8 = theirs.knows("DIGEST");
     let mut comparison = Comparison {
         theirs,
         ours,
@@ -118,6 +119,7 @@ pub(crate) fn run(
         for _ in 0..=random.below(MAX_PIPELINE) {
             match mode {
                 _ if is_recent && random.one_in(12) => pipeline.push(commands::field_ttl(&mut random)),
+                _ if is_redis_8 && random.one_in(2) => pipeline.push(commands::of_redis_8(&mut random)),
                 Mode::Direct => pipeline.extend(commands::next(&mut random)),
                 Mode::Scripted => pipeline.push(commands::ordinary(&mut random)),
             }
@@ -166,7 +168,7 @@ impl Comparison {
             if self.mode == Mode::Scripted {
                 [&mut theirs, &mut ours].into_iter().for_each(same::sort_maps);
             }
-            if self.is_recent {
+            if !self.is_recent {
                 [&mut theirs, &mut ours].into_iter().for_each(same::forget_lag);
             }
             if are_equal && !same::are_equivalent(command, &self.queued, &theirs, &ours) {

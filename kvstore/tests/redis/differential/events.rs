@@ -47,10 +47,12 @@ impl Watched {
 pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> Vec<String> {
     let (mut random, mut found) = (Random::new(seed), BTreeMap::new());
     let is_recent = servers[0].client.knows("HEXPIRE");
+    let is_redis_8 = servers[0].client.knows("DIGEST");
     for _ in 0..count {
         let sent = match random.below(20) {
             0 if is_recent => commands::field_ttl(&mut random),
             1 => commands::blocking::next(&mut random),
+            2..10 if is_redis_8 => commands::of_redis_8(&mut random),
             _ => commands::ordinary(&mut random),
         };
         let [(their_reply, theirs), (our_reply, ours)] = servers.each_mut().map(|server| server.ask(&sent));

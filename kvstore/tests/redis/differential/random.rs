@@ -226,6 +226,8 @@ impl Random {
             "element" => self.pick(&["x", "y", "z"]).into(),
             "value" if self.one_in(40) => vec![b'v'; self.below(5_000)],
             "value" | "short" => self.pick(VALUES).to_vec(),
+            // The XXH3 hashes of the values "hello" and "", and an invalid hash.
+            "digest" => self.pick(&["9555e8555c62dcfd", "9555E8555C62DCFD", "2d06800538d394c2", "2d"]).into(),
             "integer" if self.one_in(2) => self.0.i16(..).to_string().into(),
             "integer" => self.pick(INTEGERS).into(),
             "small" => self.0.i32(-12..60).to_string().into(),

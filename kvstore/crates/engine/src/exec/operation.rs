@@ -6,7 +6,7 @@ use kvstore_resp::Args;
 use super::{context::Context, cost};
 use crate::spec::{
     Call, ClusterVersion, Command, Flags, KeyFlags, KeySpecs, Keys, Malformed, Opcode, Operands, Outcome,
-    codec, key_specs as key,
+    codec,
 };
 use crate::store::Kind;
 
@@ -68,8 +68,9 @@ pub(crate) enum KeyAccess {
     Implied,
     Fixed(KeySpecs),
     BySubcommand(fn(&[u8]) -> KeyFlags),
-    /// The function receives all arguments, starting with the command's name.
-    ByOptions(fn(&mut dyn Iterator<Item = &[u8]>) -> KeyFlags),
+    /// The declared flags, and a function that computes the actual ones. It receives all arguments, starting
+    /// with the command's name.
+    ByOptions(KeyFlags, fn(&mut dyn Iterator<Item = &[u8]>) -> KeyFlags),
 }
 
 impl KeyAccess {
@@ -79,7 +80,7 @@ impl KeyAccess {
             Self::Implied => KeySpecs::implied_by(flags),
             Self::Fixed(specs) => specs,
             Self::BySubcommand(flags) => KeySpecs::all(flags(subcommand)),
-            Self::ByOptions(_) => KeySpecs::all(key::VARIABLE),
+            Self::ByOptions(declared, _) => KeySpecs::all(declared),
         }
     }
 
@@ -91,7 +92,7 @@ impl KeyAccess {
         argument: A,
     ) -> Call<'_, A> {
         let specs = match self {
-            Self::ByOptions(flags) => KeySpecs::all(flags(&mut (0..len).map(&argument))),
+            Self::ByOptions(_, flags) => KeySpecs::all(flags(&mut (0..len).map(&argument))),
             _ => self.specs(if len > 1 { argument(1) } else { b"" }, command.flags),
         };
         Call { specs, command, len, argument }
@@ -269,9 +270,10 @@ impl Operation {
 
     pub(crate) const fn access_by_options(
         self,
+        declared: KeyFlags,
         flags: fn(&mut dyn Iterator<Item = &[u8]>) -> KeyFlags,
     ) -> Self {
-        Self { key_access: KeyAccess::ByOptions(flags), ..self }
+        Self { key_access: KeyAccess::ByOptions(declared, flags), ..self }
     }
 }
 

@@ -87,4 +87,6 @@ fn next_context(store: &mut Store, database: u8, now: u64) -> Context<'_> {
 fn has_absolute_expiry(name: &[u8], args: &[&[u8]]) -> bool {
     name.to_ascii_uppercase().ends_with(b"EXPIREAT")
         || is(name, "RESTORE") && args.iter().skip(3).any(|option| is(option, "ABSTTL"))
+        || (is(name, "HSETEX") || is(name, "HGETEX"))
+            && args.iter().skip(1).take_while(|option| !is(option, "FIELDS")).any(|option| is(option, "PXAT"))
 }

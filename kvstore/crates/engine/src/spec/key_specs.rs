@@ -73,6 +73,11 @@ pub(crate) const READ_AND_DELETE: KeyFlags = flags(&["RW", "access", "delete"], 
 pub(crate) const VARIABLE: KeyFlags =
     flags(&["RW", "access", "update", "variable_flags"], Permission::READ_WRITE);
 
+pub(crate) const UPDATE_AND_DELETE: KeyFlags = flags(&["RW", "update", "delete"], Permission::WRITE);
+
+/// Like [`VARIABLE`], for a command that can only delete.
+pub(crate) const VARIABLE_DELETE: KeyFlags = flags(&["RW", "delete", "variable_flags"], Permission::WRITE);
+
 /// A shard channel, which is routed like a key.
 pub(crate) const NOT_KEY: KeyFlags = flags(&["not_key"], Permission::ANY);
 

@@ -52,6 +52,11 @@ impl Keys {
         Self { first: 0, last: 0, step: 0, count_at, options_at: 0, has_streams: false }
     }
 
+    /// `numkeys` at this position, followed by that many key-value pairs.
+    pub(crate) const fn counted_pairs(count_at: usize) -> Self {
+        Self { step: 2, ..Self::counted(count_at) }
+    }
+
     /// A destination key, then `numkeys` and that many source keys.
     pub const fn one_and_counted() -> Self {
         Self { count_at: 2, ..Self::ONE }
@@ -81,8 +86,8 @@ impl Keys {
         let (first, end, step) = if self.count_at > 0 {
             let count = (self.count_at < len).then(|| argument(self.count_at)).and_then(number::integer);
             let count = count.and_then(|count| usize::try_from(count).ok());
-            let first = self.count_at + 1;
-            (first, first.saturating_add(count.unwrap_or_default()).min(len), 1)
+            let (first, step) = (self.count_at + 1, self.step.max(1));
+            (first, first.saturating_add(count.unwrap_or_default().saturating_mul(step)).min(len), step)
         } else if self.has_streams {
             let first = streams(len, &argument);
             (first, first + (len - first) / 2, 1)
@@ -94,7 +99,7 @@ impl Keys {
             (self.first, (self.last.unsigned_abs() + 1).min(len), self.step)
         };
         let stored = match self {
-            Self { count_at: 1.., step: 1.., .. } => Some(self.first).filter(|at| *at < len),
+            Self { count_at: 1.., first: 1.., .. } => Some(self.first).filter(|at| *at < len),
             Self { options_at: 0, .. } => None,
             Self { options_at, .. } => stored(options_at, len, argument),
         };
@@ -160,6 +165,7 @@ mod tests {
             (Keys::counted(2), "eval x", ""),
             (Keys::one_and_counted(), "zunionstore a 2 b c weights 1 2", "b c a"),
             (Keys::one_and_counted(), "zunionstore", ""),
+            (Keys::counted_pairs(1), "msetex 2 a 1 b 2 ex 9", "a b"),
             (Keys::ONE.and_stored(2), "sort a by store limit 0 1 Store b", "a b"),
             (Keys::ONE.and_stored(2), "sort a get b store", "a"),
             (Keys::ONE.and_stored(5), "georadiusbymember a store 1 km storedist b", "a b"),

@@ -14,7 +14,7 @@
 
 use std::{fmt, ops::Range, str};
 
-use crate::spec::{Outcome, invalid, put_varint, take_varint};
+use crate::spec::{ClusterVersion, Outcome, invalid, put_varint, take_varint};
 use crate::store::{Row, Rows, Tables, TablesRef};
 
 const ENTRIES: usize = 0;
@@ -400,6 +400,11 @@ impl<'a> Stream<'a> {
     pub(crate) fn delivery(self, group: &Group, id: Id) -> Option<Delivery> {
         self.0.table(PENDING).get(&group.owner.key(&id.key())).map(Delivery::decode)
     }
+
+    /// Whether any group has yet to receive or to acknowledge this ID.
+    pub(crate) fn is_needed(self, id: Id) -> bool {
+        self.groups().any(|(_, group)| group.last < id || self.delivery(&group, id).is_some())
+    }
 }
 
 fn group_key(name: &[u8]) -> Vec<u8> {
@@ -430,6 +435,17 @@ impl StreamMut<'_> {
 
     pub(crate) fn remove_entry(&mut self, id: Id) {
         self.0[ENTRIES].unset(&id.key());
+    }
+
+    /// Removes an entry and records the gap that it leaves. Returns whether it existed.
+    pub(crate) fn delete_entry(&mut self, id: Id) -> bool {
+        let exists = self.view().entry(id).is_some();
+        if exists {
+            self.remove_entry(id);
+            let metadata = self.view().metadata();
+            self.set_metadata(&Metadata { deleted: metadata.deleted.max(id), ..metadata });
+        }
+        exists
     }
 
     /// Removes the oldest `entries` entries.
@@ -507,6 +523,11 @@ impl StreamMut<'_> {
             self.0[PENDING].unset(&group.owner.key(&id.key()));
         }
     }
+
+    pub(crate) fn acknowledge_in_all_groups(&mut self, id: Id) {
+        let groups: Vec<Group> = self.view().groups().map(|(_, group)| group).collect();
+        groups.iter().for_each(|group| self.acknowledge(group, id));
+    }
 }
 
 /// Computes the `entries-read` and `lag` of groups as Redis does. Entries that were deleted from the middle
@@ -516,20 +537,28 @@ pub(crate) struct ReadProgress {
     metadata: Metadata,
     entries: u64,
     first: Id,
+    /// Whether to follow Redis 7.4, where trimmed entries do not count as lag, instead of Redis 7.0.
+    skips_trimmed: bool,
 }
 
 impl ReadProgress {
-    pub(crate) fn of(stream: Stream<'_>) -> Self {
-        Self { metadata: stream.metadata(), entries: stream.entries().len() as u64, first: stream.first_id() }
+    pub(crate) fn of(stream: Stream<'_>, version: ClusterVersion) -> Self {
+        Self {
+            metadata: stream.metadata(),
+            entries: stream.entries().len() as u64,
+            first: stream.first_id(),
+            skips_trimmed: version >= ClusterVersion::V4,
+        }
     }
 
     fn has_gap_from(&self, id: Id) -> bool {
-        self.entries > 0 && self.first <= self.metadata.deleted && id <= self.metadata.deleted
+        let earliest = if self.skips_trimmed { Id::new(0, 1) } else { self.first };
+        self.entries > 0 && earliest.max(id) <= self.metadata.deleted
     }
 
     /// The number of entries ever added up to and including `id`, if it is known.
     fn up_to(&self, id: Id) -> Option<u64> {
-        let Self { metadata, entries, first } = self;
+        let Self { metadata, entries, first, skips_trimmed } = self;
         let removed = metadata.added.wrapping_sub(*entries);
         if metadata.added == 0 {
             Some(0)
@@ -537,6 +566,7 @@ impl ReadProgress {
             Some(metadata.added)
         } else if id > metadata.last
             || id > *first
+            || *skips_trimmed && id > Id::MIN && id < metadata.deleted
             || metadata.deleted > Id::MIN && metadata.deleted >= *first
         {
             None
@@ -547,8 +577,13 @@ impl ReadProgress {
 
     /// Records that the next entry, `id`, was delivered to `group`.
     pub(crate) fn advance(&self, group: &mut Group, id: Id) {
+        let is_contiguous = if self.skips_trimmed {
+            group.last >= self.first && !self.has_gap_from(group.last)
+        } else {
+            !self.has_gap_from(id)
+        };
         match group.read {
-            Some(read) if !self.has_gap_from(id) => group.read = Some(read.wrapping_add(1)),
+            Some(read) if is_contiguous => group.read = Some(read.wrapping_add(1)),
             _ if self.metadata.added > 0 => group.read = self.up_to(id),
             _ => {}
         }
@@ -557,6 +592,9 @@ impl ReadProgress {
 
     /// The number of entries not yet delivered to `group`, if it is known.
     pub(crate) fn lag(&self, group: &Group) -> Option<u64> {
+        if self.skips_trimmed && (self.entries == 0 || group.last.max(self.metadata.deleted) < self.first) {
+            return Some(if self.metadata.added == 0 { 0 } else { self.entries });
+        }
         let read = group.read.filter(|_| self.metadata.added == 0 || !self.has_gap_from(group.last));
         let read = if self.metadata.added == 0 { Some(0) } else { read.or_else(|| self.up_to(group.last)) };
         read.map(|read| self.metadata.added.wrapping_sub(read))

@@ -9,6 +9,7 @@ mod hashes;
 mod hyperloglog;
 mod keys;
 mod lists;
+mod redis_8;
 mod sets;
 mod sorted_sets;
 mod streams;
@@ -65,5 +66,11 @@ pub(crate) fn ordinary(random: &mut Random) -> Command {
 /// A command that sets or reads hash field TTLs.
 pub(crate) fn field_ttl(random: &mut Random) -> Command {
     let template = random.pick(hashes::FIELD_TTLS);
+    random.command(template)
+}
+
+/// A command that exercises what Redis 8 has added.
+pub(crate) fn of_redis_8(random: &mut Random) -> Command {
+    let template = random.pick(redis_8::COMMANDS);
     random.command(template)
 }

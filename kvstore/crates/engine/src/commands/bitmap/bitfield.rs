@@ -11,7 +11,7 @@ operations! {
 
     /// Gets, sets and increments integers of arbitrary width within a string.
     BITFIELD = writes(307, bitfield).named("bitfield", -2, Keys::ONE).deny_oom()
-        .access_by_options(bitfield_key_flags);
+        .access_by_options(key::VARIABLE, bitfield_key_flags);
     /// Gets integers of arbitrary width within a string.
     BITFIELD_RO = reads(308, bitfield_ro).named("bitfield_ro", -2, Keys::ONE).fast();
 }

@@ -16,7 +16,7 @@ pub(crate) enum TimeUnit {
 }
 
 impl TimeUnit {
-    fn parse(option: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(option: &[u8]) -> Option<Self> {
         keyword(
             option,
             [

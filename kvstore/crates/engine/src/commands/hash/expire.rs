@@ -36,7 +36,7 @@ const MAX_EXPIRY_TIME: i64 = (1 << 46) - 1;
 const MISSING: i64 = -2;
 
 /// Parses `FIELDS count` and returns the field names that follow.
-fn names<'a>(mut operands: Operands<'a>, count_error: &'static str) -> Outcome<Operands<'a>> {
+pub(super) fn names<'a>(mut operands: Operands<'a>, count_error: &'static str) -> Outcome<Operands<'a>> {
     if !operands.next().is_some_and(|word| is(word, "FIELDS")) {
         return Err(invalid("Mandatory argument FIELDS is missing or not at the right position"));
     }
@@ -49,7 +49,7 @@ fn names<'a>(mut operands: Operands<'a>, count_error: &'static str) -> Outcome<O
 }
 
 /// Parses an expiry time, which may be in the past.
-fn expires_at(ctx: &Context<'_>, unit: TimeUnit, amount: &[u8], command: &str) -> Outcome<u64> {
+pub(super) fn expires_at(ctx: &Context<'_>, unit: TimeUnit, amount: &[u8], command: &str) -> Outcome<u64> {
     let amount = integer(amount)?;
     if amount < 0 {
         return Err(invalid("invalid expire time, must be >= 0"));
@@ -113,7 +113,7 @@ fn expire(
 }
 
 /// Charges for rewriting the values of these fields, which a change of their TTLs requires.
-fn charge_rewrites<'a>(
+pub(super) fn charge_rewrites<'a>(
     ctx: &Context<'_>,
     key: &[u8],
     names: impl Iterator<Item = &'a [u8]> + Clone,
@@ -147,7 +147,7 @@ fn hpexpireat(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     expire(TimeUnit::UnixMillis, "hpexpireat", ctx, operands, reply)
 }
 
-const COUNT_ERROR: &str = "Number of fields must be a positive integer";
+pub(super) const COUNT_ERROR: &str = "Number of fields must be a positive integer";
 
 fn hpersist(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     /// The per-field replies: the TTL was removed, or the field had no TTL.

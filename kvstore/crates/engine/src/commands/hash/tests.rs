@@ -180,3 +180,42 @@ fn the_first_write_after_a_snapshot_copies_little_of_a_large_collection() {
         drop(frozen);
     }
 }
+
+#[test]
+fn hsetex_sets_fields_with_a_condition_and_a_ttl() {
+    Replica::new().check(&[
+        ("HSETEX h FXX FIELDS 1 a 1", ":0"),
+        ("HSETEX h FNX PX 500 FIELDS 2 a 1 b 2", ":1"),
+        ("HSETEX h FNX FIELDS 2 c 3 a 4", ":0"),
+        ("HSETEX h FIELDS 2 a 5 c 6 KEEPTTL", ":1"),
+        ("HSETEX h FXX FIELDS 1 b 7", ":1"),
+        ("HPTTL h FIELDS 3 a b c", "*3 :500 :-1 :-1"),
+        ("HSETEX h PXAT 1 FIELDS 2 a 8 new 9", ":1"),
+        ("HGETALL h", "%2 $1 b $1 7 $1 c $1 6"),
+        (
+            "HSETEX h EX 1 KEEPTTL FIELDS 1 a 1",
+            "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
+        ),
+        ("HSETEX h FNX FXX FIELDS 1 a 1", "-ERR Only one of FXX or FNX arguments can be specified"),
+        ("HSETEX h FIELDS 2 a 1", "-ERR wrong number of arguments"),
+        ("HSETEX h FIELDS 0 a 1", "-ERR invalid number of fields"),
+        ("HSETEX h FIELDS 1 a 1 b", "-ERR unknown argument: b"),
+    ]);
+}
+
+#[test]
+fn hgetex_and_hgetdel_return_the_values_before_they_change_the_fields() {
+    Replica::new().check(&[
+        ("HSET h a 1 b 2 c 3", ":3"),
+        ("HGETEX h PX 500 FIELDS 3 a b missing", "*3 $1 1 $1 2 _"),
+        ("HGETEX h FIELDS 1 a", "*1 $1 1"),
+        ("HGETEX h FIELDS 2 b c PERSIST", "*2 $1 2 $1 3"),
+        ("HPTTL h FIELDS 3 a b c", "*3 :500 :-1 :-1"),
+        ("HGETEX h EX 0 FIELDS 2 a a", "*2 $1 1 _"),
+        ("HGETEX h EX -1 FIELDS 1 b", "-ERR invalid expire time, must be >= 0"),
+        ("HGETDEL h FIELDS 2 b", "-ERR The `numfields` parameter must match the number of arguments"),
+        ("HGETDEL h FIELDS 3 b b c", "*3 $1 2 _ $1 3"),
+        ("HGETDEL h FIELDS 1 b", "*1 _"),
+        ("EXISTS h", ":0"),
+    ]);
+}

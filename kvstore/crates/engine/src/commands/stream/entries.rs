@@ -1,11 +1,13 @@
 //! Commands that add, remove and read entries.
 
 use super::shared::{
-    ReadRequest, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id, write_entry, write_id,
+    ReadRequest, References, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id,
+    write_entry, write_id,
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
-use crate::types::{Id, Stream, encode_fields, unsigned};
+use crate::spec::ClusterVersion;
+use crate::types::{Entry, Id, Stream, StreamMut, encode_fields, unsigned};
 
 operations! {
     group = "stream";
@@ -89,11 +91,12 @@ struct Options {
     is_approximate: bool,
     limit: Option<usize>,
     no_mkstream: bool,
+    references: Option<References>,
 }
 
 impl Options {
     /// Parses the options and, for `XADD`, the ID that follows them.
-    fn parse(operands: &mut Operands<'_>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
+    fn parse(ctx: &Context<'_>, operands: &mut Operands<'_>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
         let (mut found, mut id) = (Self::default(), None);
         while let Some(option) = operands.next() {
             let has_argument = operands.clone().next().is_some();
@@ -102,6 +105,11 @@ impl Options {
             } else if has_argument && is(option, "LIMIT") {
                 let limit = usize::try_from(integer(operands.required()?)?);
                 found.limit = Some(limit.map_err(|_| invalid("The LIMIT argument must be >= 0."))?);
+            } else if let Some(references) = References::parse(option)
+                && found.references.is_none()
+                && ctx.version() >= ClusterVersion::V4
+            {
+                found.references = Some(references);
             } else if adds && is(option, "NOMKSTREAM") {
                 found.no_mkstream = true;
             } else if adds {
@@ -160,11 +168,58 @@ impl Options {
         }
         old.min(limit) / BLOCK_ENTRIES * BLOCK_ENTRIES
     }
+
+    /// With `DELREF` or `ACKED`, the IDs to trim, which are chosen and paid for before anything is changed.
+    /// `added` is the entry that `XADD` is about to append.
+    fn select(&self, ctx: &Context<'_>, stream: Stream<'_>, added: Option<Id>) -> Outcome<Option<Vec<Id>>> {
+        let (Some(threshold), Some(references @ (References::Delete | References::Acked))) =
+            (self.threshold, self.references)
+        else {
+            return Ok(None);
+        };
+        let is_acked = references == References::Acked;
+        references.charge(ctx, stream, 1)?;
+        // Every entry after this ID is undelivered in some group, so `ACKED` need not look at it.
+        let delivered = stream.groups().map(|(_, group)| group.last).min().filter(|_| is_acked);
+        let length = stream.entries().len() + usize::from(added.is_some());
+        let limit = if self.is_approximate { self.limit.unwrap_or(DEFAULT_LIMIT) } else { 0 };
+        let mut selected = Vec::new();
+        for id in stream.entries().from(0).map(Entry::id).chain(added) {
+            let is_old = match threshold {
+                Threshold::Length(max) => length - selected.len() > max,
+                Threshold::Id(min) => id < min,
+            };
+            if !is_old || selected.len() == or_unlimited(limit) || delivered.is_some_and(|last| id > last) {
+                break;
+            }
+            references.charge(ctx, stream, 1)?;
+            if !(is_acked && stream.is_needed(id)) {
+                selected.push(id);
+            }
+        }
+        Ok(Some(selected))
+    }
+
+    /// Trims the stream, given the result of [`select`](Self::select). Returns the number of entries removed.
+    fn trim(&self, writer: &mut StreamMut<'_>, selected: Option<Vec<Id>>) -> usize {
+        let Some(selected) = selected else {
+            let removed = self.removed(writer.view());
+            writer.trim(removed);
+            return removed;
+        };
+        for id in &selected {
+            writer.remove_entry(*id);
+            if self.references == Some(References::Delete) {
+                writer.acknowledge_in_all_groups(*id);
+            }
+        }
+        selected.len()
+    }
 }
 
 fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (options, id) = Options::parse(&mut operands, true)?;
+    let (options, id) = Options::parse(ctx, &mut operands, true)?;
     let fields = operands.clone().count();
     let Some(new) = id.filter(|_| fields > 0 && fields.is_multiple_of(2)) else {
         return Err(CommandError::WrongArity("xadd".into()));
@@ -187,11 +242,10 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     if ctx.is_metered() && entry.len() > MAX_ENTRY_BYTES {
         return Err(invalid(format!("an entry of a stream has at most {MAX_ENTRY_BYTES} bytes")));
     }
+    let selected = options.select(ctx, stream.unwrap_or_default(), Some(id))?;
     let removed = ctx.update_stream(key, |writer| {
         writer.add_entry(id, &entry);
-        let removed = options.removed(writer.view());
-        writer.trim(removed);
-        removed
+        options.trim(writer, selected)
     })?;
     ctx.notify(Classes::STREAM, "xadd", key);
     if removed > 0 {
@@ -203,10 +257,12 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 
 fn xtrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (options, _) = Options::parse(&mut operands, false)?;
-    let removed = ctx.stream(key)?.map_or(0, |stream| options.removed(stream));
+    let (options, _) = Options::parse(ctx, &mut operands, false)?;
+    let stream = ctx.stream(key)?.unwrap_or_default();
+    let selected = options.select(ctx, stream, None)?;
+    let removed = selected.as_ref().map_or_else(|| options.removed(stream), Vec::len);
     if removed > 0 {
-        ctx.update_stream(key, |writer| writer.trim(removed))?;
+        ctx.update_stream(key, |writer| options.trim(writer, selected))?;
         ctx.notify(Classes::STREAM, "xtrim", key);
     }
     reply_count(reply, removed as u64)

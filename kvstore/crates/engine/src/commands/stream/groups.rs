@@ -8,7 +8,7 @@ use super::shared::{
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
-use crate::spec::KeyFlags;
+use crate::spec::{ClusterVersion, KeyFlags};
 use crate::types::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut};
 
 operations! {
@@ -245,7 +245,7 @@ struct StreamRead<'a> {
 fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = ReadRequest::parse(ctx, operands, true)?;
     let (group, consumer) = request.group.unwrap_or_default();
-    let now = ctx.time()?;
+    let (now, version) = (ctx.time()?, ctx.version());
     let max_delivered = ctx.limits().entries_delivered;
     let (mut reads, mut left) = (Vec::new(), max_delivered);
     let mut named = BTreeSet::new();
@@ -278,8 +278,9 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     ctx.try_charge(cost::STREAM_PENDING_WRITE, max_delivered - left)?;
     let (mut served, mut lists) = (0, BytesMut::new());
     for read in reads {
-        let (is_new, is_served) =
-            ctx.update_stream(read.key, |writer| deliver_entries(writer, &request, read, now, &mut lists))??;
+        let (is_new, is_served) = ctx.update_stream(read.key, |writer| {
+            deliver_entries(writer, &request, read, now, version, &mut lists)
+        })??;
         if is_new {
             ctx.notify(Classes::STREAM, "xgroup-createconsumer", read.key);
         }
@@ -314,6 +315,7 @@ fn deliver_entries(
     request: &ReadRequest<'_>,
     read: StreamRead<'_>,
     now: u64,
+    version: ClusterVersion,
     lists: &mut BytesMut,
 ) -> Outcome<(bool, bool)> {
     let (group_name, name) = request.group.unwrap_or_default();
@@ -345,7 +347,7 @@ fn deliver_entries(
         }
         write::bulk(lists, read.key);
         write::array(lists, count);
-        let progress = ReadProgress::of(stream);
+        let progress = ReadProgress::of(stream, version);
         for entry in stream.entries().from(first).take(count) {
             write_entry(lists, entry);
             progress.advance(&mut group, entry.id());

@@ -1,6 +1,7 @@
 //! Stream commands.
 
 pub(crate) mod claim;
+pub(crate) mod delete;
 pub(crate) mod entries;
 pub(crate) mod groups;
 pub(crate) mod info;

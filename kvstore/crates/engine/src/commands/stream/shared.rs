@@ -82,6 +82,35 @@ pub(super) fn charge_entries<'a>(ctx: &Context<'_>, entries: impl Iterator<Item 
     ctx.try_charge(cost::MEMBER_BYTES, bytes)
 }
 
+/// How a deletion treats entries that consumer groups still refer to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum References {
+    /// `KEEPREF`: deletes them, but leaves their IDs pending.
+    #[default]
+    Keep,
+    /// `DELREF`: also removes their IDs from all pending lists.
+    Delete,
+    /// `ACKED`: skips them.
+    Acked,
+}
+
+impl References {
+    pub(super) fn parse(option: &[u8]) -> Option<Self> {
+        keyword(option, [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acked)])
+    }
+
+    /// Charges for deleting `entries`, including the work in each group.
+    pub(super) fn charge(self, ctx: &Context<'_>, stream: Stream<'_>, entries: usize) -> Outcome {
+        let in_groups = entries.saturating_mul(stream.groups().len());
+        match self {
+            Self::Keep => {}
+            Self::Delete => ctx.try_charge(cost::STREAM_PENDING_WRITE, in_groups)?,
+            Self::Acked => ctx.try_charge(cost::STREAM_PENDING_READ, in_groups)?,
+        }
+        ctx.try_charge(cost::STREAM_WRITE, entries)
+    }
+}
+
 /// The arguments of `XREAD` or `XREADGROUP`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadRequest<'a> {

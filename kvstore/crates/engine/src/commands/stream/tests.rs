@@ -125,9 +125,9 @@ fn a_deleted_entry_makes_the_lag_unknown_only_until_the_group_passes_it() {
     run(&mut store, "XDEL s 1-3");
     assert_eq!(lag(&mut store), ":1 lag _");
     run(&mut store, "XTRIM s MINID 1-4");
-    assert_eq!(lag(&mut store), ":1 lag :4");
+    assert_eq!(lag(&mut store), ":1 lag :2");
     run(&mut store, "XREADGROUP GROUP g a COUNT 2 STREAMS s >");
-    assert_eq!(lag(&mut store), ":3 lag :2");
+    assert_eq!(lag(&mut store), ":5 lag :0");
     check(
         &mut store,
         &[
@@ -402,5 +402,70 @@ proptest! {
         commands.extend(steps.iter().flat_map(|step| model.step(step)).map(|line| encoded(&line)));
         let queries = ["XINFO STREAM s FULL COUNT 0", "XINFO STREAM t FULL COUNT 0", "XPENDING s g"].map(encoded);
         paxos::testing::state_machine::check(Machine::default, &commands, &queries).unwrap();
+    }
+}
+
+/// Entries 1 to 6. Group `g` has received 1 to 4, and group `h` has received 1 to 5 and acknowledged 2 and 3.
+fn stream_with_two_groups() -> Store {
+    let mut store = store();
+    (1..=6).for_each(|id| _ = run(&mut store, &format!("XADD s {id} f v")));
+    for (group, count) in [("g", 4), ("h", 5)] {
+        run(&mut store, &format!("XGROUP CREATE s {group} 0"));
+        run(&mut store, &format!("XREADGROUP GROUP {group} c COUNT {count} STREAMS s >"));
+    }
+    run(&mut store, "XACK s h 2 3");
+    store
+}
+
+#[test]
+fn a_deletion_keeps_removes_or_respects_the_references_of_groups() {
+    check(
+        &mut stream_with_two_groups(),
+        &[
+            ("XDELEX s ACKED IDS 2 2 6", ":2 :2"),
+            ("XACKDEL s g ACKED IDS 4 1 2 2 5", ":2 :1 :-1 :-1"),
+            ("XDELEX s IDS 2 3 3", ":1 :-1"),
+            ("XACKDEL s g IDS 1 3", ":1"),
+            ("XDELEX s IDS 1 4 DELREF", ":1"),
+            ("XACK s g 4", ":0"),
+            ("XACK s h 1 4", ":1"),
+            ("XRANGE s - +", "1-0 f v 5-0 f v 6-0 f v"),
+            ("XACKDEL s missing IDS 1 5", ":-1"),
+            ("XDELEX missing IDS 2 1 x", ":-1 :-1"),
+            ("XDELEX s IDS 2 1 x", "-ERR Invalid stream ID specified as stream command argument"),
+            ("XDELEX s IDS 2 1", "-ERR The `numids` parameter must match the number of arguments"),
+            ("XDELEX s ACKED DELREF IDS 1 1", "-ERR syntax error"),
+            ("XLEN s", ":3"),
+        ],
+    );
+}
+
+#[test]
+fn trimming_keeps_removes_or_respects_the_references_of_groups() {
+    check(
+        &mut stream_with_two_groups(),
+        &[
+            ("XTRIM s MAXLEN 0 ACKED", ":0"),
+            ("XACK s g 2 3", ":2"),
+            ("XADD s ACKED MAXLEN 6 7 f v", "7-0"),
+            ("XRANGE s - 3", "1-0 f v 3-0 f v"),
+            ("XTRIM s DELREF MINID 5", ":3"),
+            ("XADD s KEEPREF MAXLEN 3 8 f v", "8-0"),
+            ("XACK s h 1 4 5", ":1"),
+            ("XADD s DELREF MAXLEN 0 9 f v", "9-0"),
+            ("XLEN s", ":0"),
+        ],
+    );
+    check(&mut store_before_v4(), &[("XTRIM s MAXLEN 0 ACKED", "-ERR syntax error")]);
+}
+
+#[test]
+fn trimmed_entries_count_as_lag_only_before_cluster_version_4() {
+    for (mut store, lag) in [(store(), "lag :1"), (store_before_v4(), "lag :3")] {
+        (1..=4).for_each(|id| _ = run(&mut store, &format!("XADD s {id} f v")));
+        for line in ["XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 1 STREAMS s >", "XTRIM s MAXLEN 1"] {
+            run(&mut store, line);
+        }
+        assert!(run(&mut store, "XINFO GROUPS s").ends_with(lag));
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::BufMut;
 
+use super::options::{Comparison, SetOptions};
 use crate::commands::prelude::*;
 use crate::spec::KeyFlags;
 use crate::types::{LongDouble, substring};
@@ -43,7 +44,7 @@ operations! {
     PSETEX = writes(268, psetex).named("psetex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
     /// Sets the value of a key, optionally with a condition and a TTL.
     SET = writes(1, set).named("set", -3, Keys::ONE).deny_oom().timed_from(3)
-        .access_by_options(set_key_flags);
+        .access_by_options(key::VARIABLE, set_key_flags);
     /// Sets a key with a TTL in seconds.
     SETEX = writes(267, setex).named("setex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
     /// Sets a key if it does not exist.
@@ -81,27 +82,16 @@ fn strlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
 
 fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (key, new) = (operands.required()?, operands.required()?);
-    let (mut if_exists, mut get, mut ttl) = (None, false, TtlOption::Clear);
-    while let Some(option) = operands.next() {
-        if is(option, "NX") && if_exists != Some(true) {
-            if_exists = Some(false);
-        } else if is(option, "XX") && if_exists != Some(false) {
-            if_exists = Some(true);
-        } else if is(option, "GET") {
-            get = true;
-        } else {
-            ttl = ttl.with(ctx, option, &mut operands)?;
-        }
-    }
+    let SetOptions { precondition, returns_old, ttl } = SetOptions::parse(ctx, operands)?;
     let expires_at = match ttl {
         TtlOption::Clear => None,
         TtlOption::Keep => ctx.get(key).and_then(Record::expires_at),
         TtlOption::Set(unit, amount) => Some(unit.expires_at(ctx, amount, "set")?),
     };
-    if get {
+    let allowed = precondition.map_or(Ok(true), |precondition| precondition.holds(ctx, key))?;
+    if returns_old {
         write_stored(reply, ctx.string(key)?)?;
     }
-    let allowed = if_exists.is_none_or(|wanted| ctx.get(key).is_some() == wanted);
     if allowed {
         ctx.set_with_expiry(key, new, expires_at);
         ctx.notify(Classes::STRING, "set", key);
@@ -109,7 +99,7 @@ fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
             ctx.notify(Classes::GENERIC, "expire", key);
         }
     }
-    if !get {
+    if !returns_old {
         reply.put_slice(if allowed { write::OK } else { write::NULL });
     }
     Ok(())
@@ -308,7 +298,17 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     Ok(())
 }
 
-/// `SET` reads the key only with the `GET` option.
+/// `SET` needs read permission only with the `GET` option.
 fn set_key_flags(args: &mut dyn Iterator<Item = &[u8]>) -> KeyFlags {
-    if args.skip(3).any(|option| is(option, "GET")) { key::READ_AND_UPDATE } else { key::OVERWRITE }
+    let (mut options, mut flags) = (args.skip(3), key::OVERWRITE);
+    while let Some(option) = options.next() {
+        if is(option, "GET") {
+            return key::READ_AND_UPDATE;
+        }
+        if Comparison::parse(option).is_some() {
+            options.next();
+            flags = key::UPDATE;
+        }
+    }
+    flags
 }

@@ -1,4 +1,6 @@
 //! String commands.
 
 pub(crate) mod basic;
+pub(crate) mod conditional;
 pub(crate) mod lcs;
+mod options;
