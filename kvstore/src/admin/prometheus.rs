@@ -66,7 +66,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
         ("kvstore_connected_clients", "Connected clients", clients.len() as u64),
         ("kvstore_subscribers", "Clients with a subscription", pubsub.client_count() as u64),
         ("kvstore_tracking_clients", "Clients with CLIENT TRACKING on", tracking.counts().clients as u64),
-        ("kvstore_max_clients", "The maxclients setting", services.tuning.max_clients.get()),
+        ("kvstore_max_clients", "The maxclients setting", services.tuning.client_limit()),
         ("kvstore_http_connections", "Open HTTP connections", metrics.http_connections.get()),
         ("kvstore_stopping", "1 while this node shuts down", metrics.stopping.get()),
         ("kvstore_level", "The active cluster version", cluster.version.active().0.into()),

@@ -26,10 +26,39 @@ pub use crate::{
     services::metrics::Metrics,
     settings::{
         AccessOptions, BufferLimits as WaitingLimits, ClusterMode, KeyspaceEvents, Options,
-        QuotaLimits as RoomLimits, Route, Settings, Shutdown, Tuned, Tuning, UpgradeOptions,
+        QuotaLimits as RoomLimits, Route, Settings, Shutdown, Tuned, UpgradeOptions,
     },
 };
 pub use kvstore_engine::session_limits;
+
+#[derive(Debug)]
+pub struct Tuning {
+    pub max_clients: Tuned,
+    pub max_memory: Tuned,
+    pub one_client: Tuned,
+    pub all_clients: Tuned,
+    pub slow_micros: Tuned,
+    pub slow_entries: Tuned,
+    pub events: Tuned,
+}
+
+impl Tuning {
+    pub fn new(settings: &Settings, options: &Options) -> Self {
+        Self::view_of(&crate::settings::Tuning::new(settings, options))
+    }
+
+    fn view_of(tuning: &crate::settings::Tuning) -> Self {
+        Self {
+            max_clients: tuning.max_clients.clone(),
+            max_memory: tuning.max_memory.clone(),
+            one_client: tuning.one_client.clone(),
+            all_clients: tuning.all_clients.clone(),
+            slow_micros: tuning.slow_micros.clone(),
+            slow_entries: tuning.slow_entries.clone(),
+            events: tuning.events.clone(),
+        }
+    }
+}
 
 #[deprecated = "use `node::Node`"]
 #[derive(Debug)]
@@ -56,7 +85,7 @@ impl Shared {
         Arc::new(Self {
             settings,
             options,
-            tuning: server.services.tuning.clone(),
+            tuning: Arc::new(Tuning::view_of(&server.services.tuning)),
             room: Room(server.services.quota.clone()),
             gate: Gate(server.clone()),
             shards: server.cluster.shards,

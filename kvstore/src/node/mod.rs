@@ -19,7 +19,7 @@
 //! ```
 //!
 //! A node runs on the caller's Tokio runtime and logs through `tracing`. It affects the process in two ways:
-//! it raises the limit of open files to fit [`Config::max_clients`], and it reloads certificates on `SIGHUP`
+//! it raises the soft limit of open files to make room for clients, and it reloads certificates on `SIGHUP`
 //! if any are installed. Certificates, and the login with which a node calls other nodes, are process-wide:
 //! see [`net`](crate::net).
 

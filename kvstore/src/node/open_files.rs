@@ -8,21 +8,24 @@ use super::{config::Config, error::Cause, server::MAX_HTTP_CONNECTIONS};
 pub(super) const MAX_PEER_CONNECTIONS: usize = 64;
 /// Standard streams, listeners, the runtime, and snapshots that are being written, read or sent.
 const OTHER_FILES: usize = 64;
+/// The limit on open files is not raised for more clients than this.
+const MAX_CLIENTS: u64 = 1_000_000;
 
-/// Raises the process's soft limit as far as needed and allowed, and returns how many clients fit.
+/// Raises the process's soft limit, and returns how many of `--max-clients` fit. The limit is raised beyond that
+/// number if it is allowed, because `CONFIG SET maxclients` may ask for more later.
 pub(super) fn reserve(config: &Config) -> Result<usize, Cause> {
-    // There are as many outgoing peer connections as incoming ones.
-    let reserved = (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64
-        + config.storage.max_open_files();
-    let wanted = config.max_clients;
-    let needed = reserved + wanted as u64;
+    let (wanted, useful) = (config.max_clients, reserved(config) + MAX_CLIENTS);
+    let needed = reserved(config) + wanted as u64;
     let mut limit = getrlimit(Resource::Nofile);
-    if limit.current.is_some_and(|current| current < needed) {
-        limit.current = Some(limit.maximum.map_or(needed, |maximum| maximum.min(needed)));
-        let _ = setrlimit(Resource::Nofile, limit);
+    // The kernel may reject a value that the hard limit allows.
+    for target in [useful, needed] {
+        if getrlimit(Resource::Nofile).current.is_some_and(|current| current < target) {
+            limit.current = Some(limit.maximum.map_or(target, |maximum| maximum.min(target)));
+            let _ = setrlimit(Resource::Nofile, limit);
+        }
     }
     let open_files = getrlimit(Resource::Nofile).current.unwrap_or(needed);
-    let max_clients = client_capacity(open_files.min(needed), reserved)?;
+    let max_clients = capacity(config)?.min(wanted);
     if max_clients < wanted {
         tracing::warn!(
             open_files,
@@ -32,6 +35,16 @@ pub(super) fn reserve(config: &Config) -> Result<usize, Cause> {
         );
     }
     Ok(max_clients)
+}
+
+/// How many clients fit the current limit.
+pub(super) fn capacity(config: &Config) -> Result<usize, Cause> {
+    client_capacity(getrlimit(Resource::Nofile).current.unwrap_or(u32::MAX.into()), reserved(config))
+}
+
+fn reserved(config: &Config) -> u64 {
+    // There are as many outgoing peer connections as incoming ones.
+    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64 + config.storage.max_open_files()
 }
 
 fn client_capacity(limit: u64, reserved: u64) -> Result<usize, Cause> {

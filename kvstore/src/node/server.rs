@@ -11,6 +11,7 @@ use super::{
     error::Cause,
     listeners::{Addresses, Ports},
     manifest::Manifest,
+    open_files,
     tasks::Tasks,
 };
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
     net::{self, ListenerKind, NodeTls},
     resp::Limits,
     server::{self, Server, http},
-    settings::Settings,
+    settings::{Settings, Tuning},
 };
 
 pub(super) const MAX_HTTP_CONNECTIONS: usize = http::MAX_CONNECTIONS;
@@ -71,7 +72,9 @@ impl Servers {
             read: if config.lease_reads { Read::Lease } else { Read::Linearizable },
             limits: Limits::default(),
         };
-        let server = Arc::new(Server::new(settings, config.server.clone(), groups.clone()));
+        let mut tuning = Tuning::new(&settings, &config.server);
+        tuning.client_capacity = open_files::capacity(config).ok().map(|clients| clients as u64);
+        let server = Arc::new(Server::with_tuning(settings, config.server.clone(), tuning, groups.clone()));
         server.attach(Arc::downgrade(consensus));
         server.services.notifier.set_feed(feed);
         server.cluster.directory.set_tls(tls);

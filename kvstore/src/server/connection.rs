@@ -106,6 +106,7 @@ impl Connection<'_> {
         let (mut is_drained, mut drain_deadline) = (false, None);
         loop {
             let is_done = self.execute().await;
+            self.session.mark_active();
             let has_pushes =
                 !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
             let is_stalled = has_pushes || !is_done;
@@ -152,6 +153,7 @@ impl Connection<'_> {
                 return true;
             }
             pipeline.restart_timer();
+            session.mark_active();
         }
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream };
@@ -204,7 +206,7 @@ impl Connection<'_> {
         let has_backlog = replies > 0 || queued > 0;
         if std::mem::replace(&mut self.has_reported_backlog, has_backlog) || has_backlog {
             let commands = self.socket.backlog_bytes() - unwritten + queued;
-            let limit = usize::try_from(self.env.services.tuning.all_clients.get()).unwrap_or(usize::MAX);
+            let limit = usize::try_from(self.env.services.tuning.client_memory_limit()).unwrap_or(usize::MAX);
             self.env.services.clients.set_buffered(&self.session, commands, replies, limit);
         }
     }

@@ -30,7 +30,18 @@ pub(crate) struct Server {
 impl Server {
     /// The state machine of each group must be a `Sessions<Machine>`.
     pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
-        let (tuning, quota) = (Tuning::new(&settings, &options), Arc::new(Quota::default()));
+        let tuning = Tuning::new(&settings, &options);
+        Self::with_tuning(settings, options, tuning, groups)
+    }
+
+    /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover.
+    pub(crate) fn with_tuning(
+        settings: Settings,
+        options: Options,
+        tuning: Tuning,
+        groups: Vec<Group>,
+    ) -> Self {
+        let quota = Arc::new(Quota::default());
         let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups));
         let coordinator = Arc::new(Coordinator::new(Arc::clone(&cluster), Arc::clone(&quota)));
         let services = Services::new(&cluster, &coordinator, &TABLE.catalog, quota, tuning, &options.access);
@@ -87,6 +98,8 @@ impl Server {
             self.cluster.run(quorum_loss_timeout, announcement, disconnect_clients),
             notifier.run(&self.cluster),
             auth.run(),
+            self.services.config.run(),
+            clients.close_idle(|| self.services.pause.is_on()),
             sentinel::publish_events(&self.cluster, clients, pubsub),
             traffic.run(&metrics.commands, &TABLE.catalog),
         );

@@ -64,7 +64,7 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
         };
         let endpoints =
             Endpoints { peer, local: incoming.socket().local_addr().ok(), listener: incoming.kind(), port };
-        let rejection = if connections.len() as u64 >= services.tuning.max_clients.get() {
+        let rejection = if connections.len() as u64 >= services.tuning.client_limit() {
             Some(invalid!("max number of clients reached"))
         } else {
             (services.auth.users.are_protected() && !endpoints.is_local())
@@ -75,7 +75,7 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
             incoming.reject(format!("-{error}\r\n").as_bytes());
             continue;
         }
-        configure(incoming.socket());
+        configure(incoming.socket(), services.tuning.keepalive_seconds.get());
         let server = Arc::clone(server);
         connections.spawn(async move {
             match incoming.handshake().await {
@@ -86,11 +86,15 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
     }
 }
 
-/// TCP keepalive frees the connection of a client whose machine is gone, within eight minutes.
-fn configure(stream: &TcpStream) {
+/// TCP keepalive frees the connection of a client whose machine is gone. As in Redis, that takes twice
+/// `keepalive_seconds`.
+fn configure(stream: &TcpStream, keepalive_seconds: u64) {
     let _ = stream.set_nodelay(true);
+    if keepalive_seconds == 0 {
+        return;
+    }
     let _ = sockopt::set_socket_keepalive(stream, true);
-    let _ = sockopt::set_tcp_keepidle(stream, Duration::from_mins(5));
-    let _ = sockopt::set_tcp_keepintvl(stream, Duration::from_mins(1));
+    let _ = sockopt::set_tcp_keepidle(stream, Duration::from_secs(keepalive_seconds));
+    let _ = sockopt::set_tcp_keepintvl(stream, Duration::from_secs(keepalive_seconds.div_ceil(3)));
     let _ = sockopt::set_tcp_keepcnt(stream, 3);
 }

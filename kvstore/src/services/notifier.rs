@@ -46,11 +46,6 @@ impl Notifier {
         self.filter.set_feed(feed);
     }
 
-    /// Applies the current value of `notify-keyspace-events`.
-    pub(crate) fn reconfigure(&self) {
-        self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
-    }
-
     /// Whether a client of this node is waiting to hear of writes, which may arrive through other nodes.
     pub(crate) fn is_listening(&self) -> bool {
         let publishes =
@@ -62,7 +57,7 @@ impl Notifier {
 
     /// Never returns.
     pub(crate) async fn run(&self, cluster: &Cluster) {
-        self.reconfigure();
+        self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
         let groups = 0..cluster.replicas.len();
         tokio::join!(
             self.distribute(),

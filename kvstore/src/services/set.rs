@@ -10,6 +10,7 @@ use super::{
     blocking::BlockedClients,
     catalog::Catalog,
     clients::Clients,
+    config::Config,
     events::EventFilter,
     metrics::{Metrics, Traffic},
     monitor::Monitors,
@@ -30,6 +31,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Services {
     pub(crate) tuning: Arc<Tuning>,
+    pub(crate) config: Config,
     pub(crate) quota: Arc<Quota>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) pubsub: Arc<PubSub>,
@@ -59,12 +61,14 @@ impl Services {
         access: &AccessOptions,
     ) -> Self {
         let (tuning, filter) = (Arc::new(tuning), Arc::new(EventFilter::default()));
-        let (clients, pubsub) = (Arc::new(Clients::default()), Arc::new(PubSub::default()));
+        let (clients, pubsub) = (Arc::new(Clients::new(tuning.clone())), Arc::new(PubSub::default()));
         let blocked = Arc::new(BlockedClients::new(filter.clone()));
         let tracking = Arc::new(Tracking::new(filter.clone(), clients.clone()));
-        let users = Users::new(catalog, &access.password, access.protected_mode);
+        let users =
+            Users::new(catalog, &access.password, access.protected_mode, tuning.acl_log_entries.clone());
         Self {
             auth: Auth::new(users, cluster.clone(), coordinator.clone(), clients.clone(), pubsub.clone()),
+            config: Config::new(cluster.clone(), coordinator.clone(), tuning.clone(), filter.clone()),
             notifier: Notifier::new(
                 filter,
                 tuning.clone(),

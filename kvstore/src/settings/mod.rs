@@ -1,14 +1,23 @@
-//! The configuration of a node's server: fixed at startup, except for [`Tuning`].
+//! The configuration of a node's server: its startup options, and the settings of `CONFIG`.
 
+mod format;
 mod keyspace_events;
 mod options;
+mod push_limits;
 pub(crate) mod size;
 mod startup;
+mod table;
 mod tuning;
 
+#[doc(hidden)]
+pub use self::tuning::Tuned;
 pub use self::{
     keyspace_events::KeyspaceEvents,
     options::{AccessOptions, BufferLimits, ClusterMode, Options, QuotaLimits, UpgradeOptions},
     startup::{Route, Settings, Shutdown},
-    tuning::{Tuned, Tuning},
+};
+pub(crate) use self::{
+    push_limits::PushLimits,
+    table::{Effect, Setting},
+    tuning::Tuning,
 };

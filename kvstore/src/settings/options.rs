@@ -22,7 +22,7 @@ pub struct Options {
     /// Limits of client buffers.
     #[command(flatten)]
     pub waiting: BufferLimits,
-    /// Keyspace notifications that this node publishes, in Redis' notation (KEA: all). CONFIG SET can change it
+    /// Keyspace notifications to publish, in Redis' notation (KEA: all). CONFIG SET overrides it
     #[arg(long, env = "KVSTORE_NOTIFY_KEYSPACE_EVENTS", default_value_t, value_name = "FLAGS")]
     #[arg(help_heading = "Clients")]
     pub notify_keyspace_events: KeyspaceEvents,
@@ -94,21 +94,29 @@ pub struct BufferLimits {
     )]
     #[arg(value_name = "BYTES", help_heading = "Clients")]
     pub one_client: u64,
-    /// Buffer limit for all clients together. Above it the client with the largest buffers is disconnected
+    /// Buffer limit for all clients together (0: none). Above it the client with the largest buffers is
+    /// disconnected
     #[arg(
         long = "total-client-buffer-bytes",
         env = "KVSTORE_TOTAL_CLIENT_BUFFER_BYTES",
         default_value_t = Self::default().all_clients,
-        value_parser = value_parser!(u64).range(MIN_BUFFER_BYTES..),
+        value_parser = total_buffer_bytes,
     )]
     #[arg(value_name = "BYTES", help_heading = "Clients")]
     pub all_clients: u64,
 }
 
 /// The lowest value of either buffer limit: a long pipeline must fit.
-const MIN_BUFFER_BYTES: u64 = 1 << 20;
+pub(super) const MIN_BUFFER_BYTES: u64 = 1 << 20;
 /// The highest per-client limit: the parser stores offsets into a client's buffer in 32 bits.
-const MAX_BUFFER_BYTES: u64 = 1 << 30;
+pub(super) const MAX_BUFFER_BYTES: u64 = 1 << 30;
+
+fn total_buffer_bytes(text: &str) -> Result<u64, String> {
+    match size::parse(text)? {
+        1..MIN_BUFFER_BYTES => Err(format!("expected 0 for no limit, or at least {MIN_BUFFER_BYTES}")),
+        bytes => Ok(bytes),
+    }
+}
 
 impl Default for BufferLimits {
     fn default() -> Self {

@@ -1,18 +1,27 @@
-//! The settings that `CONFIG SET` can change. A restart resets them.
+//! The current values of the settings that can change while the node runs.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
-use super::{keyspace_events::KeyspaceEvents, options::Options, startup::Settings};
+use super::{
+    format::as_percentage, keyspace_events::KeyspaceEvents, options::Options, push_limits::PushLimits,
+    startup::Settings, table::Setting,
+};
 
-/// Replicating a command takes milliseconds, so Redis' default of 10 ms would log ordinary commands.
-const SLOW_LOG_MICROS: u64 = 100_000;
-const SLOW_LOG_ENTRIES: u64 = 128;
+/// As in Redis, a lower `maxmemory-clients` is raised to this, so that a client can still change the setting.
+const MIN_CLIENT_MEMORY: u64 = 128 << 10;
 
-/// A setting that can change at any time.
-#[derive(Debug)]
-pub struct Tuned(AtomicU64);
+/// A value that can change at any time. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Tuned(Arc<AtomicU64>);
 
 impl Tuned {
+    pub(crate) fn new(value: u64) -> Self {
+        Self(Arc::new(AtomicU64::new(value)))
+    }
+
     /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
@@ -24,41 +33,91 @@ impl Tuned {
     }
 }
 
-/// The settings that `CONFIG SET` can change.
-#[derive(Debug)]
-pub struct Tuning {
-    /// `maxclients`.
-    pub max_clients: Tuned,
-    /// `maxmemory`, in bytes; 0 means no limit.
-    pub max_memory: Tuned,
+/// The values that the rest of the server reads. The table of [`Setting`]s maps Redis' names to these fields.
+#[derive(Debug, Default)]
+pub(crate) struct Tuning {
+    pub(crate) max_clients: Tuned,
+    /// In bytes; 0 means no limit.
+    pub(crate) max_memory: Tuned,
     /// The buffer limit of one client, in bytes.
-    pub one_client: Tuned,
-    /// The buffer limit of all clients together, in bytes.
-    pub all_clients: Tuned,
-    /// `slowlog-log-slower-than`.
-    pub slow_micros: Tuned,
-    /// `slowlog-max-len`.
-    pub slow_entries: Tuned,
-    /// `notify-keyspace-events`: the bits of a [`KeyspaceEvents`].
-    pub events: Tuned,
+    pub(crate) one_client: Tuned,
+    /// See [`client_memory_limit`](Self::client_memory_limit).
+    pub(crate) all_clients: Tuned,
+    pub(crate) push_limits: PushLimits,
+    /// 0 keeps idle clients connected.
+    pub(crate) idle_seconds: Tuned,
+    /// 0 disables TCP keepalive.
+    pub(crate) keepalive_seconds: Tuned,
+    /// `u64::MAX` disables the slow log.
+    pub(crate) slow_micros: Tuned,
+    pub(crate) slow_entries: Tuned,
+    pub(crate) acl_log_entries: Tuned,
+    /// The bits of a [`KeyspaceEvents`].
+    pub(crate) events: Tuned,
+    /// How many clients fit the limit on open files, if that is known.
+    pub(crate) client_capacity: Option<u64>,
+    is_loaded: AtomicBool,
 }
 
 impl Tuning {
-    /// The values at startup.
-    pub fn new(settings: &Settings, options: &Options) -> Self {
-        let tuned = |value| Tuned(AtomicU64::new(value));
-        Self {
-            max_clients: tuned(settings.max_clients as u64),
-            max_memory: tuned(options.room.max_memory),
-            one_client: tuned(options.waiting.one_client),
-            all_clients: tuned(options.waiting.all_clients),
-            slow_micros: tuned(SLOW_LOG_MICROS),
-            slow_entries: tuned(SLOW_LOG_ENTRIES),
-            events: tuned(options.notify_keyspace_events.bits()),
-        }
+    /// The values at startup: the flags, and the table's defaults for the other settings.
+    pub(crate) fn new(settings: &Settings, options: &Options) -> Self {
+        let tuning = Self::default();
+        Setting::all().for_each(|setting| setting.apply(&tuning, setting.default));
+        tuning.max_clients.set(settings.max_clients as u64);
+        tuning.max_memory.set(options.room.max_memory);
+        tuning.one_client.set(options.waiting.one_client);
+        tuning.all_clients.set(options.waiting.all_clients);
+        tuning.events.set(options.notify_keyspace_events.bits());
+        tuning
+    }
+
+    /// Whether the cluster's stored settings have been applied. Until then, the values may be outdated.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Relaxed)
+    }
+
+    pub(crate) fn mark_loaded(&self) {
+        self.is_loaded.store(true, Relaxed);
     }
 
     pub(crate) fn keyspace_events(&self) -> KeyspaceEvents {
         KeyspaceEvents::from_bits(self.events.get())
+    }
+
+    /// The number of clients that this node accepts.
+    pub(crate) fn client_limit(&self) -> u64 {
+        self.max_clients.get().min(self.client_capacity.unwrap_or(u64::MAX))
+    }
+
+    /// The limit on the buffers of all clients together, in bytes.
+    pub(crate) fn client_memory_limit(&self) -> u64 {
+        let value = self.all_clients.get();
+        match as_percentage(value).map_or(value, |percent| self.max_memory.get() / 100 * percent) {
+            0 => u64::MAX,
+            bytes => bytes.max(MIN_CLIENT_MEMORY),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_memory_limit_is_a_size_a_share_of_maxmemory_or_absent() {
+        let (tuning, setting) = (Tuning::default(), Setting::find(b"maxmemory-clients").unwrap());
+        for (max_memory, value, limit) in [
+            (0, "0", u64::MAX),
+            (0, "10%", u64::MAX),
+            (1_000_000_000, "0%", u64::MAX),
+            (1_000_000_000, "10%", 100_000_000),
+            (0, "5mb", 5 << 20),
+            (0, "1", 128 << 10),
+        ] {
+            tuning.max_memory.set(max_memory);
+            setting.apply(&tuning, value);
+            assert_eq!(tuning.client_memory_limit(), limit, "{value}");
+        }
     }
 }

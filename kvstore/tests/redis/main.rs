@@ -9,4 +9,5 @@ mod expiry;
 mod pipelines;
 mod pushes;
 mod scripts;
+mod settings;
 mod transactions;

@@ -74,6 +74,7 @@ pub use self::{
         keyspace::Keyspace,
         kind::Kind,
         record::Record,
+        settings::Settings,
         state::{NodeAddresses, Store, Totals},
         users::Users,
     },

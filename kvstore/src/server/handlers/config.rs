@@ -1,14 +1,14 @@
-//! `CONFIG`: this node's settings, under Redis' names.
+//! `CONFIG`.
 
-use kvstore_engine::{DATABASES, Flags, glob::matches};
+use kvstore_engine::{CommandError, Flags, glob::matches, op};
 
 use super::reply::texts;
 use crate::{
     coordinator::{RequestError, invalid},
-    resp::{Args, excerpt, is, write},
+    resp::{Args, excerpt, write},
     server::context::{ALWAYS, Context, Env, HandlerResult, Row, run_async},
-    services::{acl::DEFAULT_USER, catalog::Subcommand, clients::PUSH_LIMITS},
-    settings::{KeyspaceEvents, Tuned, size},
+    services::{acl::DEFAULT_USER, catalog::Subcommand},
+    settings::{Effect, Setting},
 };
 
 pub(super) const ROWS: &[Row] = &[Row::new(
@@ -20,115 +20,100 @@ pub(super) const ROWS: &[Row] = &[Row::new(
 )
 .subcommands(&[
     Subcommand::new("get", -3, "<pattern> ...", "Return the settings whose names match").admin(),
+    Subcommand::new("reset", -3, "<name> ...", "Undo CONFIG SET, so that flags and defaults apply again")
+        .admin(),
     Subcommand::new("resetstat", 2, "", "Accepted, but has no effect: counters never decrease").admin(),
-    Subcommand::new("rewrite", 2, "", "Not supported: settings are given at startup").admin(),
-    Subcommand::new("set", -4, "<name> <value> ...", "Change this node's settings until it restarts").admin(),
+    Subcommand::new("rewrite", 2, "", "Do nothing: CONFIG SET is already persistent").admin(),
+    Subcommand::new("set", -4, "<name> <value> ...", "Change settings on all nodes, persistently").admin(),
 ])];
 
-/// Parses the new value of a setting; the error is the reason.
-type Parse = fn(&str) -> Result<u64, String>;
-
-struct Setting<'a> {
-    name: &'static str,
-    value: String,
-    /// `None` if it cannot be changed at run time.
-    tuned: Option<(&'a Tuned, Parse)>,
-}
-
-/// All settings, sorted by name.
-fn settings(env: Env<'_>) -> Vec<Setting<'_>> {
-    let (settings, tuning) = (&env.cluster.settings, &env.services.tuning);
-    let fixed = |name, value: &str| Setting { name, value: value.to_owned(), tuned: None };
-    let tuned = |name, tuned, parse| {
-        let value = if Tuned::get(tuned) == u64::MAX { "-1".into() } else { tuned.get().to_string() };
-        Setting { name, value, tuned: Some((tuned, parse)) }
-    };
-    let (hard, soft, seconds) =
-        (PUSH_LIMITS.hard_bytes, PUSH_LIMITS.soft_bytes, PUSH_LIMITS.soft_time.as_secs());
-    let events: Parse = |text| Ok(text.parse::<KeyspaceEvents>()?.bits());
-    // As in Redis, -1 disables the slow log.
-    let threshold: Parse = |text| if text == "-1" { Ok(u64::MAX) } else { size::parse(text) };
-    vec![
-        fixed("appendfsync", "always"),
-        fixed("appendonly", "yes"),
-        fixed(
-            "client-output-buffer-limit",
-            &format!("normal 0 0 0 slave 0 0 0 pubsub {hard} {soft} {seconds}"),
-        ),
-        tuned("client-query-buffer-limit", &tuning.one_client, size::parse as Parse),
-        fixed("cluster-enabled", if env.cluster.is_redis_cluster() { "yes" } else { "no" }),
-        fixed("databases", &DATABASES.to_string()),
-        tuned("maxclients", &tuning.max_clients, size::parse),
-        tuned("maxmemory", &tuning.max_memory, size::parse),
-        tuned("maxmemory-clients", &tuning.all_clients, size::parse),
-        fixed("maxmemory-policy", "noeviction"),
-        Setting {
-            value: tuning.keyspace_events().to_string(),
-            ..tuned("notify-keyspace-events", &tuning.events, events)
-        },
-        fixed("port", settings.addresses.host_and_port().1),
-        fixed("proto-max-bulk-len", &settings.limits.max_command_bytes.to_string()),
-        fixed("replica-read-only", "no"),
-        fixed("requirepass", if env.services.auth.users.are_open() { "" } else { "(set)" }),
-        fixed("save", ""),
-        fixed("slave-read-only", "no"),
-        tuned("slowlog-log-slower-than", &tuning.slow_micros, threshold),
-        tuned("slowlog-max-len", &tuning.slow_entries, size::parse),
-        fixed("timeout", "0"),
-    ]
-}
-
 async fn config(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, args) = (cx.env, cx.args);
+    let (env, args) = (cx.env, cx.args.skip(2));
     match cx.subcommand {
         "get" => {
-            let patterns: Vec<_> = args.from(2).map(<[u8]>::to_ascii_lowercase).collect();
-            let mut found = settings(env);
-            found.retain(|setting| patterns.iter().any(|pattern| matches(pattern, setting.name.as_bytes())));
-            write::map(cx.reply, found.len());
-            found.iter().for_each(|setting| texts(cx.reply, &[setting.name, &setting.value]));
+            get(cx, args);
             return Ok(());
         }
-        // This is the password of the default user, which is replicated to all nodes.
-        "set" if args.len() == 4 && is(args.get(2), "requirepass") => {
-            let password = String::from_utf8_lossy(args.get(3));
-            let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
-            env.services.auth.set_user(DEFAULT_USER, &["resetpass".to_owned(), rule]).await?;
-        }
-        "set" => {
-            set(&settings(env), args)?;
-            env.services.notifier.reconfigure();
-        }
-        "rewrite" => return Err(invalid!("The server is running without a config file")),
+        "set" => set(env, args).await?,
+        "reset" => reset(env, args).await?,
+        // Before the settings are replicated, a success would falsely promise that they survive a restart.
+        "rewrite" => env.coordinator.require("config|rewrite", &op::SET_SETTINGS).await?,
         _ => {}
     }
     cx.ok()
 }
 
-/// Changes all of the given settings, or none. Setting a read-only one to its current value succeeds, because
-/// tools do that.
-fn set(settings: &[Setting<'_>], args: Args<'_>) -> HandlerResult {
-    if !args.len().is_multiple_of(2) {
-        return Err(RequestError::wrong_arity("config|set"));
+fn get(cx: &mut Context<'_>, patterns: Args<'_>) {
+    let patterns: Vec<_> = patterns.from(0).map(<[u8]>::to_ascii_lowercase).collect();
+    let mut found: Vec<_> = Setting::all().flat_map(|it| it.names().map(move |name| (name, it))).collect();
+    found.retain(|(name, _)| patterns.iter().any(|pattern| matches(pattern, name.as_bytes())));
+    found.sort_unstable_by_key(|(name, _)| *name);
+    write::map(cx.reply, found.len());
+    for (name, setting) in found {
+        texts(cx.reply, &[name, &value(cx.env, setting)]);
     }
-    let mut changes = Vec::new();
-    for (name, value) in args.from(2).step_by(2).zip(args.from(3).step_by(2)) {
-        let unknown =
-            || invalid!("Unknown option or number of arguments for CONFIG SET - '{}'", excerpt(name));
-        let setting = settings.iter().find(|setting| is(name, setting.name)).ok_or_else(unknown)?;
-        let failed = |reason| {
-            invalid!("CONFIG SET failed (possibly related to argument '{}') - {reason}", setting.name)
+}
+
+fn value(Env { cluster, services, .. }: Env<'_>, setting: &Setting) -> String {
+    let yes_or_no = |is_set| if is_set { "yes" } else { "no" };
+    let value = match setting.name {
+        "cluster-enabled" => yes_or_no(cluster.is_redis_cluster()),
+        "port" => cluster.settings.addresses.host_and_port().1,
+        "protected-mode" => yes_or_no(services.auth.users.protected_mode),
+        // Only a hash of the password is stored.
+        "requirepass" if !services.auth.users.are_open() => "(set)",
+        _ => return services.config.get(setting),
+    };
+    value.to_owned()
+}
+
+/// Changes nothing unless all values are valid.
+async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax.into());
+    }
+    let (mut names, mut changes, mut password) = (Vec::new(), Vec::new(), None);
+    for (name, new) in args.from(0).step_by(2).zip(args.from(1).step_by(2)) {
+        let setting = find("SET", name)?;
+        let failed = |reason: &str| {
+            invalid!("CONFIG SET failed (possibly related to argument '{}') - {reason}", excerpt(name))
         };
-        match setting.tuned {
-            Some((tuned, parse)) => {
-                changes.push((tuned, parse(&String::from_utf8_lossy(value)).map_err(failed)?));
-            }
-            None if is(value, &setting.value) => {}
-            None => {
-                return Err(failed("it is set by 'kvstore serve' and cannot be changed at run time".into()));
-            }
+        if names.contains(&setting.name) {
+            return Err(failed("duplicate parameter"));
+        }
+        names.push(setting.name);
+        let new = String::from_utf8_lossy(new);
+        match setting.effect {
+            Effect::Password => password = Some(new),
+            // Tools set read-only settings to the values that they already have.
+            Effect::Startup if new.eq_ignore_ascii_case(&value(env, setting)) => {}
+            _ => changes
+                .extend(setting.check(&new).map_err(|reason| failed(&reason))?.map(|new| (setting, new))),
         }
     }
-    changes.into_iter().for_each(|(tuned, value)| tuned.set(value));
-    Ok(())
+    if !changes.is_empty() {
+        env.services.config.set(&changes).await?;
+    }
+    let Some(password) = password else { return Ok(()) };
+    let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
+    env.services.auth.set_user(DEFAULT_USER, &["resetpass".to_owned(), rule]).await.map_err(|error| {
+        if changes.is_empty() {
+            return error;
+        }
+        RequestError::Unknown("the other settings were changed, but requirepass may not have been; repeat it")
+    })
+}
+
+async fn reset(env: Env<'_>, names: Args<'_>) -> HandlerResult {
+    let settings = names.from(0).map(|name| find("RESET", name)).collect::<Result<Vec<_>, _>>()?;
+    if settings.iter().any(|setting| matches!(setting.effect, Effect::Password)) {
+        return Err(invalid!("requirepass cannot be reset; change it with CONFIG SET"));
+    }
+    env.services.config.reset(&settings).await
+}
+
+fn find(subcommand: &str, name: &[u8]) -> Result<&'static Setting, RequestError> {
+    Setting::find(name).ok_or_else(|| {
+        invalid!("Unknown option or number of arguments for CONFIG {subcommand} - '{}'", excerpt(name))
+    })
 }

@@ -81,7 +81,8 @@ fn slow_log(cx: &mut Context<'_>) -> HandlerResult {
 
 fn monitor(cx: &mut Context<'_>) -> HandlerResult {
     cx.env.services.monitors.add(cx.session);
-    cx.ok()
+    cx.session.is_monitor = true;
+    cx.session_changed()
 }
 
 fn latency(cx: &mut Context<'_>) -> HandlerResult {

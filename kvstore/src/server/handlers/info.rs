@@ -114,6 +114,7 @@ fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Se
     out.add("kvstore_cluster", &settings.cluster);
     out.add("kvstore_storage", &settings.storage);
     out.add("kvstore_groups", cluster.replicas.len());
+    out.add("kvstore_config_overrides", services.config.overridden().join(" "));
 }
 
 fn clients(out: &mut Fields, services: &Services, session: &Session) {
@@ -122,7 +123,7 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
     let largest = |buffer: usize| clients.iter().map(|(buffered, _)| buffered[buffer]).max().unwrap_or(0);
     out.add("connected_clients", clients.len());
     out.add("cluster_connections", 0);
-    out.add("maxclients", services.tuning.max_clients.get());
+    out.add("maxclients", services.tuning.client_limit());
     out.add("client_recent_max_input_buffer", largest(0));
     out.add("client_recent_max_output_buffer", largest(1));
     out.add("blocked_clients", clients.iter().filter(|(_, is_blocked)| *is_blocked).count());

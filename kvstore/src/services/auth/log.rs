@@ -6,14 +6,16 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use crate::resp::excerpt;
+use crate::{resp::excerpt, settings::Tuned};
 
-const MAX_ENTRIES: usize = 128;
 /// A denial that repeats within this time is counted in the existing entry.
 const GROUPING_WINDOW: Duration = Duration::from_mins(1);
 
-#[derive(Debug, Default)]
-pub(crate) struct Log(Mutex<Entries>);
+#[derive(Debug)]
+pub(crate) struct Log {
+    entries: Mutex<Entries>,
+    max_entries: Tuned,
+}
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -37,6 +39,10 @@ pub(crate) struct Entry {
 }
 
 impl Log {
+    pub(super) fn new(max_entries: Tuned) -> Self {
+        Self { entries: Mutex::default(), max_entries }
+    }
+
     /// `client` is the connection's line in `CLIENT LIST`.
     pub(crate) fn record(&self, client: &str, reason: &'static str, object: &[u8], username: &str) {
         let client = client.trim_end().to_owned();
@@ -57,7 +63,7 @@ impl Log {
         let entry =
             Entry { id, count: 1, reason, object, username, client, created: updated, updated, last_seen };
         entries.newest_first.push_front(entry);
-        entries.newest_first.truncate(MAX_ENTRIES);
+        entries.newest_first.truncate(usize::try_from(self.max_entries.get()).unwrap_or(usize::MAX));
     }
 
     pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {
@@ -69,6 +75,6 @@ impl Log {
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -26,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
+const STALE_FLAG: &str = "--password-file is ignored because the cluster stores another password for the default \
+                          user; change that one with CONFIG SET requirepass";
+
 #[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) users: Users,
@@ -56,7 +59,8 @@ impl Auth {
                 // Stores the initial password. After a failure the next iteration retries.
                 let _ = self.set_user(DEFAULT_USER, &[]).await;
             }
-            let warning = self.warning();
+            let warning =
+                self.warning().or_else(|| self.users.reject_initial_password().then(|| STALE_FLAG.into()));
             if let Some(warning) = warning.as_ref().filter(|_| warning != logged) {
                 tracing::warn!("{warning}");
             }

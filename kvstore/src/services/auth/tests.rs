@@ -10,6 +10,7 @@ use crate::{
         acl::{DEFAULT_USER, User},
         clients::{Endpoints, Session},
     },
+    settings::{PushLimits, Tuned},
 };
 
 fn set(users: &Users, session: &mut Session) -> Result<(), RequestError> {
@@ -19,7 +20,7 @@ fn set(users: &Users, session: &mut Session) -> Result<(), RequestError> {
 }
 
 fn local_session() -> Session {
-    Session::new(1, Endpoints::of("127.0.0.1:1", ""))
+    Session::new(1, Endpoints::of("127.0.0.1:1", ""), PushLimits::default())
 }
 
 fn snapshot(revision: u64, name: &str, rules: &str) -> Snapshot {
@@ -31,9 +32,9 @@ fn snapshot(revision: u64, name: &str, rules: &str) -> Snapshot {
 
 #[test]
 fn protected_mode_rejects_a_remote_client_that_connected_before_the_users_were_loaded() {
-    let users = Users::new(catalog(), &Secret::default(), true);
+    let users = Users::new(catalog(), &Secret::default(), true, Tuned::new(128));
     let mut local = local_session();
-    let mut remote = Session::new(2, Endpoints::of("10.0.0.2:1", "10.0.0.1:6379"));
+    let mut remote = Session::new(2, Endpoints::of("10.0.0.2:1", "10.0.0.1:6379"), PushLimits::default());
     assert!(set(&users, &mut remote).unwrap_err().to_string().starts_with("LOADING"));
 
     users.install(Snapshot::default());
@@ -53,7 +54,7 @@ fn protected_mode_lasts_while_the_default_user_is_privileged_without_a_password(
         ("on >secret ~* +@all", false),
         ("off nopass ~* +@all", false),
     ] {
-        let users = Users::new(catalog(), &Secret::default(), true);
+        let users = Users::new(catalog(), &Secret::default(), true, Tuned::new(128));
         users.install(snapshot(1, DEFAULT_USER, rules));
         assert_eq!(users.are_protected(), is_protected, "{rules}");
     }
@@ -61,7 +62,8 @@ fn protected_mode_lasts_while_the_default_user_is_privileged_without_a_password(
 
 #[test]
 fn a_connection_does_not_inherit_a_new_user_of_the_same_name() {
-    let (users, mut session) = (Users::new(catalog(), &Secret::default(), false), local_session());
+    let (users, mut session) =
+        (Users::new(catalog(), &Secret::default(), false, Tuned::new(128)), local_session());
     users.install(snapshot(1, "app", "id=7 on >old ~* +@all"));
     assert!(users.authenticate(&mut session, "app", b"old"));
     users.install(snapshot(2, "app", "id=7 on >rotated ~* +@all"));
@@ -73,7 +75,7 @@ fn a_connection_does_not_inherit_a_new_user_of_the_same_name() {
 
 #[test]
 fn a_late_refresh_does_not_restore_revoked_permissions() {
-    let users = Users::new(catalog(), &Secret::default(), false);
+    let users = Users::new(catalog(), &Secret::default(), false, Tuned::new(128));
     users.install(snapshot(2, DEFAULT_USER, "on nopass ~* +@all -set"));
     users.install(snapshot(1, DEFAULT_USER, "on nopass ~* +@all"));
     assert!(set(&users, &mut local_session()).unwrap_err().to_string().starts_with("NOPERM"));

@@ -23,6 +23,7 @@ use crate::{
         catalog::{Catalog, CommandSpec, Traits},
         clients::Session,
     },
+    settings::Tuned,
 };
 
 /// The maximum delay imposed on a login after failed logins from the same address.
@@ -43,7 +44,8 @@ pub(crate) struct Users {
     pub(crate) failed_logins: Counter,
     /// The default user with the password of `--password-file`, in force until the cluster stores a user.
     initial: Option<Arc<User>>,
-    protected_mode: bool,
+    initial_password: Secret,
+    pub(crate) protected_mode: bool,
 }
 
 /// All users at one revision.
@@ -56,16 +58,22 @@ pub(crate) struct Snapshot {
 
 impl Users {
     /// `password`, unless empty, is that of the default user of a new cluster.
-    pub(crate) fn new(catalog: &'static Catalog, password: &Secret, protected_mode: bool) -> Self {
+    pub(crate) fn new(
+        catalog: &'static Catalog,
+        password: &Secret,
+        protected_mode: bool,
+        log_entries: Tuned,
+    ) -> Self {
         let initial = (!password.0.is_empty()).then(|| Arc::new(User::initial(catalog, Some(&password.0))));
         Self {
             catalog,
             version: AtomicU64::default(),
             current: RwLock::default(),
             failures: Mutex::default(),
-            log: Log::default(),
+            log: Log::new(log_entries),
             failed_logins: Counter::default(),
             initial,
+            initial_password: password.clone(),
             protected_mode,
         }
     }
@@ -128,6 +136,12 @@ impl Users {
     /// Whether the node was started with `--password-file`.
     pub(crate) const fn has_initial_password(&self) -> bool {
         self.initial.is_some()
+    }
+
+    /// Whether the node was started with a `--password-file` that the default user does not accept.
+    pub(crate) fn reject_initial_password(&self) -> bool {
+        let rejects = |user: Arc<User>| !user.accepts(self.initial_password.0.as_bytes());
+        self.has_initial_password() && self.find(DEFAULT_USER).is_some_and(rejects)
     }
 
     /// Whether clients are the default user without a password.

@@ -2,13 +2,14 @@
 
 use std::sync::{
     Mutex, MutexGuard, OnceLock, PoisonError,
-    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::outbox::Outbox;
+use crate::settings::PushLimits;
 
 /// Why the server closes a connection without waiting for its replies to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +75,15 @@ pub(crate) struct ClientHandle {
     block: Mutex<BlockState>,
     /// The catalog index of the last command, plus 1; 0 if there was none.
     last_command: AtomicUsize,
+    /// The age of the connection at its last activity, in milliseconds.
+    pub(super) last_active: AtomicU64,
 }
 
 impl ClientHandle {
+    pub(super) fn new(limits: PushLimits) -> Self {
+        Self { outbox: Outbox::new(limits), ..Self::default() }
+    }
+
     pub(crate) fn set_last_command(&self, index: usize) {
         self.last_command.store(index + 1, Relaxed);
     }

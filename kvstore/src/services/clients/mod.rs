@@ -8,7 +8,6 @@ mod session;
 
 pub(crate) use self::{
     handle::{ClientHandle, Disconnect, SubscriptionKind, Unblock},
-    outbox::PUSH_LIMITS,
     registry::Clients,
     replies::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer},
     session::{ConnectionState, Endpoints, Port, ReplyMode, Session, TrackingMode, TrackingOptions},

@@ -17,21 +17,11 @@ use paxos_transports::tcp::Stream;
 use tokio::sync::Notify;
 
 use super::replies::ReplyBuffer;
-
-/// A client is disconnected if its queue exceeds `hard_bytes`, or stays above `soft_bytes` for `soft_time`.
-#[derive(Debug)]
-pub(crate) struct PushLimits {
-    pub(crate) hard_bytes: usize,
-    pub(crate) soft_bytes: usize,
-    pub(crate) soft_time: Duration,
-}
-
-/// Redis' default `client-output-buffer-limit` for subscribers.
-pub(crate) const PUSH_LIMITS: PushLimits =
-    PushLimits { hard_bytes: 32 << 20, soft_bytes: 8 << 20, soft_time: Duration::from_mins(1) };
+use crate::settings::PushLimits;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
+    limits: PushLimits,
     queue: Mutex<Queue>,
     /// The size of the queue, readable without the lock.
     bytes: AtomicUsize,
@@ -47,6 +37,10 @@ struct Queue {
 }
 
 impl Outbox {
+    pub(super) fn new(limits: PushLimits) -> Self {
+        Self { limits, queue: Mutex::default(), bytes: AtomicUsize::default(), filled: Notify::new() }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
@@ -57,8 +51,8 @@ impl Outbox {
         let mut queue = self.lock();
         let bytes = self.bytes() + push.len();
         let is_overdue =
-            queue.above_soft_limit_since.is_some_and(|since| since.elapsed() > PUSH_LIMITS.soft_time);
-        if queue.has_overflowed || bytes > PUSH_LIMITS.hard_bytes || is_overdue {
+            queue.above_soft_limit_since.is_some_and(|since| since.elapsed() > self.limits.soft_time());
+        if queue.has_overflowed || bytes > self.limits.hard_bytes() || is_overdue {
             *queue = Queue { has_overflowed: true, ..Queue::default() };
             self.bytes.store(0, Relaxed);
             return false;
@@ -116,17 +110,19 @@ impl Outbox {
 
     /// The time until the soft limit disconnects the client; `None` if it is below that limit.
     pub(crate) fn time_left(&self) -> Option<Duration> {
-        if self.bytes() <= PUSH_LIMITS.soft_bytes {
+        if self.bytes() <= self.limits.soft_bytes() {
             return None;
         }
-        self.lock().above_soft_limit_since.map(|since| PUSH_LIMITS.soft_time.saturating_sub(since.elapsed()))
+        self.lock()
+            .above_soft_limit_since
+            .map(|since| self.limits.soft_time().saturating_sub(since.elapsed()))
     }
 
     fn set_bytes(&self, bytes: usize, queue: &mut Queue) {
         self.bytes.store(bytes, Relaxed);
         let since = queue.above_soft_limit_since;
         queue.above_soft_limit_since =
-            (bytes > PUSH_LIMITS.soft_bytes).then(|| since.unwrap_or_else(Instant::now));
+            (bytes > self.limits.soft_bytes()).then(|| since.unwrap_or_else(Instant::now));
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -159,7 +155,7 @@ mod tests {
         let outbox = Outbox::default();
         let push = Bytes::from(vec![b'x'; 1 << 20]);
         let kept = (0..100).take_while(|_| outbox.put(&push)).count();
-        assert_eq!((kept, outbox.bytes()), (PUSH_LIMITS.hard_bytes >> 20, 0));
+        assert_eq!((kept, outbox.bytes()), (32, 0));
         assert!(!outbox.put(&Bytes::from_static(b"x")));
         let slow = Outbox::default();
         assert!(slow.put(&push) && slow.time_left().is_none());

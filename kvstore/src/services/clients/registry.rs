@@ -3,9 +3,10 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use paxos::metrics::Counter;
@@ -14,10 +15,14 @@ use super::{
     handle::{ClientHandle, Disconnect},
     session::{Endpoints, Session},
 };
+use crate::settings::Tuning;
+
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The connected clients.
 #[derive(Debug, Default)]
 pub struct Clients {
+    tuning: Arc<Tuning>,
     last_id: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
     buffered_bytes: AtomicUsize,
@@ -29,6 +34,10 @@ pub struct Clients {
 }
 
 impl Clients {
+    pub(crate) fn new(tuning: Arc<Tuning>) -> Self {
+        Self { tuning, ..Self::default() }
+    }
+
     /// The number of connected clients.
     pub fn len(&self) -> usize {
         self.lock().len()
@@ -45,7 +54,8 @@ impl Clients {
     }
 
     pub(crate) fn connect(&self, endpoints: Endpoints) -> Session {
-        let session = Session::new(self.last_id.fetch_add(1, Relaxed) + 1, endpoints);
+        let id = self.last_id.fetch_add(1, Relaxed) + 1;
+        let session = Session::new(id, endpoints, self.tuning.push_limits.clone());
         self.update(&session);
         if self.is_stopping.load(Relaxed) {
             session.handle.drain();
@@ -86,6 +96,24 @@ impl Clients {
 
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes.load(Relaxed)
+    }
+
+    /// Enforces the `timeout` setting, except while `is_paused`. Never returns.
+    pub(crate) async fn close_idle(&self, is_paused: impl Fn() -> bool) {
+        loop {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+            let timeout = Duration::from_secs(self.tuning.idle_seconds.get());
+            if timeout.is_zero() || is_paused() {
+                continue;
+            }
+            self.for_each(|session| {
+                let is_waiting =
+                    session.is_monitor || session.handle.is_subscribed() || session.handle.is_blocked();
+                if !is_waiting && session.idle_time() > timeout {
+                    session.handle.drain();
+                }
+            });
+        }
     }
 
     /// Drains all current and future connections.

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use crate::{
     net::ListenerKind,
     resp::write,
     services::{acl::Access, catalog::Catalog},
+    settings::PushLimits,
 };
 
 const MAX_LABEL_BYTES: usize = 256;
@@ -110,12 +111,17 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) tracking: Option<TrackingOptions>,
+    pub(crate) is_monitor: bool,
     pub(crate) handle: Arc<ClientHandle>,
     connected: Instant,
 }
 
 impl Session {
-    pub(crate) fn new(id: u64, endpoints: Endpoints) -> Self {
+    pub(crate) fn new(id: u64, endpoints: Endpoints, limits: PushLimits) -> Self {
+        Self::with_handle(id, endpoints, Arc::new(ClientHandle::new(limits)))
+    }
+
+    fn with_handle(id: u64, endpoints: Endpoints, handle: Arc<ClientHandle>) -> Self {
         Self {
             id,
             endpoints,
@@ -129,7 +135,8 @@ impl Session {
             read_only: false,
             reply_mode: ReplyMode::On,
             tracking: None,
-            handle: Arc::default(),
+            is_monitor: false,
+            handle,
             connected: Instant::now(),
         }
     }
@@ -137,7 +144,8 @@ impl Session {
     /// `RESET`: forgets everything except the identity of the connection.
     pub(crate) fn reset(&mut self) {
         let Self { id, endpoints, state, library, library_version, handle, connected, .. } = self.clone();
-        *self = Self { state, library, library_version, handle, connected, ..Self::new(id, endpoints) };
+        *self =
+            Self { state, library, library_version, connected, ..Self::with_handle(id, endpoints, handle) };
     }
 
     pub(crate) fn set_name(&mut self, name: &[u8]) -> Result<(), RequestError> {
@@ -155,6 +163,14 @@ impl Session {
 
     pub(crate) fn age(&self) -> Duration {
         self.connected.elapsed()
+    }
+
+    pub(crate) fn mark_active(&self) {
+        self.handle.last_active.store(self.age().as_millis() as u64, Relaxed);
+    }
+
+    pub(crate) fn idle_time(&self) -> Duration {
+        self.age().saturating_sub(Duration::from_millis(self.handle.last_active.load(Relaxed)))
     }
 
     pub(crate) const fn close(&mut self) {

@@ -84,7 +84,7 @@ fn any_node_serves_any_client() {
     broken_clients_do_not_affect_others(&cluster, &mut clients[0]);
     http_reports_node_status(&cluster);
     sentinel_and_wait_report_the_replicas(&cluster);
-    settings_and_pauses_are_per_node(&cluster);
+    settings_and_pauses_take_effect(&cluster);
 }
 
 fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
@@ -113,7 +113,7 @@ fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
     assert_eq!(unknown, None);
 }
 
-fn settings_and_pauses_are_per_node(cluster: &Cluster) {
+fn settings_and_pauses_take_effect(cluster: &Cluster) {
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(1));
     let set = |client: &mut Connection, name: &str, value: &str| {
         cmd("CONFIG").arg("SET").arg(name).arg(value).query::<()>(client).map_err(|error| error.to_string())
@@ -128,7 +128,8 @@ fn settings_and_pauses_are_per_node(cluster: &Cluster) {
     assert_eq!(bytes, 5 << 20);
     set(&mut client, "maxmemory", "0").unwrap();
     assert!(set(&mut client, "maxmemory", "much").unwrap_err().contains("argument 'maxmemory'"));
-    assert!(set(&mut client, "appendonly", "no").unwrap_err().contains("kvstore serve"));
+    assert!(set(&mut client, "appendonly", "no").unwrap_err().contains("always 'yes'"));
+    assert!(set(&mut client, "port", "1").unwrap_err().contains("kvstore serve --resp"));
 
     // The slow log records commands with their secrets redacted.
     set(&mut client, "slowlog-log-slower-than", "0").unwrap();

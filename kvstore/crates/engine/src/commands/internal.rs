@@ -21,6 +21,10 @@ operations! {
     NEXT_EXPIRY = reads(275, next_expiry);
     /// Returns the addresses of all nodes: `(node resp http)*`.
     NODES = reads(137, nodes);
+    /// Removes stored settings: `name+`.
+    RESET_SETTINGS = writes(611, reset_settings);
+    /// Stores settings: `(name value)+`.
+    SET_SETTINGS = writes(610, set_settings);
     /// Returns the number of keys, their size, the revision, and the number of keys with a TTL.
     SIZES = reads(138, sizes);
     /// Removes expired keys and hash fields, earliest first, and replies with their number. The leader
@@ -131,6 +135,25 @@ fn users(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         write::bulk(reply, rules.as_bytes());
     }
     Ok(())
+}
+
+fn setting_text(operand: &[u8]) -> Result<String, CommandError> {
+    String::from_utf8(operand.to_vec()).map_err(|_| invalid("a setting's name and value must be UTF-8"))
+}
+
+fn set_settings(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let mut values = Vec::new();
+    while let Some(name) = operands.next() {
+        values.push((setting_text(name)?, setting_text(operands.required()?)?));
+    }
+    ctx.store_mut().settings.set(values);
+    reply_ok(reply)
+}
+
+fn reset_settings(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let names = operands.map(setting_text).collect::<Result<Vec<_>, _>>()?;
+    ctx.store_mut().settings.remove(&names);
+    reply_ok(reply)
 }
 
 fn memory_usage(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

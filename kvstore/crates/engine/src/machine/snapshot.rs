@@ -16,6 +16,7 @@
 //! | nodes | as in format 1 |
 //! | scripts | `revision-of-last-use source` for each script |
 //! | users | their revision, then `name rules` for each user |
+//! | settings | their revision, then `name value` for each; omitted if none was ever stored |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -54,6 +55,8 @@ const NODES: u64 = 2;
 const SCRIPTS: u64 = 3;
 
 const USERS: u64 = 4;
+
+const SETTINGS: u64 = 6;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -102,6 +105,7 @@ impl SnapshotSource for Frozen {
                 out.string(name.as_bytes())?;
                 out.string(rules.as_bytes())?;
             }
+            write_settings(&mut out, store)?;
             out.section(END, 0)?;
         }
         let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -148,6 +152,19 @@ fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
         out.number(*node)?;
         out.string(addresses.resp.as_bytes())?;
         out.string(addresses.http.as_bytes())?;
+    }
+    Ok(())
+}
+
+fn write_settings(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
+    if store.settings.revision == 0 {
+        return Ok(());
+    }
+    out.section(SETTINGS, store.settings.values.len() as u64)?;
+    out.number(store.settings.revision)?;
+    for (name, value) in &store.settings.values {
+        out.string(name.as_bytes())?;
+        out.string(value.as_bytes())?;
     }
     Ok(())
 }
@@ -213,6 +230,7 @@ fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
                 read_database(from, count, store.database_mut(number))?;
             }
             NODES => read_nodes(from, count, &mut store)?,
+            SETTINGS => read_settings(from, count, &mut store)?,
             SCRIPTS => {
                 for _ in 0..count {
                     let (used, text) = (from.take_varint()?, from.take_string()?);
@@ -288,6 +306,15 @@ fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) 
             || String::from_utf8(from.take_string()?).map_err(|_| invalid("an address is not UTF-8"));
         let addresses = NodeAddresses { resp: text()?, http: text()? };
         store.nodes.insert(node, addresses);
+    }
+    Ok(())
+}
+
+fn read_settings(from: &mut Checksummed<impl Read>, count: u64, store: &mut Store) -> io::Result<()> {
+    store.settings.revision = from.take_varint()?;
+    let mut text = || String::from_utf8(from.take_string()?).map_err(|_| invalid("a setting is not UTF-8"));
+    for _ in 0..count {
+        store.settings.values.insert(text()?, text()?);
     }
     Ok(())
 }

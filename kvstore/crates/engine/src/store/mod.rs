@@ -13,6 +13,7 @@ mod prefetch;
 pub(crate) mod record;
 mod record_tree;
 mod scripts;
+pub(crate) mod settings;
 mod slot;
 pub(crate) mod state;
 mod string;

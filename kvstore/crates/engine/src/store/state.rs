@@ -7,6 +7,7 @@ use super::{
     keyspace::{Keyspace, Mark},
     record::Record,
     scripts::Scripts,
+    settings::Settings,
     users::Users,
 };
 use crate::spec::{ClusterVersion, CommandError, Outcome, Shards};
@@ -59,6 +60,7 @@ pub struct Store {
     /// The other databases, which are created by their first write.
     others: BTreeMap<u8, Keyspace>,
     pub(crate) users: Users,
+    pub(crate) settings: Settings,
     pub(crate) scripts: Scripts,
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
@@ -95,6 +97,11 @@ impl Store {
     /// The ACL users. Only the first group stores any.
     pub const fn users(&self) -> &Users {
         &self.users
+    }
+
+    /// The settings that `CONFIG SET` has changed. Only the first group stores any.
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
     }
 
     /// Adds the users of a backup.
@@ -251,6 +258,7 @@ impl Store {
             sum.wrapping_add(mix(other.digest() ^ mix((*number).into())))
         });
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
+        let rest = rest.wrapping_add(self.settings.digest());
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

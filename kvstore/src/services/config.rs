@@ -1,0 +1,171 @@
+//! Stores the changes of `CONFIG SET` in the first group, and applies them to this node.
+//!
+//! A stored value overrides the node's flag, which overrides the default. Before cluster version 4 nothing can
+//! be stored, so a change applies only to the node that receives it, until that node restarts.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use kvstore_engine::{Operation, Reply, Settings as Stored, op};
+use paxos::node::Read;
+
+use super::events::{Consumer, EventFilter};
+use crate::{
+    cluster::{Cluster, LOCAL, VersionError},
+    coordinator::{Caller, Coordinator, RequestError},
+    settings::{Setting, Tuning},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+type Values = BTreeMap<&'static str, String>;
+
+#[derive(Debug)]
+pub(crate) struct Config {
+    cluster: Arc<Cluster>,
+    coordinator: Arc<Coordinator>,
+    tuning: Arc<Tuning>,
+    filter: Arc<EventFilter>,
+    /// The values of all settings at startup.
+    initial: Values,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    stored: Stored,
+    /// The values that replace the initial ones: those of `stored`, and those set before cluster version 4.
+    overrides: Values,
+}
+
+impl Config {
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        coordinator: Arc<Coordinator>,
+        tuning: Arc<Tuning>,
+        filter: Arc<EventFilter>,
+    ) -> Self {
+        let initial = |it: &Setting| (it.name, it.value_in(&tuning).unwrap_or_else(|| it.default.to_owned()));
+        let initial = Setting::all().map(initial).collect();
+        Self { cluster, coordinator, tuning, filter, initial, state: Mutex::default() }
+    }
+
+    pub(crate) fn get(&self, setting: &Setting) -> String {
+        let overridden = || self.lock().overrides.get(setting.name).cloned();
+        setting.value_in(&self.tuning).or_else(overridden).unwrap_or_else(|| setting.default.to_owned())
+    }
+
+    /// The names of the settings that `CONFIG SET` has overridden.
+    pub(crate) fn overridden(&self) -> Vec<&'static str> {
+        self.lock().overrides.keys().copied().collect()
+    }
+
+    /// Changes settings atomically. The values come from [`Setting::check`].
+    pub(crate) async fn set(&self, changes: &[(&'static Setting, String)]) -> Result<(), RequestError> {
+        let operands =
+            changes.iter().flat_map(|(setting, value)| [setting.name.as_bytes(), value.as_bytes()]);
+        let is_stored = self.store(&op::SET_SETTINGS, operands.collect()).await?;
+        if !is_stored {
+            tracing::warn!("CONFIG SET changes only this node until the cluster reaches version 4");
+            changes.iter().for_each(|(setting, value)| self.apply(&mut self.lock(), setting, Some(value)));
+        }
+        Ok(())
+    }
+
+    /// Returns settings to each node's flag, or to their default.
+    pub(crate) async fn reset(&self, settings: &[&'static Setting]) -> Result<(), RequestError> {
+        self.store(&op::RESET_SETTINGS, settings.iter().map(|it| it.name.as_bytes()).collect()).await?;
+        // A value that was set before cluster version 4 is not stored, so it must be removed here.
+        let mut state = self.lock();
+        for setting in settings {
+            if state.stored.get(setting.name).is_none() {
+                self.apply(&mut state, setting, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes `operation` in the first group. Returns false if the cluster version does not allow that.
+    async fn store(&self, operation: &Operation, operands: Vec<&[u8]>) -> Result<bool, RequestError> {
+        let Self { cluster, coordinator, .. } = self;
+        if let Err(error) = coordinator.require("config", operation).await {
+            let is_blocked = matches!(cluster.version.check(operation.since), Err(VersionError::Blocked(_)));
+            return if is_blocked { Ok(false) } else { Err(error) };
+        }
+        let request = coordinator.encode(Caller::default(), operation, operands);
+        let reply = coordinator.submit(0, request).await.map_err(|failure| coordinator.explain(&failure))?;
+        if let Reply::Error(error) = Reply::of(&reply) {
+            return Err(error.into());
+        }
+        self.refresh().await;
+        Ok(true)
+    }
+
+    /// Polls for changes. Never returns.
+    pub(crate) async fn run(&self) {
+        loop {
+            // The local replica comes first, so that a node without a majority uses the values that it has.
+            self.reload(LOCAL).await;
+            if !self.tuning.is_loaded() {
+                self.refresh().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Applies every change that has been acknowledged on any node, if a majority is reachable.
+    pub(crate) async fn refresh(&self) {
+        if self.reload(Read::Linearizable).await {
+            self.tuning.mark_loaded();
+        }
+    }
+
+    /// Returns whether the read succeeded.
+    async fn reload(&self, read: Read) -> bool {
+        let Some(first) = self.cluster.replicas.first() else { return true };
+        let known = self.lock().stored.revision();
+        let changed = first.inspect(read, move |machine| {
+            Some(machine.store().settings()).filter(|stored| stored.revision() > known).cloned()
+        });
+        let Ok(changed) = changed.await else { return false };
+        let mut state = self.lock();
+        // Concurrent reloads can finish in any order.
+        if let Some(stored) = changed.filter(|stored| stored.revision() > state.stored.revision()) {
+            for setting in Setting::all() {
+                if stored.get(setting.name) != state.stored.get(setting.name) {
+                    self.apply(&mut state, setting, stored.get(setting.name));
+                }
+            }
+            state.stored = stored;
+        }
+        true
+    }
+
+    /// Overrides a setting on this node, or with `None` returns it to its initial value.
+    fn apply(&self, state: &mut State, setting: &Setting, value: Option<&str>) {
+        let (name, initial) = (setting.name, self.initial.get(setting.name).map_or("", String::as_str));
+        setting.apply(&self.tuning, value.unwrap_or(initial));
+        self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
+        let Some(value) = value else {
+            if state.overrides.remove(name).is_some() {
+                tracing::info!("{name} is '{initial}' again, after CONFIG RESET");
+            }
+            return;
+        };
+        state.overrides.insert(name, value.to_owned());
+        match setting.flag.filter(|_| initial != setting.default && initial != value) {
+            Some(flag) => tracing::warn!(
+                "--{flag} {initial} is ignored because CONFIG SET has set {name} to '{value}'; to use the flag \
+                 again, run CONFIG RESET {name}"
+            ),
+            None => tracing::info!("CONFIG SET has set {name} to '{value}'"),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
