@@ -425,9 +425,11 @@ impl StateMachine for Router {
 
     /// Serves the reads that address a single machine, if that machine has a reader.
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        let readers = self.machines.iter().filter_map(|(id, routed)| Some((*id, routed.machine.reader()?)));
-        let readers = Readers(readers.collect());
-        if readers.0.is_empty() { None } else { Some(Arc::new(readers)) }
+        Readers::of(self.machines.iter().map(|(id, routed)| (*id, routed.machine.reader())))
+    }
+
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        Readers::of(self.machines.iter().map(|(id, routed)| (*id, routed.machine.freeze_reader())))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

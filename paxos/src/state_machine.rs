@@ -70,13 +70,14 @@ impl QueryError {
 
 /// Answers queries on blocking threads, in parallel with each other and with
 /// [`apply`](StateMachine::apply): a pool of read-only connections, for example. See
-/// [`StateMachine::reader`].
+/// [`StateMachine::reader`] and [`StateMachine::freeze_reader`].
 pub trait ParallelReader: Send + Sync {
     /// Opens a consistent view of the state, such as a read transaction. It must include every `apply` that
-    /// has returned, and no partly applied command. A view serves one `Group::query` or `Group::query_all`.
+    /// has returned (for a frozen reader: that had returned when it was created), and no partly applied
+    /// command. A view serves one `Group::query` or `Group::query_all`.
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError>;
 
-    /// How many views may be open at once. Further reads wait without occupying a thread. Called once.
+    /// How many views may be open at once. Further reads wait without occupying a thread.
     fn max_views(&self) -> usize {
         8
     }
@@ -250,6 +251,16 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// A reader over a frozen copy of the current state, for queries that [may be
+    /// slow](Self::query_may_be_slow). They then run in parallel with each other and with
+    /// [`apply`](Self::apply). Without one, each has the machine to itself, and delays the group's other work.
+    ///
+    /// Called in the event loop whenever such queries are waiting, so it must take only microseconds, as a
+    /// copy-on-write clone does. The reader is dropped once they are answered.
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        None
+    }
+
     /// Freezes the state at [`applied`](Self::applied), without changing it. Only called while that equals
     /// [`reaches`](Self::reaches).
     ///
@@ -332,6 +343,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
         (**self).reader()
+    }
+
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        (**self).freeze_reader()
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

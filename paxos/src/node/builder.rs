@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use super::{Config, Discovery, Node, NodeError};
+use super::{Config, Discovery, Node, NodeError, snapshots::Throttled};
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
 /// Configures a node. Create it with [`Node::builder`] and start the node with [`spawn`](Self::spawn).
@@ -12,6 +12,7 @@ pub struct NodeBuilder<S, T> {
     pub(super) transport: T,
     pub(super) config: Config,
     pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
+    pub(super) throttled: Throttled,
     pub(super) discovery: Option<Arc<dyn Discovery>>,
 }
 
@@ -30,6 +31,14 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// snapshots are taken and the log grows without bound.
     pub fn snapshots(mut self, store: impl SnapshotStore) -> Self {
         self.snapshots = Some(Arc::new(store));
+        self
+    }
+
+    /// Applies [`max_snapshot_bytes_per_second`](Config::max_snapshot_bytes_per_second) only while this node
+    /// applies commands or answers queries. An idle node then sends snapshots as fast as its peer accepts
+    /// them. By default the limit always applies, which protects a network that other services share.
+    pub fn throttle_snapshots_only_under_load(mut self) -> Self {
+        self.throttled = Throttled::UnderLoad;
         self
     }
 

@@ -58,7 +58,8 @@ pub struct Config {
     /// That suits in-memory stores and tests with a paused clock. It also disables the protection against
     /// [slow commands and queries](crate::docs::service#slow-commands-and-queries), which needs threads.
     pub storage_thread: bool,
-    /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited.
+    /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited. It can be
+    /// [lifted while the node is idle](super::NodeBuilder::throttle_snapshots_only_under_load).
     pub max_snapshot_bytes_per_second: u64,
     /// The rate of the background scrub, in bytes of entries across all groups. 0 disables it.
     ///

@@ -67,10 +67,29 @@ enum Reader {
     /// The machine has not been asked since it was started or restored.
     Unknown,
     Absent,
-    Present {
-        reader: Arc<dyn ParallelReader>,
-        max_views: usize,
-    },
+    Present(SharedReader),
+}
+
+/// A live or frozen [`ParallelReader`].
+#[derive(Clone)]
+pub(super) struct SharedReader {
+    pub(super) inner: Arc<dyn ParallelReader>,
+    pub(super) max_views: usize,
+}
+
+impl SharedReader {
+    /// Calls `open`, and treats a panic as if the machine had no reader.
+    fn open(open: impl FnOnce() -> Option<Arc<dyn ParallelReader>>) -> Option<Self> {
+        let open = || open().map(|inner| Self { max_views: inner.max_views().max(1), inner });
+        caught("opening a reader panicked", open).unwrap_or_else(|why| {
+            tracing::error!(why, "queries will not run in parallel");
+            None
+        })
+    }
+
+    pub(super) fn accepts(&self, queries: &[Bytes]) -> bool {
+        caught("accepts panicked", || self.inner.accepts(queries)).unwrap_or(false)
+    }
 }
 
 /// A unit of work for the machine. Steps run in order.
@@ -260,31 +279,23 @@ impl Machine {
     /// Asks the machine for its reader, unless that is already known or the machine is lent out.
     pub(super) fn open_reader(&mut self) {
         let (Reader::Unknown, Some(machine)) = (&self.reader, &self.inner) else { return };
-        let open = || match machine.reader() {
-            Some(reader) => Reader::Present { max_views: reader.max_views().max(1), reader },
-            None => Reader::Absent,
-        };
-        self.reader = caught("reader panicked", open).unwrap_or_else(|why| {
-            tracing::error!(why, "queries will not run in parallel");
-            Reader::Absent
-        });
+        self.reader = SharedReader::open(|| machine.reader()).map_or(Reader::Absent, Reader::Present);
     }
 
-    pub(super) fn reader_accepts(&self, queries: &[Bytes]) -> bool {
-        let Reader::Present { reader, .. } = &self.reader else { return false };
-        caught("accepts panicked", || reader.accepts(queries)).unwrap_or(false)
+    /// The machine's reader, if it accepts these queries.
+    pub(super) fn reader_for(&self, queries: &[Bytes]) -> Option<SharedReader> {
+        let Reader::Present(reader) = &self.reader else { return None };
+        reader.accepts(queries).then(|| reader.clone())
     }
 
-    /// Returns the reader, so that the caller can open one more view. Returns `None` if `open_views` has
-    /// reached the reader's limit or a restore is waiting. The caller must call
-    /// [`release_state`](Self::release_state) when the view is closed.
-    pub(super) fn share_reader(&mut self, open_views: usize) -> Option<Arc<dyn ParallelReader>> {
-        let Reader::Present { reader, max_views } = &self.reader else { return None };
-        if open_views >= *max_views || self.is_restore_next() {
-            return None;
-        }
-        self.state_users += 1;
-        Some(reader.clone())
+    /// A reader over a copy of the current state. `None` if the machine has none, or is lent out.
+    pub(super) fn freeze_reader(&self) -> Option<SharedReader> {
+        SharedReader::open(|| self.inner.as_ref()?.freeze_reader())
+    }
+
+    /// Whether the machine declares one of the queries slow. `false` while it is lent out.
+    pub(super) fn declares_slow_query(&self, queries: &[Bytes]) -> bool {
+        self.inner.as_ref().is_some_and(|machine| machine.declares_slow_query(queries))
     }
 
     /// Delays any restore until [`release_state`](Self::release_state) is called.

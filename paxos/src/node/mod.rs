@@ -280,7 +280,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Node {
     /// Returns a builder: `Node::builder(storage, transport).config(..).spawn().await`.
     pub fn builder<S: Storage, T: Transport>(storage: S, transport: T) -> NodeBuilder<S, T> {
-        NodeBuilder { storage, transport, config: Config::default(), snapshots: None, discovery: None }
+        NodeBuilder {
+            storage,
+            transport,
+            config: Config::default(),
+            snapshots: None,
+            throttled: snapshots::Throttled::Always,
+            discovery: None,
+        }
     }
 
     /// Starts a node with `config`. Use [`builder`](Self::builder) to add a snapshot store or discovery.

@@ -4,7 +4,10 @@ use std::{
     boxed::Box,
     io,
     string::{String, ToString},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -26,14 +29,14 @@ use crate::{
 /// A node's snapshot store.
 pub(super) struct NodeSnapshots {
     pub(super) store: Arc<dyn SnapshotStore>,
-    throttle: Throttle,
+    pub(super) throttle: Throttle,
     /// Whether jobs run on blocking threads. `false` in tests with a paused clock.
     threads: bool,
 }
 
 impl NodeSnapshots {
-    pub(super) fn new(store: Arc<dyn SnapshotStore>, config: &Config) -> Self {
-        let throttle = Throttle::new(config.max_snapshot_bytes_per_second);
+    pub(super) fn new(store: Arc<dyn SnapshotStore>, config: &Config, throttled: Throttled) -> Self {
+        let throttle = Throttle { when: throttled, ..Throttle::new(config.max_snapshot_bytes_per_second) };
         Self { store, throttle, threads: config.storage_thread }
     }
 
@@ -195,18 +198,41 @@ pub(super) fn restore(
     Ok(machine)
 }
 
+/// When the rate limit for snapshot transfers applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Throttled {
+    Always,
+    /// Only to a chunk that the node sends after it has served a request since the previous chunk.
+    UnderLoad,
+}
+
 /// Rate-limits all snapshot transfers of a node. Chunks are read one at a time in request order, and each
 /// delays the next in proportion to its size.
 #[derive(Debug)]
-struct Throttle {
+pub(super) struct Throttle {
     /// 0 means unlimited.
     bytes_per_second: u64,
+    when: Throttled,
+    /// Whether the node has served a request since the last chunk.
+    has_served: AtomicBool,
     free_at: Mutex<Time>,
 }
 
 impl Throttle {
     fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, free_at: Mutex::default() }
+        Self {
+            bytes_per_second,
+            when: Throttled::Always,
+            has_served: false.into(),
+            free_at: Mutex::default(),
+        }
+    }
+
+    pub(super) fn note_request(&self) {
+        // Reading first keeps the cache line shared among the threads of all groups.
+        if !self.has_served.load(Relaxed) {
+            self.has_served.store(true, Relaxed);
+        }
     }
 
     /// Waits for permission to read a chunk. Without a limit, returns `None` immediately.
@@ -215,13 +241,17 @@ impl Throttle {
             return None;
         }
         let free_at = self.free_at.lock().await;
-        sleep_until(clock.instant_of(*free_at)).await;
+        // Even a sleep that has already expired can take until the timer's next tick.
+        if *free_at > clock.now() {
+            sleep_until(clock.instant_of(*free_at)).await;
+        }
         Some(free_at)
     }
 
     /// Returns a permit and charges it for `bytes`.
     fn used(&self, permit: Option<MutexGuard<'_, Time>>, clock: Clock, bytes: usize) {
-        if let Some(mut free_at) = permit {
+        let is_charged = self.has_served.swap(false, Relaxed) || self.when == Throttled::Always;
+        if let Some(mut free_at) = permit.filter(|_| is_charged) {
             // `Config::check` ensures that one chunk takes at most a second.
             *free_at = clock.now().plus(Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
         }
@@ -253,6 +283,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_limit_under_load_charges_only_chunks_that_follow_a_request() {
+        let began = Instant::now();
+        let clock = Clock { origin: began };
+        let throttle = Throttle { when: Throttled::UnderLoad, ..Throttle::new(1_000) };
+        for (has_served, begins_at) in
+            [(false, 0), (false, 0), (true, 0), (true, 100), (false, 200), (true, 200)]
+        {
+            let permit = throttle.permit(clock).await;
+            assert_eq!(began.elapsed(), Duration::from_millis(begins_at));
+            if has_served {
+                throttle.note_request();
+            }
+            throttle.used(permit, clock, 100);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn without_a_rate_limit_transfers_never_wait() {
         let clock = Clock { origin: Instant::now() };
         let throttle = Throttle::new(0);
@@ -267,7 +314,8 @@ mod tests {
     async fn a_cancelled_read_releases_the_throttle() {
         let clock = Clock { origin: Instant::now() };
         let config = Config { max_snapshot_bytes_per_second: 1, ..Config::default() };
-        let snapshots = NodeSnapshots::new(Arc::new(crate::MemorySnapshots::new()), &config);
+        let snapshots =
+            NodeSnapshots::new(Arc::new(crate::MemorySnapshots::new()), &config, Throttled::Always);
         snapshots.throttle.used(snapshots.throttle.permit(clock).await, clock, 1_000);
         let request = ChunkRequest { to: NodeId(2), upto: Slot(1), offset: 0, max_bytes: 1 };
         let cancel = Cancel::default();

@@ -93,7 +93,7 @@ impl Node {
     pub(super) async fn start<S: Storage, T: Transport>(
         builder: NodeBuilder<S, T>,
     ) -> Result<Self, NodeError> {
-        let NodeBuilder { storage, transport, mut config, snapshots, discovery } = builder;
+        let NodeBuilder { storage, transport, mut config, snapshots, throttled, discovery } = builder;
         config.replica.snapshots = snapshots.is_some();
         config.check().map_err(NodeError::Configuration)?;
         let frame = config.replica.max_frame_bytes().saturating_add(FRAME_HEADROOM);
@@ -136,7 +136,7 @@ impl Node {
             incarnation = recovered.incarnation.0, "node started"
         );
         let environment = Arc::new(Environment {
-            snapshots: snapshots.map(|store| Arc::new(NodeSnapshots::new(store, &config))),
+            snapshots: snapshots.map(|store| Arc::new(NodeSnapshots::new(store, &config, throttled))),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,

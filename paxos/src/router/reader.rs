@@ -8,7 +8,17 @@ use super::{MachineId, routed_reply, split};
 use crate::state_machine::{ParallelReader, QueryError, ReadView};
 
 /// The readers of those machines that have one.
-pub(super) struct Readers(pub(super) BTreeMap<MachineId, Arc<dyn ParallelReader>>);
+pub(super) struct Readers(BTreeMap<MachineId, Arc<dyn ParallelReader>>);
+
+impl Readers {
+    /// `None` if no machine has a reader.
+    pub(super) fn of(
+        readers: impl Iterator<Item = (MachineId, Option<Arc<dyn ParallelReader>>)>,
+    ) -> Option<Arc<dyn ParallelReader>> {
+        let readers = Self(readers.filter_map(|(id, reader)| Some((id, reader?))).collect());
+        if readers.0.is_empty() { None } else { Some(Arc::new(readers)) }
+    }
+}
 
 impl ParallelReader for Readers {
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {

@@ -372,6 +372,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.reader()
     }
 
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        self.machine.freeze_reader()
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         Ok(snapshot::freeze(self, self.machine.snapshot()?))
     }

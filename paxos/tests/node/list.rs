@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{ApplyCommand, Chosen, MachineError, Slot, SnapshotSource, StateMachine};
+use paxos::{
+    ApplyCommand, Chosen, MachineError, ParallelReader, QueryError, ReadView, Slot, SnapshotSource,
+    StateMachine,
+};
 
 use crate::doubles::Gate;
 
@@ -17,7 +20,8 @@ const MAX_WAIT: Duration = Duration::from_secs(20);
 /// Records all commands in order and replies with each one's position. The commands `fail`, `panic`, `block`
 /// and `slow` inject faults. `wait` and `declared wait` block until the gate is opened, and only the latter
 /// is declared slow. `block` and `wait` also work as queries.
-#[derive(Default)]
+/// The query `frozen wait` blocks in the same way, but on a copy of the list.
+#[derive(Clone, Default)]
 pub(crate) struct List {
     applied: Slot,
     pub(crate) commands: Vec<Bytes>,
@@ -37,7 +41,9 @@ impl List {
         match request {
             b"block" => thread::sleep(Duration::from_millis(100)),
             b"slow" => thread::sleep(Duration::from_millis(1)),
-            b"wait" | b"declared wait" => assert!(self.gate.pass_within(MAX_WAIT), "the gate stayed closed"),
+            b"wait" | b"declared wait" | b"frozen wait" => {
+                assert!(self.gate.pass_within(MAX_WAIT), "the gate stayed closed")
+            }
             _ => {}
         }
     }
@@ -53,7 +59,11 @@ impl StateMachine for List {
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        self.may_be_slow(query)
+        self.may_be_slow(query) || query == b"frozen wait"
+    }
+
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        Some(Arc::new(self.clone()))
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
@@ -99,6 +109,26 @@ impl StateMachine for List {
         Some(self.commands.iter().flatten().fold(0, |digest, byte| {
             u64::from(*byte).wrapping_add(digest).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         }))
+    }
+}
+
+impl ParallelReader for List {
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
+        Ok(Box::new(self))
+    }
+
+    fn max_views(&self) -> usize {
+        1
+    }
+
+    fn accepts(&self, queries: &[Bytes]) -> bool {
+        queries == ["frozen wait"]
+    }
+}
+
+impl ReadView for &List {
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
+        self.try_query(query)
     }
 }
 

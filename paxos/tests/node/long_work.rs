@@ -232,6 +232,21 @@ async fn a_declared_slow_query_delays_no_other_group_and_causes_no_timeout() {
 }
 
 #[tokio::test]
+async fn a_slow_query_on_a_frozen_copy_delays_neither_commands_nor_other_queries() {
+    let (_node, group, gate) = on_one_thread().await;
+    group.propose(text("a")).await.unwrap();
+    let first = group.query(Read::Linearizable, text("frozen wait"));
+    gate.until_blocked().await;
+    assert_eq!(group.propose(text("b")).await.unwrap(), "2");
+    // The only view is in use, so this query waits with the copy that was made for it.
+    let second = group.query(Read::Linearizable, text("frozen wait"));
+    assert_eq!(group.query(Read::Linearizable, text("")).await.unwrap(), "a b");
+    assert_eq!(group.propose(text("c")).await.unwrap(), "3");
+    gate.open();
+    assert_eq!((first.await.unwrap(), second.await.unwrap()), (text("a"), text("a b")));
+}
+
+#[tokio::test]
 async fn a_group_elects_a_leader_while_its_machines_apply_a_slow_command() {
     let mut processes = processes(Duration::from_millis(300)).await;
     let _reply = processes[0].group.propose(text("declared wait"));
@@ -263,6 +278,7 @@ async fn short_runs_and_queries_stay_in_the_event_loop_after_a_declared_slow_com
 #[test]
 fn wrappers_ask_the_inner_machine_whether_its_payload_may_be_slow() {
     let machine = Sessions::new(Router::new().machine(MachineId(7), Box::new(List::default())));
+    assert!(machine.freeze_reader().unwrap().accepts(&[text("\x07frozen wait")]));
     for (payload, is_slow) in [("\x07declared wait", true), ("\x07wait", false), ("\x08declared wait", false)]
     {
         for (sequence, acked) in [(1, 1), (300, 1), (u64::MAX, 1)] {

@@ -100,6 +100,9 @@ impl Driver {
             self.offload_applies.note(took, now);
         }
         let commands = run.commands.len();
+        if commands > 0 {
+            self.note_request();
+        }
         metrics.apply_duration.record(took);
         if let Some(suppressed) = self.slow.applies.note(took, now) {
             log!(warn, self, commands, millis = took.as_millis() as u64, suppressed, "slow apply");

@@ -1,6 +1,7 @@
 //! Answers reads once their slot is applied. A query runs in one of three places:
 //!
-//! - *Parallel*: on a blocking thread, against the machine's [`ParallelReader`](crate::ParallelReader).
+//! - *Parallel*: on a blocking thread, against a [`ParallelReader`](crate::ParallelReader): the machine's
+//!   own, or one over a frozen copy of its state if the query is declared slow.
 //! - *Serial*: on a blocking thread that has the machine to itself, if queries are
 //!   [offloaded](crate::node::offload) or declared slow, or the machine is lent out. Batches of queries
 //!   alternate with runs of commands, so neither starves the other.
@@ -8,7 +9,13 @@
 //!
 //! A read stays in `Waiting` until it is answered, so it counts against the admission limits while it runs.
 
-use std::{collections::BTreeSet, iter, mem, time::Duration, vec, vec::Vec};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter, mem,
+    time::Duration,
+    vec,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -19,6 +26,7 @@ use crate::{
     error::ReadError,
     node::{
         event::Event,
+        machine::SharedReader,
         query::{Executed, Failure, Job},
         request::{Queries, Read, ReadRequest},
         waiting::Waiter,
@@ -29,10 +37,10 @@ use crate::{
 /// The maximum number of reads in one serial batch.
 const MAX_BATCH_READS: usize = 64;
 
-/// The reads that run on other threads, or wait for one. Tokens ascend, so the sets are FIFO queues.
+/// The reads that run on other threads, or wait for one. Tokens ascend, so these are FIFO queues.
 #[derive(Default)]
 pub(super) struct Reads {
-    parallel: BTreeSet<Token>,
+    parallel: BTreeMap<Token, SharedReader>,
     serial: BTreeSet<Token>,
     running: BTreeSet<Token>,
     /// The running reads whose deadline has passed.
@@ -73,9 +81,11 @@ impl Driver {
             let mut answers = mem::take(&mut self.reads.spare_answers);
             if matches!(queries, Queries::Barrier(_)) || queries.is_abandoned() {
                 iteration.clock_read_at = self.complete_read(token, Ok(&mut answers), &mut completed);
-            } else if queries.inspection().is_none() && self.machine.reader_accepts(queries.all()) {
+            } else if queries.inspection().is_none()
+                && let Some(reader) = self.machine.reader_for(queries.all())
+            {
                 self.waiting.dequeue_read(token);
-                self.reads.parallel.insert(token);
+                self.reads.parallel.insert(token, reader);
             } else if !self.offload_queries.is_on(iteration.clock_read_at)
                 && let Some(result) = self.machine.query_inline(queries, &mut answers)
             {
@@ -90,20 +100,51 @@ impl Driver {
             self.reads.spare_answers = answers;
         }
         self.note_completed(&completed, iteration.clock_read_at);
+        self.freeze_for_slow_reads();
         self.start_parallel_reads();
         self.start_serial_reads(iteration.now);
     }
 
+    /// Moves the reads that are declared slow from the serial queue to a frozen copy of the state, if the
+    /// machine can make one.
+    fn freeze_for_slow_reads(&mut self) {
+        if self.machine.is_lent() {
+            return;
+        }
+        let mut frozen = None;
+        // The next serial batch can take only this many reads, so the others are examined later.
+        let mut kept = 0;
+        let mut moved = Vec::new();
+        for &token in &self.reads.serial {
+            if let Some(ReadRequest { queries, .. }) = self.waiting.read(token)
+                && self.machine.declares_slow_query(queries.all())
+                && let Some(reader) = frozen.get_or_insert_with(|| self.machine.freeze_reader())
+                && reader.accepts(queries.all())
+            {
+                self.reads.parallel.insert(token, reader.clone());
+                moved.push(token);
+            } else {
+                kept += 1;
+                if kept == MAX_BATCH_READS {
+                    break;
+                }
+            }
+        }
+        for token in moved {
+            self.reads.serial.remove(&token);
+        }
+    }
+
     fn start_parallel_reads(&mut self) {
-        while !self.reads.parallel.is_empty()
-            && let Some(reader) = self.machine.share_reader(self.reads.open_views)
+        while !self.machine.is_restore_next()
+            && let Some(next) = self.reads.parallel.first_entry()
+            && self.reads.open_views < next.get().max_views
         {
-            let Some(job) = self.reads.parallel.pop_first().and_then(|token| self.start_read(token)) else {
-                self.machine.release_state();
-                continue;
-            };
+            let (token, reader) = next.remove_entry();
+            let Some(job) = self.start_read(token) else { continue };
+            self.machine.retain_state();
             self.reads.open_views += 1;
-            self.spawn_blocking(move || Event::ViewClosed(job.on_reader(&*reader)));
+            self.spawn_blocking(move || Event::ViewClosed(job.on_reader(&*reader.inner)));
         }
     }
 
@@ -181,7 +222,7 @@ impl Driver {
 
     /// Dispatches the queued reads again, because a restored machine may have a different reader, or none.
     pub(super) fn requeue_reads(&mut self) {
-        for token in mem::take(&mut self.reads.parallel) {
+        for token in mem::take(&mut self.reads.parallel).into_keys() {
             self.waiting.enqueue_read(token);
         }
     }
@@ -215,6 +256,9 @@ impl Driver {
             return now;
         }
         let ReadRequest { read, queries, since, .. } = request;
+        if queries.inspection().is_none() {
+            self.note_request();
+        }
         let took = now.saturating_duration_since(since);
         if lease.is_none() && !matches!(read, Read::Stale { .. }) {
             completed.count += queries.all().len();

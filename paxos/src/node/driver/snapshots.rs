@@ -277,6 +277,13 @@ impl Driver {
         }
     }
 
+    /// Reports to the transfer rate limit that the node has applied a command or answered a query.
+    pub(super) fn note_request(&self) {
+        if let Some(snapshots) = &self.environment.snapshots {
+            snapshots.throttle.note_request();
+        }
+    }
+
     pub(super) fn load_chunk(&mut self, request: ChunkRequest) {
         let Some(snapshots) = self.environment.snapshots.clone() else {
             return;
