@@ -13,7 +13,7 @@ use crate::{
 
 pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String {
     let Services { metrics, clients, pubsub, tracking, .. } = services;
-    let totals = cluster.totals().await;
+    let totals = cluster.recent_totals().await;
     let mut to = Exposition::default();
     commands(&mut to, metrics);
     for (name, help, counter) in [

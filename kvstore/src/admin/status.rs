@@ -27,7 +27,7 @@ pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupI
 
 /// The report for a client of this kind of listener.
 pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
-    let data_bytes = cluster.totals().await.iter().flatten().map(|totals| totals.bytes).sum();
+    let data_bytes = cluster.recent_totals().await.iter().flatten().map(|totals| totals.bytes).sum();
     Report { data_bytes, ..report_without_data_size(cluster, services, listener).await }
 }
 

@@ -90,16 +90,15 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
 /// Writes a complete backup of `groups`, in order.
 pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
     let mut file = Writer::new(to, header)?;
-    // Each copy is dropped once it is written, which frees the records that the group has since overwritten.
     for (_, state) in groups {
-        write_state(&mut file, &state)?;
+        write_state(&mut file, state)?;
     }
     file.end()
 }
 
-fn write_state(file: &mut Writer<impl Write>, state: &Store) -> io::Result<()> {
+fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
     let mut commands = BytesMut::new();
-    for (database, stored) in state.records() {
+    state.drain_records(|database, stored| {
         let record = Record {
             kind: stored.kind(),
             is_more: false,
@@ -124,6 +123,6 @@ fn write_state(file: &mut Writer<impl Write>, state: &Store) -> io::Result<()> {
                 file.record(&Record { is_more: true, value: &part, ..record })?;
             }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_engine::{InterleavedReads, Machine};
+use kvstore_engine::{InterleavedReads, Machine, Totals};
 use paxos::{
     Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
@@ -20,6 +20,8 @@ use super::writer::{Proposal, WriteError, Writer};
 /// Reads the local replica as it is: it needs no leader, and may be stale.
 pub(crate) const LOCAL: Read = Read::Stale { at_least: Slot::ZERO };
 
+const MAX_TOTALS_WAIT: Duration = Duration::from_millis(100);
+
 /// The handle through which the server reads, writes and administers a group.
 #[derive(Debug)]
 pub(crate) struct Replica {
@@ -28,6 +30,7 @@ pub(crate) struct Replica {
     writer: Writer,
     request_timeout: Duration,
     interleaved_reads: OnceLock<InterleavedReads>,
+    last_totals: watch::Sender<Option<Totals>>,
 }
 
 impl Replica {
@@ -38,6 +41,7 @@ impl Replica {
             group,
             request_timeout,
             interleaved_reads: OnceLock::new(),
+            last_totals: watch::Sender::new(None),
         }
     }
 
@@ -107,6 +111,20 @@ impl Replica {
         inspect: F,
     ) -> impl Future<Output = Result<T, ReadError>> + use<T, F> {
         self.group.inspect(read, |sessions: &Sessions<Machine>| inspect(sessions.machine()))
+    }
+
+    /// The size of the local replica; `None` if it cannot be read.
+    pub(crate) async fn totals(&self) -> Option<Totals> {
+        let totals = self.inspect(LOCAL, |machine| machine.store().totals()).await.ok();
+        self.last_totals.send_replace(totals);
+        totals
+    }
+
+    /// Like [`totals`](Self::totals), but returns the previous result rather than wait for a long command.
+    pub(crate) async fn recent_totals(&self) -> Option<Totals> {
+        tokio::time::timeout(MAX_TOTALS_WAIT, self.totals())
+            .await
+            .unwrap_or_else(|_| *self.last_totals.borrow())
     }
 
     /// `None` until [`connect`](Self::connect) has succeeded.

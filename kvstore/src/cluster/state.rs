@@ -17,7 +17,7 @@ use super::{
     directory::Directory,
     expiry::Expiry,
     peers::Peers,
-    replica::{LOCAL, Replica},
+    replica::Replica,
     topology::{SlotRange, Topology},
     version::VersionGate,
     view::View,
@@ -91,9 +91,12 @@ impl Cluster {
 
     /// The size of each local replica; `None` for one that cannot be read.
     pub(crate) async fn totals(&self) -> Vec<Option<Totals>> {
-        let totals =
-            self.replicas.iter().map(|replica| replica.inspect(LOCAL, |machine| machine.store().totals()));
-        join_all(totals).await.into_iter().map(Result::ok).collect()
+        join_all(self.replicas.iter().map(Replica::totals)).await
+    }
+
+    /// The same for monitoring, which must not wait for a long command.
+    pub(crate) async fn recent_totals(&self) -> Vec<Option<Totals>> {
+        join_all(self.replicas.iter().map(Replica::recent_totals)).await
     }
 
     /// The leader of a group, or the previous one during an election.

@@ -49,7 +49,12 @@ pub(super) async fn open(
         let (seeds, security) = (Arc::clone(&seeds), security.clone());
         async move { discovery::find_peers(&security, &seeds, owner).await }
     });
-    Ok(builder.snapshots(snapshots).spawn().await.map_err(Cause::Consensus)?)
+    Ok(builder
+        .snapshots(snapshots)
+        .throttle_snapshots_only_under_load()
+        .spawn()
+        .await
+        .map_err(Cause::Consensus)?)
 }
 
 fn consensus_config(config: &Config, groups: u16) -> paxos::node::Config {

@@ -47,18 +47,36 @@ fn client_kill_maxage_disconnects_only_older_clients() {
     assert_eq!(admin.say(&format!("CLIENT KILL ID {id} MAXAGE 1")), ":1");
 }
 
-#[test]
-fn the_readiness_check_answers_while_a_script_runs() {
+/// Runs `check` while `command`, an endless script, is running.
+fn during(command: &str, check: impl Fn(&Cluster)) {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
-    client.write_all(b"EVAL 'while true do end' 0\r\n").unwrap();
-    for _ in 0..5 {
+    client.write_all(format!("{command} 'while true do end' 0\r\n").as_bytes()).unwrap();
+    for _ in 0..3 {
         std::thread::sleep(std::time::Duration::from_millis(50));
-        assert_eq!(http::get(cluster.http[0], "/readyz").unwrap().body, "ready\n");
+        check(&cluster);
     }
     client.set_nonblocking(true).unwrap();
     let pending = client.read(&mut [0]).unwrap_err();
     assert_eq!(pending.kind(), std::io::ErrorKind::WouldBlock, "the script is still running");
+}
+
+#[test]
+fn monitoring_answers_while_a_script_runs() {
+    during("EVAL", |cluster| {
+        assert_eq!(http::get(cluster.http[0], "/readyz").unwrap().body, "ready\n");
+        for path in ["/status", "/metrics"] {
+            assert_eq!(http::get(cluster.http[0], path).unwrap().status, 200);
+        }
+    });
+}
+
+#[test]
+fn a_read_only_script_delays_neither_writes_nor_reads() {
+    during("EVAL_RO", |cluster| {
+        let mut client = Client::of_node(cluster.resp[0]);
+        assert_eq!([client.say("SET b 1"), client.say("STRLEN b")], ["+OK", ":1"]);
+    });
 }
 
 #[test]

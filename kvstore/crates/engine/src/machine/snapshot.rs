@@ -64,7 +64,7 @@ const SPARSE_STRING: u64 = 128;
 impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
-        let store = &self.0;
+        let Self(mut store) = *self;
         if store.version() == ClusterVersion::FIRST {
             out.bytes(FIRST_FORMAT)?;
             out.number(store.revision())?;
@@ -75,25 +75,25 @@ impl SnapshotSource for Frozen {
                 out.string(record.key())?;
                 out.string(&record.string().read_all())?;
             }
-            write_nodes(&mut out, store)?;
+            write_nodes(&mut out, &store)?;
         } else {
             out.bytes(FORMAT)?;
             out.number(store.version().0.into())?;
             out.number(store.shards.groups() as u64)?;
             out.number(store.clock())?;
             out.number(store.revision())?;
-            for (number, keyspace) in store.databases().filter(|(_, keyspace)| !keyspace.is_empty()) {
+            for (number, keyspace) in store.take_databases() {
                 out.section(DATABASE, keyspace.len())?;
                 out.number(number.into())?;
-                for record in keyspace.iter() {
+                keyspace.drain(|record| {
                     out.number(record.revision())?;
                     out.number(record.expires_at().unwrap_or_default())?;
                     out.string(record.key())?;
-                    write_value(&mut out, record)?;
-                }
+                    write_value(&mut out, record)
+                })?;
             }
             out.section(NODES, store.nodes.len() as u64)?;
-            write_nodes(&mut out, store)?;
+            write_nodes(&mut out, &store)?;
             out.section(SCRIPTS, store.scripts.len() as u64)?;
             for (used, text) in store.scripts.sources() {
                 out.number(used)?;

@@ -1,12 +1,15 @@
 //! The store as a [`StateMachine`].
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    sync::Arc,
+};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
-use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
+use paxos::{Chosen, MachineError, ParallelReader, Slot, SnapshotSource, StateMachine};
 
-use super::{database::Database, feed::Feed, interleaved::InterleavedReads, snapshot};
+use super::{database::Database, feed::Feed, interleaved::InterleavedReads, reader::Reader, snapshot};
 use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, answer_query, apply_entry, registry};
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
@@ -152,11 +155,18 @@ impl StateMachine for Machine {
         reply.split().freeze()
     }
 
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        Some(Arc::new(Reader(self.store.clone())))
+    }
+
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         Ok(Box::new(snapshot::Frozen(self.store.clone())))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+        // Free the old state first, so that a node never needs memory for both. A machine whose restore
+        // fails is not used again.
+        self.store = Store::default();
         self.store = snapshot::read(from).map_err(|error| MachineError::new(error.to_string()))?;
         self.applied = upto;
         self.feed.send([Event::Reset], false);

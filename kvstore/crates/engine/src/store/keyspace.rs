@@ -465,6 +465,14 @@ impl Keyspace {
         slots.flat_map(HashSlot::iter)
     }
 
+    /// Visits all records in the order of [`iter`](Self::iter), and releases them along the way. A clone that
+    /// is written out with this method retains the old values of only those keys that it has not reached yet.
+    pub(crate) fn drain<E>(self, mut visit: impl FnMut(&Record) -> Result<(), E>) -> Result<(), E> {
+        self.pages
+            .into_iter()
+            .try_for_each(|page| page.iter().flat_map(HashSlot::iter).try_for_each(&mut visit))
+    }
+
     /// Begins a scope whose writes can be rolled back.
     pub(crate) fn begin(&mut self) -> Mark {
         self.saved_keys = HashSet::new();

@@ -201,6 +201,21 @@ impl Store {
         all.filter(|(_, record)| !record.is_expired(self.clock()))
     }
 
+    /// Visits the same records as [`records`](Self::records), and releases them along the way. A backup thus
+    /// stops retaining a key's old value once it has written that key.
+    pub fn drain_records<E>(mut self, mut visit: impl FnMut(u8, &Record) -> Result<(), E>) -> Result<(), E> {
+        let clock = self.clock();
+        self.take_databases().try_for_each(|(number, keyspace)| {
+            keyspace.drain(|record| if record.is_expired(clock) { Ok(()) } else { visit(number, record) })
+        })
+    }
+
+    /// Moves the databases that have keys out of the store, in ascending order.
+    pub(crate) fn take_databases(&mut self) -> impl Iterator<Item = (u8, Keyspace)> {
+        let used = self.databases_mut().filter(|(_, keyspace)| !keyspace.is_empty());
+        used.map(|(number, keyspace)| (number, mem::replace(keyspace, keyspace.empty_like())))
+    }
+
     /// Totals over all databases.
     pub fn totals(&self) -> Totals {
         let sum = |of: fn(&Keyspace) -> u64| self.databases().map(|(_, keyspace)| of(keyspace)).sum();

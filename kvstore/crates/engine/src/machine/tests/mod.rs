@@ -7,6 +7,7 @@ mod golden;
 mod kinds;
 mod log;
 mod long_commands;
+mod peak_memory;
 mod scans;
 mod strings;
 mod typed;
