@@ -10,6 +10,7 @@
 //! | `database --features sql` | What does replicating a SQLite database cost, and does the cost grow with its size? |
 //! | `engine --features engines` | What does replication cost compared with OmniPaxos and openraft? |
 //! | `types --features kv` | What does a write to a million-member value cost, for each Redis type? |
+//! | `blobs --features blobs` | What does each engine for values on disk cost in latency, writes, space and memory? |
 //! | `kv --features kv` | What throughput do Redis clients get from three `kvstore` processes? |
 //!
 //! `storage` takes a minute or two and prints a table of all backends. All benchmarks together take less than
@@ -25,6 +26,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+#[cfg(feature = "blobs")]
+pub mod blobs;
 pub mod cluster;
 pub mod costs;
 #[cfg(feature = "engines")]
@@ -33,6 +36,7 @@ pub mod engines;
 pub mod kv;
 pub mod lockstep;
 pub mod storage;
+mod table;
 
 /// Temporary directories for stores, which are deleted when this value is dropped.
 #[derive(Debug, Default)]

@@ -15,10 +15,12 @@ use paxos_backends::Backend;
 
 use super::{
     BATCHES, RECOVERED_BYTES, RECOVERED_SLOTS, SAMPLES, TRIMMED_SLOTS, short,
-    table::{Table, duration, number},
     writer::{PAYLOAD_BYTES, Writer},
 };
-use crate::Directories;
+use crate::{
+    Directories,
+    table::{Table, duration, number},
+};
 
 const OWNER: Owner = Owner { cluster: ClusterId(1), node: NodeId(1) };
 const WRITES: &str = "durable-writes";

@@ -16,7 +16,6 @@
 //! ```
 
 mod comparison;
-mod table;
 mod writer;
 
 use std::{path::Path, time::Duration};

@@ -1,8 +1,10 @@
 //! A blob store in memory that can simulate crashes and disk faults.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fmt, io};
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use bytes::Bytes;
 
@@ -172,6 +174,11 @@ mod tests {
 
     const OLD: BlobId = BlobId::new(0, 1);
     const NEW: BlobId = BlobId::new(0, 2);
+
+    #[test]
+    fn it_conforms() {
+        crate::conformance::check(&MemoryBlobs::new());
+    }
 
     #[test]
     fn a_crash_undoes_what_was_not_synced() {

@@ -53,6 +53,12 @@ pub trait BlobStore: Send + Sync + fmt::Debug + 'static {
 
     /// The bytes that the store occupies, including space that it has not yet reclaimed.
     fn disk_usage(&self) -> io::Result<u64>;
+
+    /// Returns the space of deleted blobs to the file system, if there is enough to be worth the work. A node
+    /// calls this about once per second, on a thread that may block for long.
+    fn reclaim(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Iterates over the ids of `group` in ascending order, and ends after an error. The caller may delete blobs

@@ -7,7 +7,7 @@ const LEAST_WIDTH: usize = 11;
 
 /// The results of a comparison. Columns and rows without any result are omitted.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(crate) struct Table {
     title: String,
     columns: Vec<String>,
     rows: Vec<Row>,
@@ -22,15 +22,15 @@ struct Row {
 }
 
 impl Table {
-    pub(super) fn new(title: String, columns: impl Iterator<Item = String>) -> Self {
+    pub(crate) fn new(title: String, columns: impl Iterator<Item = String>) -> Self {
         Self { title, columns: columns.collect(), rows: Vec::new() }
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    pub(super) fn put(&mut self, section: &'static str, label: &str, column: usize, cell: String) {
+    pub(crate) fn put(&mut self, section: &'static str, label: &str, column: usize, cell: String) {
         let is_wanted = |row: &Row| row.section == section && row.label == label;
         let place = self.rows.iter().position(is_wanted).unwrap_or_else(|| {
             // Insert after the last row of the same section.
@@ -77,7 +77,7 @@ impl fmt::Display for Table {
 }
 
 /// Formats an integer with thousands separators: `12,345`.
-pub(super) fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -90,7 +90,7 @@ pub(super) fn number(value: f64) -> String {
 }
 
 /// Formats a duration with three significant digits and a unit: `1.25 ms`.
-pub(super) fn duration(value: Duration) -> String {
+pub(crate) fn duration(value: Duration) -> String {
     let seconds = value.as_secs_f64();
     let (value, unit) = match seconds {
         ..1e-3 => (seconds * 1e6, "µs"),

@@ -1,0 +1,152 @@
+//! Selects a storage engine by name.
+
+use std::{error::Error, fmt, io, panic, path::Path, str::FromStr, sync::Arc};
+
+use crate::BlobStore;
+
+/// A storage engine of this crate. Each needs the Cargo feature of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Engine {
+    /// An LSM tree with key-value separation.
+    Fjall,
+    /// A copy-on-write B-tree.
+    Redb,
+}
+
+impl Engine {
+    /// All engines in order of preference, whether or not they are compiled in.
+    pub const ALL: &[Self] = &[Self::Fjall, Self::Redb];
+
+    /// The most files that a store of any engine keeps open.
+    pub const MAX_OPEN_FILES: u64 = 512;
+
+    /// The name of the engine and of its feature.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Fjall => "fjall",
+            Self::Redb => "redb",
+        }
+    }
+
+    /// Whether the engine is compiled in.
+    pub const fn is_built_in(self) -> bool {
+        match self {
+            Self::Fjall => cfg!(feature = "fjall"),
+            Self::Redb => cfg!(feature = "redb"),
+        }
+    }
+
+    /// Opens the store in `directory`, or creates it. Fails with [`io::ErrorKind::InvalidData`] if the store
+    /// is corrupt, and with [`io::ErrorKind::Unsupported`] if the engine is not compiled in.
+    pub fn open(self, directory: &Path) -> io::Result<Arc<dyn BlobStore>> {
+        // Both engines can panic on a corrupt file.
+        panic::catch_unwind(|| self.open_unguarded(directory))
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::InvalidData, format!("{self} panicked"))))
+    }
+
+    fn open_unguarded(self, directory: &Path) -> io::Result<Arc<dyn BlobStore>> {
+        match self {
+            #[cfg(feature = "fjall")]
+            Self::Fjall => Ok(Arc::new(crate::FjallBlobs::open(directory)?)),
+            #[cfg(feature = "redb")]
+            Self::Redb => Ok(Arc::new(crate::RedbBlobs::open(directory)?)),
+            #[allow(unreachable_patterns, reason = "unreachable only with all features")]
+            _ => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!(
+                    "{} needs {self}, which is not built in; build with --features {self}",
+                    directory.display()
+                ),
+            )),
+        }
+    }
+}
+
+impl fmt::Display for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Engine {
+    type Err = UnknownEngine;
+
+    fn from_str(name: &str) -> Result<Self, UnknownEngine> {
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|engine| engine.name() == name)
+            .ok_or_else(|| UnknownEngine(name.into()))
+    }
+}
+
+/// A name that is not an [`Engine`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnknownEngine(String);
+
+impl fmt::Display for UnknownEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "unknown engine {:?}; expected fjall or redb", self.0)
+    }
+}
+
+impl Error for UnknownEngine {}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::PathBuf};
+
+    use super::*;
+    use crate::{BlobId, conformance};
+
+    /// Any other error would keep a node from repairing its store.
+    #[test]
+    fn damage_to_any_file_is_harmless_or_reported_as_invalid_data() {
+        let damages: [fn(&Path, Vec<u8>) -> io::Result<()>; 3] = [
+            |file, _| fs::remove_file(file),
+            |file, bytes| fs::write(file, &bytes[..bytes.len() / 2]),
+            |file, bytes| fs::write(file, bytes.iter().map(|byte| !byte).collect::<Vec<_>>()),
+        ];
+        for engine in Engine::ALL.iter().filter(|engine| engine.is_built_in()) {
+            let scratch = tempfile::tempdir().unwrap();
+            let [original, damaged] = ["original", "damaged"].map(|name| scratch.path().join(name));
+            let store = engine.open(&original).unwrap();
+            store.put(&[(BlobId::new(0, 1), &[1; 5000])]).unwrap();
+            store.sync().unwrap();
+            drop(store);
+            // Reopening trims fjall's preallocated journal.
+            drop(engine.open(&original).unwrap());
+            for (file, damage) in
+                files(&original).iter().flat_map(|file| damages.map(|damage| (file, damage)))
+            {
+                conformance::copy(&original, &damaged).unwrap();
+                damage(&damaged.join(file.strip_prefix(&original).unwrap()), fs::read(file).unwrap())
+                    .unwrap();
+                if let Err(error) = engine.open(&damaged) {
+                    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{}: {error}", file.display());
+                }
+                fs::remove_dir_all(&damaged).unwrap();
+            }
+        }
+    }
+
+    fn files(path: &Path) -> Vec<PathBuf> {
+        let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+        entries.flat_map(|entry| files(&entry.unwrap().path())).collect()
+    }
+
+    #[test]
+    fn built_in_engines_conform_and_the_others_name_their_feature() {
+        for engine in Engine::ALL {
+            assert_eq!(engine.name().parse(), Ok(*engine));
+            let directory = tempfile::tempdir().unwrap();
+            if engine.is_built_in() {
+                conformance::check_durable(directory.path(), |directory| engine.open(directory));
+            } else {
+                let error = engine.open(directory.path()).unwrap_err();
+                assert!(error.to_string().ends_with(&format!("--features {engine}")), "{error}");
+            }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Blobs in fjall. With key-value separation, its LSM tree holds only ids and offsets, and the blobs are in
+//! append-only files that are rewritten once enough of them is garbage.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use fjall::{
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
+    config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
+};
+
+use crate::{BlobId, BlobStore, Engine, files};
+
+/// fjall holds about ten memtables when the disk falls behind: those that it has yet to write, and written ones
+/// that it has yet to release.
+const MEMTABLE_BYTES: u64 = 8 << 20;
+/// For the index. The caller has its own cache of blobs.
+const CACHE_BYTES: u64 = 16 << 20;
+/// The share of garbage at which a blob file is rewritten. Trades space against write amplification.
+const STALENESS: f32 = 0.4;
+/// Less garbage than this is not worth a compaction.
+const MIN_GARBAGE_BYTES: u64 = 8 << 20;
+/// Journals, and the files of a flush or a compaction.
+const OTHER_FILES: usize = 32;
+/// Shorter than any id, so it names no blob.
+const UNUSED_KEY: &[u8] = &[0];
+
+/// A [`BlobStore`] in a fjall database. Blobs are compressed with LZ4.
+pub struct FjallBlobs {
+    directory: PathBuf,
+    blobs: Keyspace,
+    database: Database,
+    /// The size of the blobs deleted since the last full compaction.
+    garbage: AtomicU64,
+}
+
+impl FjallBlobs {
+    /// Opens the store in `directory`, or creates it.
+    pub fn open(directory: &Path) -> io::Result<Self> {
+        let database = Database::builder(directory)
+            .cache_size(CACHE_BYTES)
+            .max_cached_files(Some(Engine::MAX_OPEN_FILES as usize - OTHER_FILES))
+            .max_journaling_size(64 << 20)
+            .journal_compression(CompressionType::None)
+            .manual_journal_persist(true)
+            // One thread flushes while the other compacts.
+            .worker_threads(2)
+            .open()
+            .map_err(to_io)?;
+        let blobs = database.keyspace("blobs", keyspace_options).map_err(to_io)?;
+        // The count of garbage is not stored, so assume that the last process left some.
+        let garbage = AtomicU64::new(blobs.disk_space());
+        Ok(Self { directory: directory.to_owned(), blobs, database, garbage })
+    }
+
+    /// Writes the memtable to disk. fjall also takes this opportunity to delete the files that compactions
+    /// have replaced.
+    fn flush(&self) -> fjall::Result<()> {
+        // fjall skips all of this for an empty memtable.
+        self.blobs.remove(UNUSED_KEY)?;
+        self.blobs.rotate_memtable()?;
+        // Bounded, because concurrent writes may seal further memtables.
+        for _ in 0..500 {
+            if self.blobs.sealed_memtable_count() == 0 {
+                break;
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+        Ok(())
+    }
+
+    /// The first pass finds the garbage. Each later pass rewrites half of the stale files, which limits the
+    /// temporary space.
+    fn compact(&self) -> fjall::Result<()> {
+        self.flush()?;
+        for pass in 0..8 {
+            let before = self.blobs.disk_space();
+            self.blobs.major_compact()?;
+            self.flush()?;
+            if pass > 0 && self.blobs.disk_space() + MIN_GARBAGE_BYTES > before {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn keyspace_options() -> KeyspaceCreateOptions {
+    let separation = KvSeparationOptions::default()
+        .separation_threshold(128)
+        .file_target_size(32 << 20)
+        .staleness_threshold(STALENESS)
+        .age_cutoff(0.5);
+    KeyspaceCreateOptions::default()
+        .with_kv_separation(Some(separation))
+        .max_memtable_size(MEMTABLE_BYTES)
+        .manual_journal_persist(true)
+        .expect_point_read_hits(true)
+        .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
+        .filter_block_pinning_policy(PinningPolicy::all(true))
+}
+
+/// Big-endian, so that keys sort like ids.
+fn to_key(id: BlobId) -> [u8; 12] {
+    let mut key = [0; 12];
+    key[..4].copy_from_slice(&id.group.to_be_bytes());
+    key[4..].copy_from_slice(&id.number.to_be_bytes());
+    key
+}
+
+fn to_id(key: &[u8]) -> io::Result<BlobId> {
+    let parse = || {
+        let (group, number) = key.split_first_chunk()?;
+        Some(BlobId::new(u32::from_be_bytes(*group), u64::from_be_bytes(number.try_into().ok()?)))
+    };
+    parse().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("malformed blob id {key:02x?}")))
+}
+
+fn to_io(error: fjall::Error) -> io::Error {
+    match error {
+        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => match error.kind() {
+            // One of fjall's files is truncated or missing.
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => {
+                io::Error::new(io::ErrorKind::InvalidData, error)
+            }
+            _ => error,
+        },
+        fjall::Error::Locked => {
+            io::Error::new(io::ErrorKind::ResourceBusy, "another process has the store open")
+        }
+        fjall::Error::Poisoned => {
+            io::Error::other("an earlier write or compaction failed; is the disk full?")
+        }
+        fjall::Error::InvalidVersion(Some(_)) => io::Error::new(io::ErrorKind::Unsupported, error),
+        error => io::Error::new(io::ErrorKind::InvalidData, error),
+    }
+}
+
+impl fmt::Debug for FjallBlobs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("FjallBlobs").field(&self.directory).finish()
+    }
+}
+
+impl BlobStore for FjallBlobs {
+    fn put(&self, blobs: &[(BlobId, &[u8])]) -> io::Result<()> {
+        let mut batch = self.database.batch();
+        for &(id, blob) in blobs {
+            batch.insert(&self.blobs, to_key(id), blob);
+        }
+        batch.commit().map_err(to_io)
+    }
+
+    fn get(&self, id: BlobId) -> io::Result<Option<Bytes>> {
+        Ok(self.blobs.get(to_key(id)).map_err(to_io)?.map(Bytes::from_owner))
+    }
+
+    fn delete(&self, ids: &[BlobId]) -> io::Result<()> {
+        let (mut batch, mut garbage) = (self.database.batch(), 0);
+        for key in ids.iter().copied().map(to_key) {
+            // A corrupt index must not prevent the deletion.
+            garbage += u64::from(self.blobs.size_of(key).ok().flatten().unwrap_or(0));
+            batch.remove(&self.blobs, key);
+        }
+        batch.commit().map_err(to_io)?;
+        self.garbage.fetch_add(garbage, Relaxed);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.database.persist(PersistMode::SyncAll).map_err(to_io)
+    }
+
+    fn list(&self, from: BlobId, limit: usize) -> io::Result<Vec<BlobId>> {
+        let group = self.blobs.range(to_key(from)..=to_key(BlobId::new(from.group, u64::MAX)));
+        group.take(limit).map(|entry| to_id(&entry.key().map_err(to_io)?)).collect()
+    }
+
+    fn disk_usage(&self) -> io::Result<u64> {
+        files::disk_usage(&self.directory)
+    }
+
+    /// fjall compacts only when writes fill its memtable, so it would keep deleted blobs on an idle node.
+    fn reclaim(&self) -> io::Result<()> {
+        if self.garbage.load(Relaxed) < (self.blobs.disk_space() / 4).max(MIN_GARBAGE_BYTES) {
+            return Ok(());
+        }
+        self.garbage.store(0, Relaxed);
+        self.compact().map_err(to_io)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::contents;
+
+    #[test]
+    fn an_idle_store_reclaims_deleted_blobs() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallBlobs::open(directory.path()).unwrap();
+        let ids: Vec<_> = (0..12).map(|number| BlobId::new(0, number)).collect();
+        for &id in &ids {
+            store.put(&[(id, &contents(id, 1 << 20))]).unwrap();
+        }
+        store.flush().unwrap();
+        let files = || files::disk_usage(store.blobs.path()).unwrap();
+        assert!(files() > 12 << 20);
+        store.delete(&ids).unwrap();
+        store.reclaim().unwrap();
+        assert!(files() < 1 << 20, "{} bytes remain", files());
+    }
+}
