@@ -105,7 +105,7 @@ impl SnapshotSource for Frozen {
                 out.string(name.as_bytes())?;
                 out.string(rules.as_bytes())?;
             }
-            write_settings(&mut out, store)?;
+            write_settings(&mut out, &store)?;
             out.section(END, 0)?;
         }
         let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
