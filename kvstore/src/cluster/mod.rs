@@ -7,6 +7,7 @@ mod availability;
 mod clock;
 mod directory;
 mod expiry;
+mod functions;
 mod peers;
 mod replica;
 mod state;
@@ -19,6 +20,7 @@ pub use self::view::LeaderChange;
 pub(crate) use self::{
     announcement::Announcement,
     availability::Availability,
+    functions::copy_functions,
     replica::{LOCAL, Replica},
     state::Cluster,
     topology::{SlotRange, Topology},

@@ -16,6 +16,7 @@ use super::{
     clock::ClusterClock,
     directory::Directory,
     expiry::Expiry,
+    functions::repair_functions,
     peers::Peers,
     replica::Replica,
     topology::{SlotRange, Topology},
@@ -70,6 +71,7 @@ impl Cluster {
     ) {
         tokio::join!(
             join_all(self.replicas.iter().map(Replica::connect)),
+            repair_functions(&self.replicas),
             self.view.run(&self.replicas),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, announcement),

@@ -236,6 +236,12 @@ impl Pipeline {
             let reply = self.handler_reply.split().freeze();
             self.pending.push(result.map_or_else(Pending::Rejected, |()| Pending::Ready(reply)));
         } else if self.flush(io).await {
+            // Monitors must see a script before the commands that it calls.
+            if call.spec.traits.has(Traits::SCRIPT.and(Traits::EXECUTES_QUEUE)) {
+                env.services.monitors.observe(io.session, call.spec, args);
+                self.run_handler(call, io).await;
+                return true;
+            }
             self.run_handler(call, io).await;
         } else {
             return false;

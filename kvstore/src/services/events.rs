@@ -10,13 +10,14 @@ pub(crate) enum Consumer {
     Notifications,
     Blocking,
     Tracking,
+    Monitors,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct EventFilter {
     feed: OnceLock<Feed>,
     /// Indexed by [`Consumer`].
-    needed: Mutex<[Classes; 3]>,
+    needed: Mutex<[Classes; 4]>,
 }
 
 impl EventFilter {

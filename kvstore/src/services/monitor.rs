@@ -1,8 +1,8 @@
-//! `MONITOR`: streams the commands of this node's clients.
+//! `MONITOR`: streams the commands of this node's clients, and those that scripts call on this node.
 
 use std::{
     collections::BTreeMap,
-    fmt::Write as _,
+    fmt::{Display, Write as _},
     sync::{
         Arc, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,53 +11,70 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_engine::Flags;
+use kvstore_engine::{Flags, events::Classes};
 
 use super::{
     acl::may_contain_password,
     catalog::CommandSpec,
     clients::{ClientHandle, Session},
+    events::{Consumer, EventFilter},
 };
 use crate::resp::Args;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Monitors {
+    filter: Arc<EventFilter>,
     clients: RwLock<BTreeMap<u64, Arc<ClientHandle>>>,
     /// Mirrors `!clients.is_empty()`, so that the common case takes no lock.
     is_active: AtomicBool,
 }
 
 impl Monitors {
+    pub(crate) fn new(filter: Arc<EventFilter>) -> Self {
+        Self { filter, clients: RwLock::default(), is_active: AtomicBool::new(false) }
+    }
+
     pub(crate) fn add(&self, session: &Session) {
         let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
         clients.insert(session.id, Arc::clone(&session.handle));
-        self.is_active.store(true, Relaxed);
+        self.set_active(true);
     }
 
     pub(crate) fn remove(&self, session: &Session) {
         if self.is_active.load(Relaxed) {
             let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
             clients.remove(&session.id);
-            self.is_active.store(!clients.is_empty(), Relaxed);
+            self.set_active(!clients.is_empty());
         }
+    }
+
+    fn set_active(&self, is_active: bool) {
+        self.is_active.store(is_active, Relaxed);
+        self.filter.set(Consumer::Monitors, if is_active { Classes::SCRIPT_CALLS } else { Classes::NONE });
     }
 
     /// Sends a command to all monitors. As in Redis, administrative commands are omitted.
     pub(crate) fn observe(&self, session: &Session, spec: &CommandSpec, args: Args<'_>) {
         if self.is_active.load(Relaxed) && !spec.resolved(args).flags.has(Flags::ADMIN) {
-            self.send(session, args);
+            let is_secret = may_contain_password(args);
+            let shown = args
+                .from(0)
+                .enumerate()
+                .map(|(at, arg)| if is_secret && at > 0 { b"(redacted)" } else { arg });
+            self.send(session.database, &session.endpoints.peer, shown);
         }
     }
 
+    pub(crate) fn observe_script_call(&self, database: u8, arguments: &[Bytes]) {
+        self.send(database, &"lua", arguments.iter().map(|argument| &argument[..]));
+    }
+
     #[cold]
-    fn send(&self, session: &Session, args: Args<'_>) {
+    fn send<'a>(&self, database: u8, origin: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
-        let mut line = format!("+{seconds}.{micros:06} [{} {}]", session.database, session.endpoints.peer);
-        let is_secret = may_contain_password(args);
-        for (at, arg) in args.from(0).enumerate() {
-            quote(&mut line, if is_secret && at > 0 { b"(redacted)" } else { arg });
-        }
+        let mut line = format!("+{seconds}.{micros:06} [{database} {origin}]");
+        args.for_each(|arg| quote(&mut line, arg));
         let line = Bytes::from(line + "\r\n");
         self.clients
             .read()

@@ -12,6 +12,7 @@ use kvstore_engine::events::{Classes, Event, Feed, Notification};
 use super::{
     blocking::BlockedClients,
     events::{Consumer, EventFilter},
+    monitor::Monitors,
     pubsub::PubSub,
     tracking::Tracking,
 };
@@ -27,6 +28,7 @@ pub(crate) struct Notifier {
     pubsub: Arc<PubSub>,
     blocked: Arc<BlockedClients>,
     tracking: Arc<Tracking>,
+    monitors: Arc<Monitors>,
     /// Whether a script has published a message since startup.
     scripts_publish: AtomicBool,
 }
@@ -38,8 +40,9 @@ impl Notifier {
         pubsub: Arc<PubSub>,
         blocked: Arc<BlockedClients>,
         tracking: Arc<Tracking>,
+        monitors: Arc<Monitors>,
     ) -> Self {
-        Self { filter, tuning, pubsub, blocked, tracking, scripts_publish: AtomicBool::new(false) }
+        Self { filter, tuning, pubsub, blocked, tracking, monitors, scripts_publish: AtomicBool::new(false) }
     }
 
     pub(crate) fn set_feed(&self, feed: Feed) {
@@ -91,7 +94,10 @@ impl Notifier {
                 self.scripts_publish.store(true, Relaxed);
                 self.pubsub.deliver(*is_sharded, channel, message);
             }
-            Event::Published { .. } => {}
+            Event::ScriptCall { database, arguments } if *is_new => {
+                self.monitors.observe_script_call(*database, arguments);
+            }
+            Event::Published { .. } | Event::ScriptCall { .. } => {}
             Event::Key { class, name, database, key, .. } => {
                 self.blocked.wake(*class, *database, key);
                 let setting = self.tuning.keyspace_events();

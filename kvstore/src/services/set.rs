@@ -42,7 +42,7 @@ pub(crate) struct Services {
     pub(crate) backups: Backups,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traffic: Traffic,
-    pub(crate) monitors: Monitors,
+    pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
     pub(crate) scripts: ReadOnlyScripts,
     pub(crate) slow_log: SlowLog,
@@ -66,6 +66,7 @@ impl Services {
         let tracking = Arc::new(Tracking::new(filter.clone(), clients.clone()));
         let users =
             Users::new(catalog, &access.password, access.protected_mode, tuning.acl_log_entries.clone());
+        let monitors = Arc::new(Monitors::new(filter.clone()));
         Self {
             auth: Auth::new(users, cluster.clone(), coordinator.clone(), clients.clone(), pubsub.clone()),
             config: Config::new(cluster.clone(), coordinator.clone(), tuning.clone(), filter.clone()),
@@ -75,11 +76,12 @@ impl Services {
                 pubsub.clone(),
                 blocked.clone(),
                 tracking.clone(),
+                monitors.clone(),
             ),
             backups: Backups::default(),
             metrics: Arc::new(Metrics::new(catalog.iter().map(|spec| spec.name))),
             traffic: Traffic::default(),
-            monitors: Monitors::default(),
+            monitors,
             pause: Pause::default(),
             scripts: ReadOnlyScripts::default(),
             slow_log: SlowLog::new(tuning.clone()),

@@ -71,6 +71,7 @@ pub use self::{
     },
     store::{
         cursor::Cursor,
+        functions::Functions,
         keyspace::Keyspace,
         kind::Kind,
         record::Record,

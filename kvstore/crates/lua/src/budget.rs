@@ -70,6 +70,10 @@ impl Budget {
         self.steps
     }
 
+    pub(super) const fn bytes_left(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) const fn steps(&mut self, steps: usize) -> Result<(), Fault> {
         if let Some(left) = self.steps.checked_sub(steps as u64) {
             self.steps = left;

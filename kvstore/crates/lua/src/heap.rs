@@ -1,7 +1,10 @@
 //! Storage for strings, tables, functions and loaded chunks. There is no garbage collector: when a run ends,
-//! the heap is truncated to the library, which is identical for every run.
+//! the heap is reset to a baseline that is identical for every run.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 use super::{
     budget::{Budget, Fault},
@@ -42,13 +45,27 @@ pub(super) struct Loaded {
     pub(super) code: usize,
 }
 
-/// The length of each arena after the library was built.
+/// The length of each arena.
 #[derive(Default)]
-struct Library {
+struct Lengths {
     text: usize,
     tables: usize,
     functions: usize,
     captures: usize,
+    cells: usize,
+    code: usize,
+    constants: usize,
+    prototypes: usize,
+    chunks: usize,
+}
+
+/// The state from which every run starts: the standard library, and what a function library has created.
+#[derive(Default)]
+struct Baseline {
+    lengths: Lengths,
+    /// Copies of everything that a run can modify.
+    cells: Vec<Value>,
+    tables: BTreeMap<usize, Table>,
 }
 
 /// Owns every object that a `Value` can refer to.
@@ -64,7 +81,9 @@ pub(super) struct Heap<N> {
     constants: Vec<Value>,
     prototypes: Vec<Prototype>,
     chunks: Vec<Loaded>,
-    library: Library,
+    /// Where the standard library ends.
+    library: Lengths,
+    baseline: Baseline,
     /// The metatable shared by all strings.
     pub(super) string_metatable: Option<TableId>,
     /// The string for each variant of [`Known`], in declaration order.
@@ -147,8 +166,23 @@ impl<N: Copy> Heap<N> {
             constants: Vec::new(),
             prototypes: Vec::new(),
             chunks: Vec::new(),
-            library: Library::default(),
+            library: Lengths::default(),
+            baseline: Baseline::default(),
             string_metatable: None,
+        }
+    }
+
+    fn lengths(&self) -> Lengths {
+        Lengths {
+            text: self.strings.len(),
+            tables: self.tables.len(),
+            functions: self.functions.len(),
+            captures: self.captures.len(),
+            cells: self.cells.len(),
+            code: self.code.len(),
+            constants: self.constants.len(),
+            prototypes: self.prototypes.len(),
+            chunks: self.chunks.len(),
         }
     }
 
@@ -157,35 +191,50 @@ impl<N: Copy> Heap<N> {
         for table in &mut self.tables {
             table.frozen = true;
         }
-        self.library = Library {
-            text: self.strings.len(),
-            tables: self.tables.len(),
-            functions: self.functions.len(),
-            captures: self.captures.len(),
-        };
+        (self.library, self.baseline.lengths) = (self.lengths(), self.lengths());
     }
 
-    /// Frees everything that the last run allocated.
+    /// Makes the current state the one from which every later run starts. No coroutine may exist, and later
+    /// runs must reach the retained tables only through functions. Returns the steps that
+    /// [`clear`](Self::clear) takes to restore this state.
+    pub(super) fn set_baseline(&mut self) -> usize {
+        // A function reaches a table only through an upvalue, so other tables are garbage and need no copy.
+        let (mut tables, mut reached) = (BTreeMap::new(), self.cells.clone());
+        while let Some(value) = reached.pop() {
+            if let Value::Table(id) = value
+                && !self.table(id).frozen
+                && let Entry::Vacant(copy) = tables.entry(id.0 as usize)
+            {
+                copy.insert(Table::default()).reset_to(self.table(id));
+                reached.extend(self.table(id).iter().flat_map(<[Value; 2]>::from));
+            }
+        }
+        let steps = self.cells.len() / 2 + tables.values().map(|table| 4 + table.places()).sum::<usize>();
+        self.baseline = Baseline { lengths: self.lengths(), cells: self.cells.clone(), tables };
+        steps
+    }
+
+    /// Frees everything that the last run allocated, and undoes its changes to what is retained.
     pub(super) fn clear(&mut self) {
-        self.strings.truncate(self.library.text);
-        self.tables.truncate(self.library.tables);
-        self.functions.truncate(self.library.functions);
-        self.captures.truncate(self.library.captures);
-        self.cells.clear();
-        self.threads.clear();
-        self.code.clear();
-        self.constants.clear();
-        self.prototypes.clear();
-        self.chunks.clear();
-        self.tables.shrink_to(1 << 12);
-        self.functions.shrink_to(1 << 12);
-        self.captures.shrink_to(1 << 12);
-        self.cells.shrink_to(1 << 12);
-        self.threads.shrink_to(1 << 12);
-        self.code.shrink_to(1 << 16);
-        self.constants.shrink_to(1 << 12);
-        self.prototypes.shrink_to(1 << 12);
-        self.chunks.shrink_to(1 << 12);
+        fn truncate<T>(arena: &mut Vec<T>, len: usize, spare: usize) {
+            arena.truncate(len);
+            arena.shrink_to(2 * len + spare);
+        }
+        let Baseline { lengths, cells, tables } = &self.baseline;
+        self.strings.truncate(lengths.text);
+        truncate(&mut self.tables, lengths.tables, 1 << 12);
+        truncate(&mut self.functions, lengths.functions, 1 << 12);
+        truncate(&mut self.captures, lengths.captures, 1 << 12);
+        truncate(&mut self.cells, lengths.cells, 1 << 12);
+        truncate(&mut self.threads, 0, 1 << 12);
+        truncate(&mut self.code, lengths.code, 1 << 16);
+        truncate(&mut self.constants, lengths.constants, 1 << 12);
+        truncate(&mut self.prototypes, lengths.prototypes, 1 << 12);
+        truncate(&mut self.chunks, lengths.chunks, 1 << 12);
+        self.cells.copy_from_slice(cells);
+        for (id, original) in tables {
+            self.tables[*id].reset_to(original);
+        }
     }
 
     /// Loads a chunk and returns its main function.

@@ -9,9 +9,22 @@ pub enum Version {
     Three,
 }
 
+/// A version of the language and its library. Replicas must use the same one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Dialect {
+    /// That of release 0.2.0: it accepts `elseif` after `else`, and has no `redis.acl_check_cmd`.
+    Legacy,
+    /// That of Redis 7.4.
+    #[default]
+    Redis74,
+}
+
 /// Per-run state of the library.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
+    /// The dialect that `load` and `loadstring` accept.
+    pub(super) dialect: Dialect,
     pub(super) json: Settings,
     /// PRNG state of `math.random`.
     pub(super) random: u64,
@@ -20,8 +33,8 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { json: Settings::default(), random: seed, version: Version::Two }
+    pub(super) fn new(seed: u64, dialect: Dialect) -> Self {
+        Self { dialect, json: Settings::default(), random: seed, version: Version::Two }
     }
 }
 

@@ -32,7 +32,7 @@ impl Strings {
     /// Keeps the first `len` bytes, and releases most of the excess capacity after a large run.
     pub(super) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
-        self.bytes.shrink_to(1 << 20);
+        self.bytes.shrink_to(2 * len + (1 << 20));
     }
 
     pub(super) fn get(&self, text: Text) -> &[u8] {

@@ -42,6 +42,22 @@ impl Table {
         Self { list, ..Self::default() }
     }
 
+    /// Makes this table a copy of `original`, reusing its allocations unless they are much too large.
+    pub(super) fn reset_to(&mut self, original: &Self) {
+        fn refilled<T: Copy>(buffer: &mut Vec<T>, items: &[T]) -> Vec<T> {
+            buffer.clear();
+            buffer.shrink_to(2 * items.len());
+            buffer.extend_from_slice(items);
+            std::mem::take(buffer)
+        }
+        *self = Self {
+            list: refilled(&mut self.list, &original.list),
+            entries: refilled(&mut self.entries, &original.entries),
+            index: refilled(&mut self.index, &original.index),
+            ..*original
+        };
+    }
+
     /// The number of slots in use, including tombstones.
     pub(super) const fn places(&self) -> usize {
         self.list.len() + self.entries.len()

@@ -9,6 +9,8 @@
 
 mod error;
 #[doc(hidden)]
+pub mod functions;
+#[doc(hidden)]
 pub mod packed;
 mod packs;
 pub mod part;

@@ -108,7 +108,7 @@ fn length(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-fn string(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     length(out, bytes.len() as u64);
     out.put_slice(bytes);
 }

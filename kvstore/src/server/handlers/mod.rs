@@ -16,6 +16,7 @@ mod config;
 mod connection;
 mod databases;
 mod diagnostics;
+mod functions;
 mod info;
 mod keyspace;
 mod pubsub;

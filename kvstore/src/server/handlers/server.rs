@@ -32,9 +32,6 @@ const ALREADY_SAVED: &str = "Does nothing: every acknowledged write is on disk";
 pub(super) const ROWS: &[Row] = &[
     Row::new("bgrewriteaof", 1, ADMIN, Run::Sync(save), ALREADY_SAVED),
     Row::new("bgsave", -1, ADMIN, Run::Sync(save), ALREADY_SAVED),
-    Row::new("function", -2, Flags::NOSCRIPT, Run::Sync(empty_list), "Reports that there are no functions")
-        .subcommands(&[Subcommand::new("list", -2, "...", "Return an empty list").flags(Flags::NOSCRIPT)])
-        .group("scripting"),
     Row::new("lastsave", 1, FAST, Run::Sync(last_save), "Returns the current time"),
     Row::new("module", -2, Flags::NONE, Run::Sync(empty_list), "Reports that there are no modules")
         .subcommands(&[Subcommand::new("list", 2, "", "Return an empty list").flags(ADMIN)]),

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use kvstore_engine::{Flags, op};
 
 use super::{
-    acl, admin, blocking, client, cluster, command, config, connection, databases, diagnostics, info,
-    keyspace, pubsub, scripting, sentinel, server, transaction,
+    acl, admin, blocking, client, cluster, command, config, connection, databases, diagnostics, functions,
+    info, keyspace, pubsub, scripting, sentinel, server, transaction,
 };
 use crate::{
     server::context::{Row, Run, Table},
@@ -25,6 +25,7 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         connection::ROWS,
         databases::ROWS,
         diagnostics::ROWS,
+        functions::ROWS,
         info::ROWS,
         keyspace::ROWS,
         pubsub::ROWS,

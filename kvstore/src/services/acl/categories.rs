@@ -38,7 +38,7 @@ pub(crate) fn member(category: &str) -> Option<impl Fn(&str, &Command) -> bool> 
 pub(crate) fn of(name: &str, command: &Command) -> Vec<&'static str> {
     let flags = command.flags;
     // A script's reads and writes are checked call by call.
-    let is_script = command.group == "scripting";
+    let is_script = command.group == "scripting" && !name.starts_with("function|");
     let of_flags = [
         (flags.has(Flags::WRITE) && !is_script, "write"),
         (flags.has(Flags::READONLY) && !is_script, "read"),

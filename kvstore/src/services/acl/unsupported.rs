@@ -2,12 +2,11 @@
 
 /// Commands and subcommands of Redis 7.4 and Redis Sentinel that this server lacks. Rules written for Redis
 /// name them, usually to deny them; such a rule is stored and has no effect.
-const REDIS_ONLY: &str = "asking debug failover fcall fcall_ro lolwut migrate pfdebug pfselftest psync replconf \
+const REDIS_ONLY: &str = "asking debug failover lolwut migrate pfdebug pfselftest psync replconf \
     replicaof restore-asking slaveof sync \
     cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots \
     cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|links cluster|meet \
     cluster|myshardid cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
-    function|delete function|dump function|flush function|kill function|load function|restore function|stats \
     module|load module|loadex module|unload \
     sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig sentinel|info-cache \
     sentinel|is-master-down-by-addr sentinel|monitor sentinel|pending-scripts sentinel|remove sentinel|reset \

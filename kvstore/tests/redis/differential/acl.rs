@@ -13,7 +13,8 @@ const CALLS: &str = "set K v GET, bitfield K GET u8 0, bitfield K OVERFLOW SAT S
     xreadgroup GROUP g c STREAMS K 0, lmpop 2 K K LEFT, zmpop 1 K MIN, blmpop 0 1 K LEFT, bzmpop 0 2 K K MIN, \
     sintercard 2 K K, zintercard 1 K, zdiff 2 K K, zinter 1 K, zunion 2 K K, zdiffstore K 1 K, \
     zinterstore K 1 K, zunionstore K 2 r K, bitop AND K K, mset K v K v, blpop K K 0, pfmerge K K, select 0, \
-    subscribe K K, psubscribe r*, config nope, msetex 2 K v K v, set K v IFEQ v, delex K IFEQ v";
+    subscribe K K, psubscribe r*, config nope, fcall f 2 K K, fcall_ro f 1 K, \
+    msetex 2 K v K v, set K v IFEQ v, delex K IFEQ v";
 
 const USERS: &[&str] = &[
     "+@all %R~r %W~w ~rw &r &w*",

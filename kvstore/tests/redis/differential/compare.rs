@@ -198,6 +198,13 @@ impl Comparison {
 
     /// Whether both servers have the same keys, values and TTLs in every database that the commands use.
     fn have_same_data(&mut self, pipeline: &[Command]) -> bool {
+        // If the pipeline has left a transaction open, the commands below would only be queued.
+        for client in [&mut self.theirs, &mut self.ours] {
+            if !client.ask(command("DISCARD")).is_error() {
+                self.queued.clear();
+                self.watches_missing = false;
+            }
+        }
         ["7", "2", "1", "0"].iter().all(|database| {
             let select = command(&format!("SELECT {database}"));
             self.theirs.ask(select.clone());

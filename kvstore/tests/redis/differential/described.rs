@@ -30,6 +30,9 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("evalsha_ro", "stale", "the same"),
     ("eval", "write", "a script may write"),
     ("evalsha", "write", "the same"),
+    ("fcall", "stale", "a function needs a leader"),
+    ("fcall_ro", "stale", "the same"),
+    ("fcall", "write", "a function may write"),
     ("ping", "loading", "PING always gets a reply"),
     ("ping", "stale", "the same"),
     ("script|load", "stale", "loading a script needs a leader"),
@@ -42,11 +45,8 @@ const ALLOWED: &[(&str, &str, &str)] = &[
 ];
 
 /// Subcommands that only Redis has, and why.
-const MISSING: &[(&str, &str)] = &[
-    ("cluster|", "KV.MEMBER reconfigures the cluster"),
-    ("function|", "functions are not supported"),
-    ("module|", "modules are not supported"),
-];
+const MISSING: &[(&str, &str)] =
+    &[("cluster|", "KV.MEMBER reconfigures the cluster"), ("module|", "modules are not supported")];
 
 /// The attributes of each command and subcommand: flags, ACL categories, and labeled values such as
 /// `arity 2`.

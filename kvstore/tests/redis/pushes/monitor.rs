@@ -13,6 +13,8 @@ fn monitor_output_matches_redis() {
         "AUTH x y",
         "CONFIG GET x",
         "PUBLISH a x",
+        "EVAL redis.call('SET','k',1)redis.pcall('GET')redis.pcall('LPOP','k') 0",
+        "EVAL_RO return(redis.call('GET','k')) 0",
         "NOPE",
         "GET",
         "PING",
@@ -27,7 +29,7 @@ fn monitor_output_matches_redis() {
             // Strip the timestamp and the client address.
             let (_, command) = line.split_once("] ").expect("a client");
             let database = line.split(['[', ' ']).nth(2).expect("a database");
-            shown.push(format!("{database} {command}"));
+            shown.push(format!("{database} {} {command}", line.contains(" lua] ")));
         }
         assert_eq!(monitor.say("RESET"), "+RESET");
         client.say("GET k");

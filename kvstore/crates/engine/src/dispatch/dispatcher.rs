@@ -81,12 +81,18 @@ pub(crate) fn apply_entry(
 /// Answers a query in the empty buffer `reply`. Returns the cost units used. `seed` drives random choices,
 /// which need not match between replicas.
 #[inline]
-pub(crate) fn answer_query(store: &Store, query: &[u8], seed: u64, reply: &mut BytesMut) -> u64 {
+pub(crate) fn answer_query(
+    store: &Store,
+    events: Option<&mut EventBuffer>,
+    query: &[u8],
+    seed: u64,
+    reply: &mut BytesMut,
+) -> u64 {
     let mut used = 0;
     let outcome =
         codec::decode_with_header(query).map_err(CommandError::from).and_then(|(header, code, operands)| {
             let operation = registry::by_opcode(code).ok_or_else(|| invalid(unknown_opcode(code)))?;
-            let mut ctx = Context::for_query(store, header, seed);
+            let mut ctx = Context::for_query(store, header, seed).recording(events);
             let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
             used = ctx.limits().cost_units - ctx.budget();
             outcome

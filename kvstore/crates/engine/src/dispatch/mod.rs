@@ -13,6 +13,9 @@ pub(crate) use self::{
     dispatcher::{Dispatcher, answer_query, apply_entry},
     probe::{Ready, probe},
     registry::named,
-    script::eval::{EVAL, EVALSHA},
+    script::{
+        eval::{EVAL, EVALSHA},
+        fcall::FCALL,
+    },
     transaction::{EXEC, EXEC_READ},
 };

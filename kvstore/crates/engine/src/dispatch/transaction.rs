@@ -40,7 +40,9 @@ fn exec(
     write::array(reply, commands.len());
     let Limits { transaction_bytes, reply_bytes, .. } = *ctx.limits();
     let mut touched = 0;
-    ctx.atomically(|ctx| {
+    // The undo log covers only keys.
+    let functions = ctx.store().functions.clone();
+    let outcome = ctx.atomically(|ctx| {
         for Queued { operation, database, operands } in commands {
             let (mut own, touched_before) = (reply.split_off(reply.len()), touched);
             ctx.in_database(database, |ctx| {
@@ -66,7 +68,11 @@ fn exec(
             }
         }
         Ok(())
-    })
+    });
+    if outcome.is_err() && !ctx.is_read_only() {
+        ctx.store_mut().functions = functions;
+    }
+    outcome
 }
 
 /// Consumes the watched keys and checks their revisions.

@@ -20,6 +20,15 @@ enum Access<'a> {
     Shared(Cow<'a, Store>),
 }
 
+impl Access<'_> {
+    fn store(&self) -> &Store {
+        match self {
+            Self::Exclusive(store) => store,
+            Self::Shared(store) => store,
+        }
+    }
+}
+
 /// The environment of one command or query, which the commands inside a script or transaction share.
 ///
 /// Commands that only read receive `&Context`.
@@ -51,14 +60,20 @@ impl<'a> Context<'a> {
         Self { access, is_read_only: true, events: None, header, meter, random }
     }
 
+    /// Makes a query record its events, which can only be the calls of scripts.
+    pub(crate) fn recording(self, events: Option<&'a mut EventBuffer>) -> Self {
+        Self { events, ..self }
+    }
+
     // Scopes
 
-    /// Runs `work` in a context that rejects write commands and shares this one's budget and PRNG.
-    pub(crate) fn read_only<T>(&self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
+    /// Runs `work` in a context that rejects write commands and shares this one's budget, PRNG and events.
+    pub(crate) fn read_only<T>(&mut self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
         let mut inner = Context {
+            events: self.events.as_deref_mut(),
             meter: self.meter.clone(),
             random: self.random.clone(),
-            ..Context::for_query(self.store(), self.header, 0)
+            ..Context::for_query(self.access.store(), self.header, 0)
         };
         let result = work(&mut inner);
         self.meter.set_remaining(inner.budget());
@@ -126,10 +141,7 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn store(&self) -> &Store {
-        match &self.access {
-            Access::Exclusive(store) => store,
-            Access::Shared(store) => store,
-        }
+        self.access.store()
     }
 
     pub(crate) fn store_mut(&mut self) -> &mut Store {
@@ -446,6 +458,15 @@ impl<'a> Context<'a> {
         if let Some(events) = &mut self.events {
             let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
             events.push(Event::Published { is_sharded, channel, message });
+        }
+    }
+
+    pub(crate) fn record_script_call(&mut self, arguments: &[&[u8]]) {
+        if let Some(events) =
+            self.events.as_mut().filter(|events| events.classes.intersects(Classes::SCRIPT_CALLS))
+        {
+            let arguments = arguments.iter().copied().map(Bytes::copy_from_slice).collect();
+            events.push(Event::ScriptCall { database: self.header.database, arguments });
         }
     }
 

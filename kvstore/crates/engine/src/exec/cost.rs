@@ -82,6 +82,8 @@ pub(crate) const STREAM_CLAIM: Price = each(60).before_v4(each(240)).reports(Ove
 
 pub(crate) const SCRIPT_COMPILATION: Price = each(1_000).reports(Overrun::Script);
 pub(crate) const SCRIPT_SOURCE_BYTE: Price = each(1).reports(Overrun::Script);
+/// Indexing a function, which every change to the libraries repeats for all of them.
+pub(crate) const FUNCTION_INDEXING: Price = each(10).reports(Overrun::Script);
 /// Steps of the Lua interpreter.
 pub(crate) const SCRIPT_STEPS: Price = one_per(4).before_v4(each(1));
 /// Calling a function of Lua's library, in addition to the steps that it counts.

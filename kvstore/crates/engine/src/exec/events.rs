@@ -19,7 +19,7 @@ impl Classes {
     /// All classes.
     pub const ALL: Self = Self(u16::MAX);
     /// The classes that together report each change to a key or its TTL once.
-    pub const CHANGES: Self = Self(!(Self::NEW.0 | Self::MISSED.0));
+    pub const CHANGES: Self = Self(!(Self::NEW.0 | Self::MISSED.0 | Self::SCRIPT_CALLS.0));
     /// Commands on keys of any type.
     pub const GENERIC: Self = Self(1);
     /// String commands.
@@ -40,6 +40,8 @@ impl Classes {
     pub const NEW: Self = Self(1 << 8);
     /// A read of a missing key. Never emitted, because reads are not replicated.
     pub const MISSED: Self = Self(1 << 9);
+    /// Not a keyspace event: the commands that scripts call, for `MONITOR`.
+    pub const SCRIPT_CALLS: Self = Self(1 << 15);
 
     /// The class of events on values of this kind.
     pub(crate) const fn of(kind: Kind) -> Self {
@@ -100,6 +102,13 @@ pub enum Event {
         /// The payload.
         message: Bytes,
     },
+    /// A script has called a command.
+    ScriptCall {
+        /// The selected database.
+        database: u8,
+        /// The command's name and arguments.
+        arguments: Vec<Bytes>,
+    },
     /// Any key may have changed: a database was flushed or swapped, a snapshot was installed, or events were
     /// dropped.
     Reset,
@@ -111,6 +120,9 @@ impl Event {
             + match self {
                 Self::Key { key, .. } => key.len(),
                 Self::Published { channel, message, .. } => channel.len() + message.len(),
+                Self::ScriptCall { arguments, .. } => {
+                    arguments.iter().map(|it| size_of::<Bytes>() + it.len()).sum()
+                }
                 Self::Reset => 0,
             }
     }
@@ -131,7 +143,10 @@ pub(crate) struct EventBuffer {
 
 impl EventBuffer {
     pub(crate) fn push(&mut self, event: Event) {
-        if self.bytes > MAX_BUFFERED_BYTES {
+        // Monitors miss calls first, so that a long script does not cause a `Reset` for other consumers.
+        let is_dropped =
+            matches!(event, Event::ScriptCall { .. }) && self.bytes + event.bytes() > MAX_BUFFERED_BYTES / 2;
+        if is_dropped || self.bytes > MAX_BUFFERED_BYTES {
             return;
         }
         self.bytes += event.bytes();

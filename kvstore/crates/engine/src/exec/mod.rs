@@ -4,6 +4,7 @@ pub(crate) mod context;
 pub(crate) mod cost;
 pub(crate) mod events;
 pub(crate) mod operation;
+pub(crate) mod script_log;
 
 pub(crate) use self::{
     context::Context,
@@ -13,4 +14,5 @@ pub(crate) use self::{
         Dispatch, Handler, KeyAccess, Operation, Timeout, operations, reads, reads_nested, writes,
         writes_nested,
     },
+    script_log::ScriptLog,
 };

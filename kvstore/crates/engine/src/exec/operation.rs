@@ -146,8 +146,8 @@ impl Operation {
         self.command.flags.has(Flags::WRITE)
     }
 
-    /// Whether it belongs to the `EVAL` family, whose calls are checked against the user's permissions while
-    /// the script runs.
+    /// Whether it belongs to the `EVAL` or `FCALL` family, whose calls are checked against the user's
+    /// permissions while the script runs.
     #[inline]
     pub const fn is_script(&self) -> bool {
         self.is_script

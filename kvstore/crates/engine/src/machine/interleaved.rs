@@ -105,7 +105,7 @@ impl Drop for ReadBatch {
 
 fn answer(store: &Store, query: &[u8]) -> Bytes {
     let mut reply = BytesMut::new();
-    answer_query(store, query, fastrand::u64(..), &mut reply);
+    answer_query(store, None, query, fastrand::u64(..), &mut reply);
     reply.freeze()
 }
 

@@ -3,10 +3,11 @@
 use bytes::{Bytes, BytesMut};
 use paxos::{ParallelReader, QueryError, ReadView};
 
-use crate::{dispatch::answer_query, store::Store};
+use super::feed::Feed;
+use crate::{dispatch::answer_query, exec::EventBuffer, store::Store};
 
 /// Answers slow queries on other threads while the machine continues to apply commands.
-pub(super) struct Reader(pub(super) Store);
+pub(super) struct Reader(pub(super) Store, pub(super) Feed);
 
 impl ParallelReader for Reader {
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
@@ -17,7 +18,18 @@ impl ParallelReader for Reader {
 impl ReadView for &Reader {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
         let mut reply = BytesMut::new();
-        answer_query(&self.0, &query, fastrand::u64(..), &mut reply);
+        answer_observed(&self.0, &self.1, &query, &mut reply);
         Ok(reply.freeze())
+    }
+}
+
+/// Answers a query, and reports the commands that its scripts call to `feed`.
+#[inline]
+pub(super) fn answer_observed(store: &Store, feed: &Feed, query: &[u8], reply: &mut BytesMut) {
+    let mut events = EventBuffer::default();
+    events.classes = feed.classes();
+    answer_query(store, Some(&mut events), query, fastrand::u64(..), reply);
+    if events.len() > 0 {
+        feed.send(events.take(), true);
     }
 }

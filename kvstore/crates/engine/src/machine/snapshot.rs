@@ -16,6 +16,7 @@
 //! | nodes | as in format 1 |
 //! | scripts | `revision-of-last-use source` for each script |
 //! | users | their revision, then `name rules` for each user |
+//! | functions | their revision, then the source of each library; omitted if the revision is 0 |
 //! | settings | their revision, then `name value` for each; omitted if none was ever stored |
 //! | end | nothing |
 //!
@@ -31,7 +32,7 @@ use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users, is_zero,
+    Functions, Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users, is_zero,
 };
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
@@ -55,6 +56,8 @@ const NODES: u64 = 2;
 const SCRIPTS: u64 = 3;
 
 const USERS: u64 = 4;
+
+const FUNCTIONS: u64 = 5;
 
 const SETTINGS: u64 = 6;
 
@@ -105,6 +108,7 @@ impl SnapshotSource for Frozen {
                 out.string(name.as_bytes())?;
                 out.string(rules.as_bytes())?;
             }
+            write_functions(&mut out, &store.functions)?;
             write_settings(&mut out, &store)?;
             out.section(END, 0)?;
         }
@@ -145,6 +149,15 @@ fn write_tables(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()>
         }
     }
     Ok(())
+}
+
+fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::Result<()> {
+    if functions.revision() == 0 {
+        return Ok(());
+    }
+    out.section(FUNCTIONS, functions.sources().len() as u64)?;
+    out.number(functions.revision())?;
+    functions.sources().try_for_each(|source| out.string(source))
 }
 
 fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
@@ -237,6 +250,7 @@ fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
                     store.scripts.add(&text, used, None);
                 }
             }
+            FUNCTIONS => store.functions = read_functions(from, count)?,
             USERS => {
                 let revision = from.take_varint()?;
                 let text = |from: &mut Checksummed<_>| {
@@ -297,6 +311,13 @@ fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind) -> io::Result<Tabl
         }
     }
     Ok(tables)
+}
+
+fn read_functions(from: &mut Checksummed<impl Read>, libraries: u64) -> io::Result<Functions> {
+    let revision = from.take_varint()?;
+    let sources = (0..libraries).map(|_| from.take_string()).collect::<io::Result<Vec<_>>>()?;
+    Functions::from_sources(revision, sources.iter().map(Vec::as_slice))
+        .map_err(|error| invalid(&format!("a function library in the snapshot cannot be loaded: {error}")))
 }
 
 fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {

@@ -9,8 +9,14 @@ use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
 use paxos::{Chosen, MachineError, ParallelReader, Slot, SnapshotSource, StateMachine};
 
-use super::{database::Database, feed::Feed, interleaved::InterleavedReads, reader::Reader, snapshot};
-use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, answer_query, apply_entry, registry};
+use super::{
+    database::Database,
+    feed::Feed,
+    interleaved::InterleavedReads,
+    reader::{Reader, answer_observed},
+    snapshot,
+};
+use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, FCALL, apply_entry, registry};
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
 use crate::store::{PREFETCH_BATCH, Store};
@@ -83,7 +89,7 @@ fn likely_key(command: &[u8]) -> Option<&[u8]> {
     if code == EXEC.code {
         (code, operands) = codec::decode(operands.last()?).ok()?;
     }
-    operands.nth(if [EVAL.code, EVALSHA.code].contains(&code) { 2 } else { 0 })
+    operands.nth(if [EVAL.code, EVALSHA.code, FCALL.code].contains(&code) { 2 } else { 0 })
 }
 
 /// Discards anything that a failure left in the buffer, and ensures capacity for a few replies. A very large
@@ -151,12 +157,12 @@ impl StateMachine for Machine {
     fn query(&self, query: Bytes) -> Bytes {
         let reply = &mut *self.replies.borrow_mut();
         prepare(reply);
-        answer_query(&self.store, &query, fastrand::u64(..), reply);
+        answer_observed(&self.store, &self.feed, &query, reply);
         reply.split().freeze()
     }
 
     fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        Some(Arc::new(Reader(self.store.clone())))
+        Some(Arc::new(Reader(self.store.clone(), self.feed.clone())))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

@@ -7,6 +7,7 @@ mod chunks;
 pub(crate) mod cursor;
 pub(crate) mod digest;
 mod expiry;
+pub(crate) mod functions;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
 mod prefetch;
@@ -25,6 +26,7 @@ pub(crate) use self::{
     chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
     digest::{key_hash, mix},
+    functions::{Functions, MAX_LIBRARY_SOURCE_BYTES},
     keyspace::{Keyspace, Previous},
     kind::Kind,
     prefetch::PREFETCH_BATCH,

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use kvstore_lua::{Script, sha1};
+use kvstore_lua::{Dialect, Script, sha1};
 
 use super::digest;
 use crate::spec::CommandError;
@@ -50,8 +50,9 @@ impl Scripts {
         if let Some(script) = cached.script.get() {
             return Some(Ok(script.clone()));
         }
-        let script =
-            Script::compile(&cached.source).map_err(|error| CommandError::Verbatim(error.to_string()));
+        // The source may have been cached at an earlier cluster version. The legacy dialect accepts it either way.
+        let script = Script::compile_as(&cached.source, Dialect::Legacy)
+            .map_err(|error| CommandError::Verbatim(error.to_string()));
         Some(script.inspect(|script| drop(cached.script.set(script.clone()))))
     }
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, iter, mem, sync::LazyLock};
 
 use super::{
     digest::{key_hash, mix, record_digest},
+    functions::Functions,
     keyspace::{Keyspace, Mark},
     record::Record,
     scripts::Scripts,
@@ -62,6 +63,7 @@ pub struct Store {
     pub(crate) users: Users,
     pub(crate) settings: Settings,
     pub(crate) scripts: Scripts,
+    pub(crate) functions: Functions,
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
 }
@@ -109,6 +111,16 @@ impl Store {
         if !users.is_empty() {
             self.users.change(users);
         }
+    }
+
+    /// The function libraries.
+    pub const fn functions(&self) -> &Functions {
+        &self.functions
+    }
+
+    /// Sets the function libraries to those of a backup.
+    pub fn restore_functions(&mut self, functions: Functions) {
+        self.functions = functions;
     }
 
     /// Whether the script with this SHA-1 is cached.
@@ -273,7 +285,7 @@ impl Store {
             sum.wrapping_add(mix(other.digest() ^ mix((*number).into())))
         });
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
-        let rest = rest.wrapping_add(self.settings.digest());
+        let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

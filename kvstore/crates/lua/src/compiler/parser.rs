@@ -5,6 +5,7 @@ use super::{builder::Builder, function::Place, tokens::Tokens};
 use crate::{
     chunk::{Chunk, Count, Op},
     lexer::{SyntaxError, Token},
+    options::Dialect,
 };
 
 /// Maximum nesting depth of expressions, blocks and functions. Each level uses native stack space.
@@ -43,8 +44,8 @@ fn binary_operator(sign: &str) -> Option<(u8, u8, Op)> {
 }
 
 /// Compiles `source`. An error message starts with the chunk name and line number.
-pub(crate) fn compile(source: &[u8], name: Vec<u8>) -> Result<Chunk, String> {
-    let mut parser = Parser { tokens: Tokens::new(source), builder: Builder::default(), depth: 0 };
+pub(crate) fn compile(source: &[u8], name: Vec<u8>, dialect: Dialect) -> Result<Chunk, String> {
+    let mut parser = Parser { tokens: Tokens::new(source), builder: Builder::default(), depth: 0, dialect };
     match parser.main_function() {
         Ok(()) => Ok(Chunk { name, ..parser.builder.chunk }),
         Err(error) => {
@@ -57,6 +58,7 @@ struct Parser<'s> {
     tokens: Tokens<'s>,
     builder: Builder,
     depth: u32,
+    dialect: Dialect,
 }
 
 impl Parser<'_> {
@@ -177,6 +179,9 @@ impl Parser<'_> {
             self.builder.function().patch_jump_to_here(otherwise);
             if self.tokens.accept("else")? {
                 self.block()?;
+                if self.dialect != Dialect::Legacy {
+                    break;
+                }
             }
             if !self.tokens.accept("elseif")? {
                 break;

@@ -330,7 +330,7 @@ fn compile(m: &mut Machine<'_>, source: Text, name: Text) -> Result<usize, Fault
     m.heap.budget.steps(100 + 2 * source.len())?;
     m.heap.budget.bytes(source.len() * 16)?;
     let strings = &m.heap.strings;
-    match compiler::compile(strings.get(source), chunk_name(strings.get(name))) {
+    match compiler::compile(strings.get(source), chunk_name(strings.get(name)), m.options.dialect) {
         Ok(chunk) => {
             let function = m.heap.load(&Arc::new(chunk))?;
             m.give(Value::Function(function))

@@ -14,22 +14,25 @@ mod math;
 mod msgpack;
 mod pattern;
 mod redis;
+mod register;
 mod search;
 mod strings;
 mod structs;
 mod tables;
 
 pub use self::redis::REDIS_VERSION;
+pub(super) use self::register::{Registered, Registry};
 use super::{
     budget::Fault,
     machine::{Callable, Heap, Native},
+    options::Dialect,
     value::{TableId, Value},
 };
 
 /// A library module: its name, functions and constants.
 type Table = (&'static str, &'static [(&'static str, Native)], &'static [(&'static str, Value)]);
 
-const TABLES: [Table; 9] = [
+const TABLES: [Table; 8] = [
     ("string", strings::FUNCTIONS, &[]),
     ("table", tables::FUNCTIONS, &[]),
     ("math", math::FUNCTIONS, math::CONSTANTS),
@@ -38,10 +41,17 @@ const TABLES: [Table; 9] = [
     ("struct", structs::FUNCTIONS, &[]),
     ("cjson", json::FUNCTIONS, json::CONSTANTS),
     ("cmsgpack", msgpack::FUNCTIONS, &[]),
-    ("redis", redis::FUNCTIONS, redis::CONSTANTS),
 ];
 
-/// The global table, and the `KEYS` and `ARGV` tables that each run fills in.
+/// The kind of code that a standard library is built for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Environment {
+    Script(Dialect),
+    Function,
+}
+
+/// The global table, and the `KEYS` and `ARGV` tables that each run fills in. A function gets the last two as
+/// arguments instead of as global variables.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Globals {
     pub(super) names: TableId,
@@ -50,14 +60,14 @@ pub(super) struct Globals {
 }
 
 /// Builds the library in `heap` and freezes it.
-pub(super) fn build(heap: &mut Heap) -> Globals {
-    match fill_all(heap) {
+pub(super) fn build(heap: &mut Heap, environment: Environment) -> Globals {
+    match fill_all(heap, environment) {
         Ok(globals) => globals,
         Err(fault) => unreachable!("nothing limits how the library is built: {fault:?}"),
     }
 }
 
-fn fill_all(heap: &mut Heap) -> Result<Globals, Fault> {
+fn fill_all(heap: &mut Heap, environment: Environment) -> Result<Globals, Fault> {
     let names = fill(heap, base::FUNCTIONS, &[])?;
     for (name, functions, constants) in TABLES {
         let table = fill(heap, functions, constants)?;
@@ -66,22 +76,66 @@ fn fill_all(heap: &mut Heap) -> Result<Globals, Fault> {
             let metatable = fill(heap, &[], &[("__index", Value::Table(table))])?;
             heap.string_metatable = Some(metatable);
         }
-        if name == "redis" {
-            let version = heap.new_string(REDIS_VERSION.as_bytes())?;
-            heap.set_named(table, b"REDIS_VERSION", version)?;
+    }
+    let mut functions = redis::FUNCTIONS.to_vec();
+    match environment {
+        Environment::Script(Dialect::Legacy) => {}
+        Environment::Script(Dialect::Redis74) => functions.push(redis::ACL_CHECK),
+        Environment::Function => {
+            functions.retain(|(name, _)| !redis::ONLY_IN_SCRIPTS.contains(name));
+            functions.push(redis::ACL_CHECK);
         }
     }
+    add_redis_table(heap, names, &functions, redis::CONSTANTS)?;
     let version = heap.new_string(b"Lua 5.1")?;
     heap.set_named(names, b"_VERSION", version)?;
     heap.set_named(names, b"_G", Value::Table(names))?;
-    let metatable = fill(heap, &[("__index", base::missing_global)], &[])?;
-    heap.table_mut(names).metatable = Some(metatable);
+    reject_missing_names(heap, names)?;
     // Each run replaces the contents of these two tables.
     let (keys, arguments) = (heap.new_table(0, 0)?, heap.new_table(0, 0)?);
-    heap.set_named(names, b"KEYS", Value::Table(keys))?;
-    heap.set_named(names, b"ARGV", Value::Table(arguments))?;
+    if environment != Environment::Function {
+        heap.set_named(names, b"KEYS", Value::Table(keys))?;
+        heap.set_named(names, b"ARGV", Value::Table(arguments))?;
+    }
     heap.finish_library();
     Ok(Globals { names, keys, arguments })
+}
+
+/// Builds the global table in which the top level of a function library runs. As in Redis, it has only a
+/// small `redis` table. `redis.register_function` adds to `registry`.
+pub(super) fn build_for_loading(heap: &mut Heap, registry: Registry) -> Result<TableId, Fault> {
+    let names = heap.new_table(0, 1)?;
+    let levels: Vec<_> =
+        redis::CONSTANTS.iter().filter(|(name, _)| !name.starts_with("REPL_")).copied().collect();
+    let table = add_redis_table(heap, names, &[("log", redis::log)], &levels)?;
+    let register = registry.register_function(heap)?;
+    heap.set_named(table, b"register_function", register)?;
+    for table in [names, table] {
+        reject_missing_names(heap, table)?;
+        heap.table_mut(table).frozen = true;
+    }
+    Ok(names)
+}
+
+fn add_redis_table(
+    heap: &mut Heap,
+    globals: TableId,
+    functions: &[(&str, Native)],
+    constants: &[(&str, Value)],
+) -> Result<TableId, Fault> {
+    let table = fill(heap, functions, constants)?;
+    let version = heap.new_string(REDIS_VERSION.as_bytes())?;
+    heap.set_named(table, b"REDIS_VERSION", version)?;
+    heap.set_named(globals, b"redis", Value::Table(table))?;
+    Ok(table)
+}
+
+/// Makes it an error to read a name that `table` does not have.
+fn reject_missing_names(heap: &mut Heap, table: TableId) -> Result<(), Fault> {
+    let metatable = fill(heap, &[("__index", base::missing_global)], &[])?;
+    heap.table_mut(metatable).frozen = true;
+    heap.table_mut(table).metatable = Some(metatable);
+    Ok(())
 }
 
 /// Creates a table of functions and constants.

@@ -9,7 +9,7 @@ use crate::{
     options::Version,
     replies::{Reader, wrapped},
     sha1,
-    value::Value,
+    value::{Text, Value},
 };
 
 /// The Redis version reported to scripts.
@@ -29,6 +29,12 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("status_reply", status_reply),
 ];
 
+/// Not available in the legacy dialect.
+pub(super) const ACL_CHECK: (&str, Native) = ("acl_check_cmd", acl_check);
+
+/// Not available to functions.
+pub(super) const ONLY_IN_SCRIPTS: [&str; 3] = ["breakpoint", "debug", "replicate_commands"];
+
 pub(super) const CONSTANTS: &[(&str, Value)] = &[
     ("LOG_DEBUG", Value::Number(0.0)),
     ("LOG_VERBOSE", Value::Number(1.0)),
@@ -46,7 +52,7 @@ pub(super) const CONSTANTS: &[(&str, Value)] = &[
 const CALL_STEPS: usize = 10;
 
 /// An error in the same form as a command's: a table with an `err` field and no location prefix.
-fn refuse(m: &mut Machine<'_>, text: &str) -> Fault {
+pub(super) fn refuse(m: &mut Machine<'_>, text: &str) -> Fault {
     wrapped(m, b"err", text.as_bytes()).map_or_else(|fault| fault, Fault::Error)
 }
 
@@ -67,7 +73,8 @@ fn protected_call(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
     }
 }
 
-fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault> {
+/// The name and arguments of a command.
+fn command_words(m: &mut Machine<'_>, arguments: Arguments) -> Result<Vec<Text>, Fault> {
     if arguments.count == 0 {
         return Err(refuse(m, "ERR Please specify at least one argument for this redis lib call"));
     }
@@ -86,6 +93,22 @@ fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault
     }
     // The command may store its arguments, so charge them to the script's memory budget.
     m.heap.budget.bytes(texts.iter().map(|text| text.len()).sum())?;
+    Ok(texts)
+}
+
+fn acl_check(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
+    let texts = command_words(m, arguments)?;
+    let texts: Vec<&[u8]> = texts.into_iter().map(|text| m.heap.strings.get(text)).collect();
+    let (is_permitted, steps) = m.host.is_permitted(&texts);
+    m.heap.budget.steps(usize::try_from(steps).unwrap_or(usize::MAX).saturating_add(CALL_STEPS))?;
+    match is_permitted {
+        Some(is_permitted) => m.give(Value::Boolean(is_permitted)),
+        None => Err(refuse(m, "ERR Invalid command passed to redis.acl_check_cmd()")),
+    }
+}
+
+fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault> {
+    let texts = command_words(m, arguments)?;
     let mut reply = std::mem::take(&mut m.reply);
     reply.clear();
     let texts: Vec<&[u8]> = texts.into_iter().map(|text| m.heap.strings.get(text)).collect();
@@ -126,7 +149,7 @@ fn give_wrapped(m: &mut Machine<'_>, name: &[u8], text: &[u8]) -> Result<usize, 
     m.give(reply)
 }
 
-fn log(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
+pub(super) fn log(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     if arguments.count < 2 {
         return Err(refuse(m, "ERR redis.log() requires two arguments or more."));
     }

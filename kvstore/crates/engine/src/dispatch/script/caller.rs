@@ -6,19 +6,13 @@ use kvstore_lua::{Host, Version};
 
 use super::{grant::Grant, local};
 use crate::commands::prelude::*;
-use crate::exec::{Dispatch, KeyAccess, Operation};
+use crate::exec::{Dispatch, KeyAccess, Operation, ScriptLog};
 use crate::spec::{Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
 
 /// Redis commands that are forbidden in scripts. Other commands without an operation are reported as unknown.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
-
-/// The maximum number of bytes that one script may log with `redis.log`, so that an infinite loop cannot fill
-/// the disk.
-const MAX_LOGGED_BYTES: usize = 64 << 20;
-/// The estimated size of a log line without its message.
-const LOG_LINE_BYTES: usize = 128;
 
 /// Executes the calls of one script.
 pub(super) struct Caller<'a, 's> {
@@ -32,8 +26,7 @@ pub(super) struct Caller<'a, 's> {
     is_out_of_memory: bool,
     /// The cost that the commands have charged to the context, in steps.
     charged: u64,
-    /// The size of the messages that the script has logged.
-    logged_bytes: usize,
+    log: ScriptLog,
     /// The current command, encoded as in the log.
     command: BytesMut,
 }
@@ -54,7 +47,7 @@ impl<'a, 's> Caller<'a, 's> {
             grant,
             is_out_of_memory,
             charged: 0,
-            logged_bytes: 0,
+            log: ScriptLog::default(),
             command: BytesMut::new(),
         }
     }
@@ -77,15 +70,14 @@ impl<'a, 's> Caller<'a, 's> {
         if arguments.iter().any(|argument| argument.len() > MAX_VALUE_BYTES) {
             return Err(CommandError::ValueTooLong);
         }
-        let Some(operation) =
-            self.dispatch.by_name(name).filter(|operation| operation.since <= self.ctx.version())
-        else {
+        let Some(operation) = self.operation(name) else {
             return self.execute_local(name, arguments, reply).map(|()| 0);
         };
         self.check_command(&operation.command, operation.key_access, arguments)?;
         let keys = operation.command.keys.positions(arguments.len(), |at| arguments[at]);
         let keys: Vec<&[u8]> = keys.map(|at| arguments[at]).collect();
         self.check_data_access(operation, &keys)?;
+        self.ctx.record_script_call(arguments);
         let before = self.string_bytes(&keys);
         self.command.clear();
         codec::encode(&mut self.command, operation.code, operands.iter().copied());
@@ -95,12 +87,16 @@ impl<'a, 's> Caller<'a, 's> {
         Ok(before + self.command.len() + if operation.is_write() { self.string_bytes(&keys) } else { 0 })
     }
 
-    fn execute_local(&self, name: &[u8], arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome {
+    fn operation(&self, name: &[u8]) -> Option<&'static Operation> {
+        self.dispatch.by_name(name).filter(|operation| operation.since <= self.ctx.version())
+    }
+
+    fn execute_local(&mut self, name: &[u8], arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome {
         let Some((command, handler)) = local::find(name) else {
-            let is_forbidden = FORBIDDEN.split(' ').any(|forbidden| is(name, forbidden));
-            return Err(if is_forbidden { NOT_ALLOWED } else { UNKNOWN_COMMAND });
+            return Err(if is_forbidden(name) { NOT_ALLOWED } else { UNKNOWN_COMMAND });
         };
         self.check_command(&command, KeyAccess::Implied, arguments)?;
+        self.ctx.record_script_call(arguments);
         handler(self.ctx, &arguments[1..], reply)
     }
 
@@ -148,6 +144,10 @@ impl<'a, 's> Caller<'a, 's> {
     }
 }
 
+fn is_forbidden(name: &[u8]) -> bool {
+    FORBIDDEN.split(' ').any(|forbidden| is(name, forbidden))
+}
+
 const UNKNOWN_COMMAND: CommandError =
     CommandError::Invalid(Cow::Borrowed("Unknown Redis command called from script"));
 const NOT_ALLOWED: CommandError =
@@ -168,24 +168,27 @@ impl Host for Caller<'_, '_> {
         charged + self.steps(call)
     }
 
+    fn is_permitted(&mut self, arguments: &[&[u8]]) -> (Option<bool>, u64) {
+        let name = arguments.first().copied().unwrap_or_default();
+        let known = self.operation(name).map(|operation| (operation.command, operation.key_access));
+        let is_permitted = match known.or_else(|| Some((local::find(name)?.0, KeyAccess::Implied))) {
+            Some((command, access)) if !command.flags.has(Flags::NOSCRIPT) => {
+                Some(self.grant.is_none_or(|grant| grant.check(&command, access, arguments).is_ok()))
+            }
+            // A grant covers only the commands that scripts can call.
+            known => (known.is_some() || is_forbidden(name)).then_some(self.grant.is_none()),
+        };
+        let call =
+            self.ctx.cost(cost::SCRIPT_CALL, 1) + self.ctx.cost(cost::SCRIPT_CALL_ARGUMENT, arguments.len());
+        (is_permitted, self.steps(call))
+    }
+
     fn library_call_steps(&self) -> u64 {
         self.steps(self.ctx.cost(cost::SCRIPT_LIBRARY_CALL, 1))
     }
 
     fn log(&mut self, level: u8, message: &[u8]) {
-        if self.logged_bytes > MAX_LOGGED_BYTES {
-            return;
-        }
-        self.logged_bytes += LOG_LINE_BYTES + message.len();
-        if self.logged_bytes > MAX_LOGGED_BYTES {
-            return tracing::warn!("a script logged more than {MAX_LOGGED_BYTES} bytes; dropping the rest");
-        }
-        let message = String::from_utf8_lossy(message);
-        match level {
-            3 => tracing::warn!(%message, "redis.log"),
-            2 => tracing::info!(%message, "redis.log"),
-            _ => tracing::debug!(%message, "redis.log"),
-        }
+        self.log.write(level, message);
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::cell::RefCell;
 
-use kvstore_lua::{Exhausted, Interpreter, Invocation, Limits, Script, sha1};
+use kvstore_lua::{Dialect, Interpreter, Script, sha1};
 
-use super::{caller::Caller, grant::Grant};
+use super::{fcall, grant::Grant, run::Run};
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, reads_nested, writes_nested};
 use crate::spec::{ClusterVersion, Opcode};
@@ -17,7 +17,7 @@ operations! {
 
     /// Runs a Lua script.
     EVAL = writes_nested(350, eval::<350>).script("eval");
-    /// Runs a script for a restricted user: `grant opcode operand*`, with the opcode of the actual operation.
+    /// Runs a script or function for a restricted user: `grant opcode operand*`, with the actual opcode.
     EVAL_AS = writes_nested(359, eval_as).timed().slow();
     /// Like EVAL, while memory or disk is full: commands that add data fail.
     EVAL_OOM = writes_nested(357, eval::<357>).script("");
@@ -41,7 +41,8 @@ operations! {
 
 thread_local! {
     /// Keeps no state between scripts, so all groups on a thread can share it.
-    static INTERPRETER: RefCell<Interpreter> = RefCell::default();
+    static INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::with_dialect(Dialect::Redis74));
+    static LEGACY_INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::with_dialect(Dialect::Legacy));
 }
 
 fn eval<const CODE: Opcode>(
@@ -61,10 +62,11 @@ fn eval_as(
 ) -> Outcome {
     let grant = Grant::parse(operands.required()?, ctx.version())?;
     let code = integer_in::<Opcode>(operands.required()?);
-    let operation = code.and_then(|code| dispatch.by_opcode(code));
+    let operation = code.and_then(|code| dispatch.by_opcode(code)).filter(|it| it.since <= ctx.version());
     let operation =
         operation.filter(|operation| operation.is_script() && operation.is_write() != ctx.is_read_only());
     let operation = operation.ok_or_else(|| invalid("this operation runs no script"))?;
+    let run = if fcall::OPERATIONS.iter().any(|it| it.code == operation.code) { fcall::run } else { run };
     run(dispatch, ctx, operation.code, Some(&grant), operands, reply)
 }
 
@@ -78,38 +80,21 @@ fn run(
     reply: &mut BytesMut,
 ) -> Outcome {
     let source = operands.required()?;
-    let count = usize::try_from(integer(operands.required()?)?);
-    let count = count.map_err(|_| invalid("Number of keys can't be negative"))?;
-    let operands: Vec<_> = operands.collect();
-    let (keys, arguments) = operands
-        .split_at_checked(count)
-        .ok_or_else(|| invalid("Number of keys can't be greater than number of args"))?;
+    let run = Run::new(dispatch, grant, integer(operands.required()?)?, operands)?;
     let script = if [EVAL.code, EVAL_OOM.code, EVAL_RO.code].contains(&code) {
         load(ctx, source)?
     } else {
         cached(ctx, source).ok_or(CommandError::NoScript)??
     };
-    let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code) && !script.flags().allow_oom;
-    let mut interpret = |ctx: &mut Context<'_>| {
-        let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
-        let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
-        let limits = Limits { steps: limits.steps.min(affordable), ..limits };
-        let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };
-        // At earlier versions the memory limit alone bounds the reply.
-        let is_reply_limited = ctx.version() >= ClusterVersion::V4;
-        let mut caller = Caller::new(dispatch, ctx, keys, grant, is_out_of_memory);
-        INTERPRETER.with_borrow_mut(|interpreter| {
-            let mut outcome = interpreter.run(&script, &invocation, &mut caller, reply);
-            if is_reply_limited && reply.len() > reply_bytes {
-                outcome = Err(Exhausted::Bytes);
-            }
-            caller.finish(limits.steps - interpreter.steps_left());
-            outcome.map_err(|exhausted| CommandError::Verbatim(exhausted.to_string()))
-        })
-    };
-    // Only exhausting a limit rolls the script back. Other errors are replies and keep earlier writes, as in
-    // Redis.
-    if script.flags().no_writes { ctx.read_only(interpret) } else { ctx.atomically(|ctx| interpret(ctx)) }
+    let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code);
+    let interpreter = if dialect(ctx) == Dialect::Legacy { &LEGACY_INTERPRETER } else { &INTERPRETER };
+    run.execute(ctx, script.flags(), is_out_of_memory, reply, |invocation, host, reply| {
+        interpreter.with_borrow_mut(|it| (it.run(&script, invocation, host, reply), it.steps_left()))
+    })
+}
+
+fn dialect(ctx: &Context<'_>) -> Dialect {
+    if ctx.version() >= ClusterVersion::V4 { Dialect::Redis74 } else { Dialect::Legacy }
 }
 
 /// The cached script with this SHA-1. Unless the context is read-only, marks it as recently used.
@@ -132,7 +117,8 @@ fn load(ctx: &mut Context<'_>, source: &[u8]) -> Outcome<Script> {
     if source.len() > max {
         return Err(invalid(format!("a script has at most {max} bytes")));
     }
-    let script = Script::compile(source).map_err(|error| CommandError::Verbatim(error.to_string()))?;
+    let script = Script::compile_as(source, dialect(ctx))
+        .map_err(|error| CommandError::Verbatim(error.to_string()))?;
     if !ctx.is_read_only() {
         let revision = ctx.store().revision();
         ctx.store_mut().scripts.add(source, revision, Some(&script));

@@ -19,7 +19,7 @@ fn fingerprint(version: u16) -> [u64; 4] {
         let cost = if is_write {
             apply_entry(&mut store, &mut EventBuffer::default(), entry, &mut reply).unwrap()
         } else {
-            answer_query(&store, entry, 0, &mut reply)
+            answer_query(&store, None, entry, 0, &mut reply)
         };
         for (hash, value) in hashes.iter_mut().zip([key_hash(&reply), cost, store.digest()]) {
             *hash = mix(*hash ^ value);
@@ -48,6 +48,6 @@ fn released_cluster_versions_behave_as_recorded() {
 fn cluster_version_4_behaves_as_recorded() {
     assert_eq!(
         fingerprint(4),
-        [0x21d0_00bc_98cd_60b6, 0xd192_479e_6812_fcec, 0xcf04_d693_c90c_2fd3, 0x72a5_a6f5_fca5_e226]
+        [0xa80c_1bf2_593e_f17d, 0xa735_8448_2461_2605, 0x77ed_8e32_316e_43be, 0x0e42_1bc0_e7e8_2ab6]
     );
 }

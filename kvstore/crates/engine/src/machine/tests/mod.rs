@@ -3,6 +3,7 @@
 mod budgets;
 mod databases;
 mod events;
+mod functions;
 mod golden;
 mod kinds;
 mod log;

@@ -64,6 +64,22 @@ const RARE_TEMPLATES: &str = "
     SWAPDB D D ; FLUSHDB|FLUSHALL|DBSIZE
 ";
 
+/// Commands that need cluster version 4.
+const V4_TEMPLATES: &str = "
+    SET s V IFEQ|IFNE|IFDEQ|IFDNE V [GET] ; DELEX s [IFEQ|IFNE,V] ; DELIFEQ s V ; DIGEST s
+    MSETEX 2 s V s N [NX|XX] [PX,T] ; HSETEX h [FNX|FXX] [PX|PXAT,T] [KEEPTTL] FIELDS 2 M V M N
+    HGETEX h [PX|PXAT,T] [PERSIST] FIELDS 2 M M ; HGETDEL h FIELDS 2 M M ; XTRIM x MAXLEN N DELREF|ACKED
+    XDELEX x [DELREF|ACKED] IDS 2 ID ID ; XACKDEL x G [DELREF|ACKED] IDS 2 ID ID
+    FUNCTION LOAD [REPLACE] LIBRARY ; FUNCTION DUMP|FLUSH|LIST|STATS ; FCALL|FCALL_RO call 1 s INCR|GET s
+";
+
+const LIBRARY: &str = "#!lua name=calls
+    local calls = {count = 0}
+    redis.register_function('call', function(keys, args)
+        calls.count = calls.count + 1
+        return {redis.pcall(unpack(args)), calls.count, redis.acl_check_cmd('GET', keys[1])}
+    end)";
+
 const SCRIPTS: [&str; 4] = [
     "return redis.pcall(unpack(ARGV))",
     "for i = 1, 3 do redis.call(unpack(ARGV)) end return redis.call('TIME')",
@@ -81,6 +97,7 @@ const GRANTS: [&str; 4] = [
 pub(crate) struct Workload {
     random: u64,
     now: u64,
+    version: u16,
     /// The last payload that `DUMP` returned.
     payload: Vec<u8>,
 }
@@ -89,7 +106,7 @@ impl Workload {
     /// Generates `count` entries and passes each to `execute`, along with whether it is a write. `execute`
     /// returns the reply.
     pub(crate) fn run(seed: u64, version: u16, count: usize, mut execute: impl FnMut(&[u8], bool) -> Bytes) {
-        let mut workload = Self { random: mix(seed), now: 1_000, payload: Vec::new() };
+        let mut workload = Self { random: mix(seed), now: 1_000, version, payload: Vec::new() };
         execute(&codec::encoded(0, op::UPGRADE.code, [version.to_string().as_bytes()]), true);
         for _ in 0..count {
             workload.now += workload.below(3) as u64;
@@ -214,7 +231,11 @@ impl Workload {
 
     /// A command with its name. One in ten has a wrong or missing argument.
     fn command(&mut self) -> (Operation, Vec<Vec<u8>>) {
-        let templates = if self.below(100) == 0 { RARE_TEMPLATES } else { TEMPLATES };
+        let templates = match self.below(100) {
+            0 => RARE_TEMPLATES,
+            1..12 if self.version >= 4 => V4_TEMPLATES,
+            _ => TEMPLATES,
+        };
         let templates: Vec<_> = templates.trim().split([';', '\n']).collect();
         let mut args = Vec::new();
         for word in self.pick(&templates).split_whitespace() {
@@ -253,6 +274,7 @@ impl Workload {
                 "V" => "v1".repeat(self.pick(&[0, 1, 2, 3, 30, 300])),
                 "ID" => format!("{}-0", self.now - self.below(300) as u64),
                 "CURSOR" => self.below(1 << 30).pow(2).wrapping_shr(7).to_string(),
+                "LIBRARY" => LIBRARY.into(),
                 "PAYLOAD" => {
                     args.push(self.payload.clone());
                     continue;

@@ -1,0 +1,66 @@
+//! What `EVAL` and `FCALL` have in common: their arguments, limits and rollback.
+
+use kvstore_lua::{Exhausted, Flags, Host, Invocation, Limits};
+
+use super::{caller::Caller, grant::Grant};
+use crate::commands::prelude::*;
+use crate::exec::Dispatch;
+use crate::spec::ClusterVersion;
+
+/// One call of a script or function.
+pub(super) struct Run<'a> {
+    dispatch: &'a dyn Dispatch,
+    /// The user's permissions, if they are restricted.
+    grant: Option<&'a Grant<'a>>,
+    /// The keys, followed by the other arguments.
+    operands: Vec<&'a [u8]>,
+    keys: usize,
+}
+
+impl<'a> Run<'a> {
+    /// `operands` start with the keys, of which there are `keys`.
+    pub(super) fn new(
+        dispatch: &'a dyn Dispatch,
+        grant: Option<&'a Grant<'a>>,
+        keys: i64,
+        operands: Operands<'a>,
+    ) -> Outcome<Self> {
+        let keys = usize::try_from(keys).map_err(|_| invalid("Number of keys can't be negative"))?;
+        let operands: Vec<_> = operands.collect();
+        if keys > operands.len() {
+            return Err(invalid("Number of keys can't be greater than number of args"));
+        }
+        Ok(Self { dispatch, grant, operands, keys })
+    }
+
+    /// Runs code that has these `flags`. `interpret` returns its outcome and the number of unused steps.
+    pub(super) fn execute(
+        &self,
+        ctx: &mut Context<'_>,
+        flags: Flags,
+        is_out_of_memory: bool,
+        reply: &mut BytesMut,
+        interpret: impl FnOnce(&Invocation<'_>, &mut dyn Host, &mut BytesMut) -> (Result<(), Exhausted>, u64),
+    ) -> Outcome {
+        let (keys, arguments) = self.operands.split_at(self.keys);
+        let work = |ctx: &mut Context<'_>| {
+            let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
+            let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
+            let limits = Limits { steps: limits.steps.min(affordable), ..limits };
+            let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };
+            // At earlier versions the memory limit alone bounds the reply.
+            let is_reply_limited = ctx.version() >= ClusterVersion::V4;
+            let mut caller =
+                Caller::new(self.dispatch, ctx, keys, self.grant, is_out_of_memory && !flags.allow_oom);
+            let (mut outcome, steps_left) = interpret(&invocation, &mut caller, reply);
+            if is_reply_limited && reply.len() > reply_bytes {
+                outcome = Err(Exhausted::Bytes);
+            }
+            caller.finish(limits.steps - steps_left);
+            outcome.map_err(|exhausted| CommandError::Verbatim(exhausted.to_string()))
+        };
+        // Only exhausting a limit rolls the script back. Other errors are replies and keep earlier writes, as in
+        // Redis.
+        if flags.no_writes { ctx.read_only(work) } else { ctx.atomically(|ctx| work(ctx)) }
+    }
+}

@@ -1,0 +1,136 @@
+//! The function libraries, from which `FCALL` runs functions.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use kvstore_lua::FunctionLibrary;
+
+use super::digest::{key_hash, mix};
+use crate::spec::{CommandError, Outcome, invalid};
+
+/// The maximum total size of the sources. They must fit in one command, for `FUNCTION RESTORE` and for copying
+/// them between groups.
+pub(crate) const MAX_LIBRARY_SOURCE_BYTES: usize = 15 << 20;
+
+/// The maximum total memory use of the loaded libraries.
+const MAX_LOADED_BYTES: u64 = 256 << 20;
+
+/// An immutable set of libraries. Clones are cheap.
+///
+/// Clients change the libraries of the first group. The other groups have copies, and accept a new copy only if
+/// it has a higher revision, so all groups converge even if copies arrive out of order.
+#[derive(Clone, Debug, Default)]
+pub struct Functions(Arc<Contents>);
+
+#[derive(Debug, Default)]
+struct Contents {
+    revision: u64,
+    libraries: BTreeMap<String, Arc<FunctionLibrary>>,
+    /// The library of each function and the function's position in it, by name in lower case.
+    by_name: BTreeMap<Vec<u8>, (Arc<FunctionLibrary>, usize)>,
+    digest: u64,
+}
+
+impl Functions {
+    /// Collects `libraries`. Stops at the first error, name conflict or exceeded limit.
+    pub(crate) fn new(
+        revision: u64,
+        libraries: impl IntoIterator<Item = Outcome<Arc<FunctionLibrary>>>,
+    ) -> Outcome<Self> {
+        let mut contents = Contents { revision, digest: mix(revision), ..Contents::default() };
+        let (mut source_bytes, mut loaded_bytes) = (0, 0);
+        for library in libraries {
+            let library = library?;
+            source_bytes += library.source().len();
+            loaded_bytes += library.size();
+            if source_bytes > MAX_LIBRARY_SOURCE_BYTES || loaded_bytes > MAX_LOADED_BYTES {
+                return Err(invalid(format!(
+                    "all libraries together may have {MAX_LIBRARY_SOURCE_BYTES} bytes of source and use \
+                     {MAX_LOADED_BYTES} bytes of memory; delete one with FUNCTION DELETE"
+                )));
+            }
+            contents.add(&library)?;
+        }
+        Ok(Self(Arc::new(contents)))
+    }
+
+    /// Loads the libraries of a snapshot or a backup.
+    pub fn from_sources<'a>(
+        revision: u64,
+        sources: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<Self, CommandError> {
+        Self::default().copy_of(revision, sources)
+    }
+
+    /// Like [`from_sources`](Self::from_sources), but reuses the libraries of `self` that have not changed.
+    pub(crate) fn copy_of<'a>(
+        &self,
+        revision: u64,
+        sources: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Outcome<Self> {
+        let load = |source| match self.with_source(source) {
+            Some(library) => Ok(Arc::clone(library)),
+            None => FunctionLibrary::load(source, &mut |_, _| {})
+                .map(Arc::new)
+                .map_err(|error| CommandError::Verbatim(error.to_string())),
+        };
+        Self::new(revision, sources.into_iter().map(load))
+    }
+
+    /// The number of changes so far.
+    pub fn revision(&self) -> u64 {
+        self.0.revision
+    }
+
+    /// The source of each library, ordered by the library's name.
+    pub fn sources(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
+        self.libraries().map(|library| library.source())
+    }
+
+    pub(crate) fn libraries(&self) -> impl ExactSizeIterator<Item = &Arc<FunctionLibrary>> + Clone {
+        self.0.libraries.values()
+    }
+
+    pub(crate) fn has_library(&self, name: &str) -> bool {
+        self.0.libraries.contains_key(name)
+    }
+
+    /// The library that has exactly this source.
+    pub(crate) fn with_source(&self, source: &[u8]) -> Option<&Arc<FunctionLibrary>> {
+        self.0
+            .libraries
+            .get(&FunctionLibrary::name_of(source).ok()?)
+            .filter(|library| library.source() == source)
+    }
+
+    pub(crate) fn function_count(&self) -> usize {
+        self.0.by_name.len()
+    }
+
+    /// The library of the function with this name, ignoring case, and the function's position in it.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(Arc<FunctionLibrary>, usize)> {
+        self.0.by_name.get(&name.to_ascii_lowercase()).cloned()
+    }
+
+    /// A hash of the libraries, or 0 if they were never changed.
+    pub(crate) fn digest(&self) -> u64 {
+        self.0.digest
+    }
+}
+
+impl Contents {
+    fn add(&mut self, library: &Arc<FunctionLibrary>) -> Outcome {
+        if self.libraries.insert(library.name().to_owned(), Arc::clone(library)).is_some() {
+            return Err(invalid(format!("Library '{}' already exists", library.name())));
+        }
+        for (index, function) in library.functions().iter().enumerate() {
+            let name = function.name().as_bytes().to_ascii_lowercase();
+            let (owner, _) = self.by_name.entry(name).or_insert_with(|| (Arc::clone(library), index));
+            // As in Redis, names within one library may differ only in case.
+            if !Arc::ptr_eq(owner, library) {
+                return Err(invalid(format!("Function {} already exists", function.name())));
+            }
+        }
+        self.digest = self.digest.wrapping_add(key_hash(library.source()));
+        Ok(())
+    }
+}

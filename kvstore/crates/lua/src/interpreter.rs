@@ -1,0 +1,154 @@
+//! One run of a script or function, from its inputs to its reply.
+
+use bytes::BytesMut;
+
+use crate::{
+    budget::{Budget, Exhausted, Fault, Limits},
+    heap::Known,
+    host::Host,
+    library::{self, Environment, Globals},
+    machine::{Heap, Machine, calls::call_value, execute, innermost_line},
+    number,
+    options::{Dialect, Options},
+    replies,
+    script::Script,
+    thread::Thread,
+    value::Value,
+};
+
+/// The inputs to one run of a script.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Invocation<'i> {
+    /// The contents of `KEYS`.
+    pub keys: &'i [&'i [u8]],
+    /// The contents of `ARGV`.
+    pub arguments: &'i [&'i [u8]],
+    /// The seed for `math.random`.
+    pub seed: u64,
+    /// Resource limits for the run.
+    pub limits: Limits,
+}
+
+/// Runs scripts one at a time. The library and some buffers are reused between runs, but no script state is.
+pub struct Interpreter {
+    pub(crate) heap: Heap,
+    globals: Globals,
+    dialect: Dialect,
+    /// The main thread's buffers, kept for reuse between runs.
+    thread: Thread,
+}
+
+impl Default for Interpreter {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl std::fmt::Debug for Interpreter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Interpreter").finish_non_exhaustive()
+    }
+}
+
+impl Interpreter {
+    /// Creates an interpreter and builds its library.
+    pub fn new() -> Self {
+        Self::with_dialect(Dialect::default())
+    }
+
+    /// Like [`new`](Self::new), for a given dialect.
+    pub fn with_dialect(dialect: Dialect) -> Self {
+        Self { dialect, ..Self::for_environment(Environment::Script(dialect)) }
+    }
+
+    pub(crate) fn for_environment(environment: Environment) -> Self {
+        let mut heap = Heap::new();
+        let globals = library::build(&mut heap, environment);
+        Self { heap, globals, dialect: Dialect::default(), thread: Thread::default() }
+    }
+
+    /// The number of steps that the last run left unused.
+    pub fn steps_left(&self) -> u64 {
+        self.heap.budget.steps_left()
+    }
+
+    /// Runs a script and appends its reply, which may be an error, as RESP3.
+    ///
+    /// If the script exceeds its limits, nothing is appended, and the caller must roll back the script's
+    /// writes.
+    pub fn run(
+        &mut self,
+        script: &Script,
+        invocation: &Invocation<'_>,
+        host: &mut dyn Host,
+        reply: &mut BytesMut,
+    ) -> Result<(), Exhausted> {
+        self.run_named(script.sha(), invocation, host, reply, |m, _| {
+            let function = m.heap.load(&script.chunk)?;
+            call_value(m, Value::Function(function), &[])
+        })
+    }
+
+    /// Replies with the result of `start`, which receives the tables of keys and arguments. Errors refer to the
+    /// code as `name`.
+    pub(crate) fn run_named(
+        &mut self,
+        name: &str,
+        invocation: &Invocation<'_>,
+        host: &mut dyn Host,
+        reply: &mut BytesMut,
+        start: impl FnOnce(&mut Machine<'_>, [Value; 2]) -> Result<Value, Fault>,
+    ) -> Result<(), Exhausted> {
+        let before = reply.len();
+        self.heap.budget = Budget::new(invocation.limits);
+        let thread = std::mem::take(&mut self.thread);
+        let options = Options::new(invocation.seed, self.dialect);
+        let mut machine = Machine::new(&mut self.heap, host, self.globals.names, options, thread, execute);
+        let outcome = set_inputs(machine.heap, invocation, &self.globals)
+            .and_then(|inputs| start(&mut machine, inputs))
+            .and_then(|value| replies::write_value(&mut machine, reply, value, 0));
+        let outcome = match outcome {
+            Ok(()) | Err(Fault::Yield(_)) => Ok(()),
+            Err(Fault::Error(error)) => {
+                write_error(&machine, name, error, reply);
+                Ok(())
+            }
+            Err(Fault::Exhausted(what)) => {
+                reply.truncate(before);
+                Err(what)
+            }
+        };
+        self.thread = machine.thread.emptied();
+        self.heap.clear();
+        outcome
+    }
+}
+
+fn set_inputs(heap: &mut Heap, invocation: &Invocation<'_>, globals: &Globals) -> Result<[Value; 2], Fault> {
+    heap.replace_with_strings(globals.keys, invocation.keys)?;
+    heap.replace_with_strings(globals.arguments, invocation.arguments)?;
+    Ok([globals.keys, globals.arguments].map(Value::Table))
+}
+
+/// The text of an uncaught error, with its code.
+pub(crate) fn error_message(heap: &Heap, error: Value) -> String {
+    let text = |value| match value {
+        Value::String(text) => Some(String::from_utf8_lossy(heap.strings.get(text)).into_owned()),
+        _ => None,
+    };
+    let message = match error {
+        Value::Table(table) => text(heap.get_known(table, Known::Err)),
+        Value::Nil => Some("ERR nil".to_owned()),
+        Value::Boolean(yes) => Some(format!("ERR {yes}")),
+        Value::Number(number) => Some(format!("ERR {}", number::general(number, 14, false))),
+        other => text(other).map(|text| format!("ERR {text}")),
+    };
+    message.unwrap_or_else(|| format!("ERR the error is a {} value", error.type_name()))
+}
+
+/// Appends the reply for an uncaught error, including the name of the script and the line that raised it.
+fn write_error(m: &Machine<'_>, script: &str, error: Value, reply: &mut BytesMut) {
+    let message = error_message(m.heap, error);
+    let place = innermost_line(m).map_or_else(String::new, |(name, line)| format!(", on @{name}:{line}."));
+    kvstore_resp::write::error(reply, &format!("{message} script: {script}{place}"));
+}

@@ -1,0 +1,61 @@
+//! `FUNCTION` and `FCALL`. The first group executes `FUNCTION`, and the other groups get copies of its libraries.
+
+use kvstore_engine::{Flags, op};
+use paxos::node::Read;
+
+use crate::{
+    cluster::copy_functions,
+    coordinator::{Caller, RequestError},
+    resp::Args,
+    server::context::{Context, Env, HandlerResult, Row, Run, run_async},
+    services::catalog::{Subcommand, Traits},
+};
+
+const WRITE: Flags = Flags::WRITE;
+const STORE: Flags = WRITE.and(Flags::DENYOOM);
+
+pub(super) const ROWS: &[Row] = &[
+    Row::of(op::FCALL.command, Run::Select(fcall)).traits(Traits::SCRIPT),
+    Row::of(op::FUNCTION.command, run_async!(function)).subcommands(&[
+        Subcommand::new("delete", 3, "<library>", "Delete a library and its functions").flags(WRITE),
+        Subcommand::new("dump", 2, "", "Serialize all libraries for RESTORE, here or in Redis"),
+        Subcommand::new("flush", -2, "[ASYNC|SYNC]", "Delete all libraries").flags(WRITE),
+        Subcommand::new("kill", 2, "", "Always fails: the cost limit ends long functions"),
+        Subcommand::new("list", -2, "[LIBRARYNAME <pattern>] [WITHCODE]", "Describe the libraries"),
+        Subcommand::new("load", -3, "[REPLACE] <source>", "Create a library, and return its name")
+            .flags(STORE),
+        Subcommand::new("restore", -3, "<payload> [FLUSH|APPEND|REPLACE]", "Load the result of DUMP")
+            .flags(STORE),
+        Subcommand::new("stats", 2, "", "Return the number of libraries and functions"),
+    ]),
+];
+
+fn fcall(env: Env<'_>, _: Args<'_>) -> Run {
+    Run::Group(if env.services.quota.is_exceeded() { &op::FCALL_OOM } else { &op::FCALL })
+}
+
+async fn function(cx: &mut Context<'_>) -> HandlerResult {
+    let (env, flags) = (cx.env, cx.spec.resolved(cx.args).flags);
+    match env.coordinator.require("function", &op::FUNCTION).await {
+        // A cluster that is not upgraded yet has no libraries.
+        Err(RequestError::Invalid(_)) if cx.subcommand == "list" => return cx.raw(b"*0\r\n"),
+        result => result?,
+    }
+    if flags.has(Flags::DENYOOM) {
+        env.services.quota.admit()?;
+    }
+    let operation = match flags.has(WRITE) {
+        false => &op::FUNCTION_READ,
+        true if env.cluster.is_redis_cluster() => &op::FUNCTION_IDEMPOTENT,
+        true => &op::FUNCTION,
+    };
+    let request = env.coordinator.encode(Caller::default(), operation, cx.args.from(1));
+    let reply = cx.submit(0, request).await.map_err(|failure| env.coordinator.explain(&failure))?;
+    // Copy even after an error reply: the client may be repeating a command that reached only the first group.
+    if operation.is_write() && !copy_functions(&env.cluster.replicas, Read::Linearizable, |_| true).await {
+        return Err(RequestError::Unknown(
+            "the command may have been executed, but not all groups have the current libraries yet",
+        ));
+    }
+    cx.raw(&reply)
+}
