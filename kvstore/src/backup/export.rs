@@ -38,6 +38,13 @@ impl RespWriter {
     }
 }
 
+/// The command that loads a function library, or replaces the one with the same name.
+pub(crate) fn load_library(source: &[u8]) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    command(&mut bytes, &[b"FUNCTION", b"LOAD", b"REPLACE", source]);
+    bytes
+}
+
 /// Appends the `SET` command for a string with an optional expiry time.
 pub fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Option<u64>) {
     match deadline {
@@ -154,6 +161,25 @@ pub struct JsonLine {
     /// In milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
+}
+
+/// A function library as a line of JSON.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LibraryLine {
+    function_library: Text,
+}
+
+impl LibraryLine {
+    pub(crate) fn write(mut to: impl Write, source: &[u8]) -> io::Result<()> {
+        serde_json::to_writer(&mut to, &Self { function_library: Text::of(source) })?;
+        to.write_all(b"\n")
+    }
+
+    /// The source of the library, or `None` if the line holds anything else.
+    pub(crate) fn parse(line: &[u8]) -> Option<Vec<u8>> {
+        serde_json::from_slice::<Self>(line).ok()?.function_library.bytes().ok()
+    }
 }
 
 /// A key to import.

@@ -7,6 +7,7 @@
 //! kind 1    header: JSON, always the first block
 //! kind 2    records: type u8, database u8, revision u64, expiry u64, length u32, key, length u32, value
 //! kind 3    trailer: number of keys u64, total bytes of keys and values u64; always the last block
+//! kind 4    the source of one function library; releases before 0.2.1 reject it
 //! ```
 //!
 //! A record's type is 0 for a string, or the number of a collection's [`Kind`]. The value of a collection is
@@ -33,6 +34,7 @@ const MAGIC: &[u8; 8] = b"kvbackup";
 const HEADER: u8 = 1;
 const RECORDS: u8 = 2;
 const TRAILER: u8 = 3;
+const LIBRARY: u8 = 4;
 
 /// Set in the type of a record that continues the previous one.
 const IS_MORE: u8 = 128;
@@ -177,11 +179,20 @@ impl<W: Write> Writer<W> {
         if self.block.len() >= BLOCK_BYTES { self.write_block(RECORDS) } else { Ok(()) }
     }
 
+    /// Appends the source of a function library.
+    pub fn library(&mut self, source: &[u8]) -> io::Result<()> {
+        self.finish_records()?;
+        self.block.extend(source);
+        self.write_block(LIBRARY)
+    }
+
+    fn finish_records(&mut self) -> io::Result<()> {
+        if self.block.is_empty() { Ok(()) } else { self.write_block(RECORDS) }
+    }
+
     /// Writes the trailer and flushes.
     pub fn end(mut self) -> io::Result<()> {
-        if !self.block.is_empty() {
-            self.write_block(RECORDS)?;
-        }
+        self.finish_records()?;
         self.block.extend(self.records.to_le_bytes());
         self.block.extend(self.bytes.to_le_bytes());
         self.write_block(TRAILER)?;
@@ -243,6 +254,7 @@ pub struct Reader<R> {
     next: usize,
     records: u64,
     bytes: u64,
+    libraries: Vec<Vec<u8>>,
     is_at_end: bool,
 }
 
@@ -264,6 +276,7 @@ impl<R: Read> Reader<R> {
             next: 0,
             records: 0,
             bytes: 0,
+            libraries: Vec::new(),
             is_at_end: false,
         };
         if reader.block()? != HEADER {
@@ -280,6 +293,12 @@ impl<R: Read> Reader<R> {
         &self.header
     }
 
+    /// The sources of the function libraries. The list is complete once [`record`](Self::record) has returned
+    /// `None`.
+    pub fn libraries(&self) -> &[Vec<u8>] {
+        &self.libraries
+    }
+
     /// The number of bytes read so far.
     pub const fn read_bytes(&self) -> u64 {
         self.valid_bytes
@@ -294,6 +313,7 @@ impl<R: Read> Reader<R> {
             self.next = 0;
             match self.block()? {
                 RECORDS => {}
+                LIBRARY => self.libraries.push(std::mem::take(&mut self.block)),
                 TRAILER => self.end()?,
                 kind => return Err(FileError::Newer(format!("a block of kind {kind}"))),
             }

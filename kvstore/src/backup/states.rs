@@ -6,7 +6,9 @@
 use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
-use kvstore_engine::{BackupRecord, Kind, Machine, Shards, Store, parts, restore_record, session_limits};
+use kvstore_engine::{
+    BackupRecord, Functions, Kind, Machine, Shards, Store, parts, restore_record, session_limits,
+};
 use paxos::{
     ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
     StateMachine, sessions::Sessions,
@@ -50,6 +52,13 @@ pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<
         };
         restore_record(state, &record).map_err(FileError::Newer)?;
     }
+    if !backup.libraries().is_empty() {
+        let functions =
+            Functions::from_sources(1, backup.libraries().iter().map(Vec::as_slice)).map_err(|error| {
+                FileError::Newer(format!("a function library that cannot be loaded ({error})"))
+            })?;
+        states.iter_mut().for_each(|state| state.restore_functions(functions.clone()));
+    }
     Ok(states)
 }
 
@@ -90,6 +99,10 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
 /// Writes a complete backup of `groups`, in order.
 pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
     let mut file = Writer::new(to, header)?;
+    // The other groups have only copies of the first group's libraries.
+    for (_, first) in groups.iter().take(1) {
+        first.functions().sources().try_for_each(|source| file.library(source))?;
+    }
     for (_, state) in groups {
         write_state(&mut file, state)?;
     }

@@ -1,4 +1,4 @@
-//! `kvstore export`: writes all keys as RESP commands or JSON lines.
+//! `kvstore export`: writes all keys and function libraries as RESP commands or JSON lines.
 
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::backup::{
     FileError, Reader,
-    export::{JsonLine, RespWriter},
+    export::{JsonLine, LibraryLine, RespWriter, load_library},
 };
 
 /// The flags of `export`.
@@ -79,7 +79,7 @@ enum ExportError {
     Write(io::Error),
 }
 
-/// Writes all keys of a backup and returns their number.
+/// Writes the contents of a backup, and returns the number of keys.
 fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, ExportError> {
     let mut backup = Reader::open(BufReader::new(from)).map_err(ExportError::Read)?;
     let (mut keys, mut commands) = (0, RespWriter::default());
@@ -90,6 +90,13 @@ fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, Exp
         };
         written.map_err(ExportError::Write)?;
         keys += u64::from(!record.is_more);
+    }
+    for source in backup.libraries() {
+        let written = match format {
+            Format::Resp => to.write_all(&load_library(source)),
+            Format::Json => LibraryLine::write(&mut to, source),
+        };
+        written.map_err(ExportError::Write)?;
     }
     to.flush().map_err(ExportError::Write)?;
     Ok(keys)

@@ -3,7 +3,7 @@
 mod from_redis;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
     net::{TcpListener, TcpStream},
     path::Path,
@@ -110,7 +110,15 @@ fn expected() -> Contents {
     values.map(of).into()
 }
 
+/// The description and source of each function library.
+fn libraries(mut client: redis::Connection) -> BTreeSet<String> {
+    let list: Vec<redis::Value> =
+        redis::cmd("FUNCTION").arg(&["LIST", "WITHCODE"]).query(&mut client).expect("a list");
+    list.iter().map(|library| format!("{library:?}")).collect()
+}
+
 fn flush(cluster: &Cluster) {
+    redis::cmd("FUNCTION").arg("FLUSH").exec(&mut cluster.connect(1)).expect("FUNCTION FLUSH succeeds");
     redis::cmd("FLUSHALL").exec(&mut cluster.connect(1)).expect("FLUSHALL succeeds");
     assert_eq!(contents(cluster), Contents::new());
 }
@@ -134,15 +142,15 @@ fn cluster() -> Cluster {
 }
 
 #[test]
-fn keys_are_imported_from_redis_and_skipped_items_are_listed() {
+fn keys_and_functions_are_imported_from_redis() {
     let cluster = cluster();
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures/redis-7.rdb").display().to_string();
     let check = |output: Output| {
         let text = output_text(&output);
-        assert_eq!(output.status.code(), Some(1), "an item was skipped: {text}");
+        assert!(output.status.success(), "{text}");
         assert!(text.contains("imported 18 keys; 0 had expired"), "{text}");
-        assert!(text.contains("1 x function library"), "{text}");
+        assert!(text.contains("imported 1 function library"), "{text}");
         assert_eq!(contents(&cluster), expected());
     };
     check(kvstore(&cluster, &["import", &file]));
@@ -193,6 +201,8 @@ fn exported_data_can_be_imported_again() {
         assert!(output.status.success(), "{words:?}: {}", output_text(&output));
         output.stdout
     };
+    let functions = libraries(cluster.connect(1));
+    assert_eq!(functions.len(), 1);
     done(&["backup", "save", &at("backup")]);
     done(&["export", &at("lines"), "--format", "json"]);
     let commands = done(&["export", "-"]);
@@ -201,6 +211,7 @@ fn exported_data_can_be_imported_again() {
         flush(&cluster);
         done(&["import", &at(from)]);
         assert_eq!(contents(&cluster), expected(), "{from}");
+        assert_eq!(libraries(cluster.connect(1)), functions, "{from}");
     }
 
     // Send the export as `redis-cli --pipe` does.
@@ -212,6 +223,7 @@ fn exported_data_can_be_imported_again() {
     stream.read_to_string(&mut replies).expect("replies");
     assert!(replies.lines().all(|reply| !reply.starts_with('-')), "{replies}");
     assert_eq!(contents(&cluster), expected());
+    assert_eq!(libraries(cluster.connect(1)), functions);
 }
 
 fn import(cluster: &Cluster, bytes: &[u8]) -> String {
@@ -279,6 +291,20 @@ fn a_long_string_survives_import_backup_restore_and_export() {
         assert_has_long_string(&cluster, from);
     }
     assert_has_long_string(&Cluster::start(1, &["--restore", &at("backup")]), "a restore");
+}
+
+#[test]
+fn restored_functions_run_in_every_group() {
+    let cluster = cluster();
+    let source = "#!lua name=l\nredis.register_function('first', function(keys) return keys[1] end)";
+    redis::cmd("FUNCTION").arg(&["LOAD", source]).exec(&mut cluster.connect(1)).expect("a library");
+    let backup = cluster.directory.path().join("backup").display().to_string();
+    assert!(kvstore(&cluster, &["backup", "save", &backup]).status.success());
+    let restored = Cluster::start(1, &["--restore", &backup, "--groups", "4"]);
+    for key in ["a", "b", "c", "d"] {
+        let call = || redis::cmd("FCALL").arg(&["first", "1", key]).query::<String>(&mut restored.client(1)?);
+        assert_eq!(eventually("a call", call), key);
+    }
 }
 
 #[test]

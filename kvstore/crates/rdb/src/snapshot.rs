@@ -4,6 +4,7 @@ use std::io::Read;
 
 use super::{
     error::{RdbError, Result},
+    functions::LIBRARY_OPCODE,
     packed::crc64,
     packs::Dialect,
     reader::Reader,
@@ -35,6 +36,7 @@ pub struct Snapshot<R> {
     database: u64,
     /// Descriptions of skipped items that are not keys.
     skipped: Vec<&'static str>,
+    libraries: Vec<Vec<u8>>,
     is_at_end: bool,
 }
 
@@ -51,6 +53,7 @@ impl<R: Read> Snapshot<R> {
             is_cluster_shard: false,
             database: 0,
             skipped: Vec::new(),
+            libraries: Vec::new(),
             is_at_end: false,
         }
     }
@@ -116,6 +119,13 @@ impl<R: Read> Snapshot<R> {
         self.skipped.pop()
     }
 
+    /// Removes and returns the sources of the function libraries read so far, which then no longer count as
+    /// skipped.
+    pub fn take_libraries(&mut self) -> Vec<Vec<u8>> {
+        self.skipped.retain(|what| *what != FUNCTION_LIBRARY);
+        std::mem::take(&mut self.libraries)
+    }
+
     /// Reads the next key. Returns `None` at the end of the file, after verifying the checksum.
     pub fn key(&mut self) -> Result<Option<Key>> {
         let mut deadline = None;
@@ -141,8 +151,8 @@ impl<R: Read> Snapshot<R> {
                 253 => deadline = Some(u64::from(u32::from_le_bytes(self.reader.take()?)) * 1_000),
                 254 => self.database = self.reader.length()?,
                 255 => self.end()?,
-                245 => {
-                    self.reader.skip_string()?;
+                LIBRARY_OPCODE => {
+                    self.libraries.push(self.reader.string()?);
                     self.skipped.push(FUNCTION_LIBRARY);
                 }
                 247 => {

@@ -14,7 +14,7 @@ use kvstore_engine::Replay;
 
 use super::{
     report::printable,
-    sink::{Sink, read_snapshot, skip_dangling_pending, unix_millis},
+    sink::{Sink, read_keys, skip_dangling_pending, unix_millis},
 };
 use crate::{
     rdb::{self, Key, Snapshot},
@@ -69,7 +69,10 @@ impl Aof {
         let mut offset = 0;
         if matches!(from.fill_buf()?, [b'R' | b'V', ..]) {
             let mut preamble = Snapshot::open(&mut from)?;
-            read_snapshot(&mut preamble, sink, |sink, key| self.load(key, sink))?;
+            for source in read_keys(&mut preamble, sink, |sink, key| self.load(key, sink))? {
+                let loaded = self.dataset.execute(0, b"FUNCTION", &[b"LOAD", b"REPLACE", &source]);
+                loaded.map_err(|error| anyhow!("cannot load a function library: {error}"))?;
+            }
             offset = preamble.read_bytes();
         }
         self.database = 0;
@@ -84,11 +87,11 @@ impl Aof {
                 let (_, queued) = transaction
                     .take()
                     .with_context(|| format!("EXEC without MULTI at byte {}", command.offset))?;
-                queued.iter().try_for_each(|command| self.apply(command, sink))?;
+                queued.iter().try_for_each(|command| self.apply(command))?;
             } else if let Some((_, queued)) = &mut transaction {
                 queued.push(command);
             } else {
-                self.apply(&command, sink)?;
+                self.apply(&command)?;
             }
         }
         Ok(match transaction {
@@ -99,6 +102,7 @@ impl Aof {
 
     /// Imports the dataset.
     pub(super) fn finish(self, sink: &mut Sink) -> Result<()> {
+        self.dataset.libraries().try_for_each(|source| sink.add_library(source))?;
         self.dataset.keys().try_for_each(|key| sink.add(key))
     }
 
@@ -117,16 +121,10 @@ impl Aof {
     }
 
     /// Any failure is fatal: Redis only logs commands that succeeded, and later ones depend on their effects.
-    fn apply(&mut self, Command { offset, name, args }: &Command, sink: &mut Sink) -> Result<()> {
+    fn apply(&mut self, Command { offset, name, args }: &Command) -> Result<()> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let applied = match (&name.to_ascii_uppercase()[..], &args[..]) {
             (b"SELECT", [number]) => self.select(number),
-            (b"FUNCTION", [subcommand, ..]) => {
-                if is(subcommand, "LOAD") || is(subcommand, "RESTORE") {
-                    sink.report.skip(rdb::FUNCTION_LIBRARY, b"");
-                }
-                Ok(())
-            }
             // These change no key. Redis logs a script's text with its first use, even after `SCRIPT LOAD`.
             (b"PING" | b"PUBLISH" | b"SCRIPT", _) => Ok(()),
             (b"HSETEX", [key, rest @ ..]) => self.hsetex(key, rest),

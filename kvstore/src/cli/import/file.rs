@@ -17,7 +17,7 @@ use super::{
 use crate::{
     backup::{
         Reader, Record,
-        export::{Contents, Entry, JsonLine, write_any_string},
+        export::{Contents, Entry, JsonLine, LibraryLine, write_any_string},
     },
     rdb::Snapshot,
     resp::{Limits, Parser},
@@ -147,7 +147,7 @@ fn has_commands_after_snapshot(path: &Path) -> bool {
 
 fn read_rdb(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
     let mut snapshot = Snapshot::open(&mut from)?;
-    read_snapshot(&mut snapshot, sink, Sink::add)?;
+    read_snapshot(&mut snapshot, sink)?;
     if snapshot.is_cluster_shard() {
         sink.report
             .warn("this file holds one shard of a Redis Cluster; import the files of the other shards too");
@@ -182,11 +182,12 @@ fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
             Contents::String(value.to_vec())
         };
         Ok(Some(Entry { database: database.into(), key: key.to_vec(), value, deadline }))
-    })
+    })?;
+    backup.libraries().iter().try_for_each(|source| sink.add_library(source))
 }
 
 fn read_json_lines(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
-    let mut number = 0_u64;
+    let (mut number, mut libraries) = (0_u64, Vec::new());
     join_parts(sink, || {
         loop {
             let mut line = Vec::new();
@@ -194,11 +195,14 @@ fn read_json_lines(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
                 return Ok(None);
             }
             number += 1;
-            if !line.trim_ascii().is_empty() {
+            if let Some(source) = LibraryLine::parse(&line) {
+                libraries.push(source);
+            } else if !line.trim_ascii().is_empty() {
                 return JsonLine::parse(&line).map(Some).map_err(|error| anyhow!("line {number}: {error}"));
             }
         }
-    })
+    })?;
+    libraries.iter().try_for_each(|source| sink.add_library(source))
 }
 
 /// Joins the records of each value, so that it is stored as a whole and gets its TTL last.

@@ -15,6 +15,7 @@ const MAX_EXAMPLES: usize = 3;
 pub(super) struct Report {
     pub(super) imported: u64,
     pub(super) expired: u64,
+    pub(super) libraries: u64,
     /// Items that were read but cannot be stored, by description.
     skipped: BTreeMap<String, Skipped>,
     /// Parts of the source that could not be read.
@@ -54,6 +55,13 @@ impl Report {
 
     pub(super) fn print(&self, action: &str) {
         print_line!("{action} {}; {} had expired", keys(self.imported), self.expired);
+        if self.libraries > 0 {
+            print_line!(
+                "{action} {} function {}",
+                self.libraries,
+                if self.libraries == 1 { "library" } else { "libraries" }
+            );
+        }
         for warning in &self.warnings {
             eprint_line!("warning: {warning}");
         }

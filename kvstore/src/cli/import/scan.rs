@@ -1,6 +1,6 @@
 //! Reads a server with `SCAN` and `DUMP`, which hosted services allow when they forbid `SYNC`.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
 
 use super::{
@@ -46,13 +46,15 @@ pub(super) fn read(server: &mut Connection, sink: &mut Sink) -> Result<()> {
             }
         }
     }
-    match server.call(&["FUNCTION", "LIST"])? {
-        Value::Array(libraries) => {
-            libraries.iter().for_each(|_| sink.report.skip(rdb::FUNCTION_LIBRARY, b""));
+    match server.call(&["FUNCTION", "DUMP"])? {
+        Value::Bulk(payload) => {
+            let sources =
+                rdb::functions::decode(&payload, usize::MAX).context("invalid reply to FUNCTION DUMP")?;
+            sources.iter().try_for_each(|source| sink.add_library(source))?;
         }
         Value::Error(error) if ErrorCode::of(&error) == ErrorCode::NoPerm => {
             sink.report
-                .warn("FUNCTION LIST is not allowed; if the source has functions, they are not imported");
+                .warn("FUNCTION DUMP is not allowed; if the source has functions, they are not imported");
         }
         _ => {}
     }

@@ -59,7 +59,7 @@ pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> 
     let header = read_header(&mut server)?;
 
     if let Some(marker) = header.strip_prefix("$EOF:") {
-        read_snapshot(&mut Snapshot::open(&mut server)?, sink, Sink::add)?;
+        read_snapshot(&mut Snapshot::open(&mut server)?, sink)?;
         let mut end = Vec::new();
         server.take(marker.len() as u64).read_to_end(&mut end)?;
         ensure!(end == marker.as_bytes(), "the snapshot is not followed by its end marker");
@@ -67,7 +67,7 @@ pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> 
     }
     if let Some(length) = header.strip_prefix('$') {
         let length = length.parse().with_context(|| format!("unexpected reply to SYNC: {header}"))?;
-        return read_snapshot(&mut Snapshot::open(server.take(length))?, sink, Sink::add);
+        return read_snapshot(&mut Snapshot::open(server.take(length))?, sink);
     }
     let error = header.trim_start_matches('-');
     // Other codes, such as LOADING and NOMASTERLINK, mean that the server's data is not current.

@@ -37,6 +37,8 @@ pub(super) struct Sink {
     sender: mpsc::Sender<Batch>,
     batch: Batch,
     batch_bytes: usize,
+    /// The sources of the function libraries added so far.
+    libraries: BTreeSet<Vec<u8>>,
 }
 
 impl Sink {
@@ -47,6 +49,7 @@ impl Sink {
             sender,
             batch: Batch::default(),
             batch_bytes: 0,
+            libraries: BTreeSet::new(),
         }
     }
 
@@ -72,13 +75,29 @@ impl Sink {
     /// Adds a key whose value is a string or the commands that build a whole collection.
     pub(super) fn add_encoded(&mut self, key: &Entry) -> Result<()> {
         let Some(commands) = self.commands(key) else { return Ok(()) };
+        self.push(key.database, commands)?;
+        self.report.imported += 1;
+        Ok(())
+    }
+
+    /// Adds a function library, which replaces one with the same name.
+    pub(super) fn add_library(&mut self, source: &[u8]) -> Result<()> {
+        // Every shard of a Redis Cluster usually has the same libraries.
+        if !self.libraries.insert(source.to_vec()) {
+            return Ok(());
+        }
+        self.push(self.batch.database, KeyCommands { bytes: export::load_library(source), count: 1 })?;
+        self.report.libraries += 1;
+        Ok(())
+    }
+
+    fn push(&mut self, database: u64, commands: KeyCommands) -> Result<()> {
         let is_full = self.batch.keys.len() >= MAX_BATCH_KEYS || self.batch_bytes >= MAX_BATCH_BYTES;
-        if is_full || self.batch.database != key.database {
+        if is_full || self.batch.database != database {
             self.flush()?;
         }
-        self.report.imported += 1;
         self.batch_bytes += commands.bytes.len();
-        self.batch.database = key.database;
+        self.batch.database = database;
         self.batch.keys.push(commands);
         Ok(())
     }
@@ -128,19 +147,25 @@ impl Sink {
     }
 }
 
-/// Passes every key of a snapshot to `add`, and reports what else the snapshot holds.
-pub(super) fn read_snapshot(
+/// Adds the keys and function libraries of a snapshot to `sink`.
+pub(super) fn read_snapshot(snapshot: &mut Snapshot<impl Read>, sink: &mut Sink) -> Result<()> {
+    read_keys(snapshot, sink, Sink::add)?.iter().try_for_each(|source| sink.add_library(source))
+}
+
+/// Passes every key of a snapshot to `add`, returns its function libraries, and reports what else it holds.
+pub(super) fn read_keys(
     snapshot: &mut Snapshot<impl Read>,
     sink: &mut Sink,
     mut add: impl FnMut(&mut Sink, Key) -> Result<()>,
-) -> Result<()> {
+) -> Result<Vec<Vec<u8>>> {
     while let Some(key) = snapshot.key()? {
         add(sink, key)?;
     }
+    let libraries = snapshot.take_libraries();
     while let Some(what) = snapshot.take_skipped() {
         sink.report.skip(what, b"");
     }
-    Ok(())
+    Ok(libraries)
 }
 
 /// Reports a stream's pending entries whose messages were deleted: `XCLAIM` cannot recreate them.

@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, free_ports, has_tool};
 
-use super::{Contents, cluster, contents, contents_of, flush, kvstore, output_text};
+use super::{Contents, cluster, contents, contents_of, flush, kvstore, libraries, output_text};
 
 /// A `redis-server` on a TCP port. Dropping it kills the process.
 struct Redis {
@@ -48,6 +48,11 @@ impl Redis {
             let words: Vec<_> = command.split_whitespace().collect();
             redis::cmd(words[0]).arg(&words[1..]).exec(&mut client).expect(command);
         }
+    }
+
+    fn load_library(&self, name: &str) {
+        let source = format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)");
+        redis::cmd("FUNCTION").arg(&["LOAD", &source]).exec(&mut self.connect()).expect("a library");
     }
 
     fn wait_for(&self, command: &[&str], wanted: &str) {
@@ -120,8 +125,25 @@ fn a_server_is_imported_whether_or_not_it_allows_sync() {
     ] {
         let redis = Redis::start(config);
         redis.run(EVERY_TYPE);
+        redis.load_library("l");
         check(&cluster, redis.url(), 0, message, &redis.contents());
+        assert_eq!(libraries(cluster.connect(1)), libraries(redis.connect()));
     }
+}
+
+#[test]
+fn an_aof_yields_the_libraries_that_remain_at_its_end() {
+    if !has_tool("redis-server") {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start("appendonly yes\nappendfsync always"));
+    ["kept", "deleted"].iter().for_each(|name| redis.load_library(name));
+    redis.run("BGREWRITEAOF");
+    redis.wait_for(&["INFO", "persistence"], "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
+    redis.load_library("added");
+    redis.run("FUNCTION DELETE deleted");
+    check(&cluster, redis.copy_aof().0.path(), 0, "imported 2 function libraries", &Contents::new());
+    assert_eq!(libraries(cluster.connect(1)), libraries(redis.connect()));
 }
 
 #[test]

@@ -61,6 +61,11 @@ impl Replay {
         }
     }
 
+    /// The source of each function library.
+    pub fn libraries(&self) -> impl Iterator<Item = &[u8]> {
+        self.store.functions().sources()
+    }
+
     /// All keys, including those whose expiry time has passed.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         self.store.records().map(|(database, record)| Key {
