@@ -213,6 +213,20 @@ groups:
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} has expired or expires within a day"
           action: "Renew it now. Clients and other nodes reject an expired certificate."
+      - alert: KvstoreCertificateAuthorityExpires
+        expr: kvstore_tls_ca_expiry_seconds{job=~"kvstore.*"} - time() < 30 * 86400
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The CA certificate of {{ $labels.instance }} expires within 30 days"
+          action: "Add the new CA to --tls-ca on every node and client, then replace the certificates that the old one issued."
+      - alert: KvstoreCertificateAuthorityExpired
+        expr: kvstore_tls_ca_expiry_seconds{job=~"kvstore.*"} - time() < 86400
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The CA certificate of {{ $labels.instance }} has expired or expires within a day"
+          action: "Renew it now. Most clients reject every certificate of an expired CA."
       - alert: KvstoreCertificateRefused
         expr: kvstore_tls_certificate_refused{job=~"kvstore.*"} == 1
         for: 1m

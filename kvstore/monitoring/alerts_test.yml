@@ -163,6 +163,9 @@ tests:
       - { series: 'kvstore_tls_certificate_expiry_seconds{job="kvstore", instance="a1"}', values: "2592000x20" }
       - { series: 'kvstore_tls_certificate_expiry_seconds{job="kvstore", instance="a2"}', values: "864000x20" }
       - { series: 'kvstore_tls_certificate_expiry_seconds{job="kvstore", instance="a3"}', values: "3600x20" }
+      - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a1"}', values: "5184000x20" }
+      - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a2"}', values: "1728000x20" }
+      - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a3"}', values: "3600x20" }
       - { series: 'kvstore_tls_certificate_refused{job="kvstore", instance="a1"}', values: "0x20" }
       - { series: 'kvstore_tls_certificate_refused{job="kvstore", instance="a2"}', values: "1x20" }
     promql_expr_test:
@@ -173,6 +176,9 @@ tests:
           - { labels: '{alertname="KvstoreCertificateRefused", instance="a2"}', value: 1 }
           - { labels: '{alertname="KvstoreCertificateExpires", instance="a3"}', value: 1 }
           - { labels: '{alertname="KvstoreCertificateExpired", instance="a3"}', value: 1 }
+          - { labels: '{alertname="KvstoreCertificateAuthorityExpires", instance="a2"}', value: 1 }
+          - { labels: '{alertname="KvstoreCertificateAuthorityExpires", instance="a3"}', value: 1 }
+          - { labels: '{alertname="KvstoreCertificateAuthorityExpired", instance="a3"}', value: 1 }
 
   - name: other services that use the paxos library are ignored
     interval: 1m

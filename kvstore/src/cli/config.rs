@@ -85,8 +85,12 @@ pub(super) fn resolve(command: &Command, given: Vec<OsString>) -> Result<Resolve
     let has_client_auth = resolved.is_set("tls-client-auth");
     for setting in unset {
         let (name, variable) = (setting.get_long().unwrap_or_default(), default_variable(setting));
-        // A default must not open a plaintext port that bypasses client certificates.
-        if let Some(value) = std::env::var_os(&variable).filter(|_| !(name == "resp" && has_client_auth)) {
+        let Some(value) = std::env::var_os(&variable) else { continue };
+        if name == "resp" && has_client_auth {
+            resolved
+                .warnings
+                .push(format!("{variable} is ignored: that port would bypass --tls-client-auth"));
+        } else {
             resolved.append(name, default_argument(setting, &value)?, &variable);
         }
     }
@@ -314,6 +318,9 @@ fn check(matches: &ArgMatches, has_id: bool) -> Result<()> {
     let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
     options.log_filter()?;
     let mut config = options.node_config()?;
+    for warning in config.warnings() {
+        eprint_line!("note: {warning}");
+    }
     if has_id {
         config.check()?;
         return Ok(node::check_data_directory(&config)?);

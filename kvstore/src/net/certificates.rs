@@ -25,7 +25,7 @@ impl Certificates {
         Credentials::load(files).map(Self)
     }
 
-    pub(super) fn can_serve(&self) -> bool {
+    pub(crate) fn can_serve(&self) -> bool {
         self.0.can_accept(Callers::All)
     }
 
@@ -58,5 +58,14 @@ impl Certificates {
 
     pub(super) fn expiry(&self) -> Option<SystemTime> {
         self.0.expiry()
+    }
+
+    pub(super) fn authority_expiry(&self) -> Option<SystemTime> {
+        self.0.authority_expiry()
+    }
+
+    /// Fails if clients that verify host names would reject the certificate, whatever the name.
+    pub(crate) fn check_for_server(&self, host: &str) -> Result<(), CertificateError> {
+        self.0.check_for_server(host)
     }
 }

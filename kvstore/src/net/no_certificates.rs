@@ -20,7 +20,7 @@ impl Certificates {
         Err(CertificateError)
     }
 
-    pub(super) fn can_serve(&self) -> bool {
+    pub(crate) fn can_serve(&self) -> bool {
         match *self {}
     }
 
@@ -41,6 +41,14 @@ impl Certificates {
     }
 
     pub(super) fn reload(&self) -> Result<bool, CertificateError> {
+        match *self {}
+    }
+
+    pub(super) fn authority_expiry(&self) -> Option<SystemTime> {
+        match *self {}
+    }
+
+    pub(crate) fn check_for_server(&self, _: &str) -> Result<(), CertificateError> {
         match *self {}
     }
 

@@ -26,6 +26,8 @@ use super::{
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// A certificate that expires within this time raises an alarm.
 const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
+/// The same for a CA, which takes longer to replace: every client needs the new one first.
+const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
 
 /// The TLS settings and counters of a node.
 #[derive(Debug, Default)]
@@ -36,6 +38,8 @@ pub struct NodeTls {
     pub is_only_way: bool,
     /// The advertised address of the TLS listener for Redis clients, if there is one.
     pub clients: Option<String>,
+    /// Whether that listener requires client certificates.
+    pub(crate) client_auth: bool,
     /// Why the last reload failed.
     reload_error: Mutex<Option<String>>,
     failed_handshakes: AtomicU64,
@@ -66,17 +70,7 @@ impl NodeTls {
         let reload_error = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let reload_error =
             reload_error.map(|error| format!("the new TLS certificate is not in use: {error}"));
-        let left = certificates()
-            .and_then(Certificates::expiry)
-            .map(|expiry| expiry.duration_since(SystemTime::now()));
-        let expires = match left {
-            Some(Err(_)) => Some("the TLS certificate has expired".to_owned()),
-            Some(Ok(left)) if left < MIN_VALIDITY => {
-                Some(format!("the TLS certificate expires in {} hours", left.as_secs() / 3600))
-            }
-            _ => None,
-        };
-        reload_error.into_iter().chain(expires).collect()
+        reload_error.into_iter().chain(expiry_alarms()).collect()
     }
 
     /// Appends the TLS metrics.
@@ -85,10 +79,13 @@ impl NodeTls {
             to.family(name, kind, help);
             value.into_iter().for_each(|value| to.value(&[], value));
         };
-        let expiry = certificates().and_then(Certificates::expiry);
-        let expiry = expiry.and_then(|at| Some(at.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs()));
+        let seconds = |expiry: fn(&Certificates) -> Option<SystemTime>| {
+            Some(expiry(certificates()?)?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
+        };
         let help = "Expiry time of the TLS certificate, in seconds since the Unix epoch";
-        metric("kvstore_tls_certificate_expiry_seconds", Kind::Gauge, help, expiry);
+        metric("kvstore_tls_certificate_expiry_seconds", Kind::Gauge, help, seconds(Certificates::expiry));
+        let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
+        metric("kvstore_tls_ca_expiry_seconds", Kind::Gauge, help, seconds(Certificates::authority_expiry));
         let has_failed = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         let help = "1 while a changed TLS certificate cannot be loaded";
         metric("kvstore_tls_certificate_refused", Kind::Gauge, help, Some(has_failed.into()));
@@ -117,12 +114,35 @@ impl NodeTls {
     }
 }
 
-/// Reloads the certificates when their files change, and immediately on `SIGHUP`. Runs until it is dropped.
+fn expiry_alarms() -> Vec<String> {
+    let Some(certificates) = certificates() else { return Vec::new() };
+    let alarm = |name: &str, expiry: Option<SystemTime>, min_validity| {
+        let Ok(left) = expiry?.duration_since(SystemTime::now()) else {
+            return Some(format!("{name} has expired"));
+        };
+        (left < min_validity).then(|| match left.as_secs() / 3600 {
+            hours @ 0..48 => format!("{name} expires in {hours} hours"),
+            hours => format!("{name} expires in {} days", hours / 24),
+        })
+    };
+    let own = alarm("the TLS certificate", certificates.expiry(), MIN_VALIDITY);
+    let authority = alarm("the CA certificate in --tls-ca", certificates.authority_expiry(), MIN_CA_VALIDITY);
+    own.into_iter().chain(authority).collect()
+}
+
+/// Reloads the certificates when their files change, and immediately on `SIGHUP`, and logs when they are
+/// about to expire. Runs until it is dropped.
 pub(crate) async fn reload_certificates(node: &NodeTls) {
     let (Some(certificates), Ok(mut hangup)) = (certificates(), signal(SignalKind::hangup())) else {
         return;
     };
+    let mut logged = Vec::new();
     loop {
+        let alarms = expiry_alarms();
+        for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
+            tracing::warn!("{alarm}");
+        }
+        logged = alarms;
         tokio::select! {
             () = sleep(RELOAD_INTERVAL) => {}
             _ = hangup.recv() => {}

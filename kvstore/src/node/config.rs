@@ -7,7 +7,7 @@ use paxos_backends::Backend;
 
 use super::error::{ConfigError, Error};
 use crate::{
-    net::{TlsConfig, is_address, is_wildcard},
+    net::{self, PeerTls, TlsConfig, is_address, is_wildcard},
     settings::{Options, Route, Shutdown},
 };
 
@@ -141,6 +141,39 @@ impl Config {
         }
         self.tls.security().map_err(ConfigError::Tls)?;
         Ok(self.check_listeners()?)
+    }
+
+    /// Valid settings that have no effect, or not the expected one.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let certificate = net::certificates().filter(|certificates| certificates.can_serve());
+        let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
+        let is_in_memory = self.storage == Backend::Memory;
+        let ignored = [
+            (
+                certificate.is_some() && !serves_tls,
+                "--tls-cert is ignored and all ports are plaintext; set --tls-resp, --tls-http or --tls-peers",
+            ),
+            (
+                is_in_memory && self.server.room.min_free_disk.is_some(),
+                "--min-free-disk is ignored with --storage memory",
+            ),
+        ];
+        let ignored = ignored.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
+        let defect = certificate.filter(|_| serves_tls).and_then(|it| it.check_for_server(self.host()).err());
+        let defect = defect.map(|defect| {
+            format!(
+                "other nodes, the kvstore command and many clients will reject this certificate: {defect}"
+            )
+        });
+        ignored.chain(defect).collect()
+    }
+
+    /// The host that this node's certificate should name.
+    fn host(&self) -> &str {
+        let member = self.cluster.as_ref().and_then(|members| members.get(&self.id));
+        let clients = [&self.advertise_tls_resp, &self.advertise_resp, &self.tls.resp];
+        let mut addresses = clients.into_iter().flatten().chain(self.advertised_peer()).chain(member);
+        addresses.find(|address| !is_wildcard(address)).map_or("HOST", |address| net::host(address))
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {

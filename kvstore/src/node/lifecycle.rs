@@ -41,12 +41,20 @@ impl Node {
     /// [`is_ready`](Self::is_ready). On its first start, a node that joins or restores a cluster waits for
     /// another node to answer.
     pub async fn start(mut config: Config) -> Result<Self, Error> {
+        for warning in config.warnings() {
+            tracing::warn!("{warning}");
+        }
         config.check()?;
         let security = config.tls.security().map_err(ConfigError::Tls)?;
         // Bind before opening the store: if the node is already running, "address in use" is clearer.
         let ports = Ports::bind(&config)?;
         config.max_clients = open_files::reserve(&config)?;
         let stored = directory::load(&config)?;
+        if config.restore.is_some() && stored.as_ref().is_some_and(|stored| !stored.must_load_backup()) {
+            tracing::warn!(
+                "--restore is ignored, because this data directory already belongs to the restored cluster"
+            );
+        }
         let mut manifest = match &stored {
             Some(stored) => directory::with_new_addresses(&config, stored),
             None => bootstrap::new_manifest(&config, &security).await?,
@@ -55,6 +63,7 @@ impl Node {
         let addresses = ports.addresses(&config, &manifest.peer);
         let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
         tls.clients.clone_from(&addresses.tls_resp);
+        tls.client_auth = config.tls.client_auth;
         let endpoint = tls.endpoint(&addresses.resp);
         let introduction = Introduction {
             groups: manifest.groups,

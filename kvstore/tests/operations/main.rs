@@ -3,6 +3,8 @@
 mod admin;
 mod backup;
 mod bench;
+#[cfg(feature = "tls")]
+mod certificates;
 mod command_line;
 mod demo;
 mod embedding;

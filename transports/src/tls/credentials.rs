@@ -8,15 +8,21 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
+    ClientConfig, ClientConnection, ServerConfig, ServerConnection,
     client::verify_server_name,
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{ParsedCertificate, danger::ClientCertVerifier as _},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
 
-use super::{expiry::expiry, session::Session};
+use super::{
+    certificate::{Certificate, authority_expiry},
+    defect::{Defect, quoted},
+    session::Session,
+    verifier::Verifier,
+};
 use crate::tcp::Stream;
 
 /// The paths of PEM files. A server needs a certificate, a client needs CAs, and mutual TLS needs both.
@@ -67,11 +73,12 @@ pub struct Credentials {
 struct Loaded {
     contents: Vec<Vec<u8>>,
     chain: Vec<CertificateDer<'static>>,
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    verifier: Option<Arc<Verifier>>,
     serve_all: Option<Arc<ServerConfig>>,
     serve_certified: Option<Arc<ServerConfig>>,
     connect: Option<Arc<ClientConfig>>,
     expiry: Option<SystemTime>,
+    authority_expiry: Option<SystemTime>,
 }
 
 impl Credentials {
@@ -96,6 +103,12 @@ impl Credentials {
             return Ok(false);
         }
         let loaded = Loaded::new(&self.files, contents)?;
+        // Mutual TLS may be in use, and would fail on every new connection.
+        if self.current().certificate().is_some_and(|current| !current.is_version_1())
+            && let Some(new) = loaded.certificate().filter(Certificate::is_version_1)
+        {
+            return Err(self.explain(Defect::Version1, &new, "HOST"));
+        }
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
         Ok(true)
     }
@@ -103,6 +116,35 @@ impl Credentials {
     /// The earliest expiry time of the certificate and its intermediate certificates.
     pub fn expiry(&self) -> Option<SystemTime> {
         self.current().expiry
+    }
+
+    /// The earliest expiry time of the trusted CAs that the certificate was issued under, or of all trusted
+    /// CAs if its issuer is not among them.
+    pub fn authority_expiry(&self) -> Option<SystemTime> {
+        self.current().authority_expiry
+    }
+
+    /// Checks the certificate for defects that make [`connect`](Self::connect) reject a server under any
+    /// name. Such a certificate can still be served, because some clients tolerate them.
+    ///
+    /// # Errors
+    ///
+    /// The certificate is X.509 version 1 or has no `subjectAltName`. The message includes the command that
+    /// reissues it for `host`.
+    pub fn check_for_server(&self, host: &str) -> Result<(), TlsError> {
+        let Some(certificate) = self.current().certificate() else { return Ok(()) };
+        Defect::of_server(&certificate).map_or(Ok(()), |defect| Err(self.explain(defect, &certificate, host)))
+    }
+
+    /// Fails for a version 1 certificate, which this library rejects from servers and callers alike.
+    pub(super) fn check_version(&self, host: &str) -> Result<(), TlsError> {
+        let outdated = self.current().certificate().filter(Certificate::is_version_1);
+        outdated.map_or(Ok(()), |certificate| Err(self.explain(Defect::Version1, &certificate, host)))
+    }
+
+    fn explain(&self, defect: Defect, certificate: &Certificate, host: &str) -> TlsError {
+        let files = self.files.certificate.as_ref().map(|(path, key)| (path.as_path(), key.as_path()));
+        defect.explain(certificate, files, Some(host))
     }
 
     /// Performs the server side of the TLS handshake.
@@ -192,90 +234,116 @@ impl Loaded {
         }
     }
 
+    fn certificate(&self) -> Option<Certificate> {
+        Certificate::parse(self.chain.first()?)
+    }
+
     fn new(files: &CredentialFiles, contents: Vec<Vec<u8>>) -> Result<Self, TlsError> {
+        #[allow(deprecated, reason = "the provider with post-quantum keys takes much longer to build")]
+        let provider = Arc::new(ring::default_provider());
         let mut texts = contents.iter();
         let mut next = || texts.next().map(Vec::as_slice).unwrap_or_default();
         let own = match &files.certificate {
             None => None,
-            Some((path, key_path)) => Some((certificates(path, next())?, key(key_path, next())?)),
+            Some((path, key_path)) => {
+                let (chain, key) = (certificates(path, next())?, key(key_path, next())?);
+                Some(certified_key(chain, key, &provider).map_err(|why| {
+                    TlsError(format!("{} and {} are unusable: {why}", path.display(), key_path.display()))
+                })?)
+            }
         };
-        let roots = match &files.authorities {
+        let verifier = match &files.authorities {
             None => None,
-            Some(path) => Some(roots(path, certificates(path, next())?)?),
+            Some(path) => {
+                Some(Arc::new(Verifier::new(certificates(path, next())?, &provider).map_err(|_| {
+                    TlsError(format!("{} contains no usable CA certificate", path.display()))
+                })?))
+            }
         };
-        let expiry = own.iter().flat_map(|(chain, _)| chain).filter_map(|one| expiry(one)).min();
-        #[allow(deprecated, reason = "the provider with post-quantum keys takes much longer to build")]
-        let provider = Arc::new(ring::default_provider());
-        let unusable = |error: rustls::Error| {
-            let (path, key) = files.certificate.clone().unwrap_or_default();
-            let why = match error {
-                rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".to_owned(),
-                other => other.to_string(),
-            };
-            TlsError(format!("{} and {} are unusable: {why}", path.display(), key.display()))
-        };
-        let verifier = roots.as_ref().map(|roots| {
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider)).build()
-        });
-        let verifier = verifier.transpose().map_err(|error| TlsError(format!("invalid CA file: {error}")))?;
+        let chain = own.as_ref().map(|own| own.cert.clone()).unwrap_or_default();
+        let own = own.map(|own| Arc::new(SingleCertAndKey::from(own)));
         let serve = |callers| {
-            let Some((chain, key)) = &own else { return Ok(None) };
+            let Some(own) = &own else { return Ok(None) };
             let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
             let builder = builder.with_safe_default_protocol_versions()?;
             let builder = match (callers, &verifier) {
                 (Callers::All, _) => builder.with_no_client_auth(),
                 (Callers::Certified, None) => return Ok(None),
-                (Callers::Certified, Some(verifier)) => {
-                    builder.with_client_cert_verifier(Arc::clone(verifier))
-                }
+                (Callers::Certified, Some(verifier)) => builder.with_client_cert_verifier(verifier.clone()),
             };
-            builder.with_single_cert(chain.clone(), key.clone_key()).map(|config| Some(Arc::new(config)))
+            Ok(Some(Arc::new(builder.with_cert_resolver(own.clone()))))
         };
         let connect = || {
-            let Some(roots) = &roots else { return Ok(None) };
+            let Some(verifier) = &verifier else { return Ok(None) };
             let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-            let builder =
-                builder.with_safe_default_protocol_versions()?.with_root_certificates(Arc::clone(roots));
-            let config = match &own {
+            let builder = builder.with_safe_default_protocol_versions()?;
+            let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
+            Ok(Some(Arc::new(match &own {
                 None => builder.with_no_client_auth(),
-                Some((chain, key)) => builder.with_client_auth_cert(chain.clone(), key.clone_key())?,
-            };
-            Ok(Some(Arc::new(config)))
+                Some(own) => builder.with_client_cert_resolver(own.clone()),
+            })))
         };
+        let unusable = |error: rustls::Error| TlsError(format!("cannot set up TLS: {error}"));
         Ok(Self {
             serve_all: serve(Callers::All).map_err(unusable)?,
             serve_certified: serve(Callers::Certified).map_err(unusable)?,
             connect: connect().map_err(unusable)?,
-            chain: own.map(|(chain, _)| chain).unwrap_or_default(),
+            expiry: chain.iter().filter_map(|der| Some(Certificate::parse(der)?.expiry())).min(),
+            authority_expiry: verifier.as_ref().and_then(|it| authority_expiry(&chain, it.trusted())),
+            chain,
             verifier,
-            expiry,
             contents,
         })
     }
+}
+
+/// Pairs a chain with its key. The error says why they are unusable.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        "the key must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519; create one for a \
+         new certificate with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out new.key`"
+    })?;
+    let own = CertifiedKey::new(chain, key);
+    // rustls cannot parse a version 1 certificate, but can present one. Whether to accept it is up to the
+    // other side.
+    let version_1 =
+        own.cert.first().and_then(|der| Certificate::parse(der)).filter(Certificate::is_version_1);
+    let is_match = match (version_1, own.keys_match()) {
+        (Some(certificate), _) => own.key.public_key().is_some_and(|key| certificate.has_public_key(&key)),
+        (None, Ok(())) => true,
+        (None, Err(rustls::Error::InconsistentKeys(_))) => false,
+        (None, Err(error)) => return Err(error.to_string()),
+    };
+    is_match.then_some(own).ok_or_else(|| "the key does not match the certificate".into())
 }
 
 fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
+        _ if Certificate::parse(text).is_some() => Err(TlsError(format!(
+            "{} is DER, not PEM; convert it with `openssl x509 -inform DER -in {} -out new.crt`",
+            path.display(),
+            quoted(path)
+        ))),
         Ok(_) => Err(TlsError(format!("{} contains no PEM certificate", path.display()))),
         Err(error) => Err(TlsError(format!("{} is damaged: {error}", path.display()))),
     }
 }
 
 fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(text)
-        .map_err(|_| TlsError(format!("{} contains no private key in unencrypted PEM", path.display())))
-}
-
-fn roots(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let (_, ignored) = roots.add_parsable_certificates(certificates);
-    if roots.is_empty() {
-        return Err(TlsError(format!(
-            "{} contains no usable CA certificate ({ignored} ignored)",
-            path.display()
-        )));
-    }
-    Ok(Arc::new(roots))
+    PrivateKeyDer::from_pem_slice(text).map_err(|_| {
+        let problem = format!("{} contains no private key in unencrypted PEM", path.display());
+        if String::from_utf8_lossy(text).contains("ENCRYPTED") {
+            return TlsError(format!(
+                "{problem}; decrypt it with `openssl pkey -in {} -out new.key`",
+                quoted(path)
+            ));
+        }
+        TlsError(problem)
+    })
 }

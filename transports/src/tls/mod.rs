@@ -3,11 +3,17 @@
 //!
 //! [`Credentials`] are loaded from PEM files and can be reloaded while in use. A reload affects only new
 //! connections.
+//!
+//! The other side's certificate must be X.509 version 3, and either chain to a certificate in the CA file or
+//! be in that file itself. A server's must also list the host in its `subjectAltName`. For the usual defects,
+//! the error includes the `openssl` command that reissues the certificate.
 
+mod certificate;
 mod credentials;
-mod expiry;
+mod defect;
 mod mutual;
 mod session;
+mod verifier;
 
 pub use self::credentials::{Callers, CredentialFiles, Credentials, TlsError};
 pub(crate) use self::{mutual::MutualTls, session::Session};

@@ -25,6 +25,7 @@ impl MutualTls {
         if !credentials.can_accept(Callers::Certified) {
             return Err(TlsError("mutual TLS requires both a certificate and trusted CAs".into()));
         }
+        credentials.check_version(node_name.as_deref().unwrap_or("HOST"))?;
         node_name.as_deref().map(credentials::server_name).transpose()?;
         Ok(Self { credentials, node_name, is_required })
     }

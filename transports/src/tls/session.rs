@@ -11,6 +11,8 @@ use rustls::{
 };
 use tokio::{io::ReadBuf, net::TcpStream};
 
+use super::TlsError;
+
 /// How many encrypted bytes are read at once.
 const READ_BYTES: usize = 16 << 10;
 
@@ -149,6 +151,12 @@ fn describe(error: &Error) -> String {
         Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "the other side's certificate is not signed by a trusted CA".into()
+        }
+        Error::InvalidCertificate(CertificateError::Other(cause)) if cause.0.is::<TlsError>() => {
+            cause.0.to_string()
+        }
+        Error::AlertReceived(AlertDescription::CertificateUnknown) => {
+            "the other side rejected this side's certificate; its log has the reason".into()
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the other side requires a certificate, but none was presented".into()

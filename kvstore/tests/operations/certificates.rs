@@ -1,0 +1,140 @@
+//! Certificates made with `openssl` either work, or the error has a command that fixes them.
+
+use std::process::{Command, Output};
+
+use kvstore_testkit::{Cluster, eventually, free_ports, has_tool, http, kvstore, signal};
+
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+/// A directory with `ca.crt`, which is self-signed, names 127.0.0.1, and expires in 20 days.
+struct Files(tempfile::TempDir);
+
+impl Files {
+    fn new() -> Option<Self> {
+        let files = has_tool("openssl").then(|| Self(tempfile::tempdir().unwrap()))?;
+        files.shell(&format!(
+            "openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 20 -subj /CN=ca \
+             -addext subjectAltName=IP:127.0.0.1"
+        ));
+        Some(files)
+    }
+
+    fn shell(&self, script: &str) {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(&self.0).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", text(&output));
+    }
+
+    /// Issues `old.crt` with these options of `openssl x509` and these extensions.
+    fn issue(&self, options: &str, extensions: &str) {
+        let extfile = if extensions.is_empty() { "" } else { "-extfile extensions" };
+        self.shell(&format!(
+            "echo '{extensions}' > extensions
+             openssl req {NEW_KEY} -keyout old.key -subj /CN=127.0.0.1 |
+             openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -out old.crt {options} {extfile}"
+        ));
+    }
+
+    /// Runs the command in `advice`, and replaces `old.crt` with its result.
+    fn follow(&self, advice: &str) {
+        let command = advice.split('`').nth(1).unwrap_or_else(|| panic!("{advice}"));
+        self.shell(&format!("{command} && mv new.crt old.crt"));
+    }
+
+    /// The flags that present the certificate `name`.
+    fn flags(&self, name: &str) -> Vec<String> {
+        [("cert", name, "crt"), ("key", name, "key"), ("ca", "ca", "crt")]
+            .map(|(flag, name, suffix)| format!("--tls-{flag}={}/{name}.{suffix}", self.0.path().display()))
+            .into()
+    }
+
+    /// Starts nodes with the certificate `name`.
+    fn start(&self, nodes: usize, name: &str, more: &[&str]) -> Cluster {
+        let flags = self.flags(name);
+        Cluster::start(
+            nodes,
+            &flags.iter().map(String::as_str).chain(more.iter().copied()).collect::<Vec<_>>(),
+        )
+    }
+
+    /// Writes a key with the client certificate `name`.
+    fn put(&self, address: &str, name: &str) -> Result<(), String> {
+        let mut put =
+            kvstore(&["put", "key", "value", "--timeout=1s", &format!("--endpoints=rediss://{address}")]);
+        let output = put.args(self.flags(name)).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(text(&output)) }
+    }
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", free_ports(1)[0])
+}
+
+#[test]
+fn one_self_signed_certificate_serves_all_nodes_and_its_expiry_is_watched() {
+    let Some(files) = Files::new() else { return };
+    let cluster = files.start(2, "ca", &["--tls-peers=require"]);
+    let warning = "the CA certificate in --tls-ca expires in 19 days";
+    assert!(cluster.status(1).unwrap()["alarms"].to_string().contains(warning));
+    eventually("the warning is logged", || cluster.log(1).contains(warning).then_some(()).ok_or("not yet"));
+    assert!(http::metrics(cluster.http[0]).unwrap().contains("\nkvstore_tls_ca_expiry_seconds "));
+}
+
+#[test]
+fn the_printed_command_fixes_a_server_certificate() {
+    let Some(files) = Files::new() else { return };
+    // OpenSSL 3.2 and later never issue version 1, so the first defect may be the missing name.
+    for (options, extensions) in [
+        ("", ""),
+        ("", "basicConstraints=CA:FALSE"),
+        ("-sha1", "subjectAltName=IP:127.0.0.1"),
+        ("", "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=clientAuth"),
+    ] {
+        files.issue(options, extensions);
+        let address = free_address();
+        let cluster = files.start(1, "old", &["--storage=memory", "--tls-resp", &address]);
+        assert_eq!(cluster.log(1).contains("reissue it with"), !extensions.contains("subjectAltName"));
+        files.follow(&files.put(&address, "ca").unwrap_err());
+        signal(cluster.pid(1), "-HUP");
+        eventually("the new certificate is accepted", || files.put(&address, "ca"));
+    }
+}
+
+#[test]
+fn the_logged_command_fixes_a_client_certificate() {
+    let Some(files) = Files::new() else { return };
+    for extensions in ["", "extendedKeyUsage=serverAuth"] {
+        files.issue("", extensions);
+        let address = free_address();
+        let cluster =
+            files.start(1, "ca", &["--storage=memory", "--tls-client-auth", "--tls-resp", &address]);
+        if let Err(error) = files.put(&address, "old") {
+            assert!(error.contains("its log has the reason"), "{error}");
+            let advice = || Some(cluster.log(1)).filter(|log| log.contains("reissue")).ok_or("not yet");
+            files.follow(&eventually("the reason is logged", advice));
+        }
+        assert_eq!(files.put(&address, "old"), Ok(()));
+    }
+}
+
+#[test]
+fn unusable_files_are_rejected_with_a_command_that_converts_or_replaces_them() {
+    let Some(files) = Files::new() else { return };
+    for (script, expected) in [
+        (
+            "openssl pkey -in ca.key -aes256 -passout pass:secret -out old.key",
+            "decrypt it with `openssl pkey",
+        ),
+        ("openssl x509 -in ca.crt -outform DER -out old.crt", "convert it with `openssl x509 -inform DER"),
+        ("openssl genrsa -out old.key 1024", "with `openssl genpkey"),
+        ("cp ca.key old.key", "the key does not match the certificate"),
+    ] {
+        files.issue("", "");
+        files.shell(script);
+        let error = files.put("127.0.0.1:1", "old").unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,137 @@
+//! The fields of a certificate that rustls does not expose.
+
+use std::time::SystemTime;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_cert::{
+    Version,
+    certificate::{CertificateInner, Raw, TbsCertificateInner},
+    der::{Decode as _, Encode as _, oid::ObjectIdentifier},
+    ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName},
+};
+
+/// A parsed certificate. Its signature is not verified.
+///
+/// The `Raw` profile accepts deviations from RFC 5280 that rustls accepts too, such as long serial numbers.
+pub(super) struct Certificate(CertificateInner<Raw>);
+
+impl Certificate {
+    /// `None` if the certificate is malformed.
+    pub(super) fn parse(der: &[u8]) -> Option<Self> {
+        CertificateInner::from_der(der).ok().map(Self)
+    }
+
+    fn fields(&self) -> &TbsCertificateInner<Raw> {
+        self.0.tbs_certificate()
+    }
+
+    pub(super) fn expiry(&self) -> SystemTime {
+        self.fields().validity().not_after.to_system_time()
+    }
+
+    pub(super) fn is_valid_at(&self, time: UnixTime) -> bool {
+        let validity = self.fields().validity();
+        let [from, to] = [validity.not_before, validity.not_after].map(|at| at.to_unix_duration().as_secs());
+        (from..=to).contains(&time.as_secs())
+    }
+
+    /// Before version 3.2, OpenSSL issues a version 1 certificate unless it is given an extension.
+    pub(super) fn is_version_1(&self) -> bool {
+        self.fields().version() == Version::V1
+    }
+
+    pub(super) fn has_alt_names(&self) -> bool {
+        !matches!(self.fields().get_extension::<SubjectAltName>(), Ok(None))
+    }
+
+    pub(super) fn is_ca(&self) -> bool {
+        matches!(self.fields().get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca)
+    }
+
+    /// Whether the extended key usage, if there is one, includes `purpose`.
+    pub(super) fn allows(&self, purpose: ObjectIdentifier) -> bool {
+        let usage = self.fields().get_extension::<ExtendedKeyUsage>();
+        usage.is_ok_and(|usage| usage.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
+    }
+
+    /// Compares only the names.
+    pub(super) fn is_issued_by(&self, issuer: &Self) -> bool {
+        self.fields().issuer() == issuer.fields().subject()
+    }
+
+    /// Whether the certificate is for this DER-encoded `SubjectPublicKeyInfo`.
+    pub(super) fn has_public_key(&self, key: &[u8]) -> bool {
+        self.fields().subject_public_key_info().to_der().is_ok_and(|own| own == key)
+    }
+}
+
+/// The earliest expiry time of the CAs in `trusted` that `chain` depends on, or of all of them if it depends
+/// on none. A bundle often holds expired CAs that nothing uses, so those must not count.
+pub(super) fn authority_expiry(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<SystemTime> {
+    let trusted: Vec<_> = trusted.iter().filter_map(|der| Certificate::parse(der)).collect();
+    // A renewed CA keeps its name, and the file may hold both versions.
+    let issuer =
+        |of: &Certificate| trusted.iter().filter(|ca| of.is_issued_by(ca)).max_by_key(|ca| ca.expiry());
+    let first = chain.iter().find_map(|der| issuer(&Certificate::parse(der)?));
+    // A root is its own issuer, so the walk needs a bound.
+    let issuers = std::iter::successors(first, |ca| issuer(ca)).take(trusted.len());
+    issuers.map(Certificate::expiry).min().or_else(|| trusted.iter().map(Certificate::expiry).min())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    fn expiry(der: &[u8]) -> Option<SystemTime> {
+        Some(Certificate::parse(der)?.expiry())
+    }
+
+    #[test]
+    fn only_the_authorities_of_the_own_certificate_count_for_the_expiry() {
+        let params = |name: &str, year| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.not_after = date_time_ymd(year, 1, 1);
+            params
+        };
+        let key = || KeyPair::generate().unwrap();
+        let [unused, old, root] = [("unused", 2001), ("root", 2002), ("root", 2040)]
+            .map(|(name, year)| CertifiedIssuer::self_signed(params(name, year), key()).unwrap());
+        let intermediate = CertifiedIssuer::signed_by(params("intermediate", 2050), key(), &root).unwrap();
+        let own = [params("node", 2030).signed_by(&key(), &intermediate).unwrap().der().clone()];
+        let trusted = [unused, old, root, intermediate].map(|ca| ca.der().clone());
+        assert_eq!(authority_expiry(&own, &trusted), expiry(&trusted[2]));
+        assert_eq!(authority_expiry(&own, &trusted[..2]), expiry(&trusted[0]));
+        assert_eq!(authority_expiry(&own, &[]), None);
+    }
+
+    #[test]
+    fn certificate_expiry_is_parsed_in_both_time_formats() {
+        let key = KeyPair::generate().unwrap();
+        for (year, month, day, seconds) in [
+            (1999, 12, 31, 946_598_400),
+            (2000, 2, 29, 951_782_400),
+            (2024, 3, 1, 1_709_251_200),
+            (2049, 12, 31, 2_524_521_600),
+            (2050, 1, 1, 2_524_608_000),
+            (2100, 3, 1, 4_107_542_400),
+        ] {
+            let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
+            params.not_after = date_time_ymd(year, month, day);
+            params.serial_number = Some(vec![0x7f; 32].into());
+            let certificate = params.self_signed(&key).unwrap();
+            let expected = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+            assert_eq!(expiry(certificate.der()), Some(expected), "{year}-{month}-{day}");
+            for length in 0..certificate.der().len() {
+                assert_eq!(expiry(&certificate.der()[..length]), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Verifies the other side's certificate.
+//!
+//! rustls does all path building and cryptography. This module adds one rule: a certificate that is itself in
+//! the CA file needs no issuer. `openssl req -x509` marks a self-signed certificate as a CA, and rustls never
+//! accepts a CA as an end entity. The rule grants no new trust, because the holder of such a certificate's
+//! key can already issue certificates that are accepted. The handshake still proves possession of that key.
+
+use std::sync::Arc;
+
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
+    SignatureScheme,
+    client::{
+        VerifierBuilderError, WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::{
+        ParsedCertificate, WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+use x509_cert::der::oid::{
+    ObjectIdentifier,
+    db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH},
+};
+
+use super::{TlsError, certificate::Certificate, defect::Defect};
+
+#[derive(Debug)]
+pub(super) struct Verifier {
+    trusted: Vec<CertificateDer<'static>>,
+    servers: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl Verifier {
+    /// Fails if no certificate in `trusted` is usable.
+    pub(super) fn new(
+        trusted: Vec<CertificateDer<'static>>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, VerifierBuilderError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let roots = Arc::new(roots);
+        Ok(Self {
+            trusted,
+            servers: WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?,
+            clients: WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?,
+        })
+    }
+
+    pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
+        &self.trusted
+    }
+
+    fn lists(&self, der: &CertificateDer<'_>) -> bool {
+        self.trusted.iter().any(|trusted| trusted.as_ref() == der.as_ref())
+    }
+
+    /// Whether the certificate is in the CA file, and may be used for `purpose` at the time `now`.
+    fn is_pinned(&self, der: &CertificateDer<'_>, purpose: ObjectIdentifier, now: UnixTime) -> bool {
+        self.lists(der) && Certificate::parse(der).is_some_and(|it| it.is_valid_at(now) && it.allows(purpose))
+    }
+
+    /// Replaces `error` with advice if its cause is a common one. `host` is the server's name, or `None` for
+    /// a client's certificate.
+    fn explain(&self, error: Error, der: &CertificateDer<'_>, host: Option<&str>) -> Error {
+        let (Error::InvalidCertificate(cause), Some(certificate)) = (&error, Certificate::parse(der)) else {
+            return error;
+        };
+        let reissue = |defect: Defect| defect.explain(&certificate, None, host);
+        let advice = match cause {
+            _ if certificate.is_version_1() => reissue(Defect::Version1),
+            CertificateError::NotValidForNameContext { .. } if !certificate.has_alt_names() => {
+                reissue(Defect::NoAltNames)
+            }
+            CertificateError::InvalidPurposeContext { .. } => reissue(Defect::Purpose),
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. } => reissue(Defect::SignatureAlgorithm),
+            CertificateError::Other(_) if certificate.is_ca() && !self.lists(der) => TlsError(
+                "the other side's certificate is self-signed or a CA's own; to trust it, add it to the CA file".into(),
+            ),
+            CertificateError::Other(_) if !certificate.allows(purpose(host)) => reissue(Defect::Purpose),
+            _ => return error,
+        };
+        CertificateError::Other(OtherError(Arc::new(advice))).into()
+    }
+}
+
+const fn purpose(host: Option<&str>) -> ObjectIdentifier {
+    if host.is_some() { ID_KP_SERVER_AUTH } else { ID_KP_CLIENT_AUTH }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = if self.is_pinned(certificate, ID_KP_SERVER_AUTH, now) {
+            ParsedCertificate::try_from(certificate)
+                .and_then(|parsed| verify_server_name(&parsed, name))
+                .map(|()| ServerCertVerified::assertion())
+        } else {
+            self.servers.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+        };
+        verified.map_err(|error| self.explain(error, certificate, Some(&name.to_str())))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.servers.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.servers.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.servers.supported_verify_schemes()
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.clients.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = if self.is_pinned(certificate, ID_KP_CLIENT_AUTH, now) {
+            ParsedCertificate::try_from(certificate).map(|_| ClientCertVerified::assertion())
+        } else {
+            self.clients.verify_client_cert(certificate, intermediates, now)
+        };
+        verified.map_err(|error| self.explain(error, certificate, None))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.clients.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.clients.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.clients.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// A CA certificate for the host `db`, valid from 2020 to 2030.
+    fn self_signed(purposes: &[ExtendedKeyUsagePurpose]) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new(["db".to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.extended_key_usages = purposes.to_vec();
+        (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2030, 1, 1));
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
+    }
+
+    #[test]
+    fn a_certificate_in_the_ca_file_is_accepted_only_for_its_names_dates_and_purposes() {
+        let (listed, lookalike) = (self_signed(&[]), self_signed(&[]));
+        let server_only = self_signed(&[ExtendedKeyUsagePurpose::ServerAuth]);
+        let client_only = self_signed(&[ExtendedKeyUsagePurpose::ClientAuth]);
+        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let trusted = vec![listed.clone(), server_only.clone(), client_only.clone()];
+        let verifier = Verifier::new(trusted, &provider).unwrap();
+        for (certificate, host, year, as_server, as_client) in [
+            (&listed, "db", 2025, true, true),
+            (&listed, "other", 2025, false, true),
+            (&listed, "db", 2019, false, false),
+            (&listed, "db", 2031, false, false),
+            (&lookalike, "db", 2025, false, false),
+            (&server_only, "db", 2025, true, false),
+            (&client_only, "db", 2025, false, true),
+        ] {
+            let now = UnixTime::since_unix_epoch(Duration::from_hours((year - 1970) * 365 * 24));
+            let server = verifier.verify_server_cert(certificate, &[], &host.try_into().unwrap(), &[], now);
+            let client = verifier.verify_client_cert(certificate, &[], now);
+            assert_eq!((server.is_ok(), client.is_ok()), (as_server, as_client), "{host} in {year}");
+        }
+    }
+}
