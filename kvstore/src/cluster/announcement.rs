@@ -4,6 +4,8 @@ use std::fmt;
 
 use kvstore_engine::ClusterVersion;
 
+use super::load::Load;
+
 /// What a node announces about itself. It is encoded as words, such as `level=2 short`. Readers skip unknown
 /// words, so a release can add new ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +18,8 @@ pub(crate) struct Announcement {
     pub(crate) is_full: bool,
     /// The node has blocked clients or subscribers, so it should learn of commits at once.
     pub(crate) is_listening: bool,
+    /// The node's load during the last second. Omitted while the node is idle.
+    pub(crate) load: Load,
 }
 
 impl Announcement {
@@ -27,6 +31,7 @@ impl Announcement {
                 Some(("level", version)) => {
                     parsed.version = version.parse().map_or(parsed.version, ClusterVersion);
                 }
+                Some(("load", load)) => parsed.load = Load::parse(load).unwrap_or_default(),
                 None if word == "hold" => parsed.holds_version = true,
                 None if word == "short" => parsed.is_full = true,
                 None if word == "listens" => parsed.is_listening = true,
@@ -40,6 +45,9 @@ impl Announcement {
 impl fmt::Display for Announcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level={}", self.version)?;
+        if self.load != Load::default() {
+            write!(f, " load={}", self.load)?;
+        }
         f.write_str(if self.holds_version { " hold" } else { "" })?;
         f.write_str(if self.is_full { " short" } else { "" })?;
         f.write_str(if self.is_listening { " listens" } else { "" })
@@ -55,7 +63,9 @@ mod tests {
         for (holds_version, is_full, is_listening) in
             [(false, false, false), (true, false, false), (false, true, false), (true, true, true)]
         {
-            let sent = Announcement { version: ClusterVersion(7), holds_version, is_full, is_listening };
+            let load = Load { reads: 1, writes: 2, p99_micros: 3, hits: 4, misses: u32::MAX };
+            let sent =
+                Announcement { version: ClusterVersion(7), holds_version, is_full, is_listening, load };
             assert_eq!(Announcement::parse(sent.to_string().as_bytes()), sent);
         }
         let newer = Announcement::parse(b"color=red level=3 fast short shorter=1");
@@ -63,7 +73,7 @@ mod tests {
             newer,
             Announcement { version: ClusterVersion(3), is_full: true, ..Announcement::default() }
         );
-        for invalid in [&b""[..], b"level=", b"level=-1", b"\xff\xfe", b"="] {
+        for invalid in [&b""[..], b"level=", b"level=-1", b"\xff\xfe", b"=", b"load=1,2"] {
             assert_eq!(Announcement::parse(invalid), Announcement::default());
         }
     }

@@ -8,6 +8,7 @@ mod clock;
 mod directory;
 mod expiry;
 mod functions;
+mod load;
 mod peers;
 mod replica;
 mod state;
@@ -21,6 +22,8 @@ pub(crate) use self::{
     announcement::Announcement,
     availability::Availability,
     functions::copy_functions,
+    load::Load,
+    peers::Peers,
     replica::{LOCAL, Replica},
     state::Cluster,
     topology::{SlotRange, Topology},

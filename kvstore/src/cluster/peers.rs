@@ -9,7 +9,7 @@ use std::{
 use paxos::{Node, NodeId};
 use tokio::time::sleep;
 
-use super::{announcement::Announcement, replica::Replica};
+use super::{announcement::Announcement, load::Load, replica::Replica};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -59,6 +59,12 @@ impl Peers {
     pub(crate) fn announcing(&self, test: impl Fn(&Announcement) -> bool) -> BTreeSet<NodeId> {
         let announced = self.announced.read().unwrap_or_else(PoisonError::into_inner);
         announced.iter().filter(|(_, announcement)| test(announcement)).map(|(node, _)| *node).collect()
+    }
+
+    /// The total load of the other nodes that are alive.
+    pub(crate) fn load(&self) -> Load {
+        let announced = self.announced.read().unwrap_or_else(PoisonError::into_inner);
+        announced.iter().filter(|(node, _)| **node != self.own).map(|(_, peer)| peer.load).sum()
     }
 
     /// Announces what `own` returns, and collects the peers' announcements. Never returns.

@@ -84,6 +84,7 @@ impl Server {
             holds_version: self.options.upgrade.hold_level,
             is_full: quota.is_node_full(),
             is_listening: notifier.is_listening(),
+            load: traffic.load(),
         };
         let disconnect_clients = |reason: &str| {
             tracing::warn!(clients = clients.len(), "disconnecting clients: {reason}");
@@ -101,7 +102,7 @@ impl Server {
             self.services.config.run(),
             clients.close_idle(|| self.services.pause.is_on()),
             sentinel::publish_events(&self.cluster, clients, pubsub),
-            traffic.run(&metrics.commands, &TABLE.catalog),
+            traffic.run(&metrics.commands, &TABLE.catalog, &self.cluster.peers, || [0, 0]),
         );
     }
 }

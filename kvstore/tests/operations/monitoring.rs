@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use kvstore_testkit::{Cluster, eventually, has_tool, http};
+use kvstore_testkit::{Cluster, eventually, has_tool, http, wire};
 
 /// The prefixes of the metrics that `kvstore` exports.
 const OURS: [&str; 3] = ["paxos_", "kvstore_", "process_"];
@@ -145,4 +145,46 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
     }
     // The label shown before each cell on narrow screens.
     assert!(page.contains("data-title=\"Client address\""), "{page}");
+}
+
+#[test]
+fn the_history_keeps_the_traffic_of_a_node_that_has_died() {
+    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let port = cluster.http[0];
+    let overview =
+        || serde_json::from_str::<serde_json::Value>(&http::get(port, "/cluster").unwrap().body).unwrap();
+    let has_reads = || overview()["history"].as_array().unwrap().iter().any(|load| load["reads"] != 0);
+    let mut client = wire::Client::of_node(cluster.resp[2]);
+    client.say("SET key value EX 1000");
+    eventually("node 1 records the reads of node 3", || {
+        client.say("GET key");
+        has_reads().then_some(()).ok_or("not yet")
+    });
+    cluster.kill(3);
+    assert!(has_reads());
+    let usage = &overview()["usage"];
+    assert_eq!([&usage["keys"], &usage["expiring_keys"], &usage["memory_limit"]], [1, 1, 0]);
+}
+
+#[test]
+fn the_page_shows_the_slow_log_of_all_nodes_as_text_and_only_to_users_who_may_read_it() {
+    let cluster = Cluster::start(2, &["--storage", "memory"]);
+    let mut client = wire::Client::of_node(cluster.resp[1]);
+    client.say("CONFIG SET slowlog-log-slower-than 0");
+    client.say("SET <img/src=x> private");
+    client.say("CONFIG SET slowlog-log-slower-than -1");
+    if let Some(page) = rendered_page(cluster.http[0]) {
+        assert!(page.contains("SET &lt;img/src=x&gt; private"), "{page}");
+    }
+    client.say("ACL SETUSER ann on >a +info");
+    client.say("ACL SETUSER bob on >b +info +slowlog|get");
+    // The logins are ann:a and bob:b.
+    for (login, status) in [("Ym9iOmI=", 200), ("YW5uOmE=", 403)] {
+        let response = eventually("node 1 knows the user", || {
+            let header = format!("Authorization: Basic {login}");
+            let response = http::get_with(cluster.http[0], "/slowlog", &[&header]).unwrap();
+            if response.status == 401 { Err("not yet") } else { Ok(response) }
+        });
+        assert_eq!((response.status, response.body.contains("private")), (status, status == 200));
+    }
 }

@@ -1,8 +1,8 @@
 //! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody out.
 
-use std::{collections::VecDeque, pin::pin, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
 
-use axum::Router;
+use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -23,6 +23,10 @@ const MAX_IDLE: Duration = Duration::from_mins(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The address of the client, which every request carries as an extension.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Peer(pub(super) SocketAddr);
+
 /// Serves connections until `stopped` completes, then closes them gracefully.
 pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metrics, stopped: impl Future) {
     let mut stopped = pin!(stopped);
@@ -36,8 +40,8 @@ pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metric
             Some(_) = connections.join_next() => continue,
             accepted = listeners.accept() => accepted,
         };
-        let incoming = match accepted {
-            Ok((incoming, _)) => incoming,
+        let (incoming, peer) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -53,7 +57,7 @@ pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metric
         }
         let (closer, closed) = oneshot::channel();
         closers.push_back(closer);
-        connections.spawn(serve_connection(incoming, router.clone(), closed));
+        connections.spawn(serve_connection(incoming, router.clone().layer(Extension(Peer(peer))), closed));
     }
     drop((listeners, closers));
     while connections.join_next().await.is_some() {}

@@ -2,7 +2,10 @@
 //! `/cluster`.
 
 mod connections;
+mod login;
+mod overview;
 mod routes;
+mod slow_log;
 
 pub use self::connections::MAX_CONNECTIONS;
 pub(crate) use self::routes::serve;

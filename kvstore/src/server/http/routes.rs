@@ -1,41 +1,30 @@
 //! The HTTP routes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt::Write as _, sync::Arc};
 
 use axum::{
     Json, Router,
     extract::{RawQuery, Request, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{StatusCode, header},
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
     routing::get,
 };
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures_util::future::join_all;
-use paxos::NodeId;
-use serde_json::json;
 
-use super::connections;
+use super::{connections, login::credentials, overview, slow_log};
 use crate::{
-    admin::{self, Report, Verdict, status},
+    admin::{self, Report, status},
     net::{ListenerKind, Listeners},
     server::instance::Server,
 };
-
-/// How long `/cluster` waits for another node's report.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves HTTP until `stop` completes.
 pub(crate) async fn serve(server: Arc<Server>, listeners: Listeners, stop: impl Future) {
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/status", get(async |State(server): State<Arc<Server>>| Json(report(&server).await)))
-        .route("/cluster", get(cluster))
+        .route("/cluster", get(overview::cluster))
+        .route("/slowlog", get(slow_log::slow_log))
         .route("/", get(Html(include_str!("page.html"))))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&server), authenticate))
         .route("/livez", get(livez))
@@ -56,14 +45,6 @@ async fn authenticate(State(server): State<Arc<Server>>, request: Request, next:
     }
     let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
     (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n").into_response()
-}
-
-/// The username and password of HTTP basic authentication.
-fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
-    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
-    let decoded = String::from_utf8(BASE64_STANDARD.decode(given.trim()).ok()?).ok()?;
-    let (name, password) = decoded.split_once(':')?;
-    Some((name.to_owned(), password.to_owned()))
 }
 
 async fn report(server: &Server) -> Report {
@@ -96,36 +77,6 @@ async fn readyz(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) ->
     (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
 }
 
-/// The reports of all nodes, fetched with the request's credentials, and the cluster's health.
-async fn cluster(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
-    let given = credentials(&headers);
-    let user = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
-    let own = report(&server).await;
-    let (asked, members) = (own.node_id, own.groups.iter().flat_map(|group| &group.members));
-    let others: BTreeSet<u64> = members.map(|member| member.id).filter(|id| *id != asked).collect();
-    let directory = &server.cluster.directory;
-    let fetch = |id: u64| async move {
-        let address =
-            directory.endpoint(NodeId(id), user.is_some()).ok_or("it has not announced a client address")?;
-        let report =
-            Report::fetch(&address, user, REPORT_TIMEOUT).await.map_err(|error| error.to_string())?;
-        if report.node_id == id {
-            Ok(report)
-        } else {
-            Err(format!("node {} answers at its address", report.node_id))
-        }
-    };
-    let fetched = join_all(others.iter().copied().map(fetch)).await;
-    let nodes: BTreeMap<u64, Result<Report, String>> =
-        others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
-    let verdict = Verdict::of(&nodes.values().flatten().collect::<Vec<_>>());
-    let nodes = nodes.iter().map(|(id, result)| match result {
-        Ok(report) => json!({"id": id, "report": report}),
-        Err(error) => json!({"id": id, "error": error}),
-    });
-    Json(json!({"verdict": verdict, "asked": asked, "nodes": nodes.collect::<Vec<_>>()})).into_response()
-}
-
 async fn metrics(State(server): State<Arc<Server>>) -> Response {
     let paxos = server.cluster.peers.node().map(|node| node.prometheus()).unwrap_or_default();
     let text = paxos + &admin::prometheus(&server.cluster, &server.services).await;
@@ -136,7 +87,7 @@ async fn metrics(State(server): State<Arc<Server>>) -> Response {
 mod tests {
     use bytes::Bytes;
     use paxos::{
-        Chosen, ClusterId, GroupId, MachineError, Member, Membership, Node, Slot, SnapshotSource,
+        Chosen, ClusterId, GroupId, MachineError, Member, Membership, Node, NodeId, Slot, SnapshotSource,
         StateMachine, storage::Owner,
     };
     use paxos_backends::Backend;

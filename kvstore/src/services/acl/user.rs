@@ -183,6 +183,11 @@ impl User {
         self.all_selectors().any(|selector| selector.allows(spec.index, b""))
     }
 
+    pub(crate) fn may_run_subcommand(&self, command: &str, subcommand: &str) -> bool {
+        let Some(spec) = self.catalog.find(command.as_bytes()) else { return false };
+        self.all_selectors().any(|selector| selector.allows(spec.index, subcommand.as_bytes()))
+    }
+
     pub(crate) fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denied> {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,10 @@ use paxos::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
 
 use super::counters::CommandMetrics;
-use crate::services::catalog::Catalog;
+use crate::{
+    cluster::{Load, Peers},
+    services::catalog::Catalog,
+};
 
 const SECONDS_KEPT: usize = 60;
 
@@ -28,25 +31,62 @@ pub struct Second {
     pub p99_ms: f64,
 }
 
-/// Oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<VecDeque<Second>>);
+pub(crate) struct Traffic(Mutex<VecDeque<Sample>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    second: Second,
+    own: Load,
+    /// Recorded here, so that a node's share outlives that node.
+    cluster: Load,
+}
 
 impl Traffic {
-    pub(crate) fn recent(&self) -> Vec<Second> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+    /// Oldest first.
+    fn samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a sample every second. Never returns.
-    pub(crate) async fn run(&self, commands: &[CommandMetrics], catalog: &Catalog) {
+    /// This node's traffic, oldest first.
+    pub(crate) fn recent(&self) -> Vec<Second> {
+        self.samples().iter().map(|sample| sample.second).collect()
+    }
+
+    /// This node's load during the last second.
+    pub(crate) fn load(&self) -> Load {
+        self.samples().back().map(|sample| sample.own).unwrap_or_default()
+    }
+
+    /// The load of the whole cluster in each second, oldest first.
+    pub(crate) fn cluster_history(&self) -> Vec<Load> {
+        self.samples().iter().map(|sample| sample.cluster).collect()
+    }
+
+    /// Takes a sample every second. `lookups` returns the total hits and misses so far. Never returns.
+    pub(crate) async fn run(
+        &self,
+        commands: &[CommandMetrics],
+        catalog: &Catalog,
+        peers: &Peers,
+        lookups: impl Fn() -> [u64; 2],
+    ) {
         let mut meter = Meter::new(commands, catalog.iter().map(|spec| spec.flags).collect());
         loop {
-            let began = Instant::now();
+            let (began, before) = (Instant::now(), lookups());
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            kept.push_back(meter.read(commands, began.elapsed()));
-            if kept.len() > SECONDS_KEPT {
-                kept.pop_front();
+            let (elapsed, after) = (began.elapsed(), lookups());
+            let second = meter.read(commands, elapsed);
+            let [hits, misses] =
+                [0, 1].map(|at| after[at].saturating_sub(before[at]) as f64 / elapsed.as_secs_f64());
+            let [reads, writes, p99_micros, hits, misses] =
+                [second.reads, second.writes, second.p99_ms * 1e3, hits, misses].map(|it| it.round() as u32);
+            let own = Load { reads, writes, p99_micros, hits, misses };
+            let cluster = [own, peers.load()].into_iter().sum();
+            let mut samples = self.samples();
+            samples.push_back(Sample { second, own, cluster });
+            if samples.len() > SECONDS_KEPT {
+                samples.pop_front();
             }
         }
     }
