@@ -17,6 +17,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, Subcommand,
 use super::{
     credentials::{CertificateOptions, LoginOptions, PASSWORD_VARIABLE},
     failure::{self, Exit, Failure, Result},
+    redis_conf,
     serve::ServeOptions,
     terminal::{eprint_line, print_line, wrap},
 };
@@ -41,6 +42,14 @@ pub(super) enum ConfigCommand {
     Show {
         /// The configuration file
         file: Option<PathBuf>,
+    },
+    /// Convert a redis.conf or an ACL file, and list what does not carry over; never overwrites a file
+    Convert {
+        /// The file of Redis or Valkey. Its 'include' and 'aclfile' directives are followed
+        file: PathBuf,
+        /// Where to write kvstore.toml and, if they are needed, the password file and setup.redis
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        output_dir: PathBuf,
     },
 }
 
@@ -202,9 +211,16 @@ fn flag(given: &[OsString], name: &str) -> Option<OsString> {
 fn read(file: &Path, serve: &Command) -> Result<BTreeMap<String, Option<OsString>>> {
     let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    let text = decode_text(&bytes).ok_or_else(|| wrong("not valid UTF-8 or UTF-16 text".into()))?;
+    let unreadable = |why| match redis_conf::Format::of(&bytes) {
+        Some(format) => wrong(format!(
+            "this is {format}, not TOML; convert it with: kvstore config convert {}",
+            file.display()
+        )),
+        None => wrong(why),
+    };
+    let text = decode_text(&bytes).ok_or_else(|| unreadable("not valid UTF-8 or UTF-16 text".into()))?;
     let table: toml::Table =
-        text.parse().map_err(|error: toml::de::Error| wrong(in_one_line(&error, &text)))?;
+        text.parse().map_err(|error: toml::de::Error| unreadable(in_one_line(&error, &text)))?;
     let mut arguments = BTreeMap::new();
     for (key, value) in table {
         let name = key.replace('_', "-");
@@ -278,6 +294,9 @@ pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result {
             let (matches, sources) = parse(Some(file), command)?;
             check(&matches, sources.contains_key("id") || variable("id").is_some()).map_err(in_file)?;
             print_line!("{} is valid", file.display());
+        }
+        ConfigCommand::Convert { file, output_dir } => {
+            return redis_conf::run(file, output_dir, serve(&built(command)));
         }
         ConfigCommand::Show { file } => {
             for (name, value, source) in effective(file.as_deref(), command)? {
@@ -417,6 +436,8 @@ mod tests {
             ("[id]\nx = 1", "'id' must be a string, a number"),
             ("tls-client-auth = true\ntls_client_auth = false", "'tls-client-auth' is set twice"),
             ("xyzzy = 1", "config init"),
+            ("port 6379", "a Redis configuration file, not TOML; convert it with: kvstore config convert"),
+            ("user ann on", "a Redis ACL file"),
         ] {
             let error = read_text(text.as_bytes()).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -16,6 +16,7 @@ mod member;
 mod new_file;
 pub(crate) mod options;
 mod program;
+mod redis_conf;
 mod request;
 mod runtime;
 mod serve;

@@ -71,7 +71,7 @@ enum Action {
     /// Benchmark a running cluster or a Redis server
     #[command(args_conflicts_with_subcommands = true)]
     Bench(Box<bench::BenchCommand>),
-    /// Write, check and show configuration files
+    /// Write, check, show and convert configuration files
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Print a shell completion script; for bash: source <(kvstore completions bash)

@@ -1,8 +1,8 @@
 //! `config check`, `status`, help and aliases.
 
-use std::process::Output;
+use std::{io::Write as _, net::TcpStream, process::Output};
 
-use kvstore_testkit::{Cluster, kvstore, run};
+use kvstore_testkit::{Cluster, eventually, http, kvstore, run};
 
 fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -124,4 +124,33 @@ fn generated_certificates_pass_strict_verification() {
     openssl.args(["verify", "-x509_strict", "-CAfile", "ca.crt", "node-1.crt", "client.crt"]);
     let verified = openssl.current_dir(&directory).output().unwrap();
     assert!(verified.status.success(), "{}", stderr(&verified));
+}
+
+#[test]
+fn a_converted_redis_configuration_starts_a_node_with_its_limits_password_and_users() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let config = "maxmemory 2gb\ntimeout 600\nrequirepass 'a b'\nloadmodule json.so\naclfile users.acl";
+    std::fs::write(path("redis.conf"), config).unwrap();
+    std::fs::write(path("users.acl"), "user shop on >s3cret ~it's:* +get (~b +set)").unwrap();
+    let convert = || kvstore(&["config", "convert", "redis.conf"]).current_dir(&directory).output().unwrap();
+    assert!(stdout(&convert()).contains("Not carried over:\n  redis.conf:4: loadmodule json.so: "));
+    assert!(stderr(&convert()).contains("kvstore.toml exists"));
+
+    let cluster = Cluster::start_without_waiting(1, &["--config", path("kvstore.toml").to_str().unwrap()]);
+    eventually("the node is ready", || match http::get(cluster.http[0], "/readyz") {
+        Ok(response) if response.status == 200 => Ok(()),
+        other => Err(other),
+    });
+    let setup = std::fs::read_to_string(path("setup.redis")).unwrap();
+    assert!(!setup.contains("s3cret"));
+    let checks =
+        "CONFIG GET maxmemory\nCONFIG GET timeout\nAUTH shop s3cret\nGET \"it's:1\"\nSET b 1\nGET b\nQUIT\n";
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    stream.write_all(format!("PING\nAUTH 'a b'\n{setup}{checks}").as_bytes()).unwrap();
+    let replies = std::io::read_to_string(stream).unwrap();
+    let errors: Vec<_> =
+        replies.lines().filter_map(|line| line.strip_prefix('-')?.split(' ').next()).collect();
+    assert_eq!(errors, ["NOAUTH", "NOPERM"], "{replies}");
+    assert!(replies.contains("\n2147483648\r") && replies.contains("\n600\r"), "{replies}");
 }

@@ -1,0 +1,205 @@
+//! Translates Redis' directives into settings, commands, and a list of what does not carry over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use clap::Command;
+
+use super::{
+    directives,
+    parse::{Directive, Source},
+    users,
+};
+use crate::{
+    net::{Secret, is_loopback},
+    services::acl::DEFAULT_USER,
+    settings::{Effect, Setting},
+};
+
+/// Directives that add to their earlier occurrences instead of replacing them.
+const CUMULATIVE: [&str; 4] = ["client-output-buffer-limit", "loadmodule", "rename-command", "user"];
+
+/// The equivalent of a Redis configuration.
+#[derive(Debug, Default)]
+pub(super) struct Conversion {
+    /// The configuration file's settings.
+    pub(super) settings: BTreeMap<&'static str, toml::Value>,
+    pub(super) password: Option<Secret>,
+    /// Commands for the settings and users that the cluster stores.
+    pub(super) commands: Vec<Vec<String>>,
+    /// What does not carry over, and what to do instead.
+    pub(super) losses: Vec<String>,
+    /// The names of the directives that are not needed.
+    pub(super) omitted: BTreeSet<String>,
+}
+
+impl Conversion {
+    /// `serve` is that subcommand, which validates the values.
+    pub(super) fn new(source: &Source, serve: &Command) -> Result<Self> {
+        if let Some(sentinel) = source.last("sentinel") {
+            bail!(
+                "{}: this is a Sentinel's configuration. Every node acts as a Sentinel (see --sentinel), so \
+                 convert the primary's redis.conf instead",
+                sentinel.place
+            );
+        }
+        if let Some(password) = source.last("requirepass")
+            && (password.args.len() > 1 || password.value().contains(['\r', '\n']))
+        {
+            bail!("{}: expected one password without line breaks; quote it if it has spaces", password.place);
+        }
+        let mut conversion = Self::default();
+        conversion.add_listeners(source)?;
+        for directive in &source.directives {
+            let is_last = source.last(&directive.name).is_some_and(|last| std::ptr::eq(last, directive));
+            if (is_last || CUMULATIVE.contains(&&*directive.name))
+                && let Err(advice) = conversion.add(directive, source, serve)
+            {
+                conversion.lose(directive, &advice);
+            }
+        }
+        conversion.add_users(source);
+        Ok(conversion)
+    }
+
+    fn set(&mut self, name: &'static str, value: impl Into<toml::Value>) {
+        self.settings.insert(name, value.into());
+    }
+
+    /// Values are left out, because they may be secret.
+    fn lose(&mut self, directive: &Directive, advice: &str) {
+        let Directive { place, name, args } = directive;
+        let subject = args.first().filter(|_| CUMULATIVE.contains(&&**name));
+        let subject = subject.map(|first| format!(" {first}")).unwrap_or_default();
+        self.losses.push(format!("{place}: {name}{subject}: {advice}"));
+    }
+
+    fn add_listeners(&mut self, source: &Source) -> Result<()> {
+        let port = |name, default: u16| match source.last(name) {
+            None => Ok(default),
+            Some(port) => match port.value().parse() {
+                Ok(port) => Ok(port),
+                Err(_) => bail!("{}: '{name}' must be a number from 0 to 65535", port.place),
+            },
+        };
+        let (plain, tls) = (port("port", 6379)?, port("tls-port", 0)?);
+        let host = source.last("bind").map_or_else(|| "0.0.0.0".into(), |bind| self.choose_host(bind));
+        match (plain, tls) {
+            // Redis listens only on a Unix socket.
+            (0, 0) => self.set("resp", "127.0.0.1:6379"),
+            (0, _) => self.set("resp", "off"),
+            _ => self.set("resp", format!("{host}:{plain}")),
+        }
+        if tls != 0 {
+            self.set("tls-resp", format!("{host}:{tls}"));
+            self.set("tls-client-auth", switch(source, "tls-auth-clients")?.unwrap_or(true));
+        }
+        if switch(source, "tls-replication")? == Some(true) || switch(source, "tls-cluster")? == Some(true) {
+            self.set("tls-peers", "require");
+        }
+        if switch(source, "cluster-enabled")? == Some(true) {
+            self.set("cluster-mode", "yes");
+        }
+        let has_default_user = source
+            .directives
+            .iter()
+            .any(|it| it.name == "user" && it.args.first().is_some_and(|name| name == DEFAULT_USER));
+        // Until its rules have been applied, the default user may have full access without a password.
+        self.set("protected-mode", switch(source, "protected-mode")?.unwrap_or(true) || has_default_user);
+        Ok(())
+    }
+
+    /// A listener has one address. This picks the first that other machines can reach.
+    fn choose_host(&mut self, bind: &Directive) -> String {
+        let hosts =
+            bind.args.iter().flat_map(|arg| arg.split(' ')).map(|host| match host.trim_start_matches('-') {
+                "*" => "0.0.0.0".to_owned(),
+                "::*" => "[::]".to_owned(),
+                host if host.contains(':') => format!("[{host}]"),
+                host => host.to_owned(),
+            });
+        let mut hosts: Vec<String> = hosts.filter(|host| !host.is_empty()).collect();
+        hosts.sort_by_key(|host| is_loopback(&format!("{host}:1")));
+        let Some((host, others)) = hosts.split_first() else { return "127.0.0.1".into() };
+        if !others.is_empty() {
+            self.lose(bind, &format!("a node listens on one address: {host}, and not {}", others.join(", ")));
+        }
+        host.clone()
+    }
+
+    /// The error says why the directive does not carry over.
+    fn add(&mut self, directive: &Directive, source: &Source, serve: &Command) -> Result<(), String> {
+        let (name, value) = (&*directive.name, directive.value());
+        let path = || source.resolve(&value).display().to_string();
+        match (name, &*value.to_ascii_lowercase()) {
+            ("tls-auth-clients", "optional") => return Err("client certificates are not requested".into()),
+            // See `add_listeners` and `add_users`.
+            ("bind" | "port" | "tls-port" | "tls-auth-clients" | "tls-replication" | "tls-cluster", _)
+            | ("cluster-enabled" | "protected-mode" | "user" | "aclfile" | "acl-pubsub-default", _)
+            | ("requirepass" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file", "") => {}
+            ("requirepass", _) => self.password = Some(Secret(value)),
+            ("tls-cert-file", _) => self.set("tls-cert", path()),
+            ("tls-key-file", _) => self.set("tls-key", path()),
+            ("tls-ca-cert-file", _) => self.set("tls-ca", path()),
+            ("loglevel", "debug" | "verbose") => self.set("log", "debug"),
+            ("loglevel", "notice") => self.set("log", "info"),
+            ("loglevel", "warning") => self.set("log", "warn"),
+            ("loglevel", "nothing") => self.set("log", "off"),
+            ("log-format", "json") => self.set("log-format", "json"),
+            // Redis' stock threshold of 10 ms would log ordinary replicated writes.
+            ("slowlog-log-slower-than", "10000") | ("log-format", "legacy") => {
+                self.omitted.insert(name.into());
+            }
+            _ => match directives::omit(name, &value) {
+                Some(outcome) => outcome.map(|()| _ = self.omitted.insert(name.into()))?,
+                None => self.add_setting(name, &value, serve)?,
+            },
+        }
+        Ok(())
+    }
+
+    /// Adds a directive that `CONFIG` knows.
+    fn add_setting(&mut self, name: &str, value: &str, serve: &Command) -> Result<(), String> {
+        let setting = Setting::find(name.as_bytes()).ok_or("kvstore has no equivalent")?;
+        let checked = if matches!(setting.effect, Effect::None) { None } else { setting.check(value)? };
+        let Some(canonical) = checked.filter(|canonical| canonical != setting.default) else {
+            self.omitted.insert(name.into());
+            return Ok(());
+        };
+        let accepts = |flag: &&str| {
+            serve.clone().try_get_matches_from(["serve", "--id=1", &format!("--{flag}={canonical}")]).is_ok()
+        };
+        match (setting.flag.filter(accepts), canonical.parse::<i64>()) {
+            (Some(flag), Ok(number)) => self.set(flag, number),
+            (Some(flag), Err(_)) => self.set(flag, canonical),
+            (None, _) => self.commands.push(["CONFIG", "SET", setting.name, value].map(String::from).into()),
+        }
+        Ok(())
+    }
+
+    fn add_users(&mut self, source: &Source) {
+        let has_all_channels = source
+            .last("acl-pubsub-default")
+            .is_some_and(|it| it.value().eq_ignore_ascii_case("allchannels"));
+        let mut definitions: Vec<_> = source.directives.iter().filter(|it| it.name == "user").collect();
+        // The default user comes last, because its new rules may not allow the remaining commands.
+        definitions.sort_by_key(|user| user.args.first().is_some_and(|name| name == DEFAULT_USER));
+        for directive in definitions {
+            let Some((name, rules)) = directive.args.split_first() else { continue };
+            let (rules, losses) = users::convert(rules, has_all_channels);
+            losses.iter().for_each(|loss| self.lose(directive, loss));
+            self.commands.push(["ACL", "SETUSER", name].map(String::from).into_iter().chain(rules).collect());
+        }
+    }
+}
+
+/// The value of a directive that takes `yes` or `no`, if it is given.
+fn switch(source: &Source, name: &str) -> Result<Option<bool>> {
+    let Some(directive) = source.last(name) else { return Ok(None) };
+    match &*directive.value().to_ascii_lowercase() {
+        "yes" => Ok(Some(true)),
+        "no" => Ok(Some(false)),
+        "optional" if name == "tls-auth-clients" => Ok(Some(false)),
+        _ => bail!("{}: '{name}' must be yes or no", directive.place),
+    }
+}
