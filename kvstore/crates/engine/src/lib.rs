@@ -98,6 +98,18 @@ pub mod acl {
     };
 }
 
+/// Memory accounting and eviction. One node [samples](Store::sample) keys and proposes [`op::EVICT`] for the
+/// coldest, so all replicas remove the same keys at the same log position.
+pub mod eviction {
+    pub use crate::{
+        spec::eviction::{EvictionPolicy, EvictionSettings},
+        store::{
+            sample::{Candidate, Sweep, Victim},
+            tracker::UsageTracker,
+        },
+    };
+}
+
 /// Keyspace events, and the messages that scripts publish.
 pub mod events {
     pub use crate::{

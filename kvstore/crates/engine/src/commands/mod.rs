@@ -9,6 +9,7 @@
 pub(crate) mod bitmap;
 pub(crate) mod common;
 pub(crate) mod function;
+pub(crate) mod eviction;
 pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;

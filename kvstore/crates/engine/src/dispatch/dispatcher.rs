@@ -1,10 +1,14 @@
 //! The one path by which operations run, whether they come from the log, a query, a transaction or a script.
 
+use std::iter;
+
 use bytes::BytesMut;
 
 use super::registry;
 use crate::exec::{Context, Dispatch, EventBuffer, Handler, Operation, cost};
-use crate::spec::{ClusterVersion, CommandError, Opcode, Operands, Outcome, codec, finish_reply, invalid};
+use crate::spec::{
+    ClusterVersion, CommandError, Keys, Opcode, Operands, Outcome, codec, finish_reply, invalid,
+};
 use crate::store::Store;
 
 pub(crate) struct Dispatcher;
@@ -33,12 +37,29 @@ impl Dispatch for Dispatcher {
         if operation.since > ctx.version() {
             return Err(CommandError::NotEnabled { required: operation.since, current: ctx.version() });
         }
-        match operation.handler {
+        let accessed = (ctx.accesses().is_some() && operation.touches_keys).then(|| operands.clone());
+        let outcome = match operation.handler {
             Handler::Read(run) => run(ctx, operands, reply),
             Handler::Write(run) => run(ctx, operands, reply),
             Handler::Nested(run) if operation.is_write() => run(self, ctx, operands, reply),
             Handler::Nested(run) => ctx.read_only(|ctx| run(self, ctx, operands, reply)),
+        };
+        if let Some(operands) = accessed {
+            record_accesses(ctx, operation, operands);
         }
+        outcome
+    }
+}
+
+#[inline(never)]
+fn record_accesses(ctx: &Context<'_>, operation: &Operation, operands: Operands<'_>) {
+    let (keys, record) = (operation.command.keys, |key| ctx.record_access(key, operation.is_write()));
+    if keys == Keys::ONE {
+        operands.take(1).for_each(record);
+    } else if !keys.is_none() {
+        let args: Vec<&[u8]> = iter::once(&b""[..]).chain(operands).collect();
+        let argument = |at: usize| args.get(at).copied().unwrap_or_default();
+        keys.positions(args.len(), argument).map(argument).for_each(record);
     }
 }
 

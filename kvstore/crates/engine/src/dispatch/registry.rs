@@ -17,12 +17,12 @@ macro_rules! register {
 }
 
 register! {
-    commands::bitmap::bitfield, commands::bitmap::bits, commands::function, commands::generic::dump,
-    commands::generic::expire, commands::generic::keys, commands::generic::object, commands::generic::scan,
-    commands::generic::sort, commands::geo::basic, commands::geo::search, commands::hash::basic,
-    commands::hash::expire, commands::hash::with_ttl, commands::hyperloglog, commands::internal,
-    commands::list::index, commands::list::push_pop, commands::pubsub, commands::server, commands::set,
-    commands::sorted_set::basic, commands::sorted_set::combine, commands::sorted_set::pop,
+    commands::bitmap::bitfield, commands::bitmap::bits, commands::eviction, commands::function,
+    commands::generic::dump, commands::generic::expire, commands::generic::keys, commands::generic::object,
+    commands::generic::scan, commands::generic::sort, commands::geo::basic, commands::geo::search,
+    commands::hash::basic, commands::hash::expire, commands::hash::with_ttl, commands::hyperloglog,
+    commands::internal, commands::list::index, commands::list::push_pop, commands::pubsub, commands::server,
+    commands::set, commands::sorted_set::basic, commands::sorted_set::combine, commands::sorted_set::pop,
     commands::sorted_set::range, commands::stream::claim, commands::stream::delete, commands::stream::entries,
     commands::stream::groups, commands::stream::info, commands::string::basic, commands::string::conditional,
     commands::string::lcs, dispatch::probe, dispatch::script::eval, dispatch::script::fcall,

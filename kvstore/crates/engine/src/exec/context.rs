@@ -9,7 +9,9 @@ use super::{
     events::{Classes, Event, EventBuffer},
 };
 use crate::spec::{ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
-use crate::store::{Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, mix};
+use crate::store::{
+    Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
+};
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
 /// The store, as a command may use it.
@@ -35,6 +37,8 @@ impl Access<'_> {
 pub(crate) struct Context<'a> {
     access: Access<'a>,
     is_read_only: bool,
+    /// Whether all replicas execute the command, so that it must not depend on anything outside the store.
+    is_replicated: bool,
     events: Option<&'a mut EventBuffer>,
     /// The selected database, the timestamp and the client.
     header: Header,
@@ -51,13 +55,21 @@ impl<'a> Context<'a> {
     ) -> Self {
         let random = Cell::new(mix(store.revision()));
         let meter = Meter::new(Limits::at(store.version()).cost_units);
-        Self { access: Access::Exclusive(store), is_read_only: false, events, header, meter, random }
+        Self {
+            access: Access::Exclusive(store),
+            is_read_only: false,
+            is_replicated: true,
+            events,
+            header,
+            meter,
+            random,
+        }
     }
 
     pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
         let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
         let meter = Meter::new(Limits::at(store.version()).cost_units);
-        Self { access, is_read_only: true, events: None, header, meter, random }
+        Self { access, is_read_only: true, is_replicated: false, events: None, header, meter, random }
     }
 
     /// Makes a query record its events, which can only be the calls of scripts.
@@ -71,6 +83,7 @@ impl<'a> Context<'a> {
     pub(crate) fn read_only<T>(&mut self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
         let mut inner = Context {
             events: self.events.as_deref_mut(),
+            is_replicated: self.is_replicated,
             meter: self.meter.clone(),
             random: self.random.clone(),
             ..Context::for_query(self.access.store(), self.header, 0)
@@ -83,7 +96,11 @@ impl<'a> Context<'a> {
 
     /// Runs `work`, which may write, and discards its changes.
     pub(crate) fn dry_run<T>(&self, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        work(&mut Context { is_read_only: false, ..Context::for_query(self.store(), self.header, 0) })
+        work(&mut Context {
+            is_read_only: false,
+            is_replicated: self.is_replicated,
+            ..Context::for_query(self.store(), self.header, 0)
+        })
     }
 
     /// Runs `work`. If it fails, rolls back its writes to keys and drops its events.
@@ -268,6 +285,33 @@ impl<'a> Context<'a> {
         }
     }
 
+    // Access history
+
+    /// The tracker to which this command reports its accesses. A dry run has none.
+    #[inline]
+    pub(crate) fn accesses(&self) -> Option<&UsageTracker> {
+        self.store().accesses().filter(|_| self.is_read_only || matches!(self.access, Access::Exclusive(_)))
+    }
+
+    /// The tracker, if the reply may depend on it. Its content differs between nodes.
+    pub(crate) fn access_history(&self) -> Option<&UsageTracker> {
+        self.accesses().filter(|_| !self.is_replicated)
+    }
+
+    /// Counts an access to a key after a command has run, or forgets the key if the command has deleted it.
+    pub(crate) fn record_access(&self, key: &[u8], is_write: bool) {
+        let Some(tracker) = self.accesses() else { return };
+        if self.keyspace().get(key).is_some() {
+            tracker.touch(self.database(), key, !self.is_replicated);
+        } else if is_write {
+            self.forget_accesses(key);
+        }
+    }
+
+    fn forget_accesses(&self, key: &[u8]) {
+        self.accesses().inspect(|tracker| tracker.forget(self.database(), key));
+    }
+
     // Strings
 
     /// Whether long strings are stored in chunks, so that a command pays only for the part that it touches.
@@ -444,7 +488,13 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn notify_expired(&mut self, key: &[u8]) {
+        self.forget_accesses(key);
         self.record(Classes::EXPIRED, "expired", key);
+    }
+
+    pub(crate) fn notify_evicted(&mut self, key: &[u8]) {
+        self.forget_accesses(key);
+        self.record(Classes::EVICTED, "evicted", key);
     }
 
     /// Reports that any key may have changed.

@@ -42,6 +42,8 @@ impl Classes {
     pub const MISSED: Self = Self(1 << 9);
     /// Not a keyspace event: the commands that scripts call, for `MONITOR`.
     pub const SCRIPT_CALLS: Self = Self(1 << 15);
+    /// The eviction of a key.
+    pub const EVICTED: Self = Self(1 << 10);
 
     /// The class of events on values of this kind.
     pub(crate) const fn of(kind: Kind) -> Self {

@@ -116,6 +116,8 @@ pub struct Operation {
     pub(crate) is_alias: bool,
     is_slow: bool,
     is_script: bool,
+    /// Whether the dispatcher counts a call as an access to its keys.
+    pub(crate) touches_keys: bool,
     /// With at least this many operands, it needs a timestamp.
     timed_from: usize,
     /// The equivalent for calls without a `STORE` option.
@@ -188,6 +190,7 @@ impl Operation {
             is_alias: false,
             is_slow: false,
             is_script: false,
+            touches_keys: true,
             timed_from: usize::MAX,
             read_only_variant: None,
         }
@@ -223,6 +226,11 @@ impl Operation {
         Self { is_slow: true, ..self }
     }
 
+    /// As in Redis, a call does not affect eviction.
+    pub(crate) const fn no_touch(self) -> Self {
+        Self { touches_keys: false, ..self }
+    }
+
     pub(crate) const fn deny_oom(self) -> Self {
         self.flags(Flags::DENYOOM)
     }
@@ -238,6 +246,8 @@ impl Operation {
     pub(crate) const fn script(self, name: &'static str) -> Self {
         Self {
             is_script: true,
+            // The script's own calls count instead.
+            touches_keys: false,
             ..self.named(name, -3, Keys::counted(2)).flags(Flags::NOSCRIPT).movable_keys().timed().slow()
         }
     }

@@ -39,9 +39,9 @@ impl Database<'_> {
         self.context().get(key).map_or(0, Record::revision)
     }
 
-    /// The bytes of memory that a key and its value use.
+    /// The bytes that a key counts for in [`used_memory`](crate::eviction::UsageTracker::used_memory).
     pub fn memory_usage(&self, key: &[u8]) -> Option<usize> {
-        self.context().get(key).map(Record::memory_bytes)
+        self.context().get(key).map(|record| record.footprint() as usize)
     }
 
     /// A random key.

@@ -19,7 +19,7 @@ use super::{
 use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, FCALL, apply_entry, registry};
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
-use crate::store::{PREFETCH_BATCH, Store};
+use crate::store::{PREFETCH_BATCH, Share, Store, UsageTracker, key_hash};
 
 /// The limits of each group's session table. They must be the same on all nodes and can never change. One
 /// session serves all clients of a process, so it must hold a short reply for every command in flight.
@@ -48,6 +48,8 @@ pub struct Machine {
     feed: Feed,
     has_caught_up: Cell<bool>,
     interleaved: InterleavedReads,
+    /// What the store's tracker currently counts for this machine.
+    reported: Cell<Share>,
 }
 
 impl Machine {
@@ -74,6 +76,20 @@ impl Machine {
     /// Where a server registers reads that must run between two of its writes.
     pub const fn interleaved_reads(&self) -> &InterleavedReads {
         &self.interleaved
+    }
+
+    /// From now on, reports this machine's memory and the accesses to its keys to `tracker`. Only the first
+    /// call has an effect.
+    pub fn report_to(&self, tracker: UsageTracker) {
+        let _ = self.store.tracker.set(tracker);
+        self.report_usage();
+    }
+
+    fn report_usage(&self) {
+        if let Some(tracker) = self.store.tracker.get() {
+            let share = Share::of(&self.store);
+            tracker.update(self.reported.replace(share), share);
+        }
     }
 
     /// Marks all later events as [new](crate::events::Notification::is_new). Call this at a linearizable
@@ -128,9 +144,11 @@ impl StateMachine for Machine {
         let has_reads = !self.interleaved.is_empty();
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
-                self.store
-                    .database(0)
-                    .prefetch(commands.iter().filter_map(|command| likely_key(&command.payload)));
+                let keys = || commands.iter().filter_map(|command| likely_key(&command.payload));
+                self.store.database(0).prefetch(keys());
+                if let Some(tracker) = self.store.accesses() {
+                    tracker.prefetch(keys().map(|key| (0, key_hash(key))));
+                }
             }
             for command in commands {
                 apply_entry(&mut self.store, &mut self.events, &command.payload, buffer)
@@ -148,6 +166,7 @@ impl StateMachine for Machine {
             }
         }
         self.applied = chosen.upto;
+        self.report_usage();
         if self.events.len() > 0 {
             self.feed.send(self.events.take(), self.has_caught_up.get());
         }
@@ -170,10 +189,13 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+        let tracker = self.store.tracker.clone();
         // Free the old state first, so that a node never needs memory for both. A machine whose restore
         // fails is not used again.
         self.store = Store::default();
         self.store = snapshot::read(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.store.tracker = tracker;
+        self.report_usage();
         self.applied = upto;
         self.feed.send([Event::Reset], false);
         Ok(())

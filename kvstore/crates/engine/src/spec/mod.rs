@@ -4,6 +4,7 @@
 pub mod codec;
 pub(crate) mod command;
 pub(crate) mod error;
+pub(crate) mod eviction;
 pub(crate) mod flags;
 pub mod glob;
 pub(crate) mod key_specs;
@@ -19,6 +20,7 @@ pub(crate) use self::{
     codec::{Header, Malformed, Opcode, Operands},
     command::{Command, Names},
     error::{CommandError, Overrun, invalid},
+    eviction::{EvictionPolicy, EvictionSettings},
     flags::Flags,
     key_specs::{Call, KeyFlags, KeySpecs, Permission},
     keys::Keys,

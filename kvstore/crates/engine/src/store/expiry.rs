@@ -39,6 +39,14 @@ impl ExpiryIndex {
         }
     }
 
+    pub(super) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn key_at(&self, position: usize) -> Option<&[u8]> {
+        self.0.rows().at(position).map(|row| split(row).1)
+    }
+
     /// The earliest expiry time.
     pub(super) fn first(&self) -> Option<u64> {
         self.0.rows().at(0).map(|row| split(row).0)

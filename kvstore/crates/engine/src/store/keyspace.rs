@@ -30,6 +30,7 @@ pub struct Keyspace {
     pages: Vec<Arc<Page>>,
     keys: u64,
     bytes: u64,
+    footprint: u64,
     digest: u64,
     expiring_keys: u64,
     /// The sum of all expiry times, for computing the average TTL.
@@ -83,6 +84,7 @@ impl Default for Keyspace {
             pages: vec![empty; usize::from(HASH_SLOTS).div_ceil(PAGE_SLOTS)],
             keys: 0,
             bytes: 0,
+            footprint: 0,
             digest: 0,
             expiring_keys: 0,
             expiry_sum: 0,
@@ -114,6 +116,15 @@ impl Keyspace {
         self.bytes
     }
 
+    /// The sum of the [footprints](Record::footprint) of all records.
+    pub(crate) const fn footprint(&self) -> u64 {
+        self.footprint
+    }
+
+    pub(super) const fn expiry_index(&self) -> &ExpiryIndex {
+        &self.expiry_index
+    }
+
     /// The sum of the digests of all records, which is independent of write order.
     pub fn digest(&self) -> u64 {
         self.digest
@@ -141,6 +152,11 @@ impl Keyspace {
         self.slot(hash_slot(key)).get(&name)
     }
 
+    /// The first record of a hash slot with this key hash, even if it has expired.
+    pub(crate) fn by_hash(&self, slot: u16, hash: u64) -> Option<&Record> {
+        self.slot(slot).walk(hash).next().filter(|record| record.hash == hash)
+    }
+
     fn slot(&self, slot: u16) -> &HashSlot {
         let slot = usize::from(slot % HASH_SLOTS);
         &self.pages[slot / PAGE_SLOTS][slot % PAGE_SLOTS]
@@ -160,10 +176,14 @@ impl Keyspace {
     /// on several cache misses. Interleaving them makes the whole batch take about as long as a few lookups.
     /// Has no observable effect.
     pub(crate) fn prefetch<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) {
-        if self.keys < MIN_PREFETCH_KEYS {
-            return;
+        self.prefetch_hashes(keys.into_iter().map(|key| (hash_slot(key), HashedKey::of(key).hash)));
+    }
+
+    /// Like [`prefetch`](Self::prefetch), for keys that are given as their hash slot and key hash.
+    pub(crate) fn prefetch_hashes(&self, keys: impl Iterator<Item = (u16, u64)>) {
+        if self.keys >= MIN_PREFETCH_KEYS {
+            prefetch_records(keys.map(|(slot, hash)| (self.slot(slot), hash)));
         }
-        prefetch_records(keys.into_iter().map(|key| (self.slot(hash_slot(key)), HashedKey::of(key).hash)));
     }
 
     /// Stores a string at the current revision, without a TTL.
@@ -301,6 +321,7 @@ impl Keyspace {
         let before = before.unwrap_or_default();
         self.digest = self.digest.wrapping_add(contribution.digest).wrapping_sub(before.digest);
         self.bytes = self.bytes + contribution.bytes - before.bytes;
+        self.footprint = self.footprint + contribution.footprint - before.footprint;
         self.expiring_keys = self.expiring_keys + contribution.expiring_keys - before.expiring_keys;
         self.expiry_sum =
             self.expiry_sum + u128::from(contribution.expiry_time) - u128::from(before.expiry_time);
@@ -420,11 +441,12 @@ impl Keyspace {
         self.previous = Previous::Present;
         let name = HashedKey::of(key);
         let record = slot_mut(&mut self.pages, key).take(&name)?;
-        let Contribution { digest, bytes, expiring_keys, expiry_time, .. } = record.contribution();
+        let Contribution { digest, bytes, footprint, expiring_keys, expiry_time, .. } = record.contribution();
         self.expiry_sum -= u128::from(expiry_time);
         self.expiring_keys -= expiring_keys;
         self.keys -= 1;
         self.bytes -= bytes;
+        self.footprint -= footprint;
         self.digest = self.digest.wrapping_sub(digest);
         Some(record)
     }

@@ -3,16 +3,19 @@
 //! A `Store` has a `Keyspace` for each database. A keyspace maps keys to `Record`s, each of which holds a
 //! string or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
 
+mod access;
 mod chunks;
 pub(crate) mod cursor;
 pub(crate) mod digest;
 mod expiry;
 pub(crate) mod functions;
+mod footprint;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
 mod prefetch;
 pub(crate) mod record;
 mod record_tree;
+pub(crate) mod sample;
 mod scripts;
 pub(crate) mod settings;
 mod slot;
@@ -20,9 +23,11 @@ pub(crate) mod state;
 mod string;
 mod table;
 pub(crate) mod tables;
+pub(crate) mod tracker;
 pub(crate) mod users;
 
 pub(crate) use self::{
+    access::Usage,
     chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
     digest::{key_hash, mix},
@@ -31,9 +36,11 @@ pub(crate) use self::{
     kind::Kind,
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
+    sample::Victim,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},
     table::{Row, Rows, Table},
     tables::{Tables, TablesRef},
+    tracker::{Share, UsageTracker},
     users::Users,
 };

@@ -409,6 +409,7 @@ impl Record {
         Contribution {
             digest: self.number(DIGEST),
             bytes: (self.key().len() + self.value_bytes()) as u64,
+            footprint: self.footprint(),
             expiring_keys: u64::from(expires_at.is_some()),
             expiry_time: expires_at.unwrap_or_default(),
             next_expiry: self.next_expiry(),
@@ -468,6 +469,7 @@ pub(super) struct Contribution {
     pub(super) digest: u64,
     /// The combined size of the key and the value.
     pub(super) bytes: u64,
+    pub(super) footprint: u64,
     /// 1 if the key has a TTL, and otherwise 0.
     pub(super) expiring_keys: u64,
     /// The expiry time, or 0 if the key has no TTL.

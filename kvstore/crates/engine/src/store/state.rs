@@ -1,6 +1,10 @@
 //! All replicated data of a group.
 
-use std::{collections::BTreeMap, iter, mem, sync::LazyLock};
+use std::{
+    collections::BTreeMap,
+    iter, mem,
+    sync::{LazyLock, OnceLock},
+};
 
 use super::{
     digest::{key_hash, mix, record_digest},
@@ -9,6 +13,7 @@ use super::{
     record::Record,
     scripts::Scripts,
     settings::Settings,
+    tracker::UsageTracker,
     users::Users,
 };
 use crate::spec::{ClusterVersion, CommandError, Outcome, Shards};
@@ -66,6 +71,8 @@ pub struct Store {
     pub(crate) functions: Functions,
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
+    /// Not replicated. Clones share it, so that reads of a clone count as accesses.
+    pub(crate) tracker: OnceLock<UsageTracker>,
 }
 
 impl Store {
@@ -80,6 +87,12 @@ impl Store {
     /// The cluster version of the group.
     pub const fn version(&self) -> ClusterVersion {
         self.level
+    }
+
+    /// The tracker, if it records accesses.
+    #[inline]
+    pub(crate) fn accesses(&self) -> Option<&UsageTracker> {
+        self.tracker.get().filter(|tracker| tracker.records_accesses())
     }
 
     /// Raises the cluster version, unless it is already as high.

@@ -13,7 +13,7 @@ use kvstore_rdb::{
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
 use crate::spec::{MAX_STRING_BYTES, MAX_VALUE_BYTES};
-use crate::store::Previous;
+use crate::store::{Previous, Usage};
 use crate::types::parts;
 
 operations! {
@@ -23,7 +23,7 @@ operations! {
     DUMP = reads(316, dump).named("dump", 2, Keys::ONE).slow();
     /// Creates a key from the result of DUMP, here or in Redis.
     RESTORE = writes_nested(317, restore).named("restore", -4, Keys::ONE).deny_oom().timed()
-        .access(key::OVERWRITE).slow();
+        .access(key::OVERWRITE).slow().no_touch();
 }
 
 /// The RDB value type of a string.
@@ -66,7 +66,7 @@ fn restore(
 ) -> Outcome {
     let (key, ttl, payload) = (operands.required()?, operands.required()?, operands.required()?);
     let (mut replaces, mut is_absolute) = (false, false);
-    // `IDLETIME` and `FREQ` are mutually exclusive. They are validated and then ignored.
+    // `IDLETIME` and `FREQ` are mutually exclusive.
     let (mut idle, mut frequency) = (None, None);
     while let Some(option) = operands.next() {
         if is(option, "REPLACE") {
@@ -106,6 +106,9 @@ fn restore(
             ctx.set_expiry(key, expires_at);
         }
         Value::Other(_) => return reply_ok(reply),
+    }
+    if let Some(tracker) = ctx.accesses() {
+        tracker.set_usage(ctx.database(), key, Usage::restored(idle, frequency));
     }
     // As in Redis, emit `new` even if a key was replaced.
     ctx.keyspace_mut().previous = Previous::Missing;

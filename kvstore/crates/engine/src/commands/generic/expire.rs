@@ -10,7 +10,7 @@ operations! {
     /// Sets the expiry time of a key as a Unix timestamp in seconds.
     EXPIREAT = writes(264, expireat).named("expireat", -3, Keys::ONE).fast().timed().access(key::UPDATE);
     /// Returns the expiry time of a key as a Unix timestamp in seconds.
-    EXPIRETIME = reads(272, expiretime).named("expiretime", 2, Keys::ONE).fast().timed();
+    EXPIRETIME = reads(272, expiretime).named("expiretime", 2, Keys::ONE).fast().timed().no_touch();
     /// Removes the TTL of a key.
     PERSIST = writes(266, persist).named("persist", 2, Keys::ONE).fast().timed().access(key::UPDATE);
     /// Sets the TTL of a key in milliseconds.
@@ -18,11 +18,11 @@ operations! {
     /// Sets the expiry time of a key as a Unix timestamp in milliseconds.
     PEXPIREAT = writes(265, pexpireat).named("pexpireat", -3, Keys::ONE).fast().timed().access(key::UPDATE);
     /// Returns the expiry time of a key as a Unix timestamp in milliseconds.
-    PEXPIRETIME = reads(273, pexpiretime).named("pexpiretime", 2, Keys::ONE).fast().timed();
+    PEXPIRETIME = reads(273, pexpiretime).named("pexpiretime", 2, Keys::ONE).fast().timed().no_touch();
     /// Returns the TTL of a key in milliseconds.
-    PTTL = reads(271, pttl).named("pttl", 2, Keys::ONE).fast().timed();
+    PTTL = reads(271, pttl).named("pttl", 2, Keys::ONE).fast().timed().no_touch();
     /// Returns the TTL of a key in seconds.
-    TTL = reads(270, ttl).named("ttl", 2, Keys::ONE).fast().timed();
+    TTL = reads(270, ttl).named("ttl", 2, Keys::ONE).fast().timed().no_touch();
 }
 
 fn parse_conditions(operands: Operands<'_>) -> Outcome<Vec<Condition>> {

@@ -11,7 +11,7 @@ operations! {
     /// Deletes keys.
     DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE);
     /// Counts the keys that exist.
-    EXISTS = reads(131, exists).named("exists", -2, Keys::ALL).fast().access(key::METADATA);
+    EXISTS = reads(131, exists).named("exists", -2, Keys::ALL).fast().access(key::METADATA).no_touch();
     /// Moves a key to another database.
     MOVE = writes(277, move_key).named("move", 3, Keys::ONE).fast();
     /// Renames a key, overwriting the destination.
@@ -21,11 +21,13 @@ operations! {
     RENAMENX = writes(311, renamenx).named("renamenx", 3, Keys::TWO).fast()
         .access_first_and_rest(key::READ_AND_DELETE, key::CREATE);
     /// Returns the revision of a key, or 0 if it does not exist.
-    REVISION = reads(136, revision).named("kv.rev", 2, Keys::ONE).fast();
-    /// Counts the keys that exist. Access times are not tracked.
-    TOUCH = EXISTS.alias("touch");
+    REVISION = reads(136, revision).named("kv.rev", 2, Keys::ONE).fast().no_touch();
+    /// Counts the keys that exist, and marks them as used.
+    TOUCH = reads(131, exists).named("exists", -2, Keys::ALL).fast().access(key::METADATA).alias("touch");
+    /// `TOUCH` with an opcode of its own. The original shares that of `EXISTS`, which marks no keys as used.
+    TOUCH_V4 = reads(601, exists).named("", -2, Keys::ALL);
     /// Returns the type of a value.
-    TYPE = reads(132, kind).named("type", 2, Keys::ONE).fast().access(key::METADATA);
+    TYPE = reads(132, kind).named("type", 2, Keys::ONE).fast().access(key::METADATA).no_touch();
     /// Deletes keys.
     UNLINK = DEL.alias("unlink").fast();
 }

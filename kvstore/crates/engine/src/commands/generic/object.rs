@@ -7,10 +7,26 @@ operations! {
     group = "generic";
 
     /// Inspects a value: ENCODING, REFCOUNT, IDLETIME, FREQ.
-    OBJECT = reads(315, object).named("object", -2, Keys::between(2, 2, 1)).access(key::METADATA);
+    OBJECT = reads(315, object).named("object", -2, Keys::between(2, 2, 1)).access(key::METADATA)
+        .no_touch();
 }
 
 const HELP: &[&str] = &[
+    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Return how Redis would store the value.",
+    "FREQ <key>",
+    "    Return the logarithmic access counter of the key. Requires an LFU maxmemory policy.",
+    "IDLETIME <key>",
+    "    Return the seconds since the key was last accessed.",
+    "REFCOUNT <key>",
+    "    Return 1.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// The help while accesses are not recorded. Scripts can see it, so it is replicated behavior.
+const HELP_WITHOUT_HISTORY: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Return how Redis would store the value.",
@@ -49,14 +65,28 @@ fn encoding(record: &Record) -> &'static str {
 fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let known = [("encoding", 2), ("freq", 2), ("help", 1), ("idletime", 2), ("refcount", 2)];
     let name = subcommand("object", &known, &operands)?;
-    let Some(key) = operands.nth(1) else { return reply_help(reply, HELP) };
+    let history = ctx.access_history();
+    let Some(key) = operands.nth(1) else {
+        return reply_help(reply, if history.is_some() { HELP } else { HELP_WITHOUT_HISTORY });
+    };
     let Some(record) = ctx.get(key) else { return reply_null(reply) };
     match name {
         "encoding" => write::bulk(reply, encoding(record).as_bytes()),
         "refcount" => write::integer(reply, 1),
-        "idletime" => write::integer(reply, 0),
         _ => {
-            return Err(invalid("An LFU maxmemory policy is not selected, access frequency not tracked."));
+            let (usage, policy) = history.map(|it| it.usage(ctx.database(), key)).unwrap_or_default();
+            match (name, policy.is_lfu()) {
+                ("idletime", false) => write::count(reply, usage.idle_seconds().into()),
+                ("idletime", true) => {
+                    return Err(invalid("An LFU maxmemory policy is selected, idle time not tracked."));
+                }
+                (_, true) => write::count(reply, usage.count.into()),
+                (_, false) => {
+                    return Err(invalid(
+                        "An LFU maxmemory policy is not selected, access frequency not tracked.",
+                    ));
+                }
+            }
         }
     }
     Ok(())

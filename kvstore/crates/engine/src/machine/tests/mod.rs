@@ -4,6 +4,7 @@ mod budgets;
 mod databases;
 mod events;
 mod functions;
+mod eviction;
 mod golden;
 mod kinds;
 mod log;

@@ -78,7 +78,7 @@ fn a_database_answers_typed_reads() {
     assert_eq!([first, third, unused].map(|database| database.key_count()), [1, 1, 0]);
     assert_eq!((first.revision(b"k"), third.revision(b"k")), (2, 0));
     assert_eq!((first.random_key(), unused.random_key()), (Some(Bytes::from("k")), None));
-    assert_eq!((first.memory_usage(b"k"), first.memory_usage(b"s")), (Some(54), None));
+    assert_eq!((first.memory_usage(b"k"), first.memory_usage(b"s")), (Some(64), None));
     assert_eq!(third.last_stream_id(b"s"), Ok("5-1".into()));
     assert_eq!(first.last_stream_id(b"k"), Err(CommandError::WrongType));
     let page = third.scan(Cursor::at(0), HASH_SLOTS, [&b"TYPE"[..], b"stream"]).unwrap();
