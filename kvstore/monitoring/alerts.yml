@@ -111,16 +111,26 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} rejects commands that add data (limit reached: {{ $labels.what }})"
-          action: "Reads and deletes still work. For 'disk', free space on the data directory's disk. For 'memory', delete keys or raise --max-memory. For 'cluster', see the alerts of the other nodes."
+          action: "Reads and deletes still work. For 'disk', free space on the data directory's disk. For 'memory', delete keys, raise --max-memory, or select an eviction policy. For 'cluster', see the alerts of the other nodes."
       - alert: KvstoreRoomRunsOut
         expr: >
           kvstore_disk_free_bytes{job=~"kvstore.*"} < 2 * kvstore_disk_floor_bytes
-          or (kvstore_memory_charged_bytes{job=~"kvstore.*"} > 0.9 * kvstore_memory_budget_bytes and kvstore_memory_budget_bytes > 0)
+          or (kvstore_memory_charged_bytes{job=~"kvstore.*"} > 0.9 * kvstore_memory_budget_bytes and kvstore_memory_budget_bytes > 0
+            unless kvstore_evictable_keys > 0)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is low on disk space or memory"
           action: "Free disk space or raise --max-memory. Commands that add data are rejected once kvstore_disk_free_bytes falls below kvstore_disk_floor_bytes, or kvstore_memory_charged_bytes exceeds --max-memory."
+      - alert: KvstoreResidentMemoryHigh
+        expr: >
+          process_resident_memory_bytes{job=~"kvstore.*"} > 0.9 * (kvstore_cgroup_memory_limit_bytes > 0)
+          or process_resident_memory_bytes{job=~"kvstore.*"} > 1.5 * (kvstore_memory_budget_bytes > 0) + 256 * 2^20
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is close to its container's memory limit, or far above --max-memory"
+          action: "Lower --max-memory or give the node more memory before the kernel kills it. INFO memory shows whether client buffers are the cause."
       - alert: KvstoreApplyLags
         expr: paxos_apply_lag{job=~"kvstore.*"} > 10000
         for: 1m

@@ -140,6 +140,28 @@ tests:
           - { labels: '{alertname="KvstoreRoomRunsOut"}', value: 2 }
           - { labels: '{alertname="KvstoreOverloaded"}', value: 1 }
 
+  - name: resident memory raises an alert, and a full cache does not
+    interval: 1m
+    input_series:
+      - { series: 'process_resident_memory_bytes{job="kvstore", instance="container"}', values: "950000000x20" }
+      - { series: 'kvstore_cgroup_memory_limit_bytes{job="kvstore", instance="container"}', values: "1000000000x20" }
+      - { series: 'process_resident_memory_bytes{job="kvstore", instance="bloated"}', values: "2000000000x20" }
+      - { series: 'kvstore_memory_budget_bytes{job="kvstore", instance="bloated"}', values: "1000000000x20" }
+      - { series: 'process_resident_memory_bytes{job="kvstore", instance="unlimited"}', values: "9000000000x20" }
+      - { series: 'kvstore_cgroup_memory_limit_bytes{job="kvstore", instance="unlimited"}', values: "0x20" }
+      - { series: 'kvstore_memory_budget_bytes{job="kvstore", instance="unlimited"}', values: "0x20" }
+      - { series: 'process_resident_memory_bytes{job="kvstore", instance="cache"}', values: "1300000000x20" }
+      - { series: 'kvstore_cgroup_memory_limit_bytes{job="kvstore", instance="cache"}', values: "1600000000x20" }
+      - { series: 'kvstore_memory_budget_bytes{job="kvstore", instance="cache"}', values: "1000000000x20" }
+      - { series: 'kvstore_memory_charged_bytes{job="kvstore", instance="cache"}', values: "990000000x20" }
+      - { series: 'kvstore_evictable_keys{job="kvstore", instance="cache"}', values: "5000x20" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", instance!=""})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="KvstoreResidentMemoryHigh", instance="container"}', value: 1 }
+          - { labels: '{alertname="KvstoreResidentMemoryHigh", instance="bloated"}', value: 1 }
+
   - name: replicas differ until one of them is rebuilt
     interval: 1m
     input_series:

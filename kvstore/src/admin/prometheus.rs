@@ -9,6 +9,7 @@ use crate::{
         Services,
         metrics::{Metrics, process},
     },
+    settings::cgroup,
 };
 
 pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String {
@@ -124,6 +125,8 @@ fn resources(to: &mut Exposition) {
         to.family("process_max_fds", Kind::Gauge, "Limit on open file descriptors");
         to.value(&[], limit);
     }
+    to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
+    to.value(&[], cgroup::memory_limit().unwrap_or_default());
     if let Some((cpu_seconds, resident_bytes)) = process::cpu_seconds().zip(process::resident_bytes()) {
         to.family("process_cpu_seconds_total", Kind::Counter, "CPU time used");
         to.value(&[], cpu_seconds);

@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use clap::{Args, ValueEnum, value_parser};
+use clap::{
+    Args, ValueEnum,
+    builder::{PossibleValuesParser, TypedValueParser as _},
+    value_parser,
+};
+use kvstore_engine::eviction::EvictionPolicy;
 use sd_notify::NotifyState;
 use tokio::signal::unix::SignalKind;
 use tokio_util::sync::CancellationToken;
@@ -19,12 +24,22 @@ use crate::{
     net::is_address,
     node::{self, Config, Node},
     output,
-    settings::{Options, Route, Shutdown},
+    settings::{
+        Options, Route, Shutdown, cgroup,
+        size::{self, Size},
+    },
 };
 
 /// The flags that a first cluster needs. `-h` shows only these.
 const BASIC_FLAGS: &str =
     "config id cluster cluster-id join peer resp http data-dir password-file max-memory log";
+
+const MAX_MEMORY_HELP: &str = "The memory limit for keys and values, such as 500mb or 2gb; 0: none; auto: derived \
+    from the container's limit, if there is one. Above it, keys are evicted, or commands that add data fail with \
+    -OOM. The lowest value among the voters applies to all nodes";
+
+/// Stands for `--max-memory auto`.
+const AUTO_MAX_MEMORY: u64 = u64::MAX;
 
 /// The flags of `serve`.
 #[derive(Clone, Debug, Args)]
@@ -33,6 +48,7 @@ const BASIC_FLAGS: &str =
     Some(name) if BASIC_FLAGS.split(' ').any(|basic| basic == name) => flag.help_heading(None),
     _ => flag.hide_short_help(true),
 }))]
+#[command(mut_arg("max_memory", |flag| flag.value_parser(max_memory).default_value("auto").help(MAX_MEMORY_HELP)))]
 pub(super) struct ServeOptions {
     /// A configuration file; see 'kvstore config init'
     ///
@@ -84,6 +100,12 @@ pub(super) struct ServeOptions {
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]
     server: Options,
+    /// Which keys to evict at --max-memory, as in Redis' maxmemory-policy. The allkeys policies can evict any
+    /// key, including locks and queues. Use the same value on every node
+    #[arg(long, env = "KVSTORE_MAX_MEMORY_POLICY", default_value_t, value_name = "POLICY")]
+    #[arg(value_parser = PossibleValuesParser::new(EvictionPolicy::NAMES).try_map(|name| name.parse::<EvictionPolicy>()))]
+    #[arg(help_heading = "Memory and disk")]
+    max_memory_policy: EvictionPolicy,
     /// The log level: error, warn, info, debug, trace, or a filter such as info,paxos=debug
     #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
@@ -224,6 +246,9 @@ impl ServeOptions {
         if let Some(file) = &server.access.password_file {
             server.access.password = read_password(file)?;
         }
+        if server.room.max_memory == AUTO_MAX_MEMORY {
+            server.room.max_memory = 0;
+        }
         let listener = |address: &str| (!matches!(address, "" | "off")).then(|| address.to_owned());
         Ok(Config {
             id: self.id,
@@ -248,6 +273,7 @@ impl ServeOptions {
             route: clients.route,
             shutdown_command: clients.shutdown_command,
             server,
+            max_memory_policy: self.max_memory_policy,
             election_timeout: replication.election_timeout,
             heartbeat_interval: replication.heartbeat_interval,
             quorum_loss_timeout: replication.quorum_loss_timeout,
@@ -260,6 +286,25 @@ impl ServeOptions {
             scrub_bytes_per_second: storage.scrub_bytes_per_second,
             scrub_interval: storage.scrub_interval,
         })
+    }
+}
+
+fn max_memory(text: &str) -> Result<u64, String> {
+    if text == "auto" { Ok(AUTO_MAX_MEMORY) } else { size::parse(text) }
+}
+
+/// Derives the memory limit from that of the cgroup, or warns if the given one does not fit.
+fn fit_to_cgroup(config: &mut Config, is_auto: bool) {
+    let Some(limit) = cgroup::memory_limit() else { return };
+    let (max_memory, fitting) = (&mut config.server.room.max_memory, cgroup::max_memory_within(limit));
+    let (limit, size) = (Size(limit), Size(fitting));
+    if is_auto {
+        *max_memory = fitting;
+        tracing::info!("--max-memory is {size}, derived from the cgroup's memory limit of {limit}");
+    } else if !(1..=fitting).contains(max_memory) {
+        tracing::warn!(
+            "the node may be killed at its cgroup's memory limit of {limit}: set --max-memory to {size} or less"
+        );
     }
 }
 
@@ -296,7 +341,9 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result 
         tracing::warn!("{warning}");
     }
     let stdin_closed = if options.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
-    block_on_threads(options.threads.into(), serve(options.node_config()?, stdin_closed))
+    let mut config = options.node_config()?;
+    fit_to_cgroup(&mut config, options.server.room.max_memory == AUTO_MAX_MEMORY);
+    block_on_threads(options.threads.into(), serve(config, stdin_closed))
 }
 
 async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {

@@ -14,12 +14,14 @@ pub(crate) struct Announcement {
     pub(crate) version: ClusterVersion,
     /// The node runs with `--hold-level`.
     pub(crate) holds_version: bool,
-    /// The node is out of memory or disk space.
+    /// The node is out of disk space. Release 0.2.0 also sets this when it is out of memory.
     pub(crate) is_full: bool,
     /// The node has blocked clients or subscribers, so it should learn of commits at once.
     pub(crate) is_listening: bool,
     /// The node's load during the last second. Omitted while the node is idle.
     pub(crate) load: Load,
+    /// The node's `--max-memory`.
+    pub(crate) memory_limit: Option<u64>,
 }
 
 impl Announcement {
@@ -32,6 +34,9 @@ impl Announcement {
                     parsed.version = version.parse().map_or(parsed.version, ClusterVersion);
                 }
                 Some(("load", load)) => parsed.load = Load::parse(load).unwrap_or_default(),
+                Some(("memory", bytes)) => {
+                    parsed.memory_limit = bytes.parse().ok().filter(|bytes| *bytes > 0);
+                }
                 None if word == "hold" => parsed.holds_version = true,
                 None if word == "short" => parsed.is_full = true,
                 None if word == "listens" => parsed.is_listening = true,
@@ -48,6 +53,7 @@ impl fmt::Display for Announcement {
         if self.load != Load::default() {
             write!(f, " load={}", self.load)?;
         }
+        self.memory_limit.iter().try_for_each(|bytes| write!(f, " memory={bytes}"))?;
         f.write_str(if self.holds_version { " hold" } else { "" })?;
         f.write_str(if self.is_full { " short" } else { "" })?;
         f.write_str(if self.is_listening { " listens" } else { "" })
@@ -64,8 +70,15 @@ mod tests {
             [(false, false, false), (true, false, false), (false, true, false), (true, true, true)]
         {
             let load = Load { reads: 1, writes: 2, p99_micros: 3, hits: 4, misses: u32::MAX };
-            let sent =
-                Announcement { version: ClusterVersion(7), holds_version, is_full, is_listening, load };
+            let memory_limit = is_full.then_some(1 << 40);
+            let sent = Announcement {
+                version: ClusterVersion(7),
+                holds_version,
+                is_full,
+                is_listening,
+                load,
+                memory_limit,
+            };
             assert_eq!(Announcement::parse(sent.to_string().as_bytes()), sent);
         }
         let newer = Announcement::parse(b"color=red level=3 fast short shorter=1");

@@ -40,7 +40,7 @@ impl Coordinator {
     }
 
     /// Right after a bootstrap or an upgrade, waits until the cluster version and the cluster time that a
-    /// command needs are available. Otherwise it returns at once.
+    /// command needs are available. Above the memory limit, a command that may add data also waits for eviction.
     pub(crate) async fn wait_until_ready(&self, operation: &Operation, operands: usize) {
         let Cluster { version, clock, settings, .. } = &*self.cluster;
         version.wait_for(required_version(operation, operands), settings.request_timeout).await;
@@ -52,6 +52,11 @@ impl Coordinator {
             {
                 sleep(Duration::from_millis(5)).await;
             }
+        }
+        let may_add_data =
+            operation.command.flags.has(Flags::DENYOOM) || operation.is_script() && operation.is_write();
+        if may_add_data && self.quota.memory.must_wait() {
+            Box::pin(self.quota.memory.wait(settings.request_timeout)).await;
         }
     }
 

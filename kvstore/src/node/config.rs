@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::Duration};
 
 use kvstore_engine::Shards;
+use kvstore_engine::eviction::EvictionPolicy;
 use paxos_backends::Backend;
 
 use super::error::{ConfigError, Error};
@@ -60,6 +61,8 @@ pub struct Config {
     pub shutdown_command: Shutdown,
     /// The password, memory limit and other settings of the Redis server.
     pub server: Options,
+    /// Which keys are evicted at the memory limit.
+    pub max_memory_policy: EvictionPolicy,
     /// How long a follower waits for the leader before it starts an election.
     pub election_timeout: Duration,
     /// How often the leader sends heartbeats.
@@ -111,6 +114,7 @@ impl Config {
             route: Route::default(),
             shutdown_command: Shutdown::default(),
             server: Options::default(),
+            max_memory_policy: EvictionPolicy::default(),
             election_timeout: Duration::from_millis(500),
             heartbeat_interval: Duration::from_millis(100),
             quorum_loss_timeout: None,

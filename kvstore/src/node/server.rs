@@ -73,6 +73,7 @@ impl Servers {
             limits: Limits::default(),
         };
         let mut tuning = Tuning::new(&settings, &config.server);
+        tuning.eviction_policy.set(config.max_memory_policy as u64);
         tuning.client_capacity = open_files::capacity(config).ok().map(|clients| clients as u64);
         let server = Arc::new(Server::with_tuning(settings, config.server.clone(), tuning, groups.clone()));
         server.attach(Arc::downgrade(consensus));

@@ -13,7 +13,7 @@ use super::{budget::CommandBudget, context::Env, handlers::TABLE, sentinel};
 use crate::{
     admin,
     cluster::{Announcement, Cluster},
-    coordinator::{Coordinator, Quota, monitor_quota},
+    coordinator::{Coordinator, Quota, monitor_quota, receive_accesses},
     services::Services,
     settings::{Options, Settings, Tuning},
 };
@@ -41,7 +41,8 @@ impl Server {
         tuning: Tuning,
         groups: Vec<Group>,
     ) -> Self {
-        let quota = Arc::new(Quota::default());
+        let tuning = Arc::new(tuning);
+        let quota = Arc::new(Quota::new(Arc::clone(&tuning)));
         let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups));
         let coordinator = Arc::new(Coordinator::new(Arc::clone(&cluster), Arc::clone(&quota)));
         let services = Services::new(&cluster, &coordinator, &TABLE.catalog, quota, tuning, &options.access);
@@ -51,7 +52,12 @@ impl Server {
     /// Connects the server to the node that runs its groups, for heartbeats and Pub/Sub.
     pub(crate) fn attach(&self, node: Weak<Node>) {
         if let Some(node) = node.upgrade() {
-            Arc::clone(&self.services.pubsub).receive_from(&node);
+            let (pubsub, quota) = (Arc::clone(&self.services.pubsub), Arc::clone(&self.services.quota));
+            node.on_broadcast(move |_, broadcast| {
+                if !receive_accesses(&quota.memory, &broadcast) {
+                    pubsub.receive(broadcast);
+                }
+            });
         }
         self.cluster.peers.attach(node);
     }
@@ -72,8 +78,7 @@ impl Server {
 
     /// Enforces the memory limit, and the disk limit for `data_dir`. Never returns.
     pub(crate) async fn enforce_quota(&self, data_dir: &Path) {
-        let Services { quota, tuning, .. } = &self.services;
-        monitor_quota(quota, &self.cluster, tuning, data_dir, self.options.room.min_free_disk).await;
+        monitor_quota(&self.services.quota, &self.cluster, data_dir, self.options.room.min_free_disk).await;
     }
 
     /// The tasks that connections depend on. Never returns.
@@ -82,9 +87,10 @@ impl Server {
         let announcement = || Announcement {
             version: ClusterVersion::NEWEST,
             holds_version: self.options.upgrade.hold_level,
-            is_full: quota.is_node_full(),
-            is_listening: notifier.is_listening(),
             load: traffic.load(),
+            is_full: quota.is_own_disk_full(),
+            is_listening: notifier.is_listening() || quota.memory.needs_prompt_commits(&self.cluster),
+            memory_limit: Some(self.options.room.max_memory).filter(|limit| *limit > 0),
         };
         let disconnect_clients = |reason: &str| {
             tracing::warn!(clients = clients.len(), "disconnecting clients: {reason}");

@@ -15,7 +15,7 @@ use paxos::node::Read;
 use super::events::{Consumer, EventFilter};
 use crate::{
     cluster::{Cluster, LOCAL, VersionError},
-    coordinator::{Caller, Coordinator, RequestError},
+    coordinator::{Caller, Coordinator, Quota, RequestError},
     settings::{Setting, Tuning},
 };
 
@@ -29,6 +29,7 @@ pub(crate) struct Config {
     coordinator: Arc<Coordinator>,
     tuning: Arc<Tuning>,
     filter: Arc<EventFilter>,
+    quota: Arc<Quota>,
     /// The values of all settings at startup.
     initial: Values,
     state: Mutex<State>,
@@ -47,10 +48,11 @@ impl Config {
         coordinator: Arc<Coordinator>,
         tuning: Arc<Tuning>,
         filter: Arc<EventFilter>,
+        quota: Arc<Quota>,
     ) -> Self {
         let initial = |it: &Setting| (it.name, it.value_in(&tuning).unwrap_or_else(|| it.default.to_owned()));
         let initial = Setting::all().map(initial).collect();
-        Self { cluster, coordinator, tuning, filter, initial, state: Mutex::default() }
+        Self { cluster, coordinator, tuning, filter, quota, initial, state: Mutex::default() }
     }
 
     pub(crate) fn get(&self, setting: &Setting) -> String {
@@ -149,6 +151,9 @@ impl Config {
         let (name, initial) = (setting.name, self.initial.get(setting.name).map_or("", String::as_str));
         setting.apply(&self.tuning, value.unwrap_or(initial));
         self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
+        let is_limit_overridden =
+            if name == "maxmemory" { value.is_some() } else { state.overrides.contains_key("maxmemory") };
+        self.quota.memory.reconfigure(is_limit_overridden);
         let Some(value) = value else {
             if state.overrides.remove(name).is_some() {
                 tracing::info!("{name} is '{initial}' again, after CONFIG RESET");

@@ -57,10 +57,10 @@ impl Services {
         coordinator: &Arc<Coordinator>,
         catalog: &'static Catalog,
         quota: Arc<Quota>,
-        tuning: Tuning,
+        tuning: Arc<Tuning>,
         access: &AccessOptions,
     ) -> Self {
-        let (tuning, filter) = (Arc::new(tuning), Arc::new(EventFilter::default()));
+        let filter = Arc::new(EventFilter::default());
         let (clients, pubsub) = (Arc::new(Clients::new(tuning.clone())), Arc::new(PubSub::default()));
         let blocked = Arc::new(BlockedClients::new(filter.clone()));
         let tracking = Arc::new(Tracking::new(filter.clone(), clients.clone()));
@@ -69,7 +69,13 @@ impl Services {
         let monitors = Arc::new(Monitors::new(filter.clone()));
         Self {
             auth: Auth::new(users, cluster.clone(), coordinator.clone(), clients.clone(), pubsub.clone()),
-            config: Config::new(cluster.clone(), coordinator.clone(), tuning.clone(), filter.clone()),
+            config: Config::new(
+                cluster.clone(),
+                coordinator.clone(),
+                tuning.clone(),
+                filter.clone(),
+                quota.clone(),
+            ),
             notifier: Notifier::new(
                 filter,
                 tuning.clone(),

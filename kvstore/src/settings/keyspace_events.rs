@@ -8,8 +8,7 @@ use kvstore_engine::events::Classes;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceEvents(u32);
 
-// The low 16 bits are the engine's event classes. `EVICTED` and `MODULES` events never occur.
-const EVICTED: u32 = 1 << 16;
+// The low 16 bits are the engine's event classes. `MODULES` events never occur.
 const MODULES: u32 = 1 << 17;
 const KEYSPACE: u32 = 1 << 18;
 const KEYEVENT: u32 = 1 << 19;
@@ -23,7 +22,7 @@ const FLAGS: [(char, u32); 14] = [
     ('h', Classes::HASH.bits()),
     ('z', Classes::ZSET.bits()),
     ('x', Classes::EXPIRED.bits()),
-    ('e', EVICTED),
+    ('e', Classes::EVICTED.bits()),
     ('t', Classes::STREAM.bits()),
     ('d', MODULES),
     ('n', Classes::NEW.bits()),

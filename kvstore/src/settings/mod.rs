@@ -1,5 +1,6 @@
 //! The configuration of a node's server: its startup options, and the settings of `CONFIG`.
 
+pub(crate) mod cgroup;
 mod format;
 mod keyspace_events;
 mod options;

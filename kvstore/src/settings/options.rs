@@ -35,8 +35,7 @@ pub struct Options {
 /// Memory and disk limits.
 #[derive(Clone, Debug, Default, Args)]
 pub struct QuotaLimits {
-    /// Memory limit for keys and values, such as 500mb or 2gb (0: none). Above it, commands that add data fail
-    /// with -OOM; reads and deletes still work. Use the same value on every node
+    /// The memory limit for keys and values in bytes, including the overhead of each key; 0 means none.
     #[arg(long, env = "KVSTORE_MAX_MEMORY", value_parser = size::parse, default_value = "0")]
     #[arg(value_name = "SIZE", help_heading = "Memory and disk")]
     pub max_memory: u64,

@@ -1,5 +1,7 @@
 //! The settings that `CONFIG` knows, under Redis' names.
 
+use kvstore_engine::eviction::EvictionPolicy;
+
 use super::{
     format::{
         Format::{self, Bytes, BytesOrPercent, Choice, Events, Integer},
@@ -79,10 +81,15 @@ const SETTINGS: &[Setting] = &[
     live("acllog-max-len", LONG, "128", |it| &it.acl_log_entries),
     live("client-query-buffer-limit", Bytes(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES), "67108864", |it| &it.one_client)
         .flag("client-buffer-bytes"),
+    live("lfu-decay-time", INT, "1", |it| &it.lfu_decay_minutes),
+    live("lfu-log-factor", INT, "10", |it| &it.lfu_log_factor),
     live("maxclients", Integer(1, u32::MAX as i64), "10000", |it| &it.max_clients).flag("max-clients"),
     live("maxmemory", Bytes(0, u64::MAX), "0", |it| &it.max_memory).flag("max-memory"),
     live("maxmemory-clients", BytesOrPercent, "268435456", |it| &it.all_clients)
         .flag("total-client-buffer-bytes"),
+    live("maxmemory-policy", Choice(&EvictionPolicy::NAMES), "noeviction", |it| &it.eviction_policy)
+        .flag("max-memory-policy"),
+    live("maxmemory-samples", Integer(1, 64), "5", |it| &it.eviction_samples),
     live("notify-keyspace-events", Events, "", |it| &it.events).flag("notify-keyspace-events"),
     // Replicating a command takes milliseconds, so Redis' default of 10 ms would log ordinary commands.
     live("slowlog-log-slower-than", Integer(-1, i64::MAX), "100000", |it| &it.slow_micros),
@@ -102,7 +109,6 @@ const SETTINGS: &[Setting] = &[
     fixed("busy-reply-threshold", "5000", "scripts are limited by their work, not by time").alias("lua-time-limit"),
     fixed("databases", "16", "the number of databases is not configurable"),
     fixed("latency-monitor-threshold", "0", "there is no latency monitor; use SLOWLOG or the metrics"),
-    fixed("maxmemory-policy", "noeviction", "keys are never evicted"),
     fixed("min-replicas-to-write", "0", MAJORITY).alias("min-slaves-to-write"),
     fixed("no-appendfsync-on-rewrite", "no", DURABLE),
     fixed("proto-max-bulk-len", "16711680", "a command must fit one log entry"),
@@ -142,10 +148,7 @@ const SETTINGS: &[Setting] = &[
     no_effect("lazyfree-lazy-server-del", YES_NO, "no"),
     no_effect("lazyfree-lazy-user-del", YES_NO, "no"),
     no_effect("lazyfree-lazy-user-flush", YES_NO, "no"),
-    no_effect("lfu-decay-time", INT, "1"),
-    no_effect("lfu-log-factor", INT, "10"),
     no_effect("maxmemory-eviction-tenacity", Integer(0, 100), "10"),
-    no_effect("maxmemory-samples", Integer(1, 64), "5"),
     no_effect("tracking-table-max-keys", LONG, "1000000"),
 
     // The event loop.

@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
+use kvstore_engine::eviction::{EvictionPolicy, EvictionSettings};
+
 use super::{
     format::as_percentage, keyspace_events::KeyspaceEvents, options::Options, push_limits::PushLimits,
     startup::Settings, table::Setting,
@@ -39,6 +41,11 @@ pub(crate) struct Tuning {
     pub(crate) max_clients: Tuned,
     /// In bytes; 0 means no limit.
     pub(crate) max_memory: Tuned,
+    /// An index into [`EvictionPolicy::ALL`].
+    pub(crate) eviction_policy: Tuned,
+    pub(crate) eviction_samples: Tuned,
+    pub(crate) lfu_log_factor: Tuned,
+    pub(crate) lfu_decay_minutes: Tuned,
     /// The buffer limit of one client, in bytes.
     pub(crate) one_client: Tuned,
     /// See [`client_memory_limit`](Self::client_memory_limit).
@@ -83,6 +90,14 @@ impl Tuning {
 
     pub(crate) fn keyspace_events(&self) -> KeyspaceEvents {
         KeyspaceEvents::from_bits(self.events.get())
+    }
+
+    pub(crate) fn eviction(&self) -> EvictionSettings {
+        EvictionSettings {
+            policy: EvictionPolicy::ALL.get(self.eviction_policy.get() as usize).copied().unwrap_or_default(),
+            lfu_log_factor: self.lfu_log_factor.get() as u32,
+            lfu_decay_minutes: self.lfu_decay_minutes.get() as u32,
+        }
     }
 
     /// The number of clients that this node accepts.

@@ -11,6 +11,8 @@
 
 mod accounts;
 mod clients;
+#[cfg(feature = "wal")]
+mod eviction;
 mod full_disk;
 mod jobs;
 mod links;

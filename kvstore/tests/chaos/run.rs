@@ -170,7 +170,7 @@ async fn settle(nodes: &mut Nodes, clients: Clients) -> (History, Result<(), Str
 }
 
 /// Waits until all members report the same applied slot and digest.
-async fn agree(nodes: &Nodes) -> Result<(), String> {
+pub(crate) async fn agree(nodes: &Nodes) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut states = Vec::new();

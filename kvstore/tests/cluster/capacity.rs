@@ -29,7 +29,7 @@ fn above_the_memory_limit_clients_can_only_read_and_delete() {
             Err(error) if error.code() != Some("OOM") => Err(error),
             stored => Ok(stored),
         });
-        assert!(key == 10 || stored.is_ok(), "{stored:?}");
+        assert!(key >= 9 || stored.is_ok(), "{stored:?}");
     }
     for node in 1..=3 {
         assert_eq!(eventually_refused(&mut cluster.connect(node), "more"), "OOM", "node {node}");

@@ -7,6 +7,7 @@ mod damage;
 #[cfg(feature = "wal")]
 mod divergence;
 mod everything;
+mod eviction;
 mod failover;
 mod identity;
 mod load;

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
+    cache::{self, CacheOptions},
     generator::{self, Progress},
     options::{BenchOptions, rate},
     plot,
@@ -61,6 +62,13 @@ enum BenchAction {
         #[command(flatten)]
         client: ClientOptions,
     },
+    /// Measure the hit rate of a cache: read keys of skewed popularity, and write those that are missing
+    Cache {
+        #[command(flatten)]
+        options: CacheOptions,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
     /// Compare two results that were written with -o json
     Compare {
         /// The earlier result
@@ -86,6 +94,7 @@ pub(in crate::cli) async fn run(command: BenchCommand) -> Result {
             let loads: Vec<_> = rates.chain(client_counts.into_iter().map(with_clients)).collect();
             sweep(&loads, plot.as_deref(), &client).await
         }
+        Some(BenchAction::Cache { options, client }) => cache::run(&options, &client).await,
         Some(BenchAction::Compare { before, after, output }) => compare(&before, &after, output),
     }
 }

@@ -4,6 +4,7 @@
 //! the server. In an open loop (`--rate`), commands are sent on a fixed schedule, and latency is measured
 //! from the scheduled time.
 
+mod cache;
 mod command;
 pub(crate) mod generator;
 pub(crate) mod options;

@@ -1,7 +1,13 @@
 //! Memory and disk quotas. While one is exceeded, commands that add data are rejected; reads and deletes work.
+//! An eviction policy frees memory instead.
 
+mod accesses;
 mod disk;
+mod evictor;
+mod memory;
 mod monitor;
 mod state;
 
-pub(crate) use self::{disk::fit_log_to_disk, monitor::monitor_quota, state::Quota};
+pub(crate) use self::{
+    accesses::receive_accesses, disk::fit_log_to_disk, monitor::monitor_quota, state::Quota,
+};

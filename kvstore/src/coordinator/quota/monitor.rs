@@ -1,4 +1,4 @@
-//! Measures memory and disk periodically, and reacts when they fill up.
+//! Measures the disk periodically, and reacts when it fills up.
 //!
 //! A write must be stored by the leader and a majority of the voters, so this node rejects writes when the
 //! leader or a majority is full. A leader with a full disk transfers leadership if others have space. A follower
@@ -10,22 +10,23 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use kvstore_engine::Totals;
 use paxos::{NodeId, directory};
 use paxos_backends::Backend;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{disk, state::Quota};
+use super::{accesses, disk, evictor, state::Quota};
 use crate::{
-    cluster::{Cluster, Replica},
+    cluster::{Cluster, LOCAL, Replica},
     coordinator::error::RequestError,
-    settings::{Tuning, size::Size},
+    settings::size::Size,
 };
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A short check interval, so that a client that has just deleted data can soon write again.
 const INTERVAL_WHILE_FULL: Duration = Duration::from_millis(20);
-/// How often the data is measured if there is no memory limit.
+/// How often the data is measured for the disk reserve.
 const DATA_INTERVAL: Duration = Duration::from_secs(1);
 const DATA_TIMEOUT: Duration = Duration::from_millis(200);
 /// A disk stops counting as full once its free space reaches `reserve + reserve / HYSTERESIS_DIVISOR`.
@@ -34,22 +35,32 @@ const HYSTERESIS_DIVISOR: u64 = 16;
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
-/// Keeps `quota` up to date. Never returns.
+/// Keeps `quota` up to date, and evicts keys. Never returns.
 pub(crate) async fn monitor_quota(
     quota: &Quota,
     cluster: &Arc<Cluster>,
-    tuning: &Tuning,
     data_dir: &Path,
     min_free_disk: Option<u64>,
 ) {
+    let connect = |replica: &Replica| {
+        let tracker = quota.memory.tracker.clone();
+        replica.inspect(LOCAL, move |machine| machine.report_to(tracker))
+    };
+    tokio::join!(
+        join_all(cluster.replicas.iter().map(connect)),
+        measure(quota, cluster, data_dir, min_free_disk),
+        evictor::run(&quota.memory, cluster),
+        accesses::share(&quota.memory, cluster),
+    );
+}
+
+async fn measure(quota: &Quota, cluster: &Arc<Cluster>, data_dir: &Path, min_free_disk: Option<u64>) {
     let backend = cluster.settings.storage.parse().ok().filter(|backend| *backend != Backend::Memory);
     let (usage, mut data, mut relief) = (&quota.usage, DataSize::default(), Relief::default());
+    let mut was_rejecting = false;
     loop {
-        let max_memory = tuning.max_memory.get();
-        data.update(cluster, max_memory > 0).await;
-        usage.memory_limit.set(max_memory);
-        usage.memory_used.set(data.totals.bytes);
-        usage.memory_full.set((max_memory > 0 && data.totals.bytes > max_memory).into());
+        quota.memory.refresh(cluster);
+        data.update(cluster).await;
         if let Some(backend) = backend
             && let Some(disk) = directory::disk_space(data_dir)
         {
@@ -63,16 +74,17 @@ pub(crate) async fn monitor_quota(
             usage.disk_full.set(is_full.into());
             relief.attempt(cluster, is_full, disk.free, reserve);
         }
-        let error = exceeded(quota, cluster);
+        quota.set_error(disk_error(quota, cluster));
+        let error = quota.error();
         match &error {
-            Some(error) if !quota.is_exceeded() => {
+            Some(error) if !was_rejecting => {
                 tracing::error!(%error, "rejecting commands that add data");
             }
-            None if quota.is_exceeded() => tracing::info!("space is available again: accepting all commands"),
+            None if was_rejecting => tracing::info!("space is available again: accepting all commands"),
             _ => {}
         }
-        quota.set_error(error);
-        tokio::time::sleep(if quota.is_exceeded() { INTERVAL_WHILE_FULL } else { INTERVAL }).await;
+        was_rejecting = error.is_some();
+        tokio::time::sleep(if was_rejecting { INTERVAL_WHILE_FULL } else { INTERVAL }).await;
     }
 }
 
@@ -85,10 +97,9 @@ struct DataSize {
 }
 
 impl DataSize {
-    async fn update(&mut self, cluster: &Cluster, must_be_exact: bool) {
+    async fn update(&mut self, cluster: &Cluster) {
         let applied = cluster.replicas.iter().map(|replica| replica.metrics().applied_index.get()).sum();
-        let is_current =
-            |(at, upto): (Instant, u64)| upto == applied || !must_be_exact && at.elapsed() < DATA_INTERVAL;
+        let is_current = |(at, upto): (Instant, u64)| upto == applied || at.elapsed() < DATA_INTERVAL;
         if !self.measured.is_some_and(is_current)
             && let Ok(totals) = tokio::time::timeout(DATA_TIMEOUT, cluster.totals()).await
             && totals.iter().all(Option::is_some)
@@ -100,12 +111,12 @@ impl DataSize {
     }
 }
 
-/// The error for commands that add data, if they must be rejected.
-fn exceeded(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
+/// The error for commands that add data, if too many disks are full.
+fn disk_error(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
     let (usage, own) = (&quota.usage, cluster.settings.node);
     let mut full = cluster.peers.announcing(|peer| peer.is_full);
     full.remove(&own);
-    full.extend(quota.is_node_full().then_some(own));
+    full.extend(quota.is_own_disk_full().then_some(own));
     let cannot_commit = |replica: &Replica| {
         replica.leader().is_some_and(|leader| full.contains(&leader.node))
             || !replica.membership().borrow().is_quorum(|member| !full.contains(&member.node))
@@ -113,12 +124,6 @@ fn exceeded(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
     let is_cluster_full = !full.is_empty() && cluster.replicas.iter().any(cannot_commit);
     usage.cluster_full.set(is_cluster_full.into());
 
-    if usage.memory_full.get() > 0 {
-        let (used, limit) = (Size(usage.memory_used.get()), Size(usage.memory_limit.get()));
-        return Some(RequestError::OutOfMemory(format!(
-            "keys and values use {used}, --max-memory is {limit}; delete some, or raise it on all nodes"
-        )));
-    }
     if !is_cluster_full {
         return None;
     }

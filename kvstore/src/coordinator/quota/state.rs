@@ -1,21 +1,24 @@
 //! The result of the last quota check.
 
 use std::sync::{
-    PoisonError, RwLock,
+    Arc, PoisonError, RwLock,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use paxos::metrics::{Counter, Exposition, Gauge, Kind};
 
-use crate::coordinator::error::RequestError;
+use super::memory::Memory;
+use crate::{coordinator::error::RequestError, settings::Tuning};
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
     /// Mirrors `error.is_some()`, so that the common case takes no lock.
     is_exceeded: AtomicBool,
+    /// The reply while a disk is full.
     error: RwLock<Option<RequestError>>,
     rejected: Counter,
     pub(crate) usage: Usage,
+    pub(crate) memory: Memory,
 }
 
 /// The last measurement. Sizes are in bytes, and the `*_full` gauges are 0 or 1.
@@ -24,14 +27,15 @@ pub(crate) struct Usage {
     pub(crate) disk_free: Gauge,
     pub(crate) disk_used: Gauge,
     pub(crate) disk_reserve: Gauge,
-    pub(crate) memory_limit: Gauge,
-    pub(crate) memory_used: Gauge,
     pub(crate) disk_full: Gauge,
-    pub(crate) memory_full: Gauge,
     pub(crate) cluster_full: Gauge,
 }
 
 impl Quota {
+    pub(crate) fn new(tuning: Arc<Tuning>) -> Self {
+        Self { memory: Memory::new(tuning), ..Self::default() }
+    }
+
     pub(crate) fn set_error(&self, error: Option<RequestError>) {
         let mut current = self.error.write().unwrap_or_else(PoisonError::into_inner);
         self.is_exceeded.store(error.is_some(), Relaxed);
@@ -40,16 +44,15 @@ impl Quota {
 
     /// The reply to commands that add data, while they are rejected.
     pub(crate) fn error(&self) -> Option<RequestError> {
-        self.error.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.memory.error().or_else(|| self.error.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.is_exceeded.load(Relaxed)
+        self.is_exceeded.load(Relaxed) || self.memory.is_full()
     }
 
-    /// Whether this node's own memory or disk is full.
-    pub(crate) fn is_node_full(&self) -> bool {
-        self.usage.disk_full.get() + self.usage.memory_full.get() > 0
+    pub(crate) fn is_own_disk_full(&self) -> bool {
+        self.usage.disk_full.get() > 0
     }
 
     /// Checks a command that adds data, and counts it if it is rejected.
@@ -67,27 +70,20 @@ impl Quota {
             ("kvstore_disk_free_bytes", "Free space on the disk of the data directory", &usage.disk_free),
             ("kvstore_disk_used_bytes", "Used space on the disk of the data directory", &usage.disk_used),
             ("kvstore_disk_floor_bytes", "Free space below which writes are rejected", &usage.disk_reserve),
-            (
-                "kvstore_memory_budget_bytes",
-                "Memory limit for keys and values; 0 if none",
-                &usage.memory_limit,
-            ),
-            (
-                "kvstore_memory_charged_bytes",
-                "Size of the data, as counted for that limit",
-                &usage.memory_used,
-            ),
         ] {
             to.family(name, Kind::Gauge, help);
             to.value(&[], gauge.get());
         }
+        self.memory.expose(to);
         let help =
-            "1 while this node's disk or memory is full, or (cluster) that of the leader or a majority";
+            "1 while memory or this node's disk is full, or (cluster) the disk of the leader or a majority";
         to.family("kvstore_short_of_room", Kind::Gauge, help);
-        for (what, gauge) in
-            [("disk", &usage.disk_full), ("memory", &usage.memory_full), ("cluster", &usage.cluster_full)]
-        {
-            to.value(&[("what", &what)], gauge.get());
+        for (what, value) in [
+            ("disk", usage.disk_full.get()),
+            ("memory", self.memory.is_full().into()),
+            ("cluster", usage.cluster_full.get()),
+        ] {
+            to.value(&[("what", &what)], value);
         }
         to.family(
             "kvstore_refused_for_room_total",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_engine::{CommandError::Syntax, Flags, op};
+use kvstore_engine::{CommandError::Syntax, Flags};
 
 use super::reply::{list, number_field, texts};
 use crate::{
@@ -142,15 +142,20 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
                 return Err(Syntax.into());
             }
             let group = env.coordinator.route(cx.caller(), cx.spec.resolved(args).keys, args, true)?;
-            env.coordinator.require("memory", &op::MEMORY_USAGE).await?;
-            let request = env.coordinator.encode(cx.caller(), &op::MEMORY_USAGE, [args.get(2)]);
-            let reply = cx.execute(group, args.get(2), request).await?;
-            cx.raw(&reply)
+            let (database, key) = (cx.session.database, args.get(2).to_vec());
+            match env
+                .coordinator
+                .inspect(group, move |it| it.database(database, None).memory_usage(&key))
+                .await?
+            {
+                Some(bytes) => write::count(cx.reply, bytes as u64),
+                None => write::null(cx.reply),
+            }
+            Ok(())
         }
         "stats" => {
-            let totals = env.cluster.totals().await;
-            let (keys, bytes) =
-                totals.iter().flatten().fold((0, 0), |sum, it| (sum.0 + it.keys, sum.1 + it.bytes));
+            let tracker = &env.services.quota.memory.tracker;
+            let (keys, bytes) = (tracker.keys(), tracker.used_memory());
             write::map(cx.reply, 5);
             number_field(cx.reply, "total.allocated", process::resident_bytes().unwrap_or_default());
             number_field(cx.reply, "clients.normal", env.services.clients.buffered_bytes() as u64);

@@ -135,10 +135,10 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
 
 fn memory(out: &mut Fields, services: &Services) {
     let resident = process::resident_bytes().unwrap_or_default();
-    out.add_size("used_memory", resident);
+    out.add_size("used_memory", services.quota.memory.tracker.used_memory());
     out.add_size("used_memory_rss", resident);
     out.add_size("maxmemory", services.tuning.max_memory.get());
-    out.add("maxmemory_policy", "noeviction");
+    out.add("maxmemory_policy", services.quota.memory.policy());
     out.add("mem_clients_normal", services.clients.buffered_bytes());
 }
 
@@ -150,7 +150,7 @@ fn stats(out: &mut Fields, Env { cluster, services, .. }: Env<'_>) {
     out.add("total_commands_processed", metrics.answered());
     out.add("rejected_connections", metrics.refused_clients.get());
     out.add("expired_keys", cluster.expiry.removed.get());
-    out.add("evicted_keys", 0);
+    out.add("evicted_keys", services.quota.memory.tracker.evicted_keys());
     let disconnects = clients.buffer_limit_disconnects.get() + clients.push_limit_disconnects.get();
     out.add("client_output_buffer_limit_disconnections", disconnects);
     out.add("pubsub_channels", pubsub.name_count(SubscriptionKind::Channel));

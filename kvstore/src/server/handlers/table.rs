@@ -9,7 +9,8 @@ use super::{
     info, keyspace, pubsub, scripting, sentinel, server, transaction,
 };
 use crate::{
-    server::context::{Row, Run, Table},
+    resp::Args,
+    server::context::{Env, Row, Run, Table},
     services::catalog::{Subcommand, Traits},
 };
 
@@ -40,6 +41,8 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         if !command.name.is_empty() && rows.iter().all(|row| row.spec.name != command.name) {
             let run = if command.flags.has(Flags::BLOCKING) {
                 Run::Select(blocking::select)
+            } else if command.name == op::TOUCH.command.name {
+                Run::Select(touch)
             } else {
                 Run::Group(operation)
             };
@@ -50,14 +53,18 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
     Table::new(&rows)
 });
 
+fn touch(env: Env<'_>, _: Args<'_>) -> Run {
+    Run::Group(if env.cluster.version.active() >= op::TOUCH_V4.since { &op::TOUCH_V4 } else { &op::TOUCH })
+}
+
 const READ: Flags = Flags::READONLY;
 const WRITE: Flags = Flags::WRITE;
 const STORE: Flags = WRITE.and(Flags::DENYOOM);
 
 const OBJECT: &[Subcommand] = &[
     Subcommand::new("encoding", 3, "<key>", "Return how Redis would store the value").of_key(READ),
-    Subcommand::new("freq", 3, "<key>", "Not supported: accesses are not counted").of_key(READ),
-    Subcommand::new("idletime", 3, "<key>", "Return 0: access times are not recorded").of_key(READ),
+    Subcommand::new("freq", 3, "<key>", "Return the access counter, under an LFU policy").of_key(READ),
+    Subcommand::new("idletime", 3, "<key>", "Return the seconds since the last access").of_key(READ),
     Subcommand::new("refcount", 3, "<key>", "Return 1").of_key(READ),
 ];
 

@@ -125,13 +125,11 @@ impl PubSub {
         self.deliver(is_sharded, channel, payload)
     }
 
-    /// Delivers the messages that other nodes publish from now on.
-    pub(crate) fn receive_from(self: Arc<Self>, node: &Node) {
-        node.on_broadcast(move |_, bytes| {
-            if let Some((is_sharded, channel, payload)) = broadcast::decode(bytes) {
-                self.deliver(is_sharded, &channel, &payload);
-            }
-        });
+    /// Delivers a message that another node has published.
+    pub(crate) fn receive(&self, broadcast: Bytes) {
+        if let Some((is_sharded, channel, payload)) = broadcast::decode(broadcast) {
+            self.deliver(is_sharded, &channel, &payload);
+        }
     }
 
     /// Delivers a message to the local subscribers, and returns their number.

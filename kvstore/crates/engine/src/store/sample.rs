@@ -4,7 +4,7 @@ use super::{cursor::Cursor, keyspace::Keyspace, prefetch::PREFETCH_BATCH, record
 use crate::spec::{DATABASES, EvictionPolicy, HASH_SLOTS, hash_slot};
 
 /// Identifies a key without its name, so that sampling does not have to read the record's memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Victim {
     pub(crate) database: u8,
     pub(crate) slot: u16,

@@ -76,7 +76,8 @@ fn used_memory_agrees_with_the_allocations_for_every_type_and_size() {
         (1, 4_000, "SADD K member:N".to_owned()),
         (1, 4_000, "ZADD K N member:N".to_owned()),
         (1, 4_000, format!("XADD K * field {short}")),
-    ].map(|(keys, members, template)| {
+    ]
+    .map(|(keys, members, template)| {
         let mut node = Tracked::new(NoEviction);
         node.ask("SET {tag} warm-up");
         let allocated = allocation_counter::measure(|| {

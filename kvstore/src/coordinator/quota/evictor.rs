@@ -1,0 +1,227 @@
+//! Chooses keys to evict, and proposes their removal.
+//!
+//! The leader of the first group does this for all groups. Every node has a replica of each, so it can compare
+//! keys across groups, and no two nodes evict for the same excess. Eviction starts slightly below the limit, so
+//! that writes normally do not wait for it.
+
+use std::{collections::VecDeque, time::Duration};
+
+use futures_util::future::join_all;
+use kvstore_engine::{
+    Machine, Reply,
+    codec::Header,
+    eviction::{Candidate, EvictionPolicy, Sweep},
+    op,
+};
+use tokio::time::{sleep, timeout};
+
+use super::memory::Memory;
+use crate::cluster::{Cluster, LOCAL, Proposal, Replica};
+
+/// How soon the evictor notices a change of the settings or of the leader, and retries after a failure.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Eviction aims to keep this share of the limit free, and starts when half of that is used.
+const HEADROOM_DIVISOR: u64 = 32;
+const MAX_HEADROOM_BYTES: u64 = 64 << 20;
+
+/// A round samples for at least this many victims, because a small sample may hold only hot keys.
+const MIN_VICTIMS: u64 = 16;
+/// These bound the time for which one round blocks a group.
+const MAX_VICTIMS: u64 = 4_096;
+const MAX_SAMPLE_KEYS: u64 = 32_768;
+
+/// The number of values that represent one sweep over all keys.
+const DISTRIBUTION_SIZE: usize = 512;
+
+pub(super) fn is_evictor(cluster: &Cluster) -> bool {
+    cluster.replicas.first().is_some_and(Replica::is_leader)
+}
+
+/// Never returns.
+pub(super) async fn run(memory: &Memory, cluster: &Cluster) {
+    let mut evictor = Evictor {
+        sweeps: cluster.replicas.iter().map(|_| Sweep::default()).collect(),
+        distribution: Distribution::default(),
+    };
+    loop {
+        if !(memory.can_evict() && is_evictor(cluster) && cluster.version.active() >= op::EVICT.since) {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        let changed = memory.tracker.changed();
+        match memory.limit().and_then(|limit| bytes_to_free(memory.tracker.used_memory(), limit)) {
+            Some(bytes) if evictor.round(memory, cluster, bytes).await => tokio::task::yield_now().await,
+            Some(_) => sleep(POLL_INTERVAL).await,
+            None => _ = timeout(POLL_INTERVAL, changed).await,
+        }
+    }
+}
+
+fn bytes_to_free(used: u64, limit: u64) -> Option<u64> {
+    let headroom = (limit / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
+    (used > limit - headroom / 2).then(|| used - (limit - headroom))
+}
+
+struct Evictor {
+    /// One for each group.
+    sweeps: Vec<Sweep>,
+    distribution: Distribution,
+}
+
+impl Evictor {
+    /// Evicts keys of up to about `bytes` in total. Returns false if a group has failed.
+    async fn round(&mut self, memory: &Memory, cluster: &Cluster, bytes: u64) -> bool {
+        let (tracker, policy) = (&memory.tracker, memory.policy());
+        let samples_per_victim = memory.tuning.eviction_samples.get().max(1);
+        let average_bytes = tracker.used_memory() / tracker.keys().max(1);
+        let victims = bytes.div_ceil(average_bytes.max(1)).clamp(MIN_VICTIMS, MAX_VICTIMS);
+        let sample_keys = (victims * samples_per_victim).min(MAX_SAMPLE_KEYS);
+        let fraction = (sample_keys as f64 / tracker.evictable_keys(policy).max(1) as f64).min(1.0);
+
+        let sample = |(replica, mut sweep): (&Replica, Sweep)| {
+            replica.inspect(LOCAL, move |machine: &Machine| {
+                let candidates = machine.store().sample(policy, fraction, &mut sweep);
+                (candidates, sweep, machine.store().revision())
+            })
+        };
+        let samples = join_all(cluster.replicas.iter().zip(self.sweeps.clone()).map(sample)).await;
+        let is_complete = samples.iter().all(Result::is_ok);
+        let (mut candidates, mut revisions) = (Vec::new(), vec![0; samples.len()]);
+        for (group, sample) in samples.into_iter().enumerate() {
+            let Ok((sample, sweep, revision)) = sample else { continue };
+            (self.sweeps[group], revisions[group]) = (sweep, revision);
+            candidates.extend(sample.into_iter().map(|candidate| (group, candidate)));
+        }
+
+        self.distribution.record(policy, &candidates, fraction);
+        let min_coldness = self.distribution.min_coldness(samples_per_victim);
+        let mut victims = vec![Vec::new(); revisions.len()];
+        for (group, candidate) in choose(candidates, samples_per_victim, min_coldness, bytes) {
+            victims[group].extend(candidate.victim.encode());
+        }
+        let groups =
+            cluster.replicas.iter().zip(revisions).zip(&victims).filter(|(_, victims)| !victims.is_empty());
+        let evictions =
+            groups.map(|((replica, revision), victims)| evict(replica, revision, policy, victims));
+        !join_all(evictions).await.contains(&false) && is_complete
+    }
+}
+
+/// The coldest candidates, each with its group: at most one in `samples_per_victim`, and no more than are needed
+/// to free `bytes`. They are sorted by position, which makes their removal faster.
+fn choose(
+    mut candidates: Vec<(usize, Candidate)>,
+    samples_per_victim: u64,
+    min_coldness: u64,
+    mut bytes: u64,
+) -> Vec<(usize, Candidate)> {
+    let count = candidates.len().div_ceil(samples_per_victim as usize).min(MAX_VICTIMS as usize);
+    let warmth = |(_, candidate): &(usize, Candidate)| !candidate.coldness;
+    if count < candidates.len() {
+        candidates.select_nth_unstable_by_key(count, warmth);
+        candidates.truncate(count);
+    }
+    candidates.sort_unstable_by_key(warmth);
+    candidates.retain(|(_, candidate)| {
+        let is_needed = bytes > 0 && candidate.coldness >= min_coldness;
+        bytes = bytes.saturating_sub(candidate.bytes);
+        is_needed
+    });
+    candidates.sort_unstable_by_key(|(_, candidate)| candidate.victim);
+    candidates
+}
+
+/// Returns whether the group has executed the proposal.
+async fn evict(replica: &Replica, revision: u64, policy: EvictionPolicy, victims: &[u8]) -> bool {
+    let (revision, needs_ttl) = (revision.to_string(), if policy.is_volatile() { b"1" } else { b"0" });
+    let operands = [revision.as_bytes(), needs_ttl, victims];
+    let result = replica.write(Proposal::encode(Header::default(), op::EVICT.code, operands)).await;
+    let is_executed = matches!(result.as_deref().map(Reply::of), Ok(Reply::Integer(_)));
+    if !is_executed {
+        tracing::debug!(group = %replica.id(), ?result, "could not evict keys yet");
+    }
+    is_executed
+}
+
+/// How cold the keys of the last full sweep were.
+///
+/// A sample is a run of neighbouring keys. Keys with the same hash tag are neighbours, so a whole sample can be
+/// hot while cold keys exist elsewhere. Comparing it with this distribution protects it.
+#[derive(Default)]
+struct Distribution {
+    policy: EvictionPolicy,
+    values: VecDeque<u64>,
+}
+
+impl Distribution {
+    /// Records a sample that covers `fraction` of all keys.
+    fn record(&mut self, policy: EvictionPolicy, sample: &[(usize, Candidate)], fraction: f64) {
+        if self.policy != policy {
+            *self = Self { policy, values: VecDeque::new() };
+        }
+        // The volatile policies do not sample neighbours.
+        if policy.is_volatile() || policy.is_random() {
+            return;
+        }
+        let count = (DISTRIBUTION_SIZE as f64 * fraction + fastrand::f64()) as usize;
+        self.values.extend((0..count).filter_map(|_| fastrand::choice(sample)).map(|(_, it)| it.coldness));
+        self.values.drain(..self.values.len().saturating_sub(DISTRIBUTION_SIZE));
+    }
+
+    /// Twice as many keys are at least this cold as a sweep evicts.
+    fn min_coldness(&self, samples_per_victim: u64) -> u64 {
+        let mut values = Vec::from(self.values.clone());
+        values.sort_unstable_by_key(|coldness| !coldness);
+        let is_representative = values.len() >= DISTRIBUTION_SIZE / 8;
+        let cutoff = values.get(2 * values.len() / samples_per_victim as usize);
+        cutoff.copied().filter(|_| is_representative).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use kvstore_engine::eviction::Victim;
+
+    use super::*;
+
+    fn sample(coldness: Range<u64>) -> Vec<(usize, Candidate)> {
+        coldness.map(|coldness| (0, Candidate { victim: Victim::default(), bytes: 10, coldness })).collect()
+    }
+
+    fn chosen(coldness: Range<u64>, min_coldness: u64, bytes: u64) -> Vec<u64> {
+        let mut chosen: Vec<_> =
+            choose(sample(coldness), 5, min_coldness, bytes).iter().map(|(_, it)| it.coldness).collect();
+        chosen.sort_unstable();
+        chosen
+    }
+
+    #[test]
+    fn only_the_coldest_of_a_sample_are_chosen_and_only_as_many_as_needed() {
+        assert_eq!(chosen(0..20, 0, u64::MAX), [16, 17, 18, 19]);
+        assert_eq!(chosen(0..20, 0, 11), [18, 19]);
+        assert_eq!(chosen(0..1, 0, 1), [0]);
+        assert!(chosen(0..0, 0, 1).is_empty());
+    }
+
+    #[test]
+    fn a_run_of_hot_keys_is_spared_until_no_colder_keys_are_left() {
+        let (mut distribution, hot) = (Distribution::default(), 0..20);
+        distribution.record(EvictionPolicy::AllKeysLru, &sample(1_000..2_000), 0.75);
+        distribution.record(EvictionPolicy::AllKeysLru, &sample(hot.clone()), 0.25);
+        assert!(chosen(hot.clone(), distribution.min_coldness(5), u64::MAX).is_empty());
+        distribution.record(EvictionPolicy::AllKeysLru, &sample(hot.clone()), 1.0);
+        assert_eq!(chosen(hot, distribution.min_coldness(5), u64::MAX).len(), 4);
+    }
+
+    #[test]
+    fn eviction_starts_and_ends_below_the_limit() {
+        assert_eq!(
+            [6_300, 6_301, 7_000].map(|used| bytes_to_free(used, 6_400)),
+            [None, Some(101), Some(800)]
+        );
+        assert_eq!(bytes_to_free(100, 1), Some(99));
+    }
+}

@@ -1,0 +1,214 @@
+//! The memory limit. Above it, a command that adds data waits for eviction, or is rejected if nothing can be
+//! evicted.
+
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use kvstore_engine::{
+    eviction::{EvictionPolicy, UsageTracker},
+    op,
+};
+use paxos::metrics::{Counter, Exposition, Kind};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    cluster::{Cluster, VersionError},
+    coordinator::error::RequestError,
+    settings::{Tuning, size::Size},
+};
+
+/// How soon a waiting command notices a change of the settings.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// For this long after a command has waited, the node counts as throttled.
+const THROTTLED_SECONDS: u64 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub(crate) tracker: UsageTracker,
+    pub(super) tuning: Arc<Tuning>,
+    started: Instant,
+    /// Held while the tracker's clock is set, so that it never goes back.
+    configuring: Mutex<()>,
+    /// The lowest `--max-memory` of the other voters; `u64::MAX` if none has one.
+    lowest_peer_limit: AtomicU64,
+    /// `CONFIG SET` has replaced the `--max-memory` of all nodes.
+    is_limit_overridden: AtomicBool,
+    /// Some node runs a release that cannot evict.
+    is_eviction_blocked: AtomicBool,
+    /// If a command has waited in vain: the tracker's evicted bytes at that time. Otherwise `u64::MAX`.
+    stalled_at: AtomicU64,
+    /// In seconds since `started`.
+    throttled_until: AtomicU64,
+    waits: Counter,
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self::new(Arc::default())
+    }
+}
+
+impl Memory {
+    pub(crate) fn new(tuning: Arc<Tuning>) -> Self {
+        Self {
+            tracker: UsageTracker::default(),
+            tuning,
+            started: Instant::now(),
+            configuring: Mutex::default(),
+            lowest_peer_limit: u64::MAX.into(),
+            is_limit_overridden: AtomicBool::default(),
+            is_eviction_blocked: AtomicBool::default(),
+            stalled_at: u64::MAX.into(),
+            throttled_until: AtomicU64::default(),
+            waits: Counter::default(),
+        }
+    }
+
+    /// Applies changed settings at once.
+    pub(crate) fn reconfigure(&self, is_limit_overridden: bool) {
+        self.is_limit_overridden.store(is_limit_overridden, Relaxed);
+        self.configure_tracker();
+    }
+
+    /// Passes the settings and the current time to the tracker.
+    pub(super) fn configure_tracker(&self) {
+        let _configuring = self.configuring.lock().unwrap_or_else(PoisonError::into_inner);
+        self.tracker.configure(self.tuning.eviction(), self.started.elapsed());
+    }
+
+    /// Updates what depends on the other nodes.
+    pub(super) fn refresh(&self, cluster: &Cluster) {
+        let voters = cluster.replicas.iter().take(1).flat_map(|replica| replica.voters());
+        let limits = voters.filter_map(|voter| cluster.peers.announcement(voter)?.memory_limit);
+        self.lowest_peer_limit.store(limits.min().unwrap_or(u64::MAX), Relaxed);
+        let is_blocked = matches!(cluster.version.check(op::EVICT.since), Err(VersionError::Blocked(_)));
+        self.is_eviction_blocked.store(is_blocked, Relaxed);
+        if self.excess() == 0 {
+            self.stalled_at.store(u64::MAX, Relaxed);
+        }
+    }
+
+    /// Every voter stores all keys, so the lowest limit applies to all of them.
+    pub(crate) fn limit(&self) -> Option<u64> {
+        let own = Some(self.tuning.max_memory.get()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        let peers = if self.is_limit_overridden.load(Relaxed) {
+            u64::MAX
+        } else {
+            self.lowest_peer_limit.load(Relaxed)
+        };
+        Some(own.min(peers)).filter(|limit| *limit < u64::MAX)
+    }
+
+    pub(crate) fn policy(&self) -> EvictionPolicy {
+        self.tuning.eviction().policy
+    }
+
+    /// The bytes that are used above the limit.
+    fn excess(&self) -> u64 {
+        self.limit().map_or(0, |limit| self.tracker.used_memory().saturating_sub(limit))
+    }
+
+    /// Whether there are keys that may be evicted.
+    pub(super) fn can_evict(&self) -> bool {
+        self.tuning.is_loaded()
+            && !self.is_eviction_blocked.load(Relaxed)
+            && self.tracker.evictable_keys(self.policy()) > 0
+    }
+
+    /// Whether waiting can help. Stored settings that are not loaded yet may allow eviction.
+    fn expects_relief(&self) -> bool {
+        (self.can_evict() || !self.tuning.is_loaded())
+            && self.stalled_at.load(Relaxed) != self.tracker.evicted_bytes()
+    }
+
+    /// Whether commands that add data are rejected.
+    pub(crate) fn is_full(&self) -> bool {
+        self.excess() > 0 && !self.expects_relief()
+    }
+
+    /// Whether commands that add data must call [`wait`](Self::wait).
+    pub(crate) fn must_wait(&self) -> bool {
+        self.excess() > 0 && self.expects_relief()
+    }
+
+    /// Waits for eviction, at most for `limit`. If nothing is evicted in that time, memory counts as full until
+    /// something is.
+    pub(crate) async fn wait(&self, limit: Duration) {
+        self.waits.increment();
+        self.throttled_until.store(self.started.elapsed().as_secs() + THROTTLED_SECONDS, Relaxed);
+        let (deadline, evicted, excess) =
+            (Instant::now() + limit, self.tracker.evicted_bytes(), self.excess());
+        while Instant::now() < deadline {
+            let changed = self.tracker.changed();
+            // Other nodes' clients may take the space before this node sees it free. Waiting only for the
+            // original excess keeps them from starving this command.
+            if !self.must_wait() || self.tracker.evicted_bytes() - evicted >= excess {
+                return;
+            }
+            let _ = timeout(POLL_INTERVAL, changed).await;
+        }
+        self.stalled_at.store(evicted, Relaxed);
+    }
+
+    /// Whether this node waits for log entries that other nodes propose: evictions, or, if it is the node that
+    /// evicts, the writes that make them necessary.
+    pub(crate) fn needs_prompt_commits(&self, cluster: &Cluster) -> bool {
+        self.started.elapsed().as_secs() < self.throttled_until.load(Relaxed)
+            || self.policy().evicts() && super::evictor::is_evictor(cluster)
+    }
+
+    /// The reply to commands that add data, if memory is full.
+    pub(super) fn error(&self) -> Option<RequestError> {
+        let (limit, policy) = (self.limit().filter(|_| self.is_full())?, self.policy());
+        let owner = if limit == self.tuning.max_memory.get() { "" } else { " of another node" };
+        let advice = if !policy.evicts() {
+            "delete keys, raise maxmemory, or select a maxmemory-policy that evicts".to_owned()
+        } else if self.is_eviction_blocked.load(Relaxed) {
+            "eviction is not available until all nodes support it".to_owned()
+        } else if self.tracker.evictable_keys(policy) == 0 {
+            format!("{policy} evicts only keys that have a TTL, and none is left")
+        } else {
+            "eviction is not making progress; see 'kvstore status'".to_owned()
+        };
+        let (used, limit) = (Size(self.tracker.used_memory()), Size(limit));
+        Some(RequestError::OutOfMemory(format!(
+            "keys and values use {used}, the limit{owner} is {limit}; {advice}"
+        )))
+    }
+
+    pub(super) fn expose(&self, to: &mut Exposition) {
+        let (limit, used) = (self.limit().unwrap_or_default(), self.tracker.used_memory());
+        let evictable = if self.can_evict() { self.tracker.evictable_keys(self.policy()) } else { 0 };
+        for (name, kind, help, value) in [
+            (
+                "kvstore_memory_budget_bytes",
+                Kind::Gauge,
+                "Memory limit for keys and values; 0 if none",
+                limit,
+            ),
+            ("kvstore_memory_charged_bytes", Kind::Gauge, "Memory that counts toward that limit", used),
+            ("kvstore_evictable_keys", Kind::Gauge, "Keys that the eviction policy may remove", evictable),
+            (
+                "kvstore_evicted_keys_total",
+                Kind::Counter,
+                "Keys evicted from this node",
+                self.tracker.evicted_keys(),
+            ),
+            (
+                "kvstore_eviction_waits_total",
+                Kind::Counter,
+                "Commands that waited for eviction",
+                self.waits.get(),
+            ),
+        ] {
+            to.family(name, kind, help);
+            to.value(&[], value);
+        }
+    }
+}

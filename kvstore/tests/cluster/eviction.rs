@@ -1,0 +1,178 @@
+//! The memory limit with an eviction policy, as clients see it.
+
+use std::{ops::Range, thread};
+
+use kvstore_testkit::{
+    Cluster, eventually,
+    wire::{Client, command},
+};
+
+const LIMIT: u64 = 1 << 20;
+
+/// About 900 keys of this size fit the limit.
+const VALUE_BYTES: usize = 1_000;
+
+fn start(nodes: usize, policy: &str, flags: &[&str]) -> Cluster {
+    let flags =
+        [&["--storage", "memory", "--max-memory", "1mb", "--max-memory-policy", policy], flags].concat();
+    Cluster::start(nodes, &flags)
+}
+
+fn connect(cluster: &Cluster, node: usize) -> Client {
+    Client::of_node(cluster.resp[node - 1])
+}
+
+/// Writes keys in one pipeline, and returns the errors.
+fn write(client: &mut Client, prefix: &str, keys: Range<usize>, options: &str) -> Vec<String> {
+    let value = "x".repeat(VALUE_BYTES);
+    let commands: Vec<_> = keys.map(|key| command(&format!("SET {prefix}{key} {value}{options}"))).collect();
+    client.send(&commands);
+    commands.iter().map(|_| client.reply().to_string()).filter(|reply| reply != "+OK").collect()
+}
+
+fn fill(client: &mut Client, prefix: &str, keys: usize, options: &str) {
+    for first in (0..keys).step_by(50) {
+        assert_eq!(write(client, prefix, first..first + 50, options), [""; 0]);
+    }
+}
+
+/// Sends `name` for each key, and returns how many of them exist.
+fn count(client: &mut Client, name: &str, prefix: &str, keys: usize) -> usize {
+    client.send(&(0..keys).map(|key| command(&format!("{name} {prefix}{key}"))).collect::<Vec<_>>());
+    (0..keys).filter(|_| client.reply().number().expect("a number") > 0).count()
+}
+
+fn info(client: &mut Client, field: &str) -> String {
+    let text = String::from_utf8(client.ask(command("INFO")).text).expect("INFO is text");
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.expect("the field exists").to_owned()
+}
+
+fn number(client: &mut Client, field: &str) -> u64 {
+    info(client, field).parse().expect("a number")
+}
+
+fn wait_for_reply(client: &mut Client, line: &str, is_expected: impl Fn(i64) -> bool) {
+    eventually(line, || {
+        let reply = client.ask(command(line));
+        if reply.number().is_some_and(&is_expected) { Ok(()) } else { Err(reply.to_string()) }
+    });
+}
+
+#[test]
+fn every_policy_makes_room_for_writers_on_all_nodes_and_groups() {
+    let cluster = start(3, "allkeys-lru", &["--groups", "3"]);
+    let mut admin = connect(&cluster, 2);
+    for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-random"].into_iter().chain([
+        "volatile-lru",
+        "volatile-lfu",
+        "volatile-random",
+        "volatile-ttl",
+    ]) {
+        assert_eq!(admin.say(&format!("CONFIG SET maxmemory-policy {policy}")), "+OK");
+        let before = number(&mut admin, "evicted_keys");
+        thread::scope(|scope| {
+            for node in 1..=3 {
+                let mut client = connect(&cluster, node);
+                scope.spawn(move || fill(&mut client, &format!("{policy}:{node}:"), 500, " EX 3600"));
+            }
+        });
+        eventually("the limit holds", || match number(&mut admin, "used_memory") {
+            used if used > LIMIT || number(&mut admin, "evicted_keys") < before + 500 => Err(used),
+            _ => Ok(()),
+        });
+        assert!(number(&mut admin, "used_memory") > LIMIT * 8 / 10, "{policy} has evicted too much");
+        assert_eq!(info(&mut admin, "maxmemory_policy"), policy);
+    }
+    eventually("all replicas are equal", || {
+        let digests = |node| {
+            let status = cluster.status(node).expect("a status");
+            (0..3).map(|group| status["groups"][group]["digest"].to_string()).collect::<Vec<_>>()
+        };
+        let all = [1, 2, 3].map(digests);
+        if all.iter().all(|digests| *digests == all[0]) { Ok(()) } else { Err(all) }
+    });
+}
+
+#[test]
+fn a_volatile_policy_spares_keys_without_a_ttl_and_rejects_writes_when_only_those_are_left() {
+    let cluster = start(1, "volatile-lru", &[]);
+    let mut client = connect(&cluster, 1);
+    fill(&mut client, "permanent", 500, "");
+    fill(&mut client, "cached", 1_500, " EX 3600");
+    let errors = (500..2_000).find_map(|key| write(&mut client, "permanent", key..key + 1, "").pop());
+    let error = errors.expect("memory fills up");
+    assert!(error.starts_with("-OOM command not allowed") && error.contains("none is left"), "{error}");
+    assert_eq!(
+        [count(&mut client, "EXISTS", "permanent", 500), count(&mut client, "EXISTS", "cached", 1_500)],
+        [500, 0]
+    );
+    assert!(client.say("EVAL return(redis.call('set','k',1)) 0").starts_with("-OOM"));
+    assert_eq!(client.say("CONFIG SET maxmemory-policy allkeys-random"), "+OK");
+    fill(&mut client, "more", 100, "");
+}
+
+#[test]
+fn keys_that_are_read_on_a_follower_survive_eviction_by_the_next_leader() {
+    let mut cluster = start(3, "allkeys-lfu", &[]);
+    let leader = cluster.leader();
+    let [reader, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    assert_eq!(connect(&cluster, reader).say("CONFIG SET lfu-log-factor 0 lfu-decay-time 0"), "+OK");
+    fill(&mut connect(&cluster, leader), "hot", 100, "");
+    for name in ["STRLEN", "TOUCH", "STRLEN"] {
+        assert_eq!(count(&mut connect(&cluster, reader), name, "hot", 100), 100);
+    }
+    wait_for_reply(&mut connect(&cluster, other), "OBJECT FREQ hot99", |count| count == 8);
+    cluster.kill(leader);
+    cluster.wait_until_it_reads(other);
+    let mut client = connect(&cluster, other);
+    fill(&mut client, "cold", 3_000, "");
+    assert_eq!(count(&mut client, "EXISTS", "hot", 100), 100);
+}
+
+#[test]
+fn an_eviction_is_published_invalidates_caches_and_aborts_a_watching_transaction() {
+    let cluster = start(3, "volatile-ttl", &["--notify-keyspace-events", "Ee"]);
+    let [mut watcher, mut subscriber, mut tracker] = [1, 2, 3].map(|node| connect(&cluster, node));
+    assert_eq!(watcher.say("SET victim 1 EX 1000"), "+OK");
+    assert_eq!(watcher.say("WATCH victim"), "+OK");
+    subscriber.say("SUBSCRIBE __keyevent@0__:evicted");
+    ["HELLO 3", "CLIENT TRACKING ON", "GET victim"].iter().for_each(|line| _ = tracker.say(line));
+    fill(&mut connect(&cluster, 1), "filler", 1_200, " EX 9000");
+    while subscriber.message() != b"victim" {}
+    assert!(tracker.reply().to_string().contains("victim"));
+    assert_eq!(["MULTI", "SET a 1", "EXEC"].map(|line| watcher.say(line)), ["+OK", "+QUEUED", "*-1"]);
+}
+
+#[test]
+fn the_lowest_limit_of_any_voter_applies_until_config_set_replaces_them_all() {
+    let mut cluster = Cluster::start(3, &["--max-memory", "100mb"]);
+    cluster.terminate(3);
+    cluster.flags = ["--max-memory", "100kb"].map(str::to_owned).to_vec();
+    cluster.start_node(3);
+    cluster.wait_until_it_reads(3);
+    let (mut client, mut key) = (connect(&cluster, 1), 0);
+    eventually("node 1 rejects writes", || {
+        key += 20;
+        let errors = write(&mut client, "key", key..key + 20, "");
+        if errors.iter().any(|error| error.contains("another node is 100.0 kB")) {
+            Ok(())
+        } else {
+            Err(errors)
+        }
+    });
+    assert_eq!(client.say("CONFIG SET maxmemory 50mb"), "+OK");
+    fill(&mut client, "more", 50, "");
+}
+
+#[test]
+fn the_cache_benchmark_reports_the_hit_rate() {
+    let cluster = start(1, "allkeys-lfu", &[]);
+    let load = "--keys 3000 --value-size 1000 --warm-up-lookups 6000 --lookups 6000 --clients 4";
+    let line = format!("bench cache {load} -o json --endpoints 127.0.0.1:{}", cluster.resp[0]);
+    let output = kvstore_testkit::run(&line.split(' ').collect::<Vec<_>>());
+    let outcome: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    // The 900 most popular keys get 85% of the lookups.
+    assert!((0.7..0.87).contains(&outcome["hit_rate"].as_f64().expect("a number")), "{outcome}");
+    assert_eq!(outcome["errors"], 0);
+}
