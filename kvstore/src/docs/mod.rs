@@ -6,6 +6,9 @@ pub mod deploying {}
 #[doc = include_str!("operating.md")]
 pub mod operating {}
 
+#[doc = include_str!("memory.md")]
+pub mod memory {}
+
 #[doc = include_str!("recovery.md")]
 pub mod recovery {}
 

@@ -72,9 +72,10 @@ fn every_policy_makes_room_for_writers_on_all_nodes_and_groups() {
         assert_eq!(admin.say(&format!("CONFIG SET maxmemory-policy {policy}")), "+OK");
         let before = number(&mut admin, "evicted_keys");
         thread::scope(|scope| {
-            for node in 1..=3 {
-                let mut client = connect(&cluster, node);
-                scope.spawn(move || fill(&mut client, &format!("{policy}:{node}:"), 500, " EX 3600"));
+            for &port in &cluster.resp {
+                scope.spawn(move || {
+                    fill(&mut Client::of_node(port), &format!("{policy}:{port}:"), 500, " EX 3600")
+                });
             }
         });
         eventually("the limit holds", || match number(&mut admin, "used_memory") {

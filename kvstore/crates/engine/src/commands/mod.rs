@@ -8,8 +8,8 @@
 
 pub(crate) mod bitmap;
 pub(crate) mod common;
-pub(crate) mod function;
 pub(crate) mod eviction;
+pub(crate) mod function;
 pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;

@@ -3,8 +3,8 @@
 mod budgets;
 mod databases;
 mod events;
-mod functions;
 mod eviction;
+mod functions;
 mod golden;
 mod kinds;
 mod log;
