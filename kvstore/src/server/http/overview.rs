@@ -36,17 +36,20 @@ struct Usage {
     memory_bytes: u64,
     /// 0 if there is no limit.
     memory_limit: u64,
+    /// While there are any, reaching the limit is normal.
+    evictable_keys: u64,
 }
 
 impl Usage {
     async fn of(server: &Server) -> Self {
         let totals: Vec<_> = server.cluster.totals().await.into_iter().flatten().collect();
-        let measured = &server.services.quota.usage;
+        let memory = &server.services.quota.memory;
         Self {
             keys: totals.iter().map(|group| group.keys).sum(),
             expiring_keys: totals.iter().map(|group| group.expiring_keys).sum(),
-            memory_bytes: measured.memory_used.get(),
-            memory_limit: measured.memory_limit.get(),
+            memory_bytes: memory.tracker.used_memory(),
+            memory_limit: memory.limit().unwrap_or_default(),
+            evictable_keys: memory.tracker.evictable_keys(memory.policy()),
         }
     }
 }
