@@ -53,7 +53,7 @@ impl MembershipTask {
     /// Asks the cluster to add this node as a learner to every group whose membership it does not know yet. A
     /// node that was removed from a group does not rejoin it by itself.
     async fn join(&self) {
-        let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
+        let (mut added_to, mut removed_from, mut logged) = (BTreeSet::new(), BTreeSet::new(), String::new());
         loop {
             let unknown = self.groups.iter().filter(|group| group.membership().borrow().version == 0);
             let wanted: Vec<u32> =
@@ -61,7 +61,7 @@ impl MembershipTask {
             if wanted.is_empty() {
                 return;
             }
-            match self.enrol(&wanted, &mut removed_from).await {
+            match self.enrol(&wanted, &mut added_to, &mut removed_from).await {
                 Ok(()) => logged.clear(),
                 Err(error) => {
                     warn_once(&mut logged, &error, "this node has not been added to the cluster yet");
@@ -72,7 +72,12 @@ impl MembershipTask {
     }
 
     /// Tries all of `groups` once, and returns the last rejection that may be temporary.
-    async fn enrol(&self, groups: &[u32], removed_from: &mut BTreeSet<u32>) -> Result<(), RequestError> {
+    async fn enrol(
+        &self,
+        groups: &[u32],
+        added_to: &mut BTreeSet<u32>,
+        removed_from: &mut BTreeSet<u32>,
+    ) -> Result<(), RequestError> {
         let Manifest { node, peer, cluster, .. } = &self.manifest;
         let mut client = self.connect().await?;
         let mut result = Ok(());
@@ -82,7 +87,10 @@ impl MembershipTask {
                 let why = outcome.error.unwrap_or_default();
                 if outcome.ok {
                     let advice = format_args!("to make it a voter: kvstore member promote {node} --wait");
-                    tracing::info!(group, "this node is now a learner; {advice}");
+                    // The request is repeated until the membership arrives, which may take a whole snapshot.
+                    if added_to.insert(group) {
+                        tracing::info!(group, "this node is now a learner; {advice}");
+                    }
                 } else if outcome.reason == Some(Reason::Removed) {
                     tracing::error!(group, why, "this node cannot rejoin the group");
                     removed_from.insert(group);

@@ -42,7 +42,7 @@ impl List {
             b"block" => thread::sleep(Duration::from_millis(100)),
             b"slow" => thread::sleep(Duration::from_millis(1)),
             b"wait" | b"declared wait" | b"frozen wait" => {
-                assert!(self.gate.pass_within(MAX_WAIT), "the gate stayed closed")
+                assert!(self.gate.pass_within(MAX_WAIT), "the gate stayed closed");
             }
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! The keys and values of one database, organized by hash slot.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, hint::black_box};
 
 use triomphe::Arc;
 
@@ -490,9 +490,15 @@ impl Keyspace {
     /// Visits all records in the order of [`iter`](Self::iter), and releases them along the way. A clone that
     /// is written out with this method retains the old values of only those keys that it has not reached yet.
     pub(crate) fn drain<E>(self, mut visit: impl FnMut(&Record) -> Result<(), E>) -> Result<(), E> {
-        self.pages
-            .into_iter()
-            .try_for_each(|page| page.iter().flat_map(HashSlot::iter).try_for_each(&mut visit))
+        for page in self.pages {
+            let records: Vec<&Record> = page.iter().flat_map(HashSlot::iter).collect();
+            for batch in records.chunks(PREFETCH_BATCH) {
+                // Records are scattered in memory. Touching a batch first overlaps their cache misses.
+                black_box(batch.iter().fold(0, |sum, record| sum ^ record.first_bytes()));
+                batch.iter().try_for_each(|record| visit(record))?;
+            }
+        }
+        Ok(())
     }
 
     /// Begins a scope whose writes can be rolled back.
