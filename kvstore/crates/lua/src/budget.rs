@@ -46,7 +46,7 @@ pub(super) enum Fault {
 }
 
 /// Copying or comparing this many bytes costs one step.
-const BYTES_PER_STEP: usize = 32;
+pub(super) const BYTES_PER_STEP: usize = 32;
 
 /// Strings have 32-bit offsets, and this leaves a margin for the few bytes that are not charged.
 const MAX_BYTES: u64 = 2 << 30;
@@ -75,7 +75,12 @@ impl Budget {
     }
 
     pub(super) const fn steps(&mut self, steps: usize) -> Result<(), Fault> {
-        if let Some(left) = self.steps.checked_sub(steps as u64) {
+        self.charge(steps as u64)
+    }
+
+    /// Like [`steps`](Self::steps), for a count that may exceed a 32-bit `usize`.
+    pub(super) const fn charge(&mut self, steps: u64) -> Result<(), Fault> {
+        if let Some(left) = self.steps.checked_sub(steps) {
             self.steps = left;
             Ok(())
         } else {

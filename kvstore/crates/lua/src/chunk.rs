@@ -104,6 +104,11 @@ pub(super) enum Op {
     Drop(u16),
 }
 
+/// The target of a jump, given the index of the instruction after it.
+pub(super) const fn jump(next: usize, distance: i32) -> usize {
+    next.wrapping_add_signed(distance as isize)
+}
+
 /// The number of values that an instruction pops or pushes. An *open* count adds all results of the previous
 /// instruction to a fixed number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

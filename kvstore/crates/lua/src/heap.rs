@@ -90,6 +90,16 @@ pub(super) struct Heap<N> {
     known: [Text; Known::NAMES.len()],
 }
 
+/// The parts of the heap that an instruction can use without allocating.
+pub(super) struct View<'h> {
+    pub(super) code: &'h [Op],
+    pub(super) constants: &'h [Value],
+    pub(super) captures: &'h [CellId],
+    pub(super) cells: &'h mut [Value],
+    pub(super) tables: &'h mut [Table],
+    pub(super) strings: &'h Strings,
+}
+
 /// Keys that the interpreter itself looks up in tables: metamethod names and reply fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
@@ -257,6 +267,11 @@ impl<N: Copy> Heap<N> {
         self.chunks.push(Loaded { chunk: Arc::clone(chunk), code });
         let whole = self.prototypes.last().copied().unwrap_or_default();
         self.new_function(Code::Script(whole), &[])
+    }
+
+    pub(super) fn view(&mut self) -> View<'_> {
+        let Self { code, constants, captures, cells, tables, strings, .. } = self;
+        View { code, constants, captures, cells, tables, strings }
     }
 
     pub(super) fn chunk_at(&self, chunk: u32) -> &Loaded {

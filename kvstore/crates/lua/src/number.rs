@@ -129,6 +129,11 @@ pub(super) fn modulo(left: f64, right: f64) -> f64 {
     left - (left / right).floor() * right
 }
 
+/// Whether a numeric `for` loop runs its body for `counter`.
+pub(super) fn is_in_loop(counter: f64, limit: f64, step: f64) -> bool {
+    if step > 0.0 { counter <= limit } else { limit <= counter }
+}
+
 /// Converts a number in the range of either `i64` or `u64` to its 64-bit representation.
 pub(super) const fn to_unsigned(number: f64) -> u64 {
     if number < 9_223_372_036_854_775_808.0 {

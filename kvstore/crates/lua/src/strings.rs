@@ -93,6 +93,7 @@ impl Strings {
     }
 
     /// Equality as defined by `rawequal`.
+    #[inline]
     pub(super) fn same(&self, one: Value, other: Value) -> bool {
         match (one, other) {
             (Value::String(one), Value::String(other)) => {
@@ -129,9 +130,8 @@ impl Strings {
         for word in words {
             hash = fold(hash ^ u64::from_le_bytes(*word), self.secret);
         }
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        fold(hash ^ u64::from_le_bytes(last), self.secret)
+        let last = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+        fold(hash ^ last, self.secret)
     }
 }
 

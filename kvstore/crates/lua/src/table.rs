@@ -27,10 +27,11 @@ pub(super) struct Table {
     pub(super) frozen: bool,
 }
 
-/// The zero-based list index for a key, if the key is a positive integer.
+/// The zero-based list index for a key, if the key is a positive 32-bit integer. The memory limit keeps lists
+/// shorter than that.
 fn place(number: f64) -> Option<usize> {
-    let index = number as usize;
-    (index > 0 && index as f64 == number).then(|| index - 1)
+    let index = number as u32;
+    (index > 0 && f64::from(index) == number).then(|| index as usize - 1)
 }
 
 impl Table {
@@ -74,12 +75,32 @@ impl Table {
     }
 
     pub(super) fn get(&self, key: Value, strings: &Strings) -> Value {
-        if let Value::Number(number) = key
-            && let Some(value) = place(number).and_then(|place| self.list.get(place))
-        {
-            return *value;
+        self.slot(&key, strings).copied().unwrap_or_default()
+    }
+
+    /// Where the value of `key` is stored. The slot may hold `nil`.
+    #[inline]
+    pub(super) fn slot(&self, key: &Value, strings: &Strings) -> Option<&Value> {
+        match self.place_in_list(key) {
+            Some(place) => self.list.get(place),
+            None => self.entries.get(self.find(*key, strings)?).map(|entry| &entry.1),
         }
-        self.find(key, strings).and_then(|at| self.entries.get(at)).map_or(Value::Nil, |entry| entry.1)
+    }
+
+    /// Like [`slot`](Self::slot). A slot that holds `nil` must be filled with [`set`](Self::set) instead.
+    #[inline]
+    pub(super) fn slot_mut(&mut self, key: &Value, strings: &Strings) -> Option<&mut Value> {
+        if let Some(place) = self.place_in_list(key) {
+            return self.list.get_mut(place);
+        }
+        let at = self.find(*key, strings)?;
+        self.entries.get_mut(at).map(|entry| &mut entry.1)
+    }
+
+    #[inline]
+    fn place_in_list(&self, key: &Value) -> Option<usize> {
+        let Value::Number(number) = key else { return None };
+        place(*number).filter(|place| *place < self.list.len())
     }
 
     /// Stores a value. `key` must not be nil or NaN.
@@ -162,14 +183,11 @@ impl Table {
     /// The iteration position after `key`, for use with [`item_from`](Self::item_from). `None` if `key` is
     /// not in the table.
     pub(super) fn place_after(&self, key: Value, strings: &Strings) -> Option<usize> {
-        match key {
-            Value::Nil => return Some(0),
-            Value::Number(number) => {
-                if let Some(place) = place(number).filter(|place| *place < self.list.len()) {
-                    return Some(place + 1);
-                }
-            }
-            _ => {}
+        if key.is_nil() {
+            return Some(0);
+        }
+        if let Some(place) = self.place_in_list(&key) {
+            return Some(place + 1);
         }
         self.find(key, strings).map(|at| self.list.len() + at + 1)
     }

@@ -3,12 +3,13 @@
 use super::{
     calls::call,
     errors::operation_error,
+    fast_path,
     operators::{calculate, concat, equal, index, length, less, less_or_equal, negate, set_index},
     state::{Machine, Running},
 };
 use crate::{
     budget::Fault,
-    chunk::{Count, Op, Prototype},
+    chunk::{Count, Op, Prototype, jump},
     heap::{Code, Known},
     number,
     thread::Frame,
@@ -21,6 +22,7 @@ pub(crate) fn execute(m: &mut Machine<'_>) -> Result<(), Fault> {
     let mut frame = innermost_frame(m);
     let mut next = frame.next;
     loop {
+        next = fast_path::run(m, &frame, next)?;
         let op = m.heap.code[next];
         next += 1;
         m.next = next;
@@ -358,11 +360,7 @@ fn continue_loop(m: &mut Machine<'_>, counter: Value) -> bool {
     let from = m.thread.stack.len() - 3;
     let within = match (counter, &m.thread.stack[from + 1..]) {
         (Value::Number(counter), [Value::Number(limit), Value::Number(step)]) => {
-            if *step > 0.0 {
-                counter <= *limit
-            } else {
-                *limit <= counter
-            }
+            number::is_in_loop(counter, *limit, *step)
         }
         _ => false,
     };
@@ -371,8 +369,4 @@ fn continue_loop(m: &mut Machine<'_>, counter: Value) -> bool {
         m.push(counter);
     }
     within
-}
-
-const fn jump(next: usize, distance: i32) -> usize {
-    next.wrapping_add_signed(distance as isize)
 }

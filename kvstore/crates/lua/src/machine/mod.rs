@@ -1,10 +1,11 @@
 //! The virtual machine. `state` holds the data of a run. The other modules are functions on that state, in
-//! layers from the bottom up: `errors`, `calls`, `operators` and `coroutine`, `execute`.
+//! layers from the bottom up: `errors`, `calls`, `operators` and `coroutine`, `fast_path`, `execute`.
 
 pub(crate) mod calls;
 pub(crate) mod coroutine;
 mod errors;
 mod execute;
+mod fast_path;
 pub(crate) mod operators;
 mod state;
 

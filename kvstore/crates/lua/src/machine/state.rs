@@ -120,6 +120,11 @@ impl<'r> Machine<'r> {
     pub(super) fn leave_results(&mut self, at: usize, count: usize, wanted: Count) {
         let stack = &mut self.thread.stack;
         let from = stack.len() - count;
+        if count == 1 && wanted == Count::ONE {
+            stack[at] = stack[from];
+            stack.truncate(at + 1);
+            return;
+        }
         if from > at {
             stack.copy_within(from.., at);
             stack.truncate(at + count);

@@ -46,6 +46,54 @@ fn infinite_loops_exhaust_the_budget_and_cannot_catch_it() {
     }
 }
 
+/// Step counts are replicated behaviour, so an optimization of the interpreter must not change them.
+#[test]
+fn loops_cost_the_same_steps_as_in_earlier_releases() {
+    for (source, result, steps) in [
+        (
+            "local s = 0 for i = 1, 50 do if i % 3 == 0 then s = s + i else s = s - 1 end end return s",
+            374,
+            648,
+        ),
+        (
+            "local n, s = 0, 0 while n < 50 do n = n + 1 s = s + 2 * (1 + (2 + (3 + (4 + (5 + (6 + n)))))) end return s",
+            4_650,
+            1_382,
+        ),
+        (
+            "local n = 0 local function f() return n end for i = 50, 1, -2 do n = n + f() % 7 + i end return n",
+            721,
+            400,
+        ),
+        (
+            "local t, s = {1, 2, 3}, 0 for i = 1, 50 do t[i] = #t t[1] = t[1] + t[i] end return t[1]",
+            1_234,
+            951,
+        ),
+        (
+            "local s = 0 for _, v in ipairs({1, 2, 3, '4'}) do s = s + v + math.floor(v / 2) end return s",
+            14,
+            137,
+        ),
+        (
+            "local k, t = string.rep('k', 32), {} t[k] = 0 for i = 1, 50 do t[k] = t[k] + 1 end return t[k]",
+            50,
+            659,
+        ),
+        (
+            "local t = setmetatable({x = 1}, {__index = {x = 7}}) for i = 1, 9 do t.y = t.x t.x = nil end return t.y",
+            7,
+            163,
+        ),
+        ("for i = 1, 9 do pcall(function() math.pi = 4 end) end return math.pi", 3, 161),
+    ] {
+        let within =
+            |steps| reply(&mut Store::default(), source.as_bytes(), &[], &[], Limits { steps, ..LIMITS });
+        assert_eq!(within(steps).as_deref(), Ok(format!(":{result}\r\n").as_bytes()), "{source}");
+        assert_eq!(within(steps - 1), Err(Exhausted::Steps), "{source}");
+    }
+}
+
 #[test]
 fn unbounded_allocation_exhausts_the_budget() {
     for source in [
