@@ -84,16 +84,22 @@ pub struct Origins(BTreeMap<NodeId, (Incarnation, u64)>);
 impl Origins {
     /// Records the command. Returns `false` if it must be skipped.
     pub(crate) fn admit(&mut self, id: ProposalId) -> bool {
-        let known = self.0.get_mut(&id.node);
-        let counts = id.sequence != 0 && next_of(known.as_deref(), id.incarnation) == id.sequence;
-        if counts {
-            let last = (id.incarnation, id.sequence);
-            match known {
-                Some(known) => *known = last,
-                None => _ = self.0.insert(id.node, last),
-            }
+        self.admit_run(id, id.sequence).is_some()
+    }
+
+    /// Records the commands from `first` to the sequence number `last`. Returns how many at the start must be
+    /// skipped, or `None` if all must be.
+    pub(crate) fn admit_run(&mut self, first: ProposalId, last: u64) -> Option<u64> {
+        let known = self.0.get_mut(&first.node);
+        let next = next_of(known.as_deref(), first.incarnation);
+        if next == 0 || !(first.sequence..=last).contains(&next) {
+            return None;
         }
-        counts
+        match known {
+            Some(known) => *known = (first.incarnation, last),
+            None => _ = self.0.insert(first.node, (first.incarnation, last)),
+        }
+        Some(next - first.sequence)
     }
 
     /// The next sequence number of a node's incarnation, or zero if a later incarnation has been seen.
@@ -133,6 +139,17 @@ mod tests {
             (origins.next(NodeId(1), Incarnation(3)), origins.next(NodeId(1), Incarnation(1))),
             (2, 0)
         );
+    }
+
+    #[test]
+    fn a_run_is_admitted_from_the_next_expected_command_on() {
+        let mut origins = Origins::default();
+        assert_eq!(origins.admit_run(id(2, 2), 5), None, "the first one is missing");
+        assert_eq!(origins.admit_run(id(2, 1), 3), Some(0));
+        assert_eq!(origins.admit_run(id(2, 1), 3), None, "seen already");
+        assert_eq!(origins.admit_run(id(2, 2), 6), Some(2), "2 and 3 are duplicates");
+        assert_eq!(origins.admit_run(id(1, 0), 9), None, "an earlier incarnation is rejected");
+        assert_eq!(origins.next(NodeId(1), Incarnation(2)), 7);
     }
 
     #[test]

@@ -6,12 +6,12 @@ use super::{
     Base,
     alarm::Alarm,
     audit::History,
-    batch,
-    io::{ChosenCommand, ChosenEntry, Output, Token},
+    batch::{Run, Runs},
+    io::{ChosenCommand, ChosenEntry, Output},
     report::{DurableState, LogHash},
 };
 use crate::snapshot::{Origins, SnapshotHeader};
-use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, ProposalId, Slot};
+use crate::types::{Accepted, Ballot, EntryKind, GroupId, NodeId, Slot};
 
 /// The progress of the state machine.
 #[derive(Clone, Debug, Hash)]
@@ -78,24 +78,17 @@ impl Base {
     /// to stop.
     pub(super) fn apply(&mut self, slot: Slot, accepted: &Accepted) -> bool {
         let mut chosen = ChosenEntry { slot, ballot: Ballot::ZERO, commands: Vec::new() };
-        let without_token = |command| ChosenCommand { command, token: None };
         match accepted.entry.kind {
             EntryKind::Noop => {}
             EntryKind::Membership => self.log.forget_memberships_below(slot),
-            EntryKind::Commands => match batch::decode_as(&accepted.entry.payload, without_token) {
-                Ok((ballot, mut commands)) => {
-                    if commands.iter().any(|chosen| self.is_forged(chosen.command.id)) {
+            EntryKind::Commands => match Runs::parse(&accepted.entry.payload) {
+                Ok((ballot, runs)) => {
+                    if runs.clone().any(|run| self.is_forged(&run)) {
                         self.stop_applying(Alarm::LifeReused { slot });
                         return false;
                     }
-                    commands.retain_mut(|chosen| {
-                        let counts = self.applying.origins.admit(chosen.command.id);
-                        if counts {
-                            chosen.token = self.waiting_user(chosen.command.id);
-                        }
-                        counts
-                    });
-                    (chosen.ballot, chosen.commands) = (ballot, commands);
+                    (chosen.ballot, chosen.commands) = (ballot, Vec::with_capacity(runs.commands));
+                    runs.for_each(|run| self.apply_run(run, &mut chosen.commands));
                 }
                 Err(error) => self.alarm(Alarm::Malformed { slot, detail: error.to_string() }),
             },
@@ -114,21 +107,32 @@ impl Base {
         self.alarm(why);
     }
 
-    /// Whether `id` names this incarnation of this node but was never assigned by it.
-    fn is_forged(&self, id: ProposalId) -> bool {
-        let own = id.node == self.identity.node && id.incarnation == self.incarnation;
-        own && id.sequence >= self.requests.proposals.end()
+    /// Whether `run` names this incarnation of this node as its origin.
+    fn is_own(&self, run: &Run<'_>) -> bool {
+        run.first.node == self.identity.node && run.first.incarnation == self.incarnation
     }
 
-    /// The token of the local client that is waiting for this command, if any.
-    fn waiting_user(&mut self, id: ProposalId) -> Option<Token> {
-        if id.node != self.identity.node {
-            if self.leads() && !self.applying.awaited_at.contains(&id.node) {
-                self.applying.awaited_at.push(id.node);
-            }
-            return None;
+    /// Whether `run` holds a sequence number of this incarnation that was never assigned.
+    fn is_forged(&self, run: &Run<'_>) -> bool {
+        self.is_own(run) && run.last >= self.requests.proposals.end()
+    }
+
+    /// Appends the commands of `run` that are not duplicates, with the tokens of waiting local clients.
+    fn apply_run(&mut self, run: Run<'_>, chosen: &mut Vec<ChosenCommand>) {
+        let Some(duplicates) = self.applying.origins.admit_run(run.first, run.last) else { return };
+        let (origin, is_own, before) = (run.first.node, self.is_own(&run), chosen.len());
+        chosen.extend(run.commands().map(|command| ChosenCommand { command, token: None }));
+        if duplicates > 0 {
+            chosen.drain(before..before + duplicates as usize);
         }
-        if id.incarnation == self.incarnation { self.requests.proposals.applied(id.sequence) } else { None }
+        if is_own {
+            for ChosenCommand { command, token } in &mut chosen[before..] {
+                *token = self.requests.proposals.applied(command.id.sequence);
+            }
+        } else if origin != self.identity.node && self.leads() && !self.applying.awaited_at.contains(&origin)
+        {
+            self.applying.awaited_at.push(origin);
+        }
     }
 
     /// The `origins` that will result from applying the log up to `upto`. Returns `None` if some of those
@@ -141,10 +145,10 @@ impl Base {
         let mut origins = self.applying.origins.clone();
         for (_, accepted) in self.log.from(from).take_while(|(slot, _)| *slot <= upto) {
             if accepted.entry.kind == EntryKind::Commands
-                && let Ok(batch) = batch::decode(&accepted.entry.payload)
+                && let Ok((_, runs)) = Runs::parse(&accepted.entry.payload)
             {
-                for command in batch.commands {
-                    origins.admit(command.id);
+                for run in runs {
+                    origins.admit_run(run.first, run.last);
                 }
             }
         }

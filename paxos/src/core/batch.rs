@@ -20,10 +20,9 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::types::{Ballot, Entry, EntryKind, Incarnation, NodeId, ProposalId};
 
-/// Caps preallocation, because the command count in a payload is untrusted.
-const MAX_RESERVED: usize = 4_096;
 const BALLOT: usize = 8 + 8;
 const RUN_HEADER: usize = 8 + 8 + 8 + 4;
+const LENGTH: usize = 4;
 
 /// A client command and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,25 +50,30 @@ pub struct MalformedBatch;
 
 /// Encodes `commands`, in order, as an entry proposed at `ballot`.
 pub fn encode(ballot: Ballot, commands: &[Command]) -> Entry {
-    let runs = || commands.chunk_by(|one, next| is_followed(one.id, next.id));
-    let lengths = commands.iter().map(|command| 4 + command.payload.len());
-    let mut payload = Vec::with_capacity(BALLOT + runs().count() * RUN_HEADER + lengths.sum::<usize>());
-    payload.put_u64_le(ballot.round);
-    payload.put_u64_le(ballot.node.0);
-    for run in runs() {
-        let Some(Command { id: first, .. }) = run.first() else { continue };
-        payload.put_u64_le(first.node.0);
-        payload.put_u64_le(first.incarnation.0);
-        payload.put_u64_le(first.sequence);
-        payload.put_u32_le(run.len() as u32);
-        for command in run {
-            payload.put_u32_le(command.payload.len() as u32);
-        }
-        for command in run {
-            payload.put_slice(&command.payload);
-        }
+    let mut encoder = Encoder::new(ballot, encoded_size(commands));
+    encoder.put_commands(commands);
+    encoder.finish()
+}
+
+/// The size of the runs that hold `commands`.
+pub(super) fn encoded_size(commands: &[Command]) -> usize {
+    runs_of(commands).map(|(_, payloads)| run_size(payloads)).sum()
+}
+
+/// The size of one run. An empty run is not encoded.
+pub(super) fn run_size<'c>(commands: impl Iterator<Item = &'c Bytes>) -> usize {
+    match commands.map(|command| LENGTH + command.len()).sum() {
+        0 => 0,
+        bytes => RUN_HEADER + bytes,
     }
-    Entry { kind: EntryKind::Commands, payload: payload.into() }
+}
+
+/// Splits `commands` into runs: the id of the first command, and the payloads.
+fn runs_of(
+    commands: &[Command],
+) -> impl Iterator<Item = (ProposalId, impl ExactSizeIterator<Item = &Bytes> + Clone)> {
+    let runs = commands.chunk_by(|one, next| is_followed(one.id, next.id));
+    runs.filter_map(|run| Some((run.first()?.id, run.iter().map(|command| &command.payload))))
 }
 
 /// Whether `next` directly follows `one` from the same origin.
@@ -78,52 +82,120 @@ fn is_followed(one: ProposalId, next: ProposalId) -> bool {
         && (one.node, one.incarnation) == (next.node, next.incarnation)
 }
 
+/// Builds a payload run by run.
+pub(super) struct Encoder(Vec<u8>);
+
+impl Encoder {
+    /// `size` is the total size of the runs to come.
+    pub(super) fn new(ballot: Ballot, size: usize) -> Self {
+        let mut payload = Vec::with_capacity(BALLOT + size);
+        payload.put_u64_le(ballot.round);
+        payload.put_u64_le(ballot.node.0);
+        Self(payload)
+    }
+
+    pub(super) fn put_commands(&mut self, commands: &[Command]) {
+        runs_of(commands).for_each(|(first, payloads)| self.put_run(first, payloads));
+    }
+
+    /// Appends `commands`, which are numbered from `first` on.
+    pub(super) fn put_run<'c>(
+        &mut self,
+        first: ProposalId,
+        commands: impl ExactSizeIterator<Item = &'c Bytes> + Clone,
+    ) {
+        if commands.len() == 0 {
+            return;
+        }
+        let Self(payload) = self;
+        payload.put_u64_le(first.node.0);
+        payload.put_u64_le(first.incarnation.0);
+        payload.put_u64_le(first.sequence);
+        payload.put_u32_le(commands.len() as u32);
+        commands.clone().for_each(|command| payload.put_u32_le(command.len() as u32));
+        commands.for_each(|command| payload.put_slice(command));
+    }
+
+    pub(super) fn finish(self) -> Entry {
+        Entry { kind: EntryKind::Commands, payload: self.0.into() }
+    }
+}
+
 /// Decodes the payload of an [`EntryKind::Commands`] entry without copying the commands.
 pub fn decode(payload: &Bytes) -> Result<Batch, MalformedBatch> {
-    let (ballot, commands) = decode_as(payload, |command| command)?;
+    let (ballot, runs) = Runs::parse(payload)?;
+    let mut commands = Vec::with_capacity(runs.commands);
+    runs.for_each(|run| commands.extend(run.commands()));
     Ok(Batch { ballot, commands })
 }
 
-/// Like [`decode`], but maps each command through `make`.
-pub(super) fn decode_as<T>(
-    payload: &Bytes,
-    make: impl Fn(Command) -> T,
-) -> Result<(Ballot, Vec<T>), MalformedBatch> {
-    let mut rest = &payload[..];
-    if rest.len() < BALLOT {
-        return Err(MalformedBatch);
+/// An iterator over the non-empty runs of a well-formed payload.
+#[derive(Clone)]
+pub(super) struct Runs<'p> {
+    payload: &'p Bytes,
+    rest: &'p [u8],
+    /// The number of commands in the whole payload.
+    pub(super) commands: usize,
+}
+
+impl<'p> Runs<'p> {
+    /// Validates the whole payload, so that a caller never acts on a part of a malformed one.
+    pub(super) fn parse(payload: &'p Bytes) -> Result<(Ballot, Self), MalformedBatch> {
+        let (mut header, rest) = payload.split_at_checked(BALLOT).ok_or(MalformedBatch)?;
+        let ballot = Ballot { round: header.get_u64_le(), node: NodeId(header.get_u64_le()) };
+        let mut runs = Self { payload, rest, commands: 0 };
+        while !runs.rest.is_empty() {
+            runs.commands += runs.take_run().ok_or(MalformedBatch)?.lengths.len();
+        }
+        Ok((ballot, Self { rest, ..runs }))
     }
-    let ballot = Ballot { round: rest.get_u64_le(), node: NodeId(rest.get_u64_le()) };
-    let mut commands = Vec::new();
-    while !rest.is_empty() {
-        if rest.len() < RUN_HEADER {
-            return Err(MalformedBatch);
-        }
-        let node = NodeId(rest.get_u64_le());
-        let incarnation = Incarnation(rest.get_u64_le());
-        let first = rest.get_u64_le();
-        let count = rest.get_u32_le() as usize;
-        let (mut lengths, values) =
-            count.checked_mul(4).and_then(|bytes| rest.split_at_checked(bytes)).ok_or(MalformedBatch)?;
-        let mut values = payload.slice_ref(values);
-        if commands.is_empty() {
-            // Reserve exactly: most batches have a single run.
-            commands = Vec::with_capacity(count.min(MAX_RESERVED));
-        } else {
-            commands.reserve(count.min(MAX_RESERVED));
-        }
-        for index in 0..count as u64 {
-            let length = lengths.get_u32_le() as usize;
-            if length > values.len() {
-                return Err(MalformedBatch);
-            }
-            let sequence = first.checked_add(index).ok_or(MalformedBatch)?;
-            let id = ProposalId { node, incarnation, sequence };
-            commands.push(make(Command { id, payload: values.split_to(length) }));
-        }
-        rest = &payload[payload.len() - values.len()..];
+
+    /// `None` at the end of the payload, or if the run is malformed.
+    #[inline]
+    fn take_run(&mut self) -> Option<Run<'p>> {
+        let (mut header, rest) = self.rest.split_at_checked(RUN_HEADER)?;
+        let (node, incarnation) = (NodeId(header.get_u64_le()), Incarnation(header.get_u64_le()));
+        let first = ProposalId { node, incarnation, sequence: header.get_u64_le() };
+        let count = header.get_u32_le();
+        let last = first.sequence.checked_add(u64::from(count.saturating_sub(1)))?;
+        let (lengths, values) = rest.split_at_checked((count as usize).checked_mul(LENGTH)?)?;
+        let (lengths, _) = lengths.as_chunks();
+        let bytes: u64 = lengths.iter().map(|length| u64::from(u32::from_le_bytes(*length))).sum();
+        self.rest = values.get(usize::try_from(bytes).ok()?..)?;
+        Some(Run { first, last, lengths, payload: self.payload, offset: self.payload.len() - values.len() })
     }
-    Ok((ballot, commands))
+}
+
+impl<'p> Iterator for Runs<'p> {
+    type Item = Run<'p>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Run<'p>> {
+        core::iter::from_fn(|| self.take_run()).find(|run| !run.lengths.is_empty())
+    }
+}
+
+/// Consecutive commands from one origin.
+pub(super) struct Run<'p> {
+    pub(super) first: ProposalId,
+    /// The sequence number of the last command.
+    pub(super) last: u64,
+    lengths: &'p [[u8; LENGTH]],
+    payload: &'p Bytes,
+    /// Where the first command starts. `Runs::take_run` has checked that all of them end within `payload`.
+    offset: usize,
+}
+
+impl Run<'_> {
+    pub(super) fn commands(self) -> impl Iterator<Item = Command> {
+        let Self { first, lengths, payload, mut offset, .. } = self;
+        lengths.iter().enumerate().map(move |(index, length)| {
+            let start = offset;
+            offset += u32::from_le_bytes(*length) as usize;
+            let id = ProposalId { sequence: first.sequence + index as u64, ..first };
+            Command { id, payload: payload.slice(start..offset) }
+        })
+    }
 }
 
 #[cfg(test)]
@@ -168,6 +240,18 @@ mod tests {
         let mut payload = BytesMut::new();
         payload.put_bytes(0xff, BALLOT + RUN_HEADER);
         assert_eq!(decode(&payload.freeze()), Err(MalformedBatch));
+    }
+
+    #[test]
+    fn empty_runs_are_skipped_and_overflowing_sequence_numbers_are_malformed() {
+        let last = [command(1, 1, u64::MAX, b"a")];
+        let payload = encode(BALLOT_7, &last).payload;
+        let after_empty_run = [&payload[..BALLOT], &[0; RUN_HEADER], &payload[BALLOT..]].concat();
+        assert_eq!(decode(&after_empty_run.into()).map(|batch| batch.commands), Ok(last.to_vec()));
+
+        let mut encoder = Encoder::new(BALLOT_7, 0);
+        encoder.put_run(last[0].id, [Bytes::new(), Bytes::new()].iter());
+        assert_eq!(decode(&encoder.finish().payload), Err(MalformedBatch));
     }
 
     #[test]

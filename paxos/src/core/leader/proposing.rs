@@ -7,11 +7,11 @@ use bytes::Bytes;
 use super::Leader;
 use crate::core::{
     Base,
-    batch::{self, Command},
+    batch::{self, Command, Encoder},
     message::Message,
 };
 use crate::snapshot::Origins;
-use crate::types::ProposalId;
+use crate::types::{Entry, ProposalId};
 
 /// The queue of forwarded commands. Local commands are queued in [`requests`](crate::core::requests).
 #[derive(Clone, Debug, Default, Hash)]
@@ -28,6 +28,16 @@ pub(super) struct Intake {
 impl Intake {
     pub(super) fn is_empty(&self) -> bool {
         self.forwarded.is_empty()
+    }
+
+    /// Takes commands for as long as `fits` accepts their lengths.
+    fn take(&mut self, mut fits: impl FnMut(usize) -> bool) -> Vec<Command> {
+        let mut commands = Vec::new();
+        while let Some(command) = self.forwarded.pop_front_if(|command| fits(command.payload.len())) {
+            self.forwarded_bytes -= command.payload.len();
+            commands.push(command);
+        }
+        commands
     }
 }
 
@@ -51,39 +61,43 @@ impl Leader {
             && self.in_flight_bytes < base.config.max_window_bytes
             && !base.disk_lags()
         {
-            let commands = self.next_batch(base);
-            if commands.is_empty() {
-                break;
-            }
-            self.assign(base, batch::encode(self.ballot, &commands));
+            let Some(entry) = self.next_batch(base) else { break };
+            self.assign(base, entry);
         }
         if self.next > before {
             base.acknowledge();
         }
     }
 
-    /// Takes the commands for the next entry.
-    fn next_batch(&mut self, base: &mut Base) -> Vec<Command> {
-        let (max_commands, mut remaining) = (base.config.max_batch_commands, base.config.max_batch_bytes);
-        let mut batch = Vec::new();
-        let intake = &mut self.intake;
-        intake.own_first = !intake.own_first;
-        for own in [intake.own_first, !intake.own_first] {
-            loop {
-                // The first command always fits.
-                let fits = |bytes| batch.is_empty() || (batch.len() < max_commands && bytes <= remaining);
-                let next = if own {
-                    base.requests.proposals.next_to_propose(base.identity.node, base.incarnation, fits)
-                } else {
-                    let next = intake.forwarded.pop_front_if(|command| fits(command.payload.len()));
-                    next.inspect(|command| intake.forwarded_bytes -= command.payload.len())
-                };
-                let Some(command) = next else { break };
-                remaining = remaining.saturating_sub(command.payload.len());
-                batch.push(command);
+    /// Takes the commands for the next entry and encodes them. `None` if there are none.
+    fn next_batch(&mut self, base: &mut Base) -> Option<Entry> {
+        let (max_commands, max_bytes) = (base.config.max_batch_commands, base.config.max_batch_bytes);
+        let (mut count, mut remaining) = (0, max_bytes);
+        let mut fits = |bytes| {
+            // The first command always fits.
+            let fits = count == 0 || (count < max_commands && bytes <= remaining);
+            if fits {
+                (count, remaining) = (count + 1, remaining.saturating_sub(bytes));
             }
+            fits
+        };
+        let (intake, proposals) = (&mut self.intake, &mut base.requests.proposals);
+        intake.own_first = !intake.own_first;
+        let (before, (sequence, own), after) = if intake.own_first {
+            (Vec::new(), proposals.take_to_propose(&mut fits), intake.take(&mut fits))
+        } else {
+            (intake.take(&mut fits), proposals.take_to_propose(&mut fits), Vec::new())
+        };
+        let size = batch::encoded_size(&before) + batch::run_size(own.clone()) + batch::encoded_size(&after);
+        if size == 0 {
+            return None;
         }
-        batch
+        let first_own = ProposalId { node: base.identity.node, incarnation: base.incarnation, sequence };
+        let mut encoder = Encoder::new(self.ballot, size);
+        encoder.put_commands(&before);
+        encoder.put_run(first_own, own);
+        encoder.put_commands(&after);
+        Some(encoder.finish())
     }
 
     /// Queues forwarded commands, numbered from `first` on. Duplicates and commands after a gap are dropped.

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use super::Requests;
 use crate::core::{
     Base,
-    batch::Command,
     io::{Output, Token},
     message::Message,
     rejection::Rejection,
 };
-use crate::types::{Ballot, Entry, Incarnation, NodeId, ProposalId, Time};
+use crate::types::{Ballot, Entry, Incarnation, Time};
 
 /// Limits unacknowledged forwarded commands to this many full messages.
 const MAX_FORWARDS: usize = 4;
@@ -113,22 +112,30 @@ impl Proposals {
         self.forward_next < self.end() || !self.waiting.is_empty()
     }
 
-    /// Takes the next command for this node to propose as leader, if `fits` accepts its length.
-    pub(crate) fn next_to_propose(
+    /// Takes commands for this node to propose as leader, for as long as `fits` accepts their lengths.
+    /// Returns the first sequence number and the commands.
+    pub(crate) fn take_to_propose<F: FnMut(usize) -> bool>(
         &mut self,
-        node: NodeId,
-        incarnation: Incarnation,
-        fits: impl Fn(usize) -> bool,
-    ) -> Option<Command> {
-        self.drop_cancelled();
+        fits: &mut F,
+    ) -> (u64, impl ExactSizeIterator<Item = &Bytes> + Clone + use<'_, F>) {
         let sequence = self.propose_next;
-        let pending = self.numbered(sequence).or_else(|| self.waiting.front());
-        let payload = pending.filter(|pending| fits(pending.command.len()))?.command.clone();
-        if sequence == self.end() {
-            self.number_next();
+        let start = (sequence - self.first) as usize;
+        let mut end =
+            start + self.numbered.range(start..).take_while(|next| fits(next.command.len())).count();
+        if end == self.numbered.len() {
+            while let Some(next) =
+                self.waiting.pop_front_if(|next| next.cancelled || fits(next.command.len()))
+            {
+                if next.cancelled {
+                    self.bytes -= next.command.len();
+                } else {
+                    self.numbered.push_back(next);
+                }
+            }
+            end = self.numbered.len();
         }
-        self.propose_next += 1;
-        Some(Command { id: ProposalId { node, incarnation, sequence }, payload })
+        self.propose_next = self.first + end as u64;
+        (sequence, self.numbered.range(start..end).map(|pending| &pending.command))
     }
 
     fn forwarded_upto(&mut self, expected: u64) {
@@ -153,6 +160,7 @@ impl Proposals {
 
     /// Removes an applied command, which must be the oldest one. Returns its token if the client is still
     /// waiting.
+    #[inline]
     pub(crate) fn applied(&mut self, sequence: u64) -> Option<Token> {
         if sequence != self.first {
             return None;
