@@ -233,15 +233,22 @@ impl State {
         }
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
+    /// Queues a frame. Returns the receiver's wakeup signal.
+    fn send(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        lane: Lane,
+        frame: &Frames,
+    ) -> Result<Option<Arc<Notify>>, SendError> {
         let running = self.nodes.get(&from).ok_or(SendError::Closed)?;
         if !running.peers.contains(&to) || to == from {
             return Err(SendError::UnknownPeer);
         }
         let link = self.links.get_mut(&(from, to)).ok_or(SendError::NotConnected)?;
-        let queue = &mut link.lanes[message.lane() as usize];
+        let queue = &mut link.lanes[lane as usize];
         // An empty queue accepts any frame. Otherwise a frame larger than the limit could never be sent.
-        if queue.bytes > 0 && queue.bytes + message.len() > self.queue_bytes {
+        if queue.bytes > 0 && queue.bytes + frame.len() > self.queue_bytes {
             return Err(SendError::Full);
         }
         let lost = self.losses.contains(&(from, to)) || self.random.f64() < self.faults.drop_rate;
@@ -250,14 +257,11 @@ impl State {
             let spread = self.faults.delay.end.saturating_sub(self.faults.delay.start);
             let arrives = Instant::now() + self.faults.delay.start + spread.mul_f64(self.random.f64());
             let arrives = queue.frames.back().map_or(arrives, |(before, _)| arrives.max(*before));
-            queue.frames.push_back((arrives, message.to_frames()));
-            queue.bytes += message.len();
+            queue.frames.push_back((arrives, frame.clone()));
+            queue.bytes += frame.len();
         }
-        if let Some(receiver) = self.nodes.get(&to) {
-            receiver.wake.notify_one();
-        }
-        self.count(from, to, |counters| counters.sent_bytes += message.len() as u64);
-        Ok(())
+        self.count(from, to, |counters| counters.sent_bytes += frame.len() as u64);
+        Ok(self.nodes.get(&to).map(|receiver| receiver.wake.clone()))
     }
 
     /// The next event for `node`, or the time at which to check again.
@@ -393,12 +397,18 @@ impl Transport for InProcess {
         if !matches!(*self.lifecycle(), Lifecycle::Started(_)) {
             return Err(SendError::Closed);
         }
+        let frame = message.to_frames();
         let mut state = self.network.lock();
-        let sent = state.send(self.node, to, message);
+        let sent = state.send(self.node, to, message.lane(), &frame);
         if sent.is_err() {
             state.count(self.node, to, |counters| counters.refused_sends += 1);
         }
-        sent
+        // Unlock first, or the receiver would wake up only to block on the lock.
+        drop(state);
+        if let Some(wake) = sent? {
+            wake.notify_one();
+        }
+        Ok(())
     }
 
     fn set_peers(&self, peers: &[Peer]) {
