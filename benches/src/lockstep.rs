@@ -1,10 +1,7 @@
 //! Three replicas of one group on one thread. Messages arrive instantly, writes are durable instantly and
 //! nothing is lost, so only the cost of the protocol remains.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use paxos::{
@@ -16,7 +13,8 @@ use paxos::{
 /// The replicas, with their in-flight messages and writes.
 #[derive(Debug)]
 pub struct Lockstep {
-    replicas: BTreeMap<NodeId, Replica>,
+    /// Node `n` is at index `n - 1`.
+    replicas: Vec<Replica>,
     messages: VecDeque<(NodeId, NodeId, Message)>,
     writes: VecDeque<(NodeId, PersistId)>,
     now: Time,
@@ -48,7 +46,7 @@ impl Lockstep {
                 damaged: Vec::new(),
                 snapshot: None,
             };
-            (NodeId(node), Replica::new(config.clone(), start, Time::default()))
+            Replica::new(config.clone(), start, Time::default())
         };
         let mut cluster = Self {
             replicas: (1..=nodes).map(replica).collect(),
@@ -70,14 +68,13 @@ impl Lockstep {
     /// The current leader, if any.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |replica: &Replica| replica.status(self.now).phase == Phase::Leader;
-        self.replicas.iter().find(|(_, replica)| leads(replica)).map(|(node, _)| *node)
+        self.replicas.iter().position(leads).map(|index| NodeId(index as u64 + 1))
     }
 
     /// Advances the clock by `time`, ticks every replica and lets the cluster settle.
     pub fn pass(&mut self, time: Duration) {
         self.now = self.now.plus(time);
-        let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
-        for node in nodes {
+        for node in (1..=self.replicas.len() as u64).map(NodeId) {
             self.step(node, Input::Tick);
             self.poll(node);
         }
@@ -94,13 +91,13 @@ impl Lockstep {
     }
 
     fn step(&mut self, node: NodeId, input: Input) {
-        if let Some(replica) = self.replicas.get_mut(&node) {
+        if let Some(replica) = self.replicas.get_mut(index_of(node)) {
             replica.step(self.now, input);
         }
     }
 
     fn poll(&mut self, node: NodeId) {
-        let Some(replica) = self.replicas.get_mut(&node) else {
+        let Some(replica) = self.replicas.get_mut(index_of(node)) else {
             return;
         };
         while let Some(output) = replica.poll() {
@@ -147,6 +144,10 @@ impl Lockstep {
             }
         }
     }
+}
+
+const fn index_of(node: NodeId) -> usize {
+    (node.0 as usize).wrapping_sub(1)
 }
 
 #[cfg(test)]
