@@ -11,6 +11,9 @@ use super::{
     value::{Value, read_value, skip_module},
 };
 
+/// Valkey numbers its own RDB versions from here on. In them, the value types from 22 on differ from Redis'.
+const FIRST_VALKEY_VERSION: u16 = 80;
+
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Key {
@@ -64,6 +67,12 @@ impl<R: Read> Snapshot<R> {
     pub fn limit(&mut self, max_string_bytes: usize, memory_budget: usize) {
         self.reader.max_string_bytes = max_string_bytes as u64;
         self.reader.memory_budget = memory_budget;
+    }
+
+    /// Selects the value types of Redis or Valkey, by the format version at the end of a `DUMP` payload.
+    #[doc(hidden)]
+    pub const fn set_dump_version(&mut self, version: u16) {
+        self.is_valkey = version >= FIRST_VALKEY_VERSION;
     }
 
     /// The remaining memory budget, in bytes.
@@ -160,9 +169,25 @@ impl<R: Read> Snapshot<R> {
                     skip_module(&mut self.reader)?;
                     self.skipped.push("module's auxiliary data");
                 }
+                243 if self.is_valkey => {
+                    return Err(self.reader.newer("an unfinished hash slot migration (opcode 243)".into()));
+                }
+                // Metadata that modules have attached to the next key.
+                243 => {
+                    self.reader.each(|reader| reader.take::<4>().and_then(|_| skip_module(reader)))?;
+                    if !self.skipped.contains(&KEY_METADATA) {
+                        self.skipped.push(KEY_METADATA);
+                    }
+                }
                 kind if kind < 200 => {
                     let name = self.reader.string()?;
-                    let value = self.value(kind)?;
+                    let value = self.value(kind).map_err(|error| match error {
+                        RdbError::Newer { at, what } => {
+                            let key: String = name.escape_ascii().take(80).map(char::from).collect();
+                            RdbError::Newer { at, what: format!("{what} (key '{key}')") }
+                        }
+                        error => error,
+                    })?;
                     return Ok(Some(Key { database: self.database, name, deadline, value }));
                 }
                 code => return Err(self.reader.newer(format!("opcode {code}"))),
@@ -192,9 +217,10 @@ impl<R: Read> Snapshot<R> {
 /// How [`Snapshot::take_skipped`] describes a function library.
 pub const FUNCTION_LIBRARY: &str = "function library";
 
+const KEY_METADATA: &str = "modules' metadata on keys";
+
 /// Decodes the reply to `DUMP`: a type, a value, the RDB version and a checksum.
 pub fn read_dump(payload: &[u8]) -> Result<Value> {
-    const FIRST_VALKEY_VERSION: u16 = 80;
     let truncated = || RdbError::Cut { at: payload.len() as u64 };
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(truncated)?;
     let (value, version) = checked.split_last_chunk().ok_or_else(truncated)?;

@@ -117,3 +117,17 @@ fn a_checksum_is_expected_from_version_5_on() {
     assert_eq!(keys, [Key { database: 0, name: b"key".into(), deadline: None, value }]);
     assert!(matches!(read(Snapshot::open(&file(b"0005")[..]).unwrap()), Err(RdbError::Cut { .. })));
 }
+
+#[test]
+fn what_cannot_be_read_is_named() {
+    let file = |magic: &[u8], content: &[u8]| [magic, content, b"\x00\x01k\x01v\xff", &[0; 8]].concat();
+    let error = |file: Vec<u8>| read(Snapshot::open(&file[..]).unwrap()).unwrap_err().to_string();
+    assert!(error(file(b"REDIS0099", b"\x63\x04cart")).ends_with("a value of type 99 (key 'cart')"));
+    assert!(error(file(b"VALKEY081", b"\x17\x04cart")).ends_with("a value of type 23 (key 'cart')"));
+    assert!(error(file(b"VALKEY080", b"\xf3")).contains("an unfinished hash slot migration"));
+
+    // One class of metadata, whose value is the unsigned integer 7.
+    let (keys, skipped) =
+        read(Snapshot::open(&file(b"REDIS0013", b"\xf3\x01KMT1\x02\x07\x00")[..]).unwrap()).unwrap();
+    assert_eq!((keys.len(), skipped), (1, Some("modules' metadata on keys")));
+}

@@ -28,9 +28,9 @@ pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) 
     let parts = match kind {
         0 => return r.string().map(Value::String),
         7 => {
-            r.length()?;
+            let module_type = r.length()?;
             skip_module(r)?;
-            return Ok(Value::Other("module's value"));
+            return Ok(Value::Other(describe_module_type(module_type)));
         }
         1 => read_parts(r, Part::Elements, Reader::string)?,
         2 => read_parts(r, Part::Members, Reader::string)?,
@@ -60,6 +60,12 @@ pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) 
             let field = field(r)?;
             Ok(Field { deadline: u64::try_from(i64::from_le_bytes(r.take()?)).ok(), ..field })
         })?,
+        // Only the release candidates of Redis 7.4 write the types 22 and 23. Zero means no TTL.
+        22 => read_parts(r, Part::Fields, |r| {
+            let deadline = Some(r.length()?).filter(|deadline| *deadline > 0);
+            Ok(Field { deadline, ..field(r)? })
+        })?,
+        23 if !is_valkey => expiring_fields(r)?,
         24 if !is_valkey => {
             // Expiry times are offsets from the earliest one, plus 1. Zero means no TTL.
             let earliest = u64::from_le_bytes(r.take()?);
@@ -70,14 +76,7 @@ pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) 
         }
         25 if !is_valkey => {
             r.take::<8>()?;
-            let all = r.listpack()?;
-            let fields = all.chunks_exact(3).map(|field| {
-                let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
-                let deadline = Some(deadline).filter(|deadline| *deadline > 0);
-                Some(Field { name: field[0].clone(), value: field[1].clone(), deadline })
-            });
-            let fields = fields.collect::<Option<_>>();
-            vec![Part::Fields(fields.ok_or_else(|| r.damaged("invalid expiry time of a hash field"))?)]
+            expiring_fields(r)?
         }
         _ => return Err(r.newer(format!("a value of type {kind}"))),
     };
@@ -111,6 +110,18 @@ fn fields<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
         fields.push(Field { name, value, deadline: None });
     }
     Ok(vec![Part::Fields(fields)])
+}
+
+/// Reads a listpack with the name, value and expiry time of each field.
+fn expiring_fields<R: Read>(r: &mut Reader<R>) -> Result<Vec<Part>> {
+    let all = r.listpack()?;
+    let fields = all.chunks_exact(3).map(|field| {
+        let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
+        let deadline = Some(deadline).filter(|deadline| *deadline > 0);
+        Some(Field { name: field[0].clone(), value: field[1].clone(), deadline })
+    });
+    let fields = fields.collect::<Option<_>>();
+    Ok(vec![Part::Fields(fields.ok_or_else(|| r.damaged("invalid expiry time of a hash field"))?)])
 }
 
 fn scores<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
@@ -229,6 +240,23 @@ fn skip_array<R: Read>(r: &mut Reader<R>) -> Result<()> {
         (_, 1 | 2) => r.take::<8>().map(drop),
         (_, encoding) => Err(r.newer(format!("an array element with encoding {encoding}"))),
     })
+}
+
+/// Describes a module's type by its ID: a name of nine 6-bit characters, followed by a 10-bit version.
+fn describe_module_type(id: u64) -> &'static str {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let name: [u8; 9] = std::array::from_fn(|at| ALPHABET[(id >> (58 - 6 * at)) as usize % 64]);
+    match &name {
+        b"vectorset" => "vector set",
+        b"ReJSON-RL" => "JSON document",
+        b"TSDB-TYPE" => "time series",
+        b"MBbloom--" | b"bloomfltr" => "Bloom filter",
+        b"MBbloomCF" => "cuckoo filter",
+        b"CMSk-TYPE" => "count-min sketch",
+        b"TopK-TYPE" => "top-k sketch",
+        b"TDIS-TYPE" => "t-digest",
+        _ => "module's value",
+    }
 }
 
 /// Skips a module value, in which each field is preceded by its type.

@@ -12,7 +12,7 @@ use kvstore_rdb::{
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
-use crate::spec::{MAX_STRING_BYTES, MAX_VALUE_BYTES};
+use crate::spec::{ClusterVersion, MAX_STRING_BYTES, MAX_VALUE_BYTES};
 use crate::store::{Previous, Usage};
 use crate::types::parts;
 
@@ -31,6 +31,12 @@ const STRING_TYPE: u8 = 0;
 
 /// The last RDB value type that nodes of cluster version 2 can read.
 const LAST_TYPE_OF_VERSION_2: u8 = 26;
+
+/// The RDB value type of a module's value.
+const MODULE_TYPE: u8 = 7;
+
+/// The RDB value types of hashes with field TTLs that `RESTORE` accepts from cluster version 4 on.
+const HASH_TYPES_OF_VERSION_4: [u8; 2] = [22, 23];
 
 fn dialect(ctx: &Context<'_>) -> Dialect {
     if ctx.is_metered() { Dialect::Redis } else { Dialect::Shortest }
@@ -123,18 +129,24 @@ fn bounded_integer(operand: Option<&[u8]>, max: i64, message: &'static str) -> O
     number.ok_or_else(|| invalid(message))
 }
 
-/// Decodes a payload, ignoring its format version.
+/// Decodes a payload. Its format version only distinguishes Valkey's value types from those of Redis.
 fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
     let corrupt = || invalid("DUMP payload version or checksum are wrong");
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(corrupt)?;
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
         return Err(corrupt());
     }
-    let (value, [_, _]) = checked.split_last_chunk().ok_or_else(corrupt)?;
+    let (value, format) = checked.split_last_chunk().ok_or_else(corrupt)?;
     let bad = || invalid("Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
     let max_unpacked = ctx.limits().unpacked_bytes;
     let mut reader = Snapshot::within(&mut rest, dialect(ctx));
+    let is_v4 = ctx.version() >= ClusterVersion::V4;
+    if is_v4 {
+        reader.set_dump_version(u16::from_le_bytes(*format));
+    } else if HASH_TYPES_OF_VERSION_4.contains(kind) {
+        return Err(bad());
+    }
     let max_string_bytes =
         if *kind == STRING_TYPE && ctx.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES };
     if ctx.is_metered() {
@@ -150,11 +162,15 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
         RdbError::TooLarge => {
             invalid("the value is too large for one command; 'kvstore import' takes larger ones")
         }
+        RdbError::Newer { what, .. } if is_v4 => invalid(format!("Bad data format: {what} is not supported")),
         _ => bad(),
     })?;
     match value {
         Value::String(string) if string.len() > max_string_bytes => Err(CommandError::ValueTooLong),
-        Value::Other(what) => Err(invalid(format!("the payload holds a {what}, which cannot be restored"))),
+        Value::Other(what) => {
+            let what = if *kind == MODULE_TYPE && !is_v4 { "module's value" } else { what };
+            Err(invalid(format!("the payload holds a {what}, which cannot be restored")))
+        }
         value if rest.is_empty() => Ok(value),
         _ => Err(bad()),
     }
@@ -178,10 +194,7 @@ pub(crate) fn rebuild(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, key: &[u8]
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        ClusterVersion,
-        testing::{Replica, context, new_store},
-    };
+    use crate::testing::{Replica, context, new_store};
     use proptest::prelude::*;
 
     fn decode_payload(payload: &[u8]) -> Result<Value, CommandError> {
@@ -205,9 +218,32 @@ mod tests {
         }
     }
 
-    /// Appends the version and the checksum.
+    /// Redis 7.4 accepts the first two payloads, and Valkey 9 wrote the third.
+    #[test]
+    fn hash_types_22_and_23_are_restored_from_cluster_version_4_on() {
+        let time = 4_000_000_000_000_u64;
+        let listpack =
+            [&b"\x17\x17\x17\0\0\0\x03\0\x81f\x02\x81v\x02\xf4"[..], &time.to_le_bytes(), b"\x09\xff"];
+        for payload in [
+            versioned(&[&b"\x16\x01\x81"[..], &time.to_be_bytes(), b"\x01f\x01v"].concat(), 12),
+            versioned(&listpack.concat(), 12),
+            versioned(&[&b"\x16\x01\x01f\x01v"[..], &time.to_le_bytes()].concat(), 80),
+        ] {
+            let restore: &[&[u8]] = &[b"RESTORE", b"k", b"0", &payload];
+            assert_eq!(Replica::at(ClusterVersion::METERED).call(restore), "-ERR Bad data format\r\n");
+            let mut replica = Replica::new();
+            assert_eq!(replica.call(restore), "+OK\r\n");
+            replica.check(&[("HGET k f", "$1 v"), ("HPEXPIRETIME k FIELDS 1 f", "*1 :4000000000000")]);
+        }
+    }
+
     fn payload(value: &[u8]) -> Vec<u8> {
-        let mut payload = [value, &9_u16.to_le_bytes()].concat();
+        versioned(value, 9)
+    }
+
+    /// Appends the version and the checksum.
+    fn versioned(value: &[u8], version: u16) -> Vec<u8> {
+        let mut payload = [value, &version.to_le_bytes()].concat();
         payload.put_u64_le(crc64(0, &payload));
         payload
     }
