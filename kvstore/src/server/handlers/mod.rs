@@ -17,6 +17,7 @@ mod connection;
 mod databases;
 mod diagnostics;
 mod functions;
+mod import;
 mod info;
 mod keyspace;
 mod pubsub;

@@ -6,7 +6,7 @@ use kvstore_engine::{Flags, op};
 
 use super::{
     acl, admin, blocking, client, cluster, command, config, connection, databases, diagnostics, functions,
-    info, keyspace, pubsub, scripting, sentinel, server, transaction,
+    import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
 };
 use crate::{
     resp::Args,
@@ -27,6 +27,7 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         databases::ROWS,
         diagnostics::ROWS,
         functions::ROWS,
+        import::ROWS,
         info::ROWS,
         keyspace::ROWS,
         pubsub::ROWS,

@@ -20,6 +20,10 @@ fn evict(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     if victims.iter().any(|victim| victim.database >= DATABASES) {
         return Err(Malformed.into());
     }
+    // The source's later commands assume that the key exists.
+    if ctx.store().import().is_some() {
+        return Err(invalid("keys cannot be evicted during 'kvstore import --follow'"));
+    }
     let may_evict =
         |record: &Record| record.revision() <= revision && (!needs_ttl || record.expires_at().is_some());
     let (before, mut evicted) = (Share::of(ctx.store()), 0);

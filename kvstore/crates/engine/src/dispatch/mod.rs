@@ -4,6 +4,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod dispatcher;
+pub(crate) mod import;
 pub(crate) mod probe;
 pub(crate) mod registry;
 pub(crate) mod script;

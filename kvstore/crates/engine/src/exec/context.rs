@@ -201,6 +201,11 @@ impl<'a> Context<'a> {
         self.store().now().max(self.header.time.unwrap_or_default())
     }
 
+    /// Whether a command that sets this expiry time must delete the key or field instead.
+    pub(crate) fn has_passed(&self, expires_at: u64) -> bool {
+        expires_at <= if self.store().import().is_some() { self.clock() } else { self.now() }
+    }
+
     /// The current time, for computing an expiry time or a stream ID. Fails if the command has no timestamp,
     /// because the group's clock may not have advanced for hours.
     pub(crate) fn time(&self) -> Outcome<u64> {

@@ -2,7 +2,6 @@
 
 use bytes::BytesMut;
 use kvstore_rdb::{Key, Value};
-use kvstore_resp::is;
 
 use crate::commands::generic::rebuild;
 use crate::dispatch::{Dispatcher, named};
@@ -15,7 +14,7 @@ use crate::types::parts;
 /// a `DEL` wherever a key expired, and a later command may extend a TTL that would have run out by now.
 #[derive(Debug)]
 pub struct Replay {
-    /// Its clock stays at 0.
+    /// In an import that never ends, so that expiry is suspended.
     store: Store,
     /// The time that relative TTLs count from, in Unix milliseconds.
     now: u64,
@@ -25,7 +24,9 @@ pub struct Replay {
 impl Replay {
     /// An empty dataset in which relative TTLs count from `now`, in Unix milliseconds.
     pub fn new(now: u64) -> Self {
-        Self { store: Store::for_restore(Shards::default(), 0, 0), now, reply: BytesMut::new() }
+        let mut store = Store::for_restore(Shards::default(), 0, 0);
+        store.begin_import(0, u64::MAX);
+        Self { store, now, reply: BytesMut::new() }
     }
 
     /// Stores a key of a snapshot.
@@ -48,8 +49,7 @@ impl Replay {
         if !operation.command.takes(1 + args.len()) {
             return Err(CommandError::Verbatim("wrong number of arguments".into()));
         }
-        let now = if has_absolute_expiry(name, args) { 0 } else { self.now };
-        let mut ctx = next_context(&mut self.store, database, now);
+        let mut ctx = next_context(&mut self.store, database, self.now);
         self.reply.clear();
         codec::with_operands(args.iter().copied(), |operands| {
             Dispatcher.execute(&mut ctx, operation, operands, &mut self.reply)
@@ -85,13 +85,4 @@ fn next_context(store: &mut Store, database: u8, now: u64) -> Context<'_> {
     let ctx = Context::for_write(store, None, Header { time: Some(now), database, client: None });
     ctx.lift_cost_limit();
     ctx
-}
-
-/// Whether the command takes an absolute expiry time. Such a command runs at time 0, because it would
-/// otherwise delete the key or field immediately if that time has passed.
-fn has_absolute_expiry(name: &[u8], args: &[&[u8]]) -> bool {
-    name.to_ascii_uppercase().ends_with(b"EXPIREAT")
-        || is(name, "RESTORE") && args.iter().skip(3).any(|option| is(option, "ABSTTL"))
-        || (is(name, "HSETEX") || is(name, "HGETEX"))
-            && args.iter().skip(1).take_while(|option| !is(option, "FIELDS")).any(|option| is(option, "PXAT"))
 }

@@ -18,6 +18,7 @@
 //! | users | their revision, then `name rules` for each user |
 //! | functions | their revision, then the source of each library; omitted if the revision is 0 |
 //! | settings | their revision, then `name value` for each; omitted if none was ever stored |
+//! | import (cluster version 4, during `import --follow`) | `id next-sequence clock lease-end` |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -32,7 +33,8 @@ use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    Functions, Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users, is_zero,
+    Functions, Import, Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users,
+    is_zero,
 };
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
@@ -60,6 +62,8 @@ const USERS: u64 = 4;
 const FUNCTIONS: u64 = 5;
 
 const SETTINGS: u64 = 6;
+
+const IMPORT: u64 = 16;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -110,6 +114,10 @@ impl SnapshotSource for Frozen {
             }
             write_functions(&mut out, &store.functions)?;
             write_settings(&mut out, &store)?;
+            if let Some(import) = store.import() {
+                out.section(IMPORT, 1)?;
+                import.numbers().into_iter().try_for_each(|number| out.number(number))?;
+            }
             out.section(END, 0)?;
         }
         let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -259,6 +267,12 @@ fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
                 let user = |_| Ok((text(from)?, text(from)?));
                 store.users = Users::new(revision, (0..count).map(user).collect::<io::Result<_>>()?);
             }
+            IMPORT => store.set_import(Import {
+                id: from.take_varint()?,
+                next: from.take_varint()?,
+                clock: from.take_varint()?,
+                lease_end: from.take_varint()?,
+            }),
             _ => return Err(invalid("the snapshot has an unknown section: upgrade this node")),
         }
     }

@@ -10,6 +10,7 @@ pub(crate) mod digest;
 mod expiry;
 mod footprint;
 pub(crate) mod functions;
+mod import;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
 mod prefetch;
@@ -32,6 +33,7 @@ pub(crate) use self::{
     cursor::Cursor,
     digest::{key_hash, mix},
     functions::{Functions, MAX_LIBRARY_SOURCE_BYTES},
+    import::Import,
     keyspace::{Keyspace, Previous},
     kind::Kind,
     prefetch::PREFETCH_BATCH,

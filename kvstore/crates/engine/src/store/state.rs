@@ -9,6 +9,7 @@ use std::{
 use super::{
     digest::{key_hash, mix, record_digest},
     functions::Functions,
+    import::Import,
     keyspace::{Keyspace, Mark},
     record::Record,
     scripts::Scripts,
@@ -71,6 +72,7 @@ pub struct Store {
     pub(crate) functions: Functions,
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
+    import: Option<Import>,
     /// Not replicated. Clones share it, so that reads of a clone count as accesses.
     pub(crate) tracker: OnceLock<UsageTracker>,
 }
@@ -142,14 +144,19 @@ impl Store {
     }
 
     /// The group's clock in Unix milliseconds. Only log entries with a timestamp advance it, so a key expires
-    /// at the same log position on every replica.
+    /// at the same log position on every replica. It is 0 during `kvstore import --follow`.
     pub const fn clock(&self) -> u64 {
         self.space.clock
     }
 
     /// The current millisecond according to the clock.
     pub(crate) fn now(&self) -> u64 {
-        self.clock().saturating_add(self.clock_lag())
+        self.running_clock().saturating_add(self.clock_lag())
+    }
+
+    /// Like [`clock`](Self::clock), but it keeps running during an import.
+    fn running_clock(&self) -> u64 {
+        self.import.as_ref().map_or(self.clock(), |import| import.clock)
     }
 
     /// From [`ClusterVersion::V4`] on, the clock lags by 1 ms: it shows the last fully elapsed millisecond.
@@ -165,7 +172,33 @@ impl Store {
     /// Advances the revision and the clock for the next log entry.
     pub(crate) fn advance(&mut self, timestamp: Option<u64>) {
         let time = timestamp.unwrap_or_default().saturating_sub(self.clock_lag());
-        self.set_clock_and_revision(self.clock().max(time), self.revision() + 1);
+        let mut clock = self.running_clock().max(time);
+        match &mut self.import {
+            Some(import) if clock < import.lease_end => import.clock = mem::take(&mut clock),
+            Some(_) => self.import = None,
+            None => {}
+        }
+        self.set_clock_and_revision(clock, self.revision() + 1);
+    }
+
+    pub(crate) const fn import(&self) -> Option<Import> {
+        self.import
+    }
+
+    /// Starts an import, which suspends expiry.
+    pub(crate) fn begin_import(&mut self, id: u64, lease_end: u64) {
+        self.set_import(Import { id, next: 0, clock: self.running_clock(), lease_end });
+        self.set_clock_and_revision(0, self.revision());
+    }
+
+    /// Records the progress of an import that has begun.
+    pub(crate) const fn set_import(&mut self, import: Import) {
+        self.import = Some(import);
+    }
+
+    pub(crate) fn end_import(&mut self) {
+        self.set_clock_and_revision(self.running_clock(), self.revision());
+        self.import = None;
     }
 
     pub(crate) fn set_clock_and_revision(&mut self, clock: u64, revision: u64) {
@@ -260,9 +293,10 @@ impl Store {
         self.records().fold((0, 0), |sum, (_, record)| (sum.0 + 1, sum.1 + bytes(record)))
     }
 
-    /// The earliest expiry time of any key or hash field.
+    /// The earliest time at which any key or hash field can expire.
     pub fn next_expiry(&self) -> Option<u64> {
-        self.databases().filter_map(|(_, keyspace)| keyspace.next_expiry()).min()
+        let next = self.databases().filter_map(|(_, keyspace)| keyspace.next_expiry()).min()?;
+        Some(next.max(self.import.map_or(0, |import| import.lease_end)))
     }
 
     /// Starts recording writes to keys, until [`commit`](Self::commit) or [`rollback`](Self::rollback).
@@ -299,6 +333,7 @@ impl Store {
         });
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
         let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
+        let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

@@ -120,10 +120,10 @@ pub(crate) fn remaining_ttl(ctx: &Context<'_>, expires_at: u64) -> u64 {
 
 /// Sets the expiry time of a key, or deletes the key if that time has passed.
 pub(crate) fn expire_at(ctx: &mut Context<'_>, key: &[u8], expires_at: u64) {
-    if expires_at > ctx.now() {
+    if ctx.has_passed(expires_at) {
+        ctx.delete(key);
+    } else {
         ctx.set_expiry(key, Some(expires_at));
         ctx.notify(Classes::GENERIC, "expire", key);
-    } else {
-        ctx.delete(key);
     }
 }

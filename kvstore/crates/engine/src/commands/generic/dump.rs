@@ -98,7 +98,7 @@ fn restore(
         unix_millis if is_absolute => Some(unix_millis),
         millis => Some(millis.saturating_add(ctx.time()?)),
     };
-    if expires_at.is_some_and(|expires_at| expires_at <= ctx.now()) {
+    if expires_at.is_some_and(|expires_at| ctx.has_passed(expires_at)) {
         ctx.delete(key);
         return reply_ok(reply);
     }

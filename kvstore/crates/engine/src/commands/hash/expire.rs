@@ -80,7 +80,7 @@ fn expire(
     }
     let names = names(operands, "Parameter `numFields` should be greater than 0")?;
     charge_rewrites(ctx, key, names.clone())?;
-    let now = ctx.now();
+    let has_passed = ctx.has_passed(expires_at);
     let results = ctx.update_hash(key, |hash| {
         let mut results = Vec::new();
         for name in names {
@@ -90,7 +90,7 @@ fn expire(
             results.push(match present {
                 None => MISSING,
                 Some(present) if !is_allowed(present) => CONDITION_NOT_MET,
-                Some(_) if expires_at <= now => {
+                Some(_) if has_passed => {
                     hash.remove(name);
                     REMOVED
                 }

@@ -63,7 +63,8 @@ impl<'a> Request<'a> {
             } else if let Some(unit) = unit {
                 let amount = operands.next().ok_or_else(|| invalid("missing expire time"))?;
                 let time = expires_at(ctx, unit, amount, syntax.command)?;
-                found.ttl = Some(if time > ctx.now() { FieldTtl::ExpireAt(time) } else { FieldTtl::Delete });
+                found.ttl =
+                    Some(if ctx.has_passed(time) { FieldTtl::Delete } else { FieldTtl::ExpireAt(time) });
             } else if is(option, ttl_keyword) {
                 found.ttl = Some(keyword_ttl);
             } else if syntax.has_values && (is(option, "FXX") || is(option, "FNX")) {
