@@ -32,7 +32,7 @@ struct Node {
 
 /// The primaries that own or import slots.
 #[derive(Debug, Default)]
-struct Layout {
+pub(super) struct Layout {
     /// Each primary's description of itself, because gossip may be out of date.
     shards: Vec<Node>,
     /// Each unreachable primary as the seed node describes it, with the error.
@@ -41,46 +41,21 @@ struct Layout {
 
 pub(super) fn read(seed: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
     let before = Layout::discover(seed, timeout)?;
-    let owners = before.owners();
-    for (node, error) in &before.unreachable {
-        sink.report.missing(format!("shard {} with slots {}: {error:#}", node.url, ranges(&node.slots)));
-    }
     for shard in &before.shards {
-        let foreign =
-            owners.keys().filter(|slot| !shard.slots.contains(slot) && !shard.migrating.contains(slot));
-        sink.foreign_slots = foreign.copied().collect();
+        sink.foreign_slots = before.foreign_slots(shard);
         match server::read(&shard.url, timeout, sink) {
             Ok(()) => {}
             Err(error) if sink.is_closed() => return Err(error),
-            Err(error) => {
-                sink.report.missing(format!(
-                    "shard {} with slots {}: {error:#}",
-                    shard.url,
-                    ranges(&shard.slots)
-                ));
-            }
+            Err(error) => sink.report.missing(shard.describe_failure(&error)),
         }
     }
-
-    let uncovered: Slots = (0..HASH_SLOTS).filter(|slot| !owners.contains_key(slot)).collect();
-    if !uncovered.is_empty() {
-        sink.report.missing(format!("slots {}, which no node of the cluster serves", ranges(&uncovered)));
-    }
-    let after =
-        Layout::discover(seed, timeout).context("cannot check that no slot moved during the import")?;
-    let unstable = before.unstable_slots(&after);
-    if !unstable.is_empty() {
-        sink.report.missing(format!(
-            "possibly keys of slots {}, which were migrating or changed their owner; import again when \
-             'redis-cli --cluster check' finds the cluster stable",
-            ranges(&unstable)
-        ));
-    }
-    Ok(())
+    let after = Layout::discover(seed, timeout);
+    before.gaps(after.as_ref().unwrap_or(&before)).into_iter().for_each(|gap| sink.report.missing(gap));
+    after.map(drop).context("cannot check that no slot moved during the import")
 }
 
 impl Layout {
-    fn discover(seed: &Url, timeout: Duration) -> Result<Self> {
+    pub(super) fn discover(seed: &Url, timeout: Duration) -> Result<Self> {
         let mut layout = Self::default();
         for node in nodes(seed, timeout)? {
             // Keep a primary without slots unless it has failed: it may be importing its first slot.
@@ -96,6 +71,36 @@ impl Layout {
             }
         }
         Ok(layout)
+    }
+
+    /// The address of each reachable shard, and the hash slots of the other shards.
+    pub(super) fn shards(&self) -> impl Iterator<Item = (&Url, Slots)> {
+        self.shards.iter().map(|shard| (&shard.url, self.foreign_slots(shard)))
+    }
+
+    /// Describes what a copy of all shards lacks, if it began at this layout and ended at `later`.
+    pub(super) fn gaps(&self, later: &Self) -> Vec<String> {
+        let mut gaps: Vec<_> =
+            self.unreachable.iter().map(|(node, error)| node.describe_failure(error)).collect();
+        let owners = self.owners();
+        let uncovered: Slots = (0..HASH_SLOTS).filter(|slot| !owners.contains_key(slot)).collect();
+        if !uncovered.is_empty() {
+            gaps.push(format!("slots {}, which no node of the cluster serves", ranges(&uncovered)));
+        }
+        let unstable = self.unstable_slots(later);
+        if !unstable.is_empty() {
+            gaps.push(format!(
+                "possibly keys of slots {}, which were migrating or changed their owner; import again when \
+                 'redis-cli --cluster check' finds the cluster stable",
+                ranges(&unstable)
+            ));
+        }
+        gaps
+    }
+
+    fn foreign_slots(&self, shard: &Node) -> Slots {
+        let slots = self.owners().into_keys();
+        slots.filter(|slot| !shard.slots.contains(slot) && !shard.migrating.contains(slot)).collect()
     }
 
     /// The ids of the nodes that claim each slot.
@@ -159,6 +164,10 @@ impl Node {
 
     fn has_flag(&self, flag: &str) -> bool {
         self.flags.iter().any(|other| other == flag)
+    }
+
+    fn describe_failure(&self, error: &anyhow::Error) -> String {
+        format!("shard {} with slots {}: {error:#}", self.url, ranges(&self.slots))
     }
 
     fn describe_itself(&self, timeout: Duration) -> Result<Self> {

@@ -1,11 +1,16 @@
 //! The flags of `import`, and the pipeline from the source to the target.
 
-use std::{path::Path, time::Duration};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use anyhow::anyhow;
 use clap::Args;
 use tokio::sync::mpsc;
 
-use super::{cluster, file, report::Report, server, sink::Sink, target::Target, url::Url};
+use super::{cluster, file, follow, report::Report, server, sink::Sink, target::Target, url::Url};
 use crate::cli::{
     failure::{Exit, Failure, Result},
     options::ClientOptions,
@@ -18,10 +23,19 @@ pub(in crate::cli) struct ImportOptions {
     /// A running Redis or Valkey, or any node of a Redis Cluster: redis://[user:password@]host[:port] (with
     /// TLS: rediss:// and --tls-ca). Or a path, - for standard input: an RDB file, an append-only file or
     /// directory, a backup, or the output of 'kvstore export'
+    #[arg(env = "KVSTORE_IMPORT_FROM", hide_env_values = true)]
     from: String,
     /// Read the whole source and report what would be imported, without connecting to the target
     #[arg(long)]
     dry_run: bool,
+    /// Keep applying the changes of a running source to the cluster, which must be empty at the start. To cut
+    /// over, stop the source's writers, then press Ctrl-C or send SIGTERM
+    #[arg(long, conflicts_with = "dry_run")]
+    follow: bool,
+    /// Where --follow keeps the snapshot and the changes that the cluster has not applied yet [default: the
+    /// temporary directory]
+    #[arg(long, value_name = "DIR", requires = "follow")]
+    spool_dir: Option<PathBuf>,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -33,10 +47,19 @@ pub(in crate::cli) async fn run(options: &ImportOptions) -> Result {
     let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
     let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
     let name = url.as_ref().map_or_else(|| options.from.clone(), Url::to_string);
+    if options.follow {
+        let url =
+            url.ok_or_else(|| Failure::usage("--follow needs the URL of a running server, not a file"))?;
+        let spool_dir = options.spool_dir.clone().unwrap_or_else(env::temp_dir);
+        follow::run(url, &spool_dir, &options.client).await?;
+        return Ok(Exit::Ok);
+    }
 
     let (sender, mut batches) = mpsc::channel(MAX_QUEUED_BATCHES);
     let (from, timeout) = (options.from.clone(), options.client.timeout);
-    let reader = tokio::task::spawn_blocking(move || read(&from, url.as_ref(), timeout, Sink::new(sender)));
+    let sink =
+        Sink::new(move |batch| sender.blocking_send(batch).map_err(|_| anyhow!("the target has failed")));
+    let reader = tokio::task::spawn_blocking(move || read(&from, url.as_ref(), timeout, sink));
     let mut target = Target::new(&options.client);
     while let Some(batch) = batches.recv().await {
         if !options.dry_run {

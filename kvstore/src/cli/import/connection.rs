@@ -75,8 +75,8 @@ impl Connection {
             if let Some(value) = Value::take(&mut self.buffer).map_err(io::Error::other)? {
                 return Ok(value);
             }
-            if self.receive()? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
+            if self.receive(self.timeout)? == 0 {
+                return Err(closed());
             }
         }
     }
@@ -89,16 +89,25 @@ impl Connection {
         Ok(Some(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
     }
 
-    fn receive(&mut self) -> io::Result<usize> {
+    /// Takes the bytes that have arrived. Fails with `TimedOut` if none arrive within `wait`; the connection
+    /// then remains usable.
+    pub(super) fn poll(&mut self, wait: Duration) -> io::Result<BytesMut> {
+        if self.buffer.is_empty() && self.receive(wait)? == 0 {
+            return Err(closed());
+        }
+        Ok(self.buffer.split())
+    }
+
+    fn receive(&mut self, timeout: Duration) -> io::Result<usize> {
         self.buffer.reserve(READ_BYTES);
-        block_on(&self.runtime, self.timeout, self.stream.read_buf(&mut self.buffer))
+        block_on(&self.runtime, timeout, self.stream.read_buf(&mut self.buffer))
     }
 }
 
 impl BufRead for Connection {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.buffer.is_empty() {
-            self.receive()?;
+            self.receive(self.timeout)?;
         }
         Ok(&self.buffer)
     }
@@ -114,6 +123,10 @@ impl Read for Connection {
         self.consume(count);
         Ok(count)
     }
+}
+
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")
 }
 
 fn block_on<T>(runtime: &Runtime, limit: Duration, io: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -2,15 +2,18 @@
 //!
 //! A blocking thread reads the source and hands every key to a [`sink::Sink`], which batches them for the
 //! [`target::Target`]. Whatever the source holds that does not reach the target is recorded in the
-//! [`report::Report`], and makes the exit code non-zero.
+//! [`report::Report`], and makes the exit code non-zero. With `--follow`, [`follow`] takes over.
 
 mod aof;
 mod cluster;
 mod command;
+mod command_reader;
 mod connection;
 mod file;
+mod follow;
 mod manifest;
 mod report;
+mod rewrite;
 mod scan;
 mod server;
 mod sink;

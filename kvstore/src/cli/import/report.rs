@@ -62,6 +62,10 @@ impl Report {
                 if self.libraries == 1 { "library" } else { "libraries" }
             );
         }
+        self.print_problems();
+    }
+
+    pub(super) fn print_problems(&self) {
         for warning in &self.warnings {
             eprint_line!("warning: {warning}");
         }

@@ -45,29 +45,63 @@ pub(super) fn is_cluster(url: &Url, timeout: Duration) -> Result<bool> {
     }
 }
 
-/// Reads all keys of one server.
-pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
+/// How a server delimits the snapshot that it sends to a replica.
+#[derive(Clone, Debug)]
+pub(super) enum Framing {
+    Length(u64),
+    /// This random text follows the snapshot.
+    Marker(String),
+}
+
+impl Framing {
+    /// Parses the line before the snapshot.
+    pub(super) fn parse(header: &str) -> Option<Self> {
+        match header.strip_prefix("$EOF:") {
+            Some(marker) => Some(Self::Marker(marker.to_owned())),
+            None => header.strip_prefix('$')?.parse().ok().map(Self::Length),
+        }
+    }
+
+    /// Reads the snapshot and its framing, and nothing after it.
+    pub(super) fn read_snapshot(&self, mut from: impl Read, sink: &mut Sink) -> Result<()> {
+        match self {
+            Self::Length(length) => {
+                let mut from = from.take(*length);
+                read_snapshot(&mut Snapshot::open(&mut from)?, sink)?;
+                ensure!(from.limit() == 0, "the snapshot is shorter than the announced {length} bytes");
+            }
+            Self::Marker(marker) => {
+                read_snapshot(&mut Snapshot::open(&mut from)?, sink)?;
+                let mut end = Vec::new();
+                from.take(marker.len() as u64).read_to_end(&mut end)?;
+                ensure!(end == marker.as_bytes(), "the snapshot is not followed by its end marker");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Connects, and announces what this replica supports, including one more `option` of `REPLCONF`. Errors are
+/// ignored, because replication also works on servers that reject these options.
+pub(super) fn open_replica(url: &Url, timeout: Duration, option: [&str; 2]) -> Result<Connection> {
     let mut server = Connection::open(url, timeout)?;
     server.timeout = timeout.max(MIN_SYNC_TIMEOUT);
-    // `capa eof` lets the server stream the snapshot without writing dump.rdb, and `rdb-only` keeps it from
-    // buffering later writes for us. `SYNC` also works on servers that reject these options.
+    // Lets the server stream the snapshot without writing dump.rdb.
     server.call(&["REPLCONF", "capa", "eof"])?;
-    server.call(&["REPLCONF", "rdb-only", "1"])?;
+    server.call(&["REPLCONF", option[0], option[1]])?;
     // Valkey otherwise streams an older RDB version, and aborts at the first hash field with a TTL.
     server.call(&["REPLCONF", "version", "9.0.0"])?;
-    server.send_command(&["SYNC"])?;
-    let header = read_header(&mut server)?;
+    Ok(server)
+}
 
-    if let Some(marker) = header.strip_prefix("$EOF:") {
-        read_snapshot(&mut Snapshot::open(&mut server)?, sink)?;
-        let mut end = Vec::new();
-        server.take(marker.len() as u64).read_to_end(&mut end)?;
-        ensure!(end == marker.as_bytes(), "the snapshot is not followed by its end marker");
-        return Ok(());
-    }
-    if let Some(length) = header.strip_prefix('$') {
-        let length = length.parse().with_context(|| format!("unexpected reply to SYNC: {header}"))?;
-        return read_snapshot(&mut Snapshot::open(server.take(length))?, sink);
+/// Reads all keys of one server.
+pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
+    // `rdb-only` keeps the server from buffering later writes for us.
+    let mut server = open_replica(url, timeout, ["rdb-only", "1"])?;
+    server.send_command(&["SYNC"])?;
+    let header = read_line(&mut server)?;
+    if let Some(framing) = Framing::parse(&header) {
+        return framing.read_snapshot(server, sink);
     }
     let error = header.trim_start_matches('-');
     // Other codes, such as LOADING and NOMASTERLINK, mean that the server's data is not current.
@@ -84,12 +118,12 @@ pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> 
     Ok(())
 }
 
-/// Reads the first line of the reply to `SYNC`. Empty lines before it are keepalives.
-fn read_header(server: &mut Connection) -> Result<String> {
+/// Reads a line of the reply to `SYNC` or `PSYNC`. Empty lines before it are keepalives.
+pub(super) fn read_line(server: &mut Connection) -> Result<String> {
     loop {
         let mut line = Vec::new();
         let count = server.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
-        ensure!(count > 0, "the server closed the connection after SYNC");
+        ensure!(count > 0, "the server closed the connection instead of starting replication");
         if !line.trim_ascii().is_empty() {
             return Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned());
         }

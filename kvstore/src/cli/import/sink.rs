@@ -7,10 +7,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use bytes::BytesMut;
 use kvstore_engine::{DATABASES, hash_slot};
-use tokio::sync::mpsc;
 
 use super::{
     report::Report,
@@ -34,7 +33,10 @@ pub(super) struct Sink {
     /// While a shard is being read, the hash slots that other shards own. Any keys that this shard has in
     /// those slots are stale copies that no client sees, and must not overwrite the owner's keys.
     pub(super) foreign_slots: BTreeSet<u16>,
-    sender: mpsc::Sender<Batch>,
+    /// Whether expired keys are stored too, because a later command of the source may extend their TTLs.
+    pub(super) keeps_expired: bool,
+    output: Box<dyn FnMut(Batch) -> Result<()> + Send>,
+    is_closed: bool,
     batch: Batch,
     batch_bytes: usize,
     /// The sources of the function libraries added so far.
@@ -42,11 +44,13 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    pub(super) fn new(sender: mpsc::Sender<Batch>) -> Self {
+    pub(super) fn new(output: impl FnMut(Batch) -> Result<()> + Send + 'static) -> Self {
         Self {
             report: Report::default(),
             foreign_slots: BTreeSet::new(),
-            sender,
+            keeps_expired: false,
+            output: Box::new(output),
+            is_closed: false,
             batch: Batch::default(),
             batch_bytes: 0,
             libraries: BTreeSet::new(),
@@ -108,17 +112,17 @@ impl Sink {
             return Ok(());
         }
         self.batch_bytes = 0;
-        self.sender.blocking_send(mem::take(&mut self.batch)).map_err(|_| anyhow!("the target has failed"))
+        (self.output)(mem::take(&mut self.batch)).inspect_err(|_| self.is_closed = true)
     }
 
     /// Whether the target has failed, so that reading on is pointless.
-    pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+    pub(super) const fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// The commands that store a key. If the key has expired or is skipped, reports that and returns `None`.
     fn commands(&mut self, Entry { database, key, value, deadline }: &Entry) -> Option<KeyCommands> {
-        if deadline.is_some_and(|expires_at| expires_at <= unix_millis()) {
+        if !self.keeps_expired && deadline.is_some_and(|expires_at| expires_at <= unix_millis()) {
             self.report.expired += 1;
             return None;
         }

@@ -13,11 +13,13 @@ use crate::{
         failure::{Failure, Result, explain},
         options::ClientOptions,
     },
-    net::{CallError, Client, ErrorCode, with_host},
+    net::{CallError, Client, ClientError, ErrorCode, with_host},
     resp::Value,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long [`Target::call`] waits for one node, so that a node that hangs does not use up `--timeout`.
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keys of one database that are sent in one pipeline.
 #[derive(Debug, Default)]
@@ -46,6 +48,14 @@ impl StoreError {
         } else {
             Self::Permanent(explain(&CallError::Reply(error)))
         }
+    }
+}
+
+impl From<ClientError> for StoreError {
+    fn from(error: ClientError) -> Self {
+        let is_permanent = error.code() == Some(ErrorCode::WrongPass);
+        let text = explain(&error.into());
+        if is_permanent { Self::Permanent(text) } else { Self::Transient(text) }
     }
 }
 
@@ -84,28 +94,49 @@ impl<'a> Target<'a> {
         }
     }
 
-    async fn connect(&mut self) -> Result<Client, StoreError> {
+    /// Executes one idempotent command that any node accepts, retrying transient errors until the timeout.
+    pub(super) async fn call(&mut self, command: &[u8]) -> Result<(), String> {
+        let deadline = Instant::now() + self.options.timeout;
+        loop {
+            match self.attempt_call(command).await {
+                Ok(()) => return Ok(()),
+                Err(StoreError::Transient(_)) if Instant::now() + RETRY_DELAY <= deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(StoreError::Transient(error) | StoreError::Permanent(error)) => return Err(error),
+            }
+        }
+    }
+
+    async fn attempt_call(&mut self, command: &[u8]) -> Result<(), StoreError> {
+        let mut client = self.take_client(self.options.timeout.min(MAX_ATTEMPT_TIMEOUT)).await?;
+        let mut reply = Value::Null;
+        client.exchange(command, 1, |value| reply = value).await?;
+        if let Value::Error(error) = reply {
+            return Err(StoreError::from_reply(error));
+        }
+        self.client = Some(client);
+        Ok(())
+    }
+
+    /// The open connection, or a new one to the next endpoint. The caller puts it back only after a success.
+    async fn take_client(&mut self, timeout: Duration) -> Result<Client, StoreError> {
+        if let Some(client) = self.client.take() {
+            return Ok(client);
+        }
         let endpoint = self.options.endpoints.iter().cycle().nth(self.next_endpoint);
         let endpoint = endpoint.ok_or_else(|| StoreError::Permanent("--endpoints is empty".into()))?;
         let address =
             self.redirect.take().map_or_else(|| endpoint.clone(), |other| with_host(endpoint, &other));
         self.next_endpoint += 1;
-        Client::connect(&address, self.options.timeout)
-            .await
-            .map_err(|error| StoreError::Transient(explain(&error.into())))
+        Ok(Client::connect(&address, timeout).await?)
     }
 
     /// Sends the batch once. After `MOVED` replies, only the redirected keys remain in it.
     async fn attempt(&mut self, batch: &mut Batch) -> Result<(), StoreError> {
-        let mut client = match self.client.take() {
-            Some(client) => client,
-            None => self.connect().await?,
-        };
+        let mut client = self.take_client(self.options.timeout).await?;
         // Not pipelined: if `SELECT` fails, the keys must not go to another database.
-        let selected = client.call(&[b"SELECT", batch.database.to_string().as_bytes()]).await;
-        if let Value::Error(error) =
-            selected.map_err(|error| StoreError::Transient(explain(&error.into())))?
-        {
+        if let Value::Error(error) = client.call(&[b"SELECT", batch.database.to_string().as_bytes()]).await? {
             return Err(StoreError::from_reply(error));
         }
         let bytes = batch.keys.iter().map(|key| &key.bytes[..]).collect::<Vec<_>>().concat();
@@ -121,7 +152,7 @@ impl<'a> Target<'a> {
                 _ => {}
             }
         });
-        exchange.await.map_err(|error| StoreError::Transient(explain(&error.into())))?;
+        exchange.await?;
         if let Some(error) = first_error {
             return Err(StoreError::from_reply(error));
         }

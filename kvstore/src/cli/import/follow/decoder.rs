@@ -1,0 +1,196 @@
+//! Turns a shard's snapshot and replication stream into batches for the target.
+
+use std::{collections::BTreeSet, io::BufReader, mem};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::BytesMut;
+use kvstore_engine::DATABASES;
+use tokio::sync::mpsc;
+
+use super::{
+    event::{Applied, Event, Events},
+    spool,
+};
+use crate::{
+    cli::import::{
+        command_reader::CommandReader, report::printable, rewrite::rewrite, server::Framing, sink::Sink,
+        target::Batch,
+    },
+    resp::{Limits, Parser, is, number, write},
+};
+
+/// A batch is sent when it has this size, unless a transaction is open.
+const BATCH_BYTES: usize = 512 << 10;
+/// Only a single command makes a batch larger than this. A larger transaction is applied in parts.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+
+/// One request to the target.
+#[derive(Debug)]
+pub(super) enum Step {
+    Commands(Commands),
+    /// An idempotent `FUNCTION` command, in RESP. It changes all groups, so `KV.IMPORT` cannot number it.
+    Function(BytesMut),
+}
+
+/// A batch for `KV.IMPORT APPLY`.
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    /// `database count name arg...` for each command, as RESP bulk strings.
+    pub(super) args: BytesMut,
+    pub(super) arg_count: usize,
+    pub(super) count: u64,
+    pub(super) progress: Applied,
+}
+
+/// Reads what one link has spooled.
+pub(super) struct Decoder {
+    pub(super) spool: BufReader<spool::Reader>,
+    /// For a shard of a Redis Cluster, the hash slots of the other shards. Otherwise empty.
+    pub(super) foreign_slots: BTreeSet<u16>,
+    pub(super) steps: mpsc::Sender<(usize, Step)>,
+    pub(super) events: Events,
+}
+
+impl Decoder {
+    /// Runs until the spool is closed. `offset` is the replication offset of the snapshot.
+    pub(super) fn run(mut self, framing: &Framing, offset: u64) -> Result<()> {
+        self.read_snapshot(framing)?;
+        self.read_commands(offset)
+    }
+
+    fn batcher(&self) -> Batcher {
+        Batcher { shard: self.events.shard, steps: self.steps.clone(), batch: Commands::default() }
+    }
+
+    fn read_snapshot(&mut self, framing: &Framing) -> Result<()> {
+        let mut batcher = self.batcher();
+        let mut sink = Sink::new(move |batch| batcher.send_keys(batch));
+        sink.keeps_expired = true;
+        sink.foreign_slots.clone_from(&self.foreign_slots);
+        framing.read_snapshot(&mut self.spool, &mut sink)?;
+        sink.flush()?;
+        self.events.send(Event::Decoded(sink.report))
+    }
+
+    fn read_commands(self, offset: u64) -> Result<()> {
+        let mut batcher = self.batcher();
+        batcher.batch.progress.offset = Some(offset);
+        batcher.flush()?;
+        let mut reader = CommandReader::new(self.spool, offset);
+        let (mut database, mut is_in_transaction) = (0, false);
+        while let Some(command) = reader.next()? {
+            let words = command.words();
+            match (&words[0].to_ascii_uppercase()[..], &words[1..]) {
+                (b"MULTI", _) => is_in_transaction = true,
+                (b"EXEC", _) => is_in_transaction = false,
+                (b"SELECT", [text]) => {
+                    let number = number::integer(text).and_then(|number| u64::try_from(number).ok());
+                    database = number.with_context(|| format!("invalid database {}", printable(text)))?;
+                }
+                (b"FLUSHALL" | b"FLUSHDB", _) if !self.foreign_slots.is_empty() => {
+                    bail!("this shard was flushed, which cannot be applied to a part of the target")
+                }
+                (b"RESTORE-ASKING", _) => {
+                    bail!("a hash slot is migrating to this shard; do not reshard during the import")
+                }
+                _ => {
+                    let commands = rewrite(&words);
+                    commands.iter().try_for_each(|command| batcher.push(database, command))?;
+                    batcher.batch.progress.changes += u64::from(!commands.is_empty());
+                }
+            }
+            if !is_in_transaction {
+                batcher.batch.progress.offset = Some(reader.offset());
+                let spool = reader.get_ref();
+                if batcher.is_full() || spool.buffer().is_empty() && spool.get_ref().is_drained() {
+                    batcher.flush()?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Collects commands. Blocks while the target is behind, so batches grow with the load.
+struct Batcher {
+    shard: usize,
+    steps: mpsc::Sender<(usize, Step)>,
+    batch: Commands,
+}
+
+impl Batcher {
+    fn send_keys(&mut self, Batch { database, keys }: Batch) -> Result<()> {
+        for mut key in keys {
+            let mut parser = Parser::new(Limits::NONE);
+            parser.parse(&mut key.bytes)?;
+            for index in 0..parser.len() {
+                self.push(database, &parser.command(index, &key.bytes).from(0).collect::<Vec<_>>())?;
+            }
+            self.batch.progress.keys += 1;
+        }
+        self.flush()
+    }
+
+    fn push(&mut self, database: u64, command: &[&[u8]]) -> Result<()> {
+        /// An upper bound on the arguments and bytes of `KV.IMPORT APPLY` itself.
+        const OVERHEAD: usize = 128;
+        if let [name, subcommand, args @ ..] = command
+            && is(name, "FUNCTION")
+        {
+            self.flush()?;
+            return self.send(Step::Function(idempotent_function(subcommand, args)));
+        }
+        let describe = || command.iter().take(2).map(|word| printable(word)).collect::<Vec<_>>().join(" ");
+        ensure!(
+            database < DATABASES.into(),
+            "'{}' is for database {database}, but only 0 to {} exist",
+            describe(),
+            DATABASES - 1
+        );
+        let mut args = BytesMut::with_capacity(command.iter().map(|word| word.len() + 16).sum());
+        for number in [database as i64, command.len() as i64] {
+            number::digits(number, |digits| write::bulk(&mut args, digits));
+        }
+        command.iter().for_each(|word| write::bulk(&mut args, word));
+        let Limits { max_command_bytes, max_args, .. } = Limits::default();
+        ensure!(
+            args.len() + OVERHEAD <= max_command_bytes && command.len() + OVERHEAD <= max_args,
+            "'{}' exceeds the limit of {max_command_bytes} bytes or {max_args} arguments per command",
+            describe()
+        );
+        if self.batch.args.len() + args.len() > MAX_BATCH_BYTES {
+            self.flush()?;
+        }
+        self.batch.args.extend_from_slice(&args);
+        self.batch.arg_count += 2 + command.len();
+        self.batch.count += 1;
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch.args.len() >= BATCH_BYTES
+    }
+
+    /// Sends the batch even if it is empty, since it may advance the offset.
+    fn flush(&mut self) -> Result<()> {
+        let batch = mem::take(&mut self.batch);
+        self.send(Step::Commands(batch))
+    }
+
+    fn send(&self, step: Step) -> Result<()> {
+        self.steps.blocking_send((self.shard, step)).map_err(|_| anyhow!("the import has ended"))
+    }
+}
+
+/// Encodes a `FUNCTION` command so that it replaces a library that an earlier attempt has created.
+fn idempotent_function(subcommand: &[u8], args: &[&[u8]]) -> BytesMut {
+    let args: Vec<&[u8]> = match args {
+        [source] if is(subcommand, "LOAD") => vec![b"REPLACE", source],
+        [payload] if is(subcommand, "RESTORE") => vec![payload, b"REPLACE"],
+        [payload, policy] if is(subcommand, "RESTORE") && is(policy, "APPEND") => vec![payload, b"REPLACE"],
+        _ => args.to_vec(),
+    };
+    let mut bytes = BytesMut::new();
+    write::command(&mut bytes, &[&[b"FUNCTION", subcommand], &args[..]].concat());
+    bytes
+}

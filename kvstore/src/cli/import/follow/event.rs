@@ -1,0 +1,71 @@
+//! What the parts of a running import report.
+
+use std::time::Instant;
+
+use anyhow::{Result, anyhow};
+use tokio::sync::mpsc;
+
+use crate::cli::import::report::Report;
+
+/// An event of one shard.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// The link is up, and carries the replication stream with this ID.
+    Connected(String),
+    Disconnected(anyhow::Error),
+    /// The whole snapshot has been decoded.
+    Decoded(Report),
+    /// The target has applied a batch.
+    Applied(Applied),
+    Sampled(Sample),
+    /// The import cannot continue.
+    Failed(anyhow::Error),
+}
+
+/// What a batch adds to the progress of its shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Applied {
+    /// The number of keys from the snapshot.
+    pub(super) keys: u64,
+    /// The number of commands from the replication stream.
+    pub(super) changes: u64,
+    /// The replication offset up to which the target is complete; `None` within the snapshot.
+    pub(super) offset: Option<u64>,
+}
+
+/// The state of a source, from one reply to `INFO`.
+#[derive(Clone, Debug)]
+pub(super) struct Sample {
+    /// When the request was sent.
+    pub(super) at: Instant,
+    pub(super) replication_id: String,
+    pub(super) offset: u64,
+    /// The number of changes since the last save, and the time of that save. The pair changes whenever a
+    /// client writes. Unlike `offset`, it does not change with heartbeats, Pub/Sub messages or expiry.
+    pub(super) writes: (u64, u64),
+}
+
+/// Sends the events of one shard from a thread.
+#[derive(Clone, Debug)]
+pub(super) struct Events {
+    pub(super) shard: usize,
+    pub(super) sender: mpsc::Sender<(usize, Event)>,
+}
+
+impl Events {
+    /// Fails once the import has ended, which ends the calling thread.
+    pub(super) fn send(&self, event: Event) -> Result<()> {
+        self.sender.blocking_send((self.shard, event)).map_err(|_| anyhow!("the import has ended"))
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    /// Ends the import if a thread has failed.
+    pub(super) fn finish(&self, outcome: Result<()>) {
+        if let Err(error) = outcome {
+            let _ = self.send(Event::Failed(error));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Adapts the commands that Redis and Valkey write to an append-only file or send to a replica.
+//!
+//! Such a command has already succeeded, so its conditions can be dropped. A command that writes each of its
+//! keys independently is split, because the keys may belong to different groups.
+
+use crate::resp::{is, number};
+
+/// A command name followed by its arguments.
+type Words<'a> = Vec<&'a [u8]>;
+
+/// The commands that have the same effect on the data as `command`. Those that need no change, including
+/// unknown and malformed ones, are returned as they are.
+pub(super) fn rewrite<'a>(command: &[&'a [u8]]) -> Vec<Words<'a>> {
+    let Some((name, args)) = command.split_first() else { return Vec::new() };
+    let one = match (&name.to_ascii_uppercase()[..], args) {
+        // These change no key. The last two concern only the deduplication of `XADD IDMP`.
+        (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"XCFGSET" | b"XIDMPRECORD", _) => {
+            return Vec::new();
+        }
+        (b"DEL" | b"UNLINK", [_, ..]) => return args.iter().map(|key| vec![*name, *key]).collect(),
+        (b"MSET" | b"MSETNX", [_, ..]) => return set_each(args, &[]),
+        (b"MSETEX", [count, rest @ ..]) => {
+            let count = number::integer(count).and_then(|count| usize::try_from(count).ok()?.checked_mul(2));
+            match count.and_then(|count| rest.split_at_checked(count)) {
+                Some((pairs, options)) => return set_each(pairs, &without(options, 0, SET_OPTIONS)),
+                None => command.to_vec(),
+            }
+        }
+        (b"SET", _) => without(command, 3, SET_OPTIONS),
+        (b"HSETEX", _) => without(command, 2, HSETEX_OPTIONS),
+        (b"XADD" | b"XTRIM", _) => without(command, 2, TRIM_OPTIONS),
+        _ => command.to_vec(),
+    };
+    vec![one]
+}
+
+fn set_each<'a>(pairs: &[&'a [u8]], options: &[&'a [u8]]) -> Vec<Words<'a>> {
+    pairs.chunks(2).map(|pair| [&[&b"SET"[..]], pair, options].concat()).collect()
+}
+
+/// The options of a command, each with the number of its arguments.
+#[derive(Clone, Copy)]
+struct Options {
+    kept: &'static [(&'static str, usize)],
+    dropped: &'static [(&'static str, usize)],
+}
+
+const TTL_OPTIONS: &[(&str, usize)] = &[("EX", 1), ("PX", 1), ("EXAT", 1), ("PXAT", 1), ("KEEPTTL", 0)];
+
+const SET_OPTIONS: Options = Options {
+    kept: TTL_OPTIONS,
+    dropped: &[("NX", 0), ("XX", 0), ("GET", 0), ("IFEQ", 1), ("IFNE", 1), ("IFDEQ", 1), ("IFDNE", 1)],
+};
+
+const HSETEX_OPTIONS: Options =
+    Options { kept: TTL_OPTIONS, dropped: &[("NX", 0), ("XX", 0), ("FNX", 0), ("FXX", 0)] };
+
+/// Redis replaces `~` with `=` and the exact threshold. It leaves `LIMIT` in place, but ignores it on replay.
+const TRIM_OPTIONS: Options = Options {
+    kept: &[("MAXLEN", 1), ("MINID", 1), ("NOMKSTREAM", 0), ("DELREF", 0), ("ACKED", 0)],
+    dropped: &[("LIMIT", 1), ("KEEPREF", 0), ("IDMP", 2), ("IDMPAUTO", 1)],
+};
+
+/// Removes the dropped options. Options begin at `start`, and end before the first word that is not one.
+fn without<'a>(words: &[&'a [u8]], start: usize, options: Options) -> Words<'a> {
+    let (head, mut rest) = words.split_at(start.min(words.len()));
+    let mut result = head.to_vec();
+    while let [word, after @ ..] = rest {
+        let find = |list: &[(&str, usize)]| list.iter().find(|(name, _)| is(word, name)).map(|it| 1 + it.1);
+        let has_operator = (is(word, "MAXLEN") || is(word, "MINID")) && matches!(after, [b"=" | b"~", ..]);
+        let kept = find(options.kept).map(|length| length + usize::from(has_operator));
+        let Some((option, after)) = kept.or(find(options.dropped)).and_then(|it| rest.split_at_checked(it))
+        else {
+            break;
+        };
+        if kept.is_some() {
+            result.extend(option);
+        }
+        rest = after;
+    }
+    result.extend(rest);
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_and_hints_are_dropped_but_data_that_resembles_them_is_kept() {
+        for (command, expected) in [
+            ("PUBLISH c m", ""),
+            ("unlink a b", "unlink a; unlink b"),
+            ("MSETNX a 1 b 2", "SET a 1; SET b 2"),
+            ("MSETEX 2 a NX b 2 NX PXAT 9", "SET a NX PXAT 9; SET b 2 PXAT 9"),
+            ("MSETEX 2 a 1", "MSETEX 2 a 1"),
+            ("SET NX XX IFDNE NX PXAT 9 GET", "SET NX XX PXAT 9"),
+            ("SET a", "SET a"),
+            ("HSETEX h FNX PXAT 9 FIELDS 1 NX FXX", "HSETEX h PXAT 9 FIELDS 1 NX FXX"),
+            ("XADD s IDMP p i MAXLEN = 1 LIMIT 10 5-0 LIMIT 3", "XADD s MAXLEN = 1 5-0 LIMIT 3"),
+            ("XTRIM s DELREF MINID 5 LIMIT 1000", "XTRIM s DELREF MINID 5"),
+            ("JSON.SET k $ 1", "JSON.SET k $ 1"),
+        ] {
+            let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+            let commands: Vec<_> = rewrite(&words).iter().map(|words| words.join(&b' ')).collect();
+            assert_eq!(String::from_utf8(commands.join(&b"; "[..])).unwrap(), expected);
+        }
+    }
+}
