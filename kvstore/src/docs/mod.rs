@@ -3,6 +3,9 @@
 #[doc = include_str!("deploying.md")]
 pub mod deploying {}
 
+#[doc = include_str!("migrating.md")]
+pub mod migrating {}
+
 #[doc = include_str!("operating.md")]
 pub mod operating {}
 

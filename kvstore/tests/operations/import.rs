@@ -1,5 +1,6 @@
 //! `kvstore import` and `kvstore export`.
 
+mod follow;
 mod from_redis;
 
 use std::{
@@ -24,6 +25,14 @@ fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
+/// Runs commands that are separated by semicolons.
+fn run_commands(client: &mut redis::Connection, commands: &str) {
+    for command in commands.split(';') {
+        let words: Vec<_> = command.split_whitespace().collect();
+        redis::cmd(words[0]).arg(&words[1..]).exec(client).expect(command);
+    }
+}
+
 /// The type, value and expiry time of each key, by database and name.
 type Contents = BTreeMap<(u8, Vec<u8>), (String, Vec<u8>, i64)>;
 
@@ -37,17 +46,30 @@ fn words(reply: &redis::Value) -> Vec<u8> {
     }
 }
 
-/// The commands that read a whole value of type `kind`.
+/// The commands that read a whole value of type `kind`. Hashes are read by [`fields`].
 fn questions(kind: &str) -> &'static [&'static str] {
     match kind {
         "string" => &["GET k"],
         "list" => &["LRANGE k 0 -1"],
-        "set" => &["SORT k ALPHA"],
+        "set" => &["SORT_RO k ALPHA"],
         "zset" => &["ZRANGE k 0 -1 WITHSCORES"],
-        "hash" => &["HGETALL k"],
+        "hash" => &[],
         "stream" => &["XRANGE k - +", "XINFO GROUPS k", "XPENDING k g"],
         other => panic!("unexpected key type {other}"),
     }
+}
+
+/// The fields of a hash in order, each with its value and with its expiry time if it has one.
+fn fields(client: &mut redis::Connection, key: &[u8]) -> Vec<u8> {
+    let fields: BTreeMap<String, String> = redis::cmd("HGETALL").arg(key).query(client).expect("a hash");
+    let describe = |(name, value)| {
+        // Redis 7.0 does not know this command.
+        match redis::cmd("HPEXPIRETIME").arg(key).arg("FIELDS").arg(1).arg(&name).query::<[i64; 1]>(client) {
+            Ok([time]) if time >= 0 => format!("{name} {value} until {time}"),
+            _ => format!("{name} {value}"),
+        }
+    };
+    fields.into_iter().map(describe).collect::<Vec<_>>().join(" ").into_bytes()
 }
 
 fn contents(cluster: &Cluster) -> Contents {
@@ -69,7 +91,8 @@ fn contents_of(mut client: redis::Connection, databases: u8) -> Contents {
                 });
                 words(&command.query(&mut client).expect("a value"))
             });
-            let value = answers.collect::<Vec<_>>().join(&b'\n');
+            let answers = answers.collect::<Vec<_>>().join(&b'\n');
+            let value = if kind == "hash" { fields(&mut client, &key) } else { answers };
             let deadline = redis::cmd("PEXPIRETIME").arg(&key).query(&mut client).expect("an expiry time");
             contents.insert((database, key), (kind, value, deadline));
         }
@@ -328,6 +351,7 @@ fn import_follows_redirects() {
 fn rdb_files_of_newer_versions_are_imported() {
     let cluster = cluster();
     let stream = |pending: &str| format!("1-1 f v 2-1 f {}\n{pending}", "v".repeat(16_378));
+    let field = |bytes| format!("f {} until 4000000000000", "v".repeat(bytes));
     let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";
     let returned =
         "name g consumers 2 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1  1 c 1";
@@ -344,14 +368,28 @@ fn rdb_files_of_newer_versions_are_imported() {
         let output = import(&cluster, snapshot);
         assert!(output.contains(summary), "{output}");
         let values = contents(&cluster).into_values().map(|(_, value, _)| String::from_utf8(value).unwrap());
-        assert_eq!(
-            values.collect::<Vec<_>>(),
-            [format!("f {}", "v".repeat(100)), "f v".into(), stream(pending)]
-        );
-        for key in ["large", "small"] {
-            let deadline =
-                redis::cmd("HPEXPIRETIME").arg(&[key, "FIELDS", "1", "f"]).query(&mut cluster.connect(1));
-            assert_eq!(deadline, Ok([4_000_000_000_000_u64]));
-        }
+        assert_eq!(values.collect::<Vec<_>>(), [field(100), field(1), stream(pending)]);
+    }
+}
+
+/// Each server ran the commands in `every-type.txt`, with its compact encodings limited to four elements, and
+/// saved the fixture. Redis 8.8 also has a vector set.
+#[test]
+fn every_type_and_encoding_of_current_servers_is_imported_or_named() {
+    let (cluster, fixtures) = (cluster(), Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures"));
+    let commands = std::fs::read_to_string(fixtures.join("every-type.txt")).expect("a file");
+    run_commands(&mut cluster.connect(1), &commands.trim().replace('\n', ";"));
+    let expected = contents(&cluster);
+    for (server, code, message) in [
+        ("redis-7.4", 0, "imported 21 keys"),
+        ("redis-8.8", 1, "not imported: 1 x vector set (vectors)"),
+        ("valkey-9.1", 0, "imported 21 keys"),
+    ] {
+        flush(&cluster);
+        let file = fixtures.join(format!("every-type-{server}.rdb"));
+        let output = kvstore(&cluster, &["import", &file.to_string_lossy()]);
+        let text = output_text(&output);
+        assert!(output.status.code() == Some(code) && text.contains(message), "{server}: {text}");
+        assert_eq!(contents(&cluster), expected, "{server}");
     }
 }

@@ -1,56 +1,56 @@
 //! Imports from real Redis servers and their files, and compares every key with the source.
 
 use std::{
-    fs,
+    env, fs,
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
 use kvstore_testkit::{Cluster, eventually, free_ports, has_tool};
 
-use super::{Contents, cluster, contents, contents_of, flush, kvstore, libraries, output_text};
+use super::{Contents, cluster, contents, contents_of, flush, kvstore, libraries, output_text, run_commands};
+
+fn redis_server() -> String {
+    env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".into())
+}
+
+pub(super) fn has_redis() -> bool {
+    has_tool(&redis_server())
+}
 
 /// A `redis-server` on a TCP port. Dropping it kills the process.
-struct Redis {
+pub(super) struct Redis {
     process: Child,
-    port: u16,
-    directory: tempfile::TempDir,
+    pub(super) port: u16,
+    pub(super) directory: tempfile::TempDir,
 }
 
 impl Redis {
-    fn start(config: &str) -> Self {
+    pub(super) fn start(config: &str) -> Self {
         let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
         let defaults = format!("bind 127.0.0.1\nport {port}\nsave \"\"\nrepl-diskless-sync-delay 0");
         fs::write(directory.path().join("redis.conf"), format!("{defaults}\n{config}")).expect("a file");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(redis_server());
         command.arg("redis.conf").current_dir(&directory).stdout(Stdio::null());
         let redis = Self { process: command.spawn().expect("redis-server starts"), port, directory };
-        eventually("Redis answers", || redis::cmd("PING").exec(&mut redis.try_connect()?));
+        eventually("Redis listens", || TcpStream::connect(("127.0.0.1", port)));
         redis
     }
 
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    fn try_connect(&self) -> redis::RedisResult<redis::Connection> {
-        redis::Client::open(self.url())?.get_connection()
+    pub(super) fn connect(&self) -> redis::Connection {
+        redis::Client::open(self.url()).and_then(|client| client.get_connection()).expect("a connection")
     }
 
-    fn connect(&self) -> redis::Connection {
-        self.try_connect().expect("a connection")
+    pub(super) fn run(&self, commands: &str) {
+        run_commands(&mut self.connect(), commands);
     }
 
-    /// Runs commands that are separated by semicolons, on one connection.
-    fn run(&self, commands: &str) {
-        let mut client = self.connect();
-        for command in commands.split(';') {
-            let words: Vec<_> = command.split_whitespace().collect();
-            redis::cmd(words[0]).arg(&words[1..]).exec(&mut client).expect(command);
-        }
-    }
-
-    fn load_library(&self, name: &str) {
+    pub(super) fn load_library(&self, name: &str) {
         let source = format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)");
         redis::cmd("FUNCTION").arg(&["LOAD", &source]).exec(&mut self.connect()).expect("a library");
     }
@@ -62,7 +62,7 @@ impl Redis {
         });
     }
 
-    fn contents(&self) -> Contents {
+    pub(super) fn contents(&self) -> Contents {
         contents_of(self.connect(), 16)
     }
 
@@ -90,9 +90,9 @@ impl Drop for Redis {
     }
 }
 
-const EVERY_TYPE: &str = "SET string v; SET expiring v EX 10000; SET counter 1; RPUSH list a b c; SADD set a b c;
-    ZADD zset 1 a 2.5 b; HSET hash f v n 1; XADD stream 1-1 f v; XADD stream 2-1 f w; XGROUP CREATE stream g 0;
-    XREADGROUP GROUP g ann COUNT 1 STREAMS stream >; SELECT 5; SET string other";
+pub(super) const EVERY_TYPE: &str = "SET string v; SET expiring v EX 10000; SET counter 1; RPUSH list a b c;
+    SADD set a b c; ZADD zset 1 a 2.5 b; HSET hash f v n 1; XADD stream 1-1 f v; XADD stream 2-1 f w;
+    XGROUP CREATE stream g 0; XREADGROUP GROUP g ann COUNT 1 STREAMS stream >; SELECT 5; SET string other";
 
 /// Changes that depend on `EVERY_TYPE`, including some that Redis rewrites before it logs them.
 const CHANGES: &str = "INCR counter; INCRBYFLOAT counter 0.5; APPEND string w; RENAME string renamed;
@@ -113,7 +113,7 @@ fn check(cluster: &Cluster, source: impl AsRef<Path>, code: i32, message: &str, 
 
 #[test]
 fn a_server_is_imported_whether_or_not_it_allows_sync() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let cluster = cluster();
@@ -121,7 +121,7 @@ fn a_server_is_imported_whether_or_not_it_allows_sync() {
         ("repl-diskless-sync yes", "imported 9 keys"),
         ("repl-diskless-sync no", "imported 9 keys"),
         ("rename-command SYNC \"\"", "read with SCAN and DUMP"),
-        ("user default on nopass ~* &* +@all -@dangerous +keys +sort", "read with SCAN and DUMP"),
+        ("user default on nopass ~* &* +@all -@dangerous +keys +sort_ro", "read with SCAN and DUMP"),
     ] {
         let redis = Redis::start(config);
         redis.run(EVERY_TYPE);
@@ -133,7 +133,7 @@ fn a_server_is_imported_whether_or_not_it_allows_sync() {
 
 #[test]
 fn an_aof_yields_the_libraries_that_remain_at_its_end() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let (cluster, redis) = (cluster(), Redis::start("appendonly yes\nappendfsync always"));
@@ -148,7 +148,7 @@ fn an_aof_yields_the_libraries_that_remain_at_its_end() {
 
 #[test]
 fn a_dry_run_counts_keys_without_writing_them() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let (cluster, redis) = (cluster(), Redis::start(""));
@@ -163,7 +163,7 @@ fn a_dry_run_counts_keys_without_writing_them() {
 }
 
 /// Three shards with 300 keys in all.
-fn redis_cluster() -> Vec<Redis> {
+pub(super) fn redis_cluster() -> Vec<Redis> {
     let buses = free_ports(3);
     let start = |bus| {
         Redis::start(&format!("cluster-enabled yes\ncluster-require-full-coverage no\ncluster-port {bus}"))
@@ -188,7 +188,7 @@ fn redis_cluster() -> Vec<Redis> {
 
 #[test]
 fn all_shards_of_a_cluster_are_imported_and_missing_slots_are_named() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let (cluster, mut shards) = (cluster(), redis_cluster());
@@ -226,7 +226,7 @@ fn redis_with_aof(config: &str) -> (Redis, Contents) {
 
 #[test]
 fn an_aof_is_imported_whole_as_a_directory_or_a_single_file() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let cluster = cluster();
@@ -245,7 +245,7 @@ fn an_aof_is_imported_whole_as_a_directory_or_a_single_file() {
 
 #[test]
 fn an_incomplete_aof_fails_and_says_what_is_missing() {
-    if !has_tool("redis-server") {
+    if !has_redis() {
         return;
     }
     let (cluster, (redis, in_base)) = (cluster(), redis_with_aof(""));

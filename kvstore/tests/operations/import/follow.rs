@@ -1,0 +1,350 @@
+//! `kvstore import --follow` against a real server under write load. `REDIS_SERVER` selects the server.
+
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    io::{BufRead, BufReader, Write},
+    net::{Shutdown, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
+
+use kvstore_testkit::{Cluster, eventually, has_tool, program, signal, wait_for_end};
+
+use super::{
+    Contents, cluster, contents, contents_of, flush,
+    from_redis::{EVERY_TYPE, Redis, has_redis, redis_cluster},
+    libraries, output_text, run_commands,
+};
+
+/// A running `kvstore import --follow`. Dropping it kills the process.
+struct Import {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Import {
+    fn start(cluster: &Cluster, url: &str) -> Self {
+        let log = cluster.directory.path().join("import.log");
+        let file = fs::File::create(&log).expect("a file");
+        let args = ["import", "--follow", url, "--endpoints", &endpoints(cluster)];
+        let mut command = kvstore_testkit::kvstore(&args);
+        command.stdout(file.try_clone().expect("a handle")).stderr(file);
+        Self { process: command.spawn().expect("the import starts"), log }
+    }
+
+    fn in_sync(cluster: &Cluster, url: &str) -> Self {
+        let import = Self::start(cluster, url);
+        import.wait_for("in sync");
+        import
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).expect("a log")
+    }
+
+    #[track_caller]
+    fn wait_for(&self, text: &str) {
+        eventually(text, || Some(self.log()).filter(|log| !log.contains(text)).map_or(Ok(()), Err));
+    }
+
+    fn signal(&self, name: &str) {
+        signal(self.process.id(), name);
+    }
+
+    #[track_caller]
+    fn assert_exit(mut self, code: i32, message: &str) {
+        self.wait_for(message);
+        let (status, log) = (wait_for_end(&mut self.process), self.log());
+        assert!(status.code() == Some(code), "{status}: {log}");
+    }
+}
+
+impl Drop for Import {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn endpoints(cluster: &Cluster) -> String {
+    cluster.resp.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
+}
+
+/// `#` stands for a random number, which is the same within a line. Most of these commands are not
+/// idempotent, and Redis rewrites many before it replicates them.
+const WORKLOAD: &[&str] = &[
+    "INCR counter#; INCRBYFLOAT float# 0.25; APPEND text# x; SETBIT bits# # 1; MSET {#}a 1 {#}b 2",
+    "SET short# v PX 50; SET long# v EX 10000; SET rescued# v PX 50; PERSIST rescued#",
+    "SET renewed# 0 NX PX 200; INCR renewed#; PEXPIRE renewed# 200",
+    "RPUSH {#}list a b c; LPOP {#}list; BLMOVE {#}list {#}moved LEFT RIGHT 1; LTRIM {#}moved -20 -1",
+    "SADD {#}set a b c d #; SPOP {#}set; SUNIONSTORE {#}union {#}set {#}union; COPY {#}set {#}copy DB 7 REPLACE",
+    "ZINCRBY zset# 1.5 a; ZADD zset# # b; ZPOPMIN zset#; GEOADD geo# 13.5 # place",
+    "HINCRBY hash# n 1; HINCRBYFLOAT hash# f 0.5; SET {#}old v; RENAME {#}old {#}new; DEL {#}a long#",
+    "XGROUP CREATE stream# g 0 MKSTREAM; XADD stream# * f #; XREADGROUP GROUP g ann COUNT 1 STREAMS stream# >",
+    "XGROUP CREATE capped# g 0 MKSTREAM; XADD capped# MAXLEN ~ 2 LIMIT 500 * f v; PUBLISH news #",
+    "MULTI; INCR {#}debit; SELECT 3; DECR {#}credit; SELECT 0; EXEC",
+    "EVAL return(redis.call('RPUSH',KEYS[1],redis.call('TIME')[2])) 1 scripted#",
+    // Older servers reject these.
+    "HSET fields# a 1 b 2 c 3; HPEXPIRE fields# 50 FIELDS 2 a b; HPERSIST fields# FIELDS 1 a",
+    "HSETEX newer# EX 10000 FIELDS 2 a 1 b 2; HINCRBYFLOAT newer# a 0.5; HGETDEL newer# FIELDS 1 b",
+    "MSETEX 2 m# 1 n# 2 EX 10000; SET m# 2 IFEQ 1 KEEPTTL; DELEX n# IFEQ 2; DELIFEQ n# 2",
+];
+
+/// A client that runs `WORKLOAD` until it is dropped.
+struct Load {
+    rounds: Arc<AtomicU64>,
+    socket: TcpStream,
+}
+
+impl Load {
+    fn start(redis: &Redis) -> Self {
+        let socket = TcpStream::connect(("127.0.0.1", redis.port)).expect("a connection");
+        let mut client = BufReader::new(socket.try_clone().expect("a handle"));
+        let rounds = Arc::new(AtomicU64::new(0));
+        let counter = rounds.clone();
+        thread::spawn(move || {
+            while Self::run_round(&mut client).is_some() {
+                counter.fetch_add(1, Relaxed);
+                thread::sleep(Duration::from_millis(10));
+            }
+        });
+        Self { rounds, socket }
+    }
+
+    fn run_round(client: &mut BufReader<TcpStream>) -> Option<()> {
+        let lines = WORKLOAD.iter().map(|line| line.replace('#', &fastrand::u8(..8).to_string()));
+        let commands = lines.chain(["PING".into()]).collect::<Vec<_>>().join("; ");
+        let encode =
+            |command: &str| redis::Cmd::new().arg(Vec::from_iter(command.split(' '))).get_packed_command();
+        client.get_mut().write_all(&commands.split("; ").flat_map(encode).collect::<Vec<_>>()).ok()?;
+        client.lines().map_while(Result::ok).find(|reply| reply == "+PONG").map(drop)
+    }
+
+    fn wait_for_writes(&self) {
+        let goal = self.rounds.load(Relaxed) + 20;
+        eventually("the client writes", || (self.rounds.load(Relaxed) >= goal).then_some(()).ok_or(()));
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        // Unlike a flag, this also ends a thread that waits for a paused server.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+}
+
+/// Compares the type, value and TTL of every key. Redis 7.0 does not replicate `entries-read`, so that and the
+/// `lag` that derives from it are left out.
+#[track_caller]
+fn assert_same(copy: Contents, original: Contents) {
+    let comparable = |contents: Contents| {
+        let keys = contents.into_iter().map(|((database, key), (kind, value, expiry))| {
+            let value = value.escape_ascii().to_string();
+            let value = match value.split_once(" entries-read ") {
+                Some((before, after)) => {
+                    format!("{before} {}", after.split_once("\\n").expect("a summary").1)
+                }
+                None => value,
+            };
+            format!("{database} {} {kind} {expiry} {value}", key.escape_ascii())
+        });
+        keys.collect::<BTreeSet<_>>()
+    };
+    let (copy, original) = (comparable(copy), comparable(original));
+    assert!(original.len() > 10, "{original:?}");
+    let (extra, missing) =
+        (Vec::from_iter(copy.difference(&original)), Vec::from_iter(original.difference(&copy)));
+    assert!(copy == original, "only in the copy: {extra:#?}\nonly in the original: {missing:#?}");
+}
+
+fn wait_for_expiry(mut client: redis::Connection, key: &str) {
+    eventually("the key expires", || match redis::cmd("EXISTS").arg(key).query(&mut client) {
+        Ok(false) => Ok(()),
+        other => Err(other),
+    });
+}
+
+const PAGE: &str = include_str!("../../../src/docs/migrating.md");
+
+/// The `sh` code blocks of a part of the page.
+fn commands(text: &str) -> String {
+    text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap_or_default()).collect()
+}
+
+#[test]
+fn the_migration_guide_works_as_written_under_write_load() {
+    if !has_redis() || !has_tool("redis-cli") {
+        return;
+    }
+    let (cluster, redis) = (Cluster::start(3, &[]), Redis::start("user shop on >secret ~shop:* +@all"));
+    redis.run(EVERY_TYPE);
+    let run = |commands: String| {
+        let commands = commands
+            .replace("10.0.0.9 -p 6379", &format!("127.0.0.1 -p {}", redis.port))
+            .replace("10.0.0.9:6379", &format!("127.0.0.1:{}", redis.port))
+            .replace("10.0.0.1 -p 7001", &format!("127.0.0.1 -p {}", cluster.resp[0]))
+            .replace("10.0.0.1:7001", &endpoints(&cluster))
+            .replace("/etc/redis", &redis.directory.path().to_string_lossy());
+        assert!(!commands.contains("10.0.0."), "{commands}");
+        let programs = Path::new(program()).parent().expect("the program is in a directory");
+        let output = Command::new("bash")
+            .args([
+                "-c",
+                &format!("set -euo pipefail; trap 'kill -9 $(jobs -p) 2>&- || true' EXIT\n{commands}"),
+            ])
+            .env("PATH", format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default()))
+            .current_dir(cluster.directory.path())
+            .stdin(Stdio::null())
+            .output()
+            .expect("bash runs");
+        let log = fs::read_to_string(cluster.directory.path().join("import.log")).unwrap_or_default();
+        assert!(output.status.success(), "{}\n{log}", output_text(&output));
+        log
+    };
+    let (migration, rollback) = PAGE.split_once("\n# Roll back").expect("a section");
+    let (variables, _) = PAGE.split_once("\n# ").expect("a section");
+
+    let load = Load::start(&redis);
+    load.wait_for_writes();
+    let log = run(commands(migration));
+    drop(load);
+    assert!(log.contains("the import is complete") && !log.contains("applied 0 changes"), "{log}");
+    assert_same(contents(&cluster), redis.contents());
+
+    run_commands(&mut cluster.connect(1), "AUTH shop secret; SET shop:open yes");
+    run_commands(&mut cluster.connect(1), "DEL list; INCR counter");
+    run(commands(variables) + &commands(rollback));
+    assert_same(redis.contents(), contents(&cluster));
+}
+
+#[test]
+fn no_write_is_lost_or_repeated_when_the_link_drops_and_the_leader_dies() {
+    if !has_redis() {
+        return;
+    }
+    let (mut cluster, redis) = (Cluster::start(3, &["--groups", "2"]), Redis::start("repl-diskless-sync no"));
+    redis.run("SET flushed v; SELECT 4; SET flushed v");
+    let import = Import::in_sync(&cluster, &redis.url());
+    redis.run("FLUSHALL; SELECT 8; SET swapped v; SWAPDB 8 9");
+    let load = Load::start(&redis);
+    for _ in 0..2 {
+        load.wait_for_writes();
+        redis.run("CLIENT KILL TYPE replica");
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        load.wait_for_writes();
+        cluster.start_node(leader);
+        cluster.wait_until_it_reads(leader);
+    }
+    import.wait_for("reconnecting");
+
+    import.signal("-INT");
+    import.wait_for("waiting for the writes on the source to stop");
+    load.wait_for_writes();
+    drop(load);
+    import.assert_exit(0, "reached offset");
+    assert_same(contents(&cluster), redis.contents());
+}
+
+#[test]
+fn a_ttl_that_runs_out_before_its_extension_arrives_does_not_lose_the_key() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run(EVERY_TYPE);
+    let import = Import::in_sync(&cluster, &redis.url());
+    import.signal("-STOP");
+    redis.run(
+        "MULTI; SET kept 1 PX 100; INCR kept; PERSIST kept; RPUSH extended a; PEXPIRE extended 100;
+        PEXPIRE extended 10000000 GT; SET expired 1 PX 100; INCR expired; EXEC",
+    );
+    wait_for_expiry(redis.connect(), "expired");
+    import.signal("-CONT");
+    import.signal("-TERM");
+    import.assert_exit(0, "the import is complete");
+    assert_same(contents(&cluster), redis.contents());
+
+    run_commands(&mut cluster.connect(1), "SET later v PX 1");
+    wait_for_expiry(cluster.connect(1), "later");
+}
+
+#[test]
+fn function_libraries_are_followed() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    ["kept", "deleted"].iter().for_each(|name| redis.load_library(name));
+    let import = Import::in_sync(&cluster, &redis.url());
+    redis.load_library("added");
+    redis.run("FUNCTION DELETE deleted");
+    import.signal("-TERM");
+    import.assert_exit(0, "applied 2 changes");
+    assert_eq!(libraries(cluster.connect(1)), libraries(redis.connect()));
+}
+
+#[test]
+fn an_import_that_cannot_be_complete_fails_and_says_why() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start("databases 32\nrepl-backlog-size 16kb"));
+    for (config, message) in
+        [("rename-command PSYNC \"\"", "forbids replication"), ("requirepass secret", "requires a password")]
+    {
+        Import::start(&cluster, &Redis::start(config).url()).assert_exit(1, message);
+    }
+    let overflow = format!("CLIENT KILL TYPE replica; SET a {0}; SET a {0}; SET a {0}", "x".repeat(100_000));
+    for (commands, message) in [
+        ("PFADD p a; PFDEBUG TODENSE p", "'PFDEBUG TODENSE' is not a supported command"),
+        ("SET a v; RENAME a b", "the keys of 'RENAME a' belong to different groups"),
+        ("SELECT 16; SET a v", "'SET a' is for database 16"),
+        (&format!("MULTI; {overflow}; EXEC; SET b v"), "'repl-backlog-size' is too small"),
+    ] {
+        redis.run("FLUSHALL");
+        flush(&cluster);
+        let import = Import::start(&cluster, &redis.url());
+        import.wait_for("the snapshot of");
+        redis.run(commands);
+        import.assert_exit(1, message);
+    }
+
+    flush(&cluster);
+    let (_load, import) = (Load::start(&redis), Import::in_sync(&cluster, &redis.url()));
+    import.signal("-TERM");
+    import.wait_for("cutting over");
+    import.signal("-TERM");
+    import.assert_exit(1, "it was aborted");
+    Import::start(&cluster, &redis.url()).assert_exit(1, "the cluster must be empty");
+}
+
+#[test]
+fn all_shards_of_a_redis_cluster_are_followed_unless_one_is_flushed() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, shards) = (cluster(), redis_cluster());
+    let import = Import::in_sync(&cluster, &shards[0].url());
+    for (shard, key) in shards.iter().zip(["b", "c", "a"]) {
+        shard.run(&format!("INCR {key}; INCR {key}; EXPIRE {key} 10000"));
+    }
+    import.signal("-TERM");
+    import.assert_exit(0, "applied 9 changes");
+    assert_same(
+        contents(&cluster),
+        shards.iter().flat_map(|shard| contents_of(shard.connect(), 1)).collect(),
+    );
+
+    flush(&cluster);
+    let import = Import::in_sync(&cluster, &shards[0].url());
+    shards[1].run("FLUSHALL");
+    import.assert_exit(1, "this shard was flushed");
+}
