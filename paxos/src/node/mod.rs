@@ -373,6 +373,12 @@ impl Node {
         peers.into_iter().filter(|peer| self.environment.transport.send(*peer, &message).is_err()).count()
     }
 
+    /// Like [`broadcast`](Self::broadcast), but to one peer. Returns whether the message was queued.
+    pub fn send_to(&self, peer: NodeId, message: impl Into<Bytes>) -> bool {
+        let message = Outgoing::encode_peer_message(self.environment.identity, message.into());
+        message.is_ok_and(|message| self.environment.transport.send(peer, &message).is_ok())
+    }
+
     #[doc(hidden)]
     #[deprecated(since = "0.2.1", note = "renamed to `broadcast`")]
     pub fn send_letter(&self, message: impl Into<Bytes>) -> usize {
