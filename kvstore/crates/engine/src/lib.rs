@@ -49,7 +49,7 @@ mod types;
 pub use self::{
     commands::common::args::database_index,
     dispatch::probe::{Awaited, Ready, Wait},
-    exec::operation::Operation,
+    exec::{lookups::LookupCounters, operation::Operation},
     machine::{
         database::{Database, Page},
         interleaved::{InterleavedReads, ReadBatch},

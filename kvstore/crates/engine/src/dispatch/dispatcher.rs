@@ -5,7 +5,7 @@ use std::iter;
 use bytes::BytesMut;
 
 use super::registry;
-use crate::exec::{Context, Dispatch, EventBuffer, Handler, Operation, cost};
+use crate::exec::{Context, Dispatch, EventBuffer, Handler, LookupCounters, Operation, cost};
 use crate::spec::{
     ClusterVersion, CommandError, Keys, Opcode, Operands, Outcome, codec, finish_reply, invalid,
 };
@@ -39,7 +39,7 @@ impl Dispatch for Dispatcher {
         }
         let accessed = (ctx.accesses().is_some() && operation.touches_keys).then(|| operands.clone());
         let outcome = match operation.handler {
-            Handler::Read(run) => run(ctx, operands, reply),
+            Handler::Read(run) => ctx.lookups.count_during(|| run(ctx, operands, reply)),
             Handler::Write(run) => run(ctx, operands, reply),
             Handler::Nested(run) if operation.is_write() => run(self, ctx, operands, reply),
             Handler::Nested(run) => ctx.read_only(|ctx| run(self, ctx, operands, reply)),
@@ -107,6 +107,7 @@ pub(crate) fn answer_query(
     events: Option<&mut EventBuffer>,
     query: &[u8],
     seed: u64,
+    lookups: &LookupCounters,
     reply: &mut BytesMut,
 ) -> u64 {
     let mut used = 0;
@@ -115,6 +116,7 @@ pub(crate) fn answer_query(
             let operation = registry::by_opcode(code).ok_or_else(|| invalid(unknown_opcode(code)))?;
             let mut ctx = Context::for_query(store, header, seed).recording(events);
             let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
+            lookups.add(&ctx.lookups);
             used = ctx.limits().cost_units - ctx.budget();
             outcome
         });

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     cost::{self, Meter, Price},
     events::{Classes, Event, EventBuffer},
+    lookups::Lookups,
 };
 use crate::spec::{ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
 use crate::store::{
@@ -45,6 +46,7 @@ pub(crate) struct Context<'a> {
     meter: Meter,
     /// The PRNG state. For a log entry it derives from the revision, so all replicas choose alike.
     random: Cell<u64>,
+    pub(crate) lookups: Lookups,
 }
 
 impl<'a> Context<'a> {
@@ -63,13 +65,23 @@ impl<'a> Context<'a> {
             header,
             meter,
             random,
+            lookups: Lookups::default(),
         }
     }
 
     pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
         let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
         let meter = Meter::new(Limits::at(store.version()).cost_units);
-        Self { access, is_read_only: true, is_replicated: false, events: None, header, meter, random }
+        Self {
+            access,
+            is_read_only: true,
+            is_replicated: false,
+            events: None,
+            header,
+            meter,
+            random,
+            lookups: Lookups::default(),
+        }
     }
 
     /// Makes a query record its events, which can only be the calls of scripts.
@@ -91,6 +103,7 @@ impl<'a> Context<'a> {
         let result = work(&mut inner);
         self.meter.set_remaining(inner.budget());
         self.random.set(inner.random.get());
+        self.lookups.add(&inner.lookups);
         result
     }
 
@@ -256,7 +269,9 @@ impl<'a> Context<'a> {
 
     /// The record of a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
-        self.keyspace().get(key)
+        let record = self.keyspace().get(key);
+        self.lookups.record(key, record.is_some());
+        record
     }
 
     /// Like [`get`](Self::get), but fails if the value has another type.

@@ -3,6 +3,7 @@
 pub(crate) mod context;
 pub(crate) mod cost;
 pub(crate) mod events;
+pub(crate) mod lookups;
 pub(crate) mod operation;
 pub(crate) mod script_log;
 
@@ -10,6 +11,7 @@ pub(crate) use self::{
     context::Context,
     cost::Price,
     events::{Classes, Event, EventBuffer},
+    lookups::LookupCounters,
     operation::{
         Dispatch, Handler, KeyAccess, Operation, Timeout, operations, reads, reads_nested, writes,
         writes_nested,

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::exec::{Classes, Event, EventBuffer};
+use crate::exec::{Classes, Event, EventBuffer, LookupCounters};
 
 /// Collects the events of all groups of a node. Clones share one queue.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +21,7 @@ struct Inner {
     classes: AtomicU32,
     queue: Mutex<Queue>,
     filled: Notify,
+    lookups: LookupCounters,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +45,11 @@ impl Feed {
     /// Sets the classes of keyspace events that the machines record, from their next batch on.
     pub fn subscribe(&self, classes: Classes) {
         self.0.classes.store(classes.bits(), Relaxed);
+    }
+
+    /// The keyspace hits and misses of the machines' queries.
+    pub fn lookups(&self) -> &LookupCounters {
+        &self.0.lookups
     }
 
     /// Waits for events and returns all that have occurred since the previous call.

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{dispatch::answer_query, store::Store};
+use crate::{dispatch::answer_query, exec::LookupCounters, store::Store};
 
 /// Once the replies of a batch reach this size, further reads get a clone of the store and run on demand.
 const MAX_EAGER_BYTES: usize = 1 << 20;
@@ -34,7 +34,7 @@ struct Reads {
 enum Read {
     Waiting(Bytes),
     Answered(Bytes),
-    Deferred(Bytes, Box<Store>),
+    Deferred(Bytes, Box<Store>, LookupCounters),
 }
 
 impl InterleavedReads {
@@ -52,18 +52,18 @@ impl InterleavedReads {
 
     /// Runs the reads that follow the write with this tag, which has just been applied to `store`.
     #[cold]
-    pub(super) fn run_after(&self, tag: u64, store: &Store) {
+    pub(super) fn run_after(&self, tag: u64, store: &Store, lookups: &LookupCounters) {
         let Some(reads) = lock(&self.0).get(&(tag & !POSITION_MASK)).cloned() else { return };
         let (Reads { queue, eager_bytes }, position) = (&mut *lock(&reads), tag as u16);
         let first = queue.partition_point(|(after, _)| *after < position);
         for (_, read) in queue.range_mut(first..).take_while(|(after, _)| *after == position) {
             let Read::Waiting(query) = read else { continue };
             *read = if *eager_bytes < MAX_EAGER_BYTES {
-                let reply = answer(store, query);
+                let reply = answer(store, query, lookups);
                 *eager_bytes += reply.len();
                 Read::Answered(reply)
             } else {
-                Read::Deferred(query.clone(), Box::new(store.clone()))
+                Read::Deferred(query.clone(), Box::new(store.clone()), lookups.clone())
             };
         }
     }
@@ -92,7 +92,7 @@ impl ReadBatch {
         match read {
             Read::Waiting(_) => None,
             Read::Answered(reply) => Some(reply),
-            Read::Deferred(query, store) => Some(answer(&store, &query)),
+            Read::Deferred(query, store, lookups) => Some(answer(&store, &query, &lookups)),
         }
     }
 }
@@ -103,9 +103,9 @@ impl Drop for ReadBatch {
     }
 }
 
-fn answer(store: &Store, query: &[u8]) -> Bytes {
+fn answer(store: &Store, query: &[u8], lookups: &LookupCounters) -> Bytes {
     let mut reply = BytesMut::new();
-    answer_query(store, None, query, fastrand::u64(..), &mut reply);
+    answer_query(store, None, query, fastrand::u64(..), lookups, &mut reply);
     reply.freeze()
 }
 

@@ -23,12 +23,12 @@ impl ReadView for &Reader {
     }
 }
 
-/// Answers a query, and reports the commands that its scripts call to `feed`.
+/// Answers a query, and reports its lookups and the commands that its scripts call to `feed`.
 #[inline]
 pub(super) fn answer_observed(store: &Store, feed: &Feed, query: &[u8], reply: &mut BytesMut) {
     let mut events = EventBuffer::default();
     events.classes = feed.classes();
-    answer_query(store, Some(&mut events), query, fastrand::u64(..), reply);
+    answer_query(store, Some(&mut events), query, fastrand::u64(..), feed.lookups(), reply);
     if events.len() > 0 {
         feed.send(events.take(), true);
     }

@@ -161,7 +161,7 @@ impl StateMachine for Machine {
                     buffer.split().freeze()
                 });
                 if has_reads && let Some(tag) = codec::header(&command.payload).client {
-                    self.interleaved.run_after(tag, &self.store);
+                    self.interleaved.run_after(tag, &self.store, self.feed.lookups());
                 }
             }
         }

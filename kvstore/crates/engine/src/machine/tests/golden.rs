@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::workload::Workload;
 use crate::{
-    Machine, Store,
+    LookupCounters, Machine, Store,
     dispatch::dispatcher::{answer_query, apply_entry},
     exec::events::EventBuffer,
     store::digest::{key_hash, mix},
@@ -19,7 +19,7 @@ fn fingerprint(version: u16) -> [u64; 4] {
         let cost = if is_write {
             apply_entry(&mut store, &mut EventBuffer::default(), entry, &mut reply).unwrap()
         } else {
-            answer_query(&store, None, entry, 0, &mut reply)
+            answer_query(&store, None, entry, 0, &LookupCounters::default(), &mut reply)
         };
         for (hash, value) in hashes.iter_mut().zip([key_hash(&reply), cost, store.digest()]) {
             *hash = mix(*hash ^ value);
