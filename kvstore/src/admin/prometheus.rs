@@ -56,6 +56,20 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
         to.family(name, Kind::Counter, help);
         to.value(&[], counter.get());
     }
+    for (name, help, value) in [
+        ("kvstore_keyspace_hits_total", "Keys that this node's reads found", services.stats.keyspace_hits()),
+        ("kvstore_keyspace_misses_total", "Keys that they did not find", services.stats.keyspace_misses()),
+        ("kvstore_connections_total", "Client connections accepted", clients.total()),
+        (
+            "kvstore_client_received_bytes_total",
+            "Bytes read from Redis clients",
+            clients.received_bytes.get(),
+        ),
+        ("kvstore_client_sent_bytes_total", "Bytes written to Redis clients", clients.sent_bytes.get()),
+    ] {
+        to.family(name, Kind::Counter, help);
+        to.value(&[], value);
+    }
     to.family("kvstore_log_dropped_lines_total", Kind::Counter, "Log lines that could not be written");
     to.value(&[], output::errors().dropped());
 

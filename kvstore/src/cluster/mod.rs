@@ -4,6 +4,7 @@
 
 mod announcement;
 mod availability;
+mod calls;
 mod clock;
 mod directory;
 mod expiry;
@@ -21,6 +22,7 @@ pub use self::view::LeaderChange;
 pub(crate) use self::{
     announcement::Announcement,
     availability::Availability,
+    calls::{Callee, Calls, Incoming},
     functions::copy_functions,
     load::Load,
     peers::Peers,

@@ -1,6 +1,6 @@
 //! The components of the cluster layer, and the queries that involve several of them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::{
     announcement::Announcement,
     availability::AvailabilityMonitor,
+    calls::Calls,
     clock::ClusterClock,
     directory::Directory,
     expiry::Expiry,
@@ -37,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) shards: Shards,
     pub(crate) replicas: Vec<Replica>,
     pub(crate) peers: Peers,
+    pub(crate) calls: Arc<Calls>,
     pub(crate) directory: Directory,
     pub(crate) view: View,
     pub(crate) availability: AvailabilityMonitor,
@@ -53,6 +55,7 @@ impl Cluster {
             view: View::new(groups.len()),
             replicas: groups.into_iter().map(|group| Replica::new(group, settings.request_timeout)).collect(),
             peers: Peers::new(settings.node),
+            calls: Arc::new(Calls::new(settings.request_timeout)),
             directory: Directory::new(settings.node, settings.addresses.clone()),
             availability: AvailabilityMonitor::default(),
             version: VersionGate::default(),

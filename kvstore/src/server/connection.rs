@@ -17,10 +17,11 @@ use super::{
     context::Env,
     pipeline::{Io, Pipeline},
     socket::{Event, MAX_STALL, Socket},
+    transaction::Phase,
 };
 use crate::{
     resp::{Parser, ProtocolError, write},
-    services::clients::{ConnectionState, Disconnect, Endpoints, Session},
+    services::clients::{ConnectionState, Disconnect, Endpoints, Session, Usage},
 };
 
 /// The command budget is spent in portions of this size.
@@ -94,6 +95,7 @@ struct Connection<'a> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
+        self.report_usage();
         self.env.stop_pushes(&self.session);
         self.env.services.clients.remove(&self.session);
     }
@@ -105,8 +107,9 @@ impl Connection<'_> {
         let mut wakeup = pin!(handle.wakeup.notified());
         let (mut is_drained, mut drain_deadline) = (false, None);
         loop {
+            self.report_usage();
             let is_done = self.execute().await;
-            self.session.mark_active();
+            self.pipeline.share_subscriptions(self.env).await;
             let has_pushes =
                 !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
             let is_stalled = has_pushes || !is_done;
@@ -117,6 +120,7 @@ impl Connection<'_> {
             if is_stalled && self.socket.replies.has_capacity() {
                 continue;
             }
+            self.report_usage();
             self.report_backlog();
             is_drained = is_done && handle.is_draining();
             let is_answered = is_done && self.socket.is_empty();
@@ -153,13 +157,13 @@ impl Connection<'_> {
                 return true;
             }
             pipeline.restart_timer();
-            session.mark_active();
         }
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream };
         while *next < parser.len() && !io.session.is_closed() {
             if next.is_multiple_of(COMMANDS_PER_SLICE) {
                 budget.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;
+                pipeline.share_subscriptions(*env).await;
                 io.try_flush();
             }
             if !pipeline.push(*next, &mut io).await {
@@ -199,9 +203,27 @@ impl Connection<'_> {
         }
     }
 
+    fn report_usage(&self) {
+        let (Socket { input, replies, received, .. }, transaction) =
+            (&self.socket, self.pipeline.transaction());
+        let usage = Usage {
+            at: self.session.age(),
+            received: *received,
+            sent: replies.sent,
+            input: input.len(),
+            input_capacity: input.capacity(),
+            output: replies.bytes.len(),
+            output_capacity: replies.bytes.capacity(),
+            queued_commands: (transaction.phase != Phase::Idle).then_some(transaction.queued.len()),
+            queued_bytes: transaction.bytes(),
+            watched_keys: transaction.watched.len(),
+        };
+        self.env.services.clients.report(&self.session, usage);
+    }
+
     /// Counts this client's backlog and queued transaction toward the limit for all clients.
     fn report_backlog(&mut self) {
-        let (unwritten, queued) = (self.socket.replies.bytes.len(), self.pipeline.queued_bytes());
+        let (unwritten, queued) = (self.socket.replies.bytes.len(), self.pipeline.transaction().bytes());
         let replies = unwritten + self.session.handle.outbox.bytes();
         let has_backlog = replies > 0 || queued > 0;
         if std::mem::replace(&mut self.has_reported_backlog, has_backlog) || has_backlog {

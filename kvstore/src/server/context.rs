@@ -3,13 +3,13 @@
 use std::pin::Pin;
 
 use bytes::{Bytes, BytesMut};
-use kvstore_engine::{Command, Flags, Keys, Operation};
+use kvstore_engine::{Command, Flags, Keys, Operation, Reply};
 use serde::Serialize;
 use tokio::net::TcpStream;
 
 use super::{retry::RetryGuard, transaction::Transaction};
 use crate::{
-    cluster::Cluster,
+    cluster::{Callee, Cluster},
     coordinator::{Caller, Coordinator, Failure, Request, RequestError, invalid},
     resp::{Args, write},
     services::{
@@ -32,6 +32,29 @@ pub(crate) struct Env<'a> {
 impl Env<'_> {
     pub(super) fn caller(self, session: &Session) -> Caller<'_> {
         session.caller(|| self.cluster.version.active())
+    }
+
+    /// Sends a request to the other live nodes, and returns their replies. It sends nothing if this node appears
+    /// as part of a Redis Cluster, whose clients address each node themselves.
+    pub(super) async fn call_other_nodes(
+        self,
+        request: &[&[u8]],
+    ) -> Result<Vec<(Callee, Bytes)>, RequestError> {
+        if self.cluster.is_redis_cluster() {
+            return Ok(Vec::new());
+        }
+        let replies = self.cluster.calls.call_all(request).await.map_err(|node| {
+            tracing::warn!(%node, "a node is alive but did not answer a request in time");
+            RequestError::Unknown(
+                "a node did not answer in time, so the command may be incomplete; repeat it",
+            )
+        })?;
+        for (_, reply) in &replies {
+            if let Reply::Error(error) = Reply::of(reply) {
+                return Err(error.into());
+            }
+        }
+        Ok(replies)
     }
 
     /// Ends a client's subscriptions, monitoring and tracking.
@@ -148,6 +171,8 @@ pub(super) struct Local {
     pub(super) backup: Option<BackupStream>,
     /// Push messages, in RESP3, that must be sent before the current reply.
     pub(super) pushes: BytesMut,
+    /// The other nodes may not count this client's subscriptions correctly yet.
+    pub(super) has_changed_subscriptions: bool,
 }
 
 /// One call of a handler.

@@ -9,7 +9,12 @@ use std::{
 use kvstore_engine::ClusterVersion;
 use paxos::{Node, node::Group};
 
-use super::{budget::CommandBudget, context::Env, handlers::TABLE, sentinel};
+use super::{
+    budget::CommandBudget,
+    context::Env,
+    handlers::{TABLE, peer},
+    sentinel,
+};
 use crate::{
     admin,
     cluster::{Announcement, Cluster},
@@ -49,15 +54,16 @@ impl Server {
         Self { cluster, coordinator, services, budget: CommandBudget::new(), options }
     }
 
-    /// Connects the server to the node that runs its groups, for heartbeats and Pub/Sub.
+    /// Connects the server to the node that runs its groups, for heartbeats and peer messages.
     pub(crate) fn attach(&self, node: Weak<Node>) {
         if let Some(node) = node.upgrade() {
             let (pubsub, quota) = (Arc::clone(&self.services.pubsub), Arc::clone(&self.services.quota));
-            node.on_broadcast(move |_, broadcast| {
+            self.cluster.calls.attach(&node, move |broadcast| {
                 if !receive_accesses(&quota.memory, &broadcast) {
                     pubsub.receive(broadcast);
                 }
             });
+            self.services.clients.set_id_range(self.cluster.settings.node, node.incarnation());
         }
         self.cluster.peers.attach(node);
     }
@@ -83,7 +89,7 @@ impl Server {
 
     /// The tasks that connections depend on. Never returns.
     pub(super) async fn run(&self, quorum_loss_timeout: Duration) {
-        let Services { quota, notifier, auth, traffic, metrics, clients, pubsub, .. } = &self.services;
+        let Services { quota, notifier, auth, traffic, metrics, clients, pubsub, stats, .. } = &self.services;
         let announcement = || Announcement {
             version: ClusterVersion::NEWEST,
             holds_version: self.options.upgrade.hold_level,
@@ -100,15 +106,27 @@ impl Server {
                 }
             });
         };
+        let share_subscriptions = async {
+            // In a Redis Cluster each node counts its own subscribers, and clients add up the counts.
+            if !self.cluster.is_redis_cluster() {
+                pubsub.sharing.run(pubsub, &self.cluster).await;
+            }
+        };
         tokio::join!(
             self.budget.run(),
+            self.cluster.calls.serve(|request| peer::answer(self.env(), request)),
+            share_subscriptions,
             self.cluster.run(quorum_loss_timeout, announcement, disconnect_clients),
             notifier.run(&self.cluster),
             auth.run(),
+            stats.sample_memory(|| quota.memory.tracker.used_memory()),
             self.services.config.run(),
             clients.close_idle(|| self.services.pause.is_on()),
             sentinel::publish_events(&self.cluster, clients, pubsub),
-            traffic.run(&metrics.commands, &TABLE.catalog, &self.cluster.peers, || [0, 0]),
+            traffic.run(&metrics.commands, &TABLE.catalog, &self.cluster.peers, || [
+                stats.keyspace_hits(),
+                stats.keyspace_misses()
+            ]),
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Accepts Redis clients.
 
-use std::{sync::Arc, time::Duration};
+use std::{os::fd::AsRawFd, sync::Arc, time::Duration};
 
 use rustix::net::sockopt;
 use tokio::{net::TcpStream, task::JoinSet};
@@ -62,8 +62,13 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
                 continue;
             }
         };
-        let endpoints =
-            Endpoints { peer, local: incoming.socket().local_addr().ok(), listener: incoming.kind(), port };
+        let endpoints = Endpoints {
+            peer,
+            local: incoming.socket().local_addr().ok(),
+            listener: incoming.kind(),
+            port,
+            fd: incoming.socket().as_raw_fd(),
+        };
         let rejection = if connections.len() as u64 >= services.tuning.client_limit() {
             Some(invalid!("max number of clients reached"))
         } else {

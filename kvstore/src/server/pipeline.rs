@@ -17,6 +17,7 @@ use super::{
     checks,
     context::{Context, Env, HandlerResult, Local, Run},
     handlers::{blocking, transaction},
+    transaction::Transaction,
 };
 use crate::{
     coordinator::{Batch, Failure, Request, RequestError},
@@ -126,9 +127,15 @@ impl Pipeline {
         self.local.retry.end_pipeline();
     }
 
-    /// The size of the commands that wait for `EXEC`.
-    pub(super) const fn queued_bytes(&self) -> usize {
-        self.local.transaction.bytes()
+    pub(super) const fn transaction(&self) -> &Transaction {
+        &self.local.transaction
+    }
+
+    /// Call this before sending replies: a subscription is confirmed only once all nodes count it.
+    pub(super) async fn share_subscriptions(&mut self, env: Env<'_>) {
+        if std::mem::take(&mut self.local.has_changed_subscriptions) {
+            env.services.pubsub.sharing.wait_for_peers().await;
+        }
     }
 
     /// Accepts the parsed command at `position`. Returns false if the reply buffer is full; the command must then
@@ -181,7 +188,7 @@ impl Pipeline {
     fn look_up(&mut self, args: Args<'_>, io: &mut Io<'_>) -> Option<&'static CommandSpec> {
         let error = match (io.session.state, io.env.table.catalog.find(args.get(0))) {
             (ConnectionState::Open, Some(spec)) => {
-                io.session.handle.set_last_command(spec.index);
+                io.session.handle.activity.record_command(spec.index, spec.subcommand_position(args));
                 return Some(spec);
             }
             (ConnectionState::Open, None) if checks::is_http(args.get(0)) => {
@@ -394,6 +401,7 @@ impl Pipeline {
         let forwards_pushes =
             may_block && !(spec.flags.has(Flags::READONLY) && io.session.tracking.is_some());
         if may_block {
+            self.share_subscriptions(env).await;
             io.try_flush();
         }
         let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));

@@ -48,6 +48,8 @@ pub(super) struct Socket {
     pub(super) stream: Stream,
     pub(super) input: BytesMut,
     pub(super) replies: ReplyBuffer,
+    /// The bytes read so far.
+    pub(super) received: u64,
     read_bytes: usize,
     /// The largest capacity that `input` has had.
     allocated: usize,
@@ -63,6 +65,7 @@ impl Socket {
             stream,
             input,
             replies,
+            received: 0,
             read_bytes: MIN_READ_BYTES,
             allocated: 0,
             is_eof: false,
@@ -142,6 +145,7 @@ impl Socket {
         let read = pin!(self.stream.read_buf(&mut self.input)).poll(context);
         read.map_ok(|read| {
             self.is_eof = read == 0;
+            self.received += read as u64;
             if read >= self.read_bytes {
                 self.read_bytes = (self.read_bytes * 4).min(MAX_READ_BYTES);
             }

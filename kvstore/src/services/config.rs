@@ -21,6 +21,8 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+pub(crate) const RELOAD_SETTINGS_REQUEST: &[u8] = b"reload-settings";
+
 type Values = BTreeMap<&'static str, String>;
 
 #[derive(Debug)]
@@ -102,7 +104,8 @@ impl Config {
         if let Reply::Error(error) = Reply::of(&reply) {
             return Err(error.into());
         }
-        self.refresh().await;
+        // A node that misses the request finds the change with its next poll.
+        let _ = tokio::join!(self.refresh(), cluster.calls.call_all(&[RELOAD_SETTINGS_REQUEST]));
         Ok(true)
     }
 
@@ -161,12 +164,13 @@ impl Config {
             return;
         };
         state.overrides.insert(name, value.to_owned());
-        match setting.flag.filter(|_| initial != setting.default && initial != value) {
-            Some(flag) => tracing::warn!(
+        if let Some(flag) = setting.flag.filter(|_| initial != setting.default && initial != value) {
+            tracing::warn!(
                 "--{flag} {initial} is ignored because CONFIG SET has set {name} to '{value}'; to use the flag \
                  again, run CONFIG RESET {name}"
-            ),
-            None => tracing::info!("CONFIG SET has set {name} to '{value}'"),
+            );
+        } else {
+            tracing::info!("CONFIG SET has set {name} to '{value}'");
         }
     }
 

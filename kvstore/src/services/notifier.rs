@@ -14,7 +14,7 @@ use super::{
     events::{Consumer, EventFilter},
     monitor::Monitors,
     pubsub::PubSub,
-    tracking::Tracking,
+    tracking::{StaleKeys, Tracking},
 };
 use crate::{cluster::Cluster, settings::Tuning};
 
@@ -64,6 +64,7 @@ impl Notifier {
         let groups = 0..cluster.replicas.len();
         tokio::join!(
             self.distribute(),
+            self.tracking.redirects.run(&cluster.calls),
             self.wake_on_topology_changes(cluster),
             join_all(groups.map(|group| self.tracking.guard_against_staleness(cluster, group))),
         );
@@ -71,9 +72,16 @@ impl Notifier {
 
     async fn distribute(&self) {
         loop {
-            for slice in self.filter.feed().next().await.chunks(EVENTS_PER_SLICE) {
+            // A batch contains whole writes, so the keys of one write are invalidated in one message.
+            let mut stale = StaleKeys::default();
+            let batch = self.filter.feed().next().await;
+            let mut slices = batch.chunks(EVENTS_PER_SLICE).peekable();
+            while let Some(slice) = slices.next() {
                 slice.iter().for_each(|notification| self.notify(notification));
-                self.tracking.notify(slice);
+                self.tracking.collect(slice, &mut stale);
+                if slices.peek().is_none() {
+                    self.tracking.invalidate(std::mem::take(&mut stale));
+                }
                 tokio::task::yield_now().await;
             }
         }

@@ -226,7 +226,7 @@ impl Setting {
     pub(crate) fn apply(&self, tuning: &Tuning, value: &str) {
         match (self.effect, self.format) {
             (Effect::Live(field), Some(format)) if let Ok(value) = format.parse(value) => {
-                field(tuning).set(value)
+                field(tuning).set(value);
             }
             (Effect::PushLimits, _) if let Ok(Some(limits)) = PushLimits::parse(value) => {
                 tuning.push_limits.copy_from(&limits);

@@ -6,6 +6,8 @@ mod blocking;
 mod commands;
 mod differential;
 mod expiry;
+mod info;
+mod one_server;
 mod pipelines;
 mod pushes;
 mod scripts;

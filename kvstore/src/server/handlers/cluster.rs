@@ -38,6 +38,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .group("cluster")
     .subcommands(SUBCOMMANDS),
+    row("asking", asking, "Has no effect, because slots never migrate"),
     row("readonly", |cx| set_read_only(cx, true), "Serves reads on this node; they remain linearizable"),
     row("readwrite", |cx| set_read_only(cx, false), "Ends READONLY"),
 ];
@@ -63,6 +64,11 @@ fn require_support(cluster: &Cluster) -> HandlerResult {
     } else {
         Err(invalid!("This instance has cluster support disabled"))
     }
+}
+
+fn asking(cx: &mut Context<'_>) -> HandlerResult {
+    require_support(cx.env.cluster)?;
+    cx.ok()
 }
 
 fn set_read_only(cx: &mut Context<'_>, read_only: bool) -> HandlerResult {

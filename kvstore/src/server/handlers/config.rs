@@ -2,7 +2,7 @@
 
 use kvstore_engine::{CommandError, Flags, glob::matches, op};
 
-use super::reply::texts;
+use super::{info, reply::texts};
 use crate::{
     coordinator::{RequestError, invalid},
     resp::{Args, excerpt, write},
@@ -22,7 +22,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     Subcommand::new("get", -3, "<pattern> ...", "Return the settings whose names match").admin(),
     Subcommand::new("reset", -3, "<name> ...", "Undo CONFIG SET, so that flags and defaults apply again")
         .admin(),
-    Subcommand::new("resetstat", 2, "", "Accepted, but has no effect: counters never decrease").admin(),
+    Subcommand::new("resetstat", 2, "", "Reset the statistics of INFO").admin(),
     Subcommand::new("rewrite", 2, "", "Do nothing: CONFIG SET is already persistent").admin(),
     Subcommand::new("set", -4, "<name> <value> ...", "Change settings on all nodes, persistently").admin(),
 ])];
@@ -38,7 +38,10 @@ async fn config(cx: &mut Context<'_>) -> HandlerResult {
         "reset" => reset(env, args).await?,
         // Before the settings are replicated, a success would falsely promise that they survive a restart.
         "rewrite" => env.coordinator.require("config|rewrite", &op::SET_SETTINGS).await?,
-        _ => {}
+        _ => {
+            info::reset_stats(env);
+            env.call_other_nodes(&[info::RESET_STATS_REQUEST]).await?;
+        }
     }
     cx.ok()
 }

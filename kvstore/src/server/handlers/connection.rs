@@ -58,6 +58,7 @@ fn quit(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn reset(cx: &mut Context<'_>) -> HandlerResult {
+    cx.local.has_changed_subscriptions |= cx.session.handle.is_subscribed();
     cx.env.stop_pushes(cx.session);
     cx.session.handle.outbox.take_all(&mut Vec::new());
     cx.session.reset();

@@ -36,8 +36,7 @@ const SLOWLOG: &[Subcommand] = &[
 const LATENCY: &[Subcommand] = &[
     Subcommand::new("doctor", 2, "", "Return advice on what to check").admin(),
     Subcommand::new("graph", 3, "<event>", "Not supported: events are not recorded; see /metrics").admin(),
-    Subcommand::new("histogram", -2, "[<command> ...]", "Return the latencies since this node started")
-        .admin(),
+    Subcommand::new("histogram", -2, "[<command> ...]", "Return this node's command latencies").admin(),
     Subcommand::new("history", 3, "<event>", "Return an empty list: events are not recorded").admin(),
     Subcommand::new("latest", 2, "", "Return an empty list: events are not recorded").admin(),
     Subcommand::new("reset", -2, "[<event> ...]", "Return 0: events are not recorded").admin(),
@@ -110,8 +109,8 @@ fn latency(cx: &mut Context<'_>) -> HandlerResult {
 /// For each command that was called: the number of calls, and the cumulative count per latency bucket.
 fn histograms(cx: &mut Context<'_>) {
     let is_wanted = |name| cx.args.len() == 2 || cx.args.from(2).any(|wanted| is(wanted, name));
-    let commands = cx.env.services.metrics.commands.iter().filter(|command| is_wanted(command.name));
-    let commands = commands.map(|command| (command.name, command.duration.snapshot()));
+    let commands = cx.env.services.stats.commands(&cx.env.services.metrics.commands).into_iter();
+    let commands = commands.filter(|(name, _)| is_wanted(*name)).map(|(name, stats)| (name, stats.durations));
     let called: Vec<_> = commands.filter(|(_, histogram)| histogram.count > 0).collect();
     write::map(cx.reply, called.len());
     for (name, mut histogram) in called {

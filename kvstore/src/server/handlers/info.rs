@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt::{Display, Write as _},
     sync::LazyLock,
+    time::UNIX_EPOCH,
 };
 
 use futures_util::future::join_all;
@@ -38,10 +39,13 @@ const SECTIONS: &[&str] = &[
     "Replication",
     "CPU",
     "Commandstats",
+    "Latencystats",
     "Cluster",
     "Keyspace",
 ];
 const SENTINEL_SECTIONS: &[&str] = &["Server", "Clients", "Stats", "CPU", "Sentinel"];
+
+pub(super) const RESET_STATS_REQUEST: &[u8] = b"reset-stats";
 
 /// Changes with every start of the process.
 static RUN_ID: LazyLock<String> =
@@ -69,7 +73,10 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
         (asks_for("all") || asks_for("everything"), args.len() == 1 || asks_for("default"));
     let mut out = Fields::default();
     for &section in if session.endpoints.port == Port::Data { SECTIONS } else { SENTINEL_SECTIONS } {
-        if !(everything || asks_for(section) || (default && section != "Commandstats")) {
+        if !(everything
+            || asks_for(section)
+            || (default && !["Commandstats", "Latencystats"].contains(&section)))
+        {
             continue;
         }
         let separator = if out.0.is_empty() { "" } else { "\r\n" };
@@ -78,16 +85,17 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
             "Server" => server(&mut out, env, session),
             "Clients" => clients(&mut out, env.services, session),
             "Memory" => memory(&mut out, env.services),
-            "Persistence" => out.0 += "loading:0\r\naof_enabled:1\r\n",
+            "Persistence" => persistence(&mut out, env),
             "Stats" => stats(&mut out, env),
             "Replication" => replication(&mut out, env.cluster, session),
             "Sentinel" => sentinel(&mut out, env.cluster, session),
-            // System time is included in the user time.
             "CPU" => {
-                out.add("used_cpu_sys", 0);
-                out.add("used_cpu_user", format!("{:.6}", process::cpu_seconds().unwrap_or(0.0)));
+                let (user, system) = process::user_and_system_seconds().unwrap_or_default();
+                out.add("used_cpu_sys", format_args!("{system:.6}"));
+                out.add("used_cpu_user", format_args!("{user:.6}"));
             }
             "Commandstats" => command_stats(&mut out, env.services),
+            "Latencystats" => latency_stats(&mut out, env.services),
             "Cluster" => out.add("cluster_enabled", u8::from(env.cluster.is_redis_cluster())),
             _ => keyspace(&mut out, env.cluster, session).await,
         }
@@ -108,6 +116,7 @@ fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Se
     out.add("process_id", std::process::id());
     out.add("run_id", &*RUN_ID);
     out.add("tcp_port", sentinel.unwrap_or(&settings.addresses).host_and_port().1);
+    out.add("server_time_usec", UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
     out.add("uptime_in_seconds", uptime);
     out.add("uptime_in_days", uptime / 86_400);
     out.add("kvstore_node_id", settings.node);
@@ -134,25 +143,64 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
 }
 
 fn memory(out: &mut Fields, services: &Services) {
-    let resident = process::resident_bytes().unwrap_or_default();
-    out.add_size("used_memory", services.quota.memory.tracker.used_memory());
+    let (used, resident) =
+        (services.quota.memory.tracker.used_memory(), process::resident_bytes().unwrap_or_default());
+    out.add_size("used_memory", used);
     out.add_size("used_memory_rss", resident);
+    out.add_size("used_memory_peak", services.stats.observe_memory(used));
+    // An empty Redis uses about 1 MiB. Without this floor, an empty node would report a ratio in the millions.
+    out.add("mem_fragmentation_ratio", format_args!("{:.2}", resident as f64 / used.max(1 << 20) as f64));
     out.add_size("maxmemory", services.tuning.max_memory.get());
     out.add("maxmemory_policy", services.quota.memory.policy());
     out.add("mem_clients_normal", services.clients.buffered_bytes());
 }
 
-fn stats(out: &mut Fields, Env { cluster, services, .. }: Env<'_>) {
-    let Services { clients, pubsub, metrics, .. } = services;
-    let (tracked, last) = (services.tracking.counts(), services.traffic.recent().pop().unwrap_or_default());
-    out.add("instantaneous_ops_per_sec", (last.reads + last.writes) as u64);
-    out.add("total_connections_received", clients.total());
-    out.add("total_commands_processed", metrics.answered());
-    out.add("rejected_connections", metrics.refused_clients.get());
-    out.add("expired_keys", cluster.expiry.removed.get());
-    out.add("evicted_keys", services.quota.memory.tracker.evicted_keys());
+/// Every acknowledged write is on disk, so there are never unsaved changes.
+fn persistence(out: &mut Fields, Env { cluster, services, .. }: Env<'_>) {
+    let is_failing =
+        services.quota.usage.disk_full.get() > 0 || cluster.replicas.iter().any(|it| it.halted().is_some());
+    let status = if is_failing { "err" } else { "ok" };
+    out.add("loading", 0);
+    out.add("rdb_changes_since_last_save", 0);
+    out.add("rdb_bgsave_in_progress", 0);
+    out.add("rdb_last_save_time", UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+    out.add("rdb_last_bgsave_status", status);
+    out.add("aof_enabled", 1);
+    out.add("aof_rewrite_in_progress", 0);
+    out.add("aof_last_bgrewrite_status", status);
+    out.add("aof_last_write_status", status);
+}
+
+/// The fields that `CONFIG RESETSTAT` resets, with their values since startup.
+fn counters(Env { cluster, services, .. }: Env<'_>) -> Vec<(&'static str, u64)> {
+    let Services { clients, metrics, stats, .. } = services;
+    let failed: u64 = metrics.commands.iter().map(|command| command.failed.get()).sum();
     let disconnects = clients.buffer_limit_disconnects.get() + clients.push_limit_disconnects.get();
-    out.add("client_output_buffer_limit_disconnections", disconnects);
+    vec![
+        ("total_connections_received", clients.total()),
+        ("total_commands_processed", metrics.answered()),
+        ("total_net_input_bytes", clients.received_bytes.get()),
+        ("total_net_output_bytes", clients.sent_bytes.get()),
+        ("rejected_connections", metrics.refused_clients.get()),
+        ("expired_keys", cluster.expiry.removed.get()),
+        ("evicted_keys", services.quota.memory.tracker.evicted_keys()),
+        ("keyspace_hits", stats.keyspace_hits()),
+        ("keyspace_misses", stats.keyspace_misses()),
+        ("total_error_replies", failed + metrics.unknown_commands.get()),
+        ("client_output_buffer_limit_disconnections", disconnects),
+        ("acl_access_denied_auth", services.auth.users.failed_logins.get()),
+    ]
+}
+
+pub(super) fn reset_stats(env: Env<'_>) {
+    env.services.stats.reset(counters(env).into_iter().collect(), &env.services.metrics.commands);
+}
+
+fn stats(out: &mut Fields, env: Env<'_>) {
+    let Services { pubsub, stats, tracking, traffic, .. } = env.services;
+    let (tracked, last) = (tracking.counts(), traffic.recent().pop().unwrap_or_default());
+    out.add("instantaneous_ops_per_sec", (last.reads + last.writes) as u64);
+    counters(env).into_iter().for_each(|(name, value)| out.add(name, stats.since_reset(name, value)));
     out.add("pubsub_channels", pubsub.name_count(SubscriptionKind::Channel));
     out.add("pubsub_patterns", pubsub.name_count(SubscriptionKind::Pattern));
     out.add("pubsubshard_channels", pubsub.name_count(SubscriptionKind::Shard));
@@ -173,6 +221,8 @@ fn replication(out: &mut Fields, cluster: &Cluster, session: &Session) {
     }
     let first = cluster.replicas.first();
     out.add("connected_slaves", 0);
+    // As in `ROLE`, the offset is the first group's last applied slot.
+    out.add("master_repl_offset", first.map_or(0, |replica| replica.metrics().applied_index.get()));
     out.add("kvstore_role", if first.is_some_and(Replica::is_leader) { "leader" } else { "follower" });
     out.add(
         "kvstore_leader",
@@ -196,14 +246,23 @@ fn sentinel(out: &mut Fields, cluster: &Cluster, session: &Session) {
 }
 
 fn command_stats(out: &mut Fields, services: &Services) {
-    for command in services.metrics.commands.iter().filter(|command| command.calls() > 0) {
-        let (calls, failed, micros) =
-            (command.calls(), command.failed.get(), command.duration.snapshot().sum * 1e6);
+    for (name, stats) in services.stats.commands(&services.metrics.commands) {
+        let (calls, failed, micros) = (stats.calls, stats.failed, stats.durations.sum * 1e6);
         let mean = micros / calls as f64;
         let value = format!(
             "calls={calls},usec={micros:.0},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failed}"
         );
-        out.add(format!("cmdstat_{}", command.name), value);
+        out.add(format!("cmdstat_{name}"), value);
+    }
+}
+
+fn latency_stats(out: &mut Fields, services: &Services) {
+    for (name, stats) in services.stats.commands(&services.metrics.commands) {
+        let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|quantile| stats.durations.quantile(quantile) * 1e6);
+        out.add(
+            format!("latency_percentiles_usec_{name}"),
+            format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}"),
+        );
     }
 }
 

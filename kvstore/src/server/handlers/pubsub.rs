@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Row] = &[
     subscription("psubscribe", -2, |cx| subscribe(cx, Pattern), "Subscribes to patterns")
         .traits(Traits::SENTINEL),
     publication("publish", |cx| publish(cx, false), "Publishes a message to a channel"),
-    Row::new("pubsub", -2, PUBSUB, Run::Sync(pubsub), "Reports on this node's subscriptions")
+    Row::new("pubsub", -2, PUBSUB, Run::Sync(pubsub), "Reports on subscriptions")
         .group("pubsub")
         .subcommands(SUBCOMMANDS),
     subscription("punsubscribe", -1, |cx| unsubscribe(cx, Pattern), "Ends PSUBSCRIBE")
@@ -48,14 +48,15 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand::new("channels", -2, "[<pattern>]", "Return the channels that have subscribers on this node"),
-    Subcommand::new("numpat", 2, "", "Return the number of patterns that have subscribers on this node"),
-    Subcommand::new("numsub", -2, "[<channel> ...]", "Return the number of subscribers on this node"),
+    Subcommand::new("channels", -2, "[<pattern>]", "Return the channels that have subscribers"),
+    Subcommand::new("numpat", 2, "", "Return the number of patterns that have subscribers"),
+    Subcommand::new("numsub", -2, "[<channel> ...]", "Return the number of subscribers"),
     Subcommand::new("shardchannels", -2, "[<pattern>]", "Like CHANNELS, for sharded channels"),
     Subcommand::new("shardnumsub", -2, "[<channel> ...]", "Like NUMSUB, for sharded channels"),
 ];
 
 fn subscribe(cx: &mut Context<'_>, kind: SubscriptionKind) -> HandlerResult {
+    cx.local.has_changed_subscriptions = true;
     for name in cx.args.from(1) {
         if let Err(error) = cx.env.services.pubsub.subscribe(cx.session, kind, name) {
             // The earlier subscriptions stand, so their confirmations are sent before the error.
@@ -68,6 +69,7 @@ fn subscribe(cx: &mut Context<'_>, kind: SubscriptionKind) -> HandlerResult {
 }
 
 fn unsubscribe(cx: &mut Context<'_>, kind: SubscriptionKind) -> HandlerResult {
+    cx.local.has_changed_subscriptions = true;
     let pubsub = &cx.env.services.pubsub;
     let all = if cx.args.len() == 1 { pubsub.names(cx.session.id, kind) } else { Vec::new() };
     let names: Vec<&[u8]> = cx.args.from(1).chain(all.iter().map(|name| &name[..])).collect();
@@ -115,12 +117,12 @@ fn pubsub(cx: &mut Context<'_>) -> HandlerResult {
             ));
         }
         "channels" | "shardchannels" => list(reply, &pubsub.active(kind, args.from(2).next())),
-        "numpat" => write::count(reply, pubsub.name_count(Pattern) as u64),
+        "numpat" => write::count(reply, pubsub.active(Pattern, None).len() as u64),
         _ => {
             write::array(reply, 2 * (args.len() - 2));
             for name in args.from(2) {
                 write::bulk(reply, name);
-                write::count(reply, pubsub.subscriber_count(kind, name) as u64);
+                write::count(reply, pubsub.subscriber_count(kind, name));
             }
         }
     }

@@ -1,30 +1,35 @@
 //! The subcommands of `CLIENT` for client-side caching.
 
 use bytes::Bytes;
-use kvstore_engine::CommandError::{NotAnInteger, Syntax};
+use kvstore_engine::{
+    CommandError::{NotAnInteger, Syntax},
+    Reply,
+};
+use paxos::NodeId;
 
 use super::reply::{list, texts};
 use crate::{
     coordinator::{RequestError, invalid},
     resp::{excerpt, is, number, write},
-    server::context::{Context, HandlerResult},
-    services::clients::{TrackingMode as Mode, TrackingOptions},
+    server::context::{Context, Env, HandlerResult},
+    services::{
+        clients::{TrackingMode as Mode, TrackingOptions},
+        tracking::REDIRECT_REQUEST,
+    },
 };
 
 /// `CLIENT TRACKING ON|OFF [option ...]`
-pub(super) fn tracking(cx: &mut Context<'_>) -> HandlerResult {
+pub(super) async fn tracking(cx: &mut Context<'_>) -> HandlerResult {
     let (services, id) = (cx.env.services, cx.session.id);
     let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
     let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
-    let mut rest = cx.args.from(3);
+    let (mut rest, mut target_node) = (cx.args.from(3), None);
     while let Some(option) = rest.next() {
         match &option.to_ascii_uppercase()[..] {
             b"REDIRECT" => {
                 let target = number::integer(rest.next().ok_or(Syntax)?).ok_or(NotAnInteger)?;
-                let target = u64::try_from(target).ok().filter(|target| services.clients.contains(*target));
-                options.redirect = Some(
-                    target.ok_or_else(|| invalid!("The client ID you want redirect to does not exist"))?,
-                );
+                let target = u64::try_from(target).unwrap_or_default();
+                (options.redirect, target_node) = (Some(target), find_target(cx.env, target).await?);
             }
             b"PREFIX" => prefixes.push(rest.next().ok_or(Syntax)?),
             b"BCAST" => broadcast = true,
@@ -57,8 +62,24 @@ pub(super) fn tracking(cx: &mut Context<'_>) -> HandlerResult {
         prefixes.push(b"");
     }
     services.tracking.enable(id, options, &prefixes)?;
+    if let Some((target, node)) = options.redirect.zip(target_node) {
+        services.tracking.redirects.add(id, target, node);
+    }
     cx.session.tracking = Some(options);
     cx.session_changed()
+}
+
+/// The node of the client that invalidations are redirected to; `None` for this node.
+async fn find_target(env: Env<'_>, target: u64) -> Result<Option<NodeId>, RequestError> {
+    if env.services.clients.contains(target) {
+        return Ok(None);
+    }
+    let replies = env.call_other_nodes(&[REDIRECT_REQUEST, target.to_string().as_bytes()]).await?;
+    let (owner, _) = replies
+        .iter()
+        .find(|(_, reply)| Reply::of(reply) == Reply::Integer(1))
+        .ok_or_else(|| invalid!("The client ID you want redirect to does not exist"))?;
+    Ok(Some(owner.node))
 }
 
 fn check_switch(before: Mode, after: Mode) -> Result<(), RequestError> {
@@ -124,7 +145,10 @@ pub(super) fn info(cx: &mut Context<'_>) {
         (options.mode == Mode::OptOut, "optout"),
         (options.mode == Mode::OptOut && options.caching, "caching-no"),
         (options.no_loop.is_some(), "noloop"),
-        (options.redirect.is_some_and(|client| !env.services.clients.contains(client)), "broken_redirect"),
+        (
+            options.redirect.is_some_and(|client| !env.services.tracking.redirects.is_reachable(client)),
+            "broken_redirect",
+        ),
     ];
     let flags: Vec<&str> = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
     write::map(reply, 3);

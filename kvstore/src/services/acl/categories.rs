@@ -56,7 +56,7 @@ pub(crate) fn of(name: &str, command: &Command) -> Vec<&'static str> {
 /// The categories that do not follow from a command's flags.
 fn of_subject(name: &str, group: &str) -> &'static [&'static str] {
     match (name, group) {
-        ("readonly" | "readwrite" | "wait" | "waitaof", _) => &["connection"],
+        ("asking" | "readonly" | "readwrite" | "wait" | "waitaof", _) => &["connection"],
         (name, _) if name.split('|').next() == Some("command") => &["connection"],
         ("info", _) => &["dangerous"],
         ("lastsave" | "role", _) => &["admin", "dangerous"],

@@ -2,7 +2,7 @@
 
 /// Commands and subcommands of Redis 7.4 and Redis Sentinel that this server lacks. Rules written for Redis
 /// name them, usually to deny them; such a rule is stored and has no effect.
-const REDIS_ONLY: &str = "asking debug failover lolwut migrate pfdebug pfselftest psync replconf \
+const REDIS_ONLY: &str = "debug failover lolwut migrate pfdebug pfselftest psync replconf \
     replicaof restore-asking slaveof sync \
     cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots \
     cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|links cluster|meet \

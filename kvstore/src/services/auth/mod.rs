@@ -10,4 +10,7 @@ mod replication;
 mod tests;
 mod users;
 
-pub(crate) use self::{replication::Auth, users::Users};
+pub(crate) use self::{
+    replication::{Auth, RELOAD_USERS_REQUEST},
+    users::Users,
+};

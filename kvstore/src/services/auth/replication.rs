@@ -22,6 +22,8 @@ use crate::{
     },
 };
 
+pub(crate) const RELOAD_USERS_REQUEST: &[u8] = b"reload-users";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
@@ -266,7 +268,8 @@ impl Auth {
                     continue;
                 }
             }
-            self.refresh().await;
+            // A node that misses the request finds the change with its next poll.
+            let _ = tokio::join!(self.refresh(), self.cluster.calls.call_all(&[RELOAD_USERS_REQUEST]));
             return Ok(count);
         }
         Err(invalid!("the users are being changed concurrently; try again"))

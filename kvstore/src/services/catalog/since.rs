@@ -34,7 +34,7 @@ const NAMES: &[(&str, &str)] = &[
     ("2.8.12", "role"),
     ("2.8.13", "command latency"),
     ("2.9.50", "client|pause"),
-    ("3.0.0", "cluster readonly readwrite wait"),
+    ("3.0.0", "asking cluster readonly readwrite wait"),
     (
         "3.2.0",
         "bitfield client|reply geoadd geodist geohash geopos georadius georadiusbymember hstrlen script|debug",

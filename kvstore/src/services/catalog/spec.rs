@@ -107,6 +107,11 @@ impl CommandSpec {
         }
     }
 
+    /// The position in `subcommands` of the one that `args` call.
+    pub(crate) fn subcommand_position(&self, args: Args<'_>) -> Option<usize> {
+        self.subcommands.iter().position(|part| is(args.get(1), part.name))
+    }
+
     fn called(&self, args: Args<'_>) -> Option<&Subcommand> {
         self.subcommands.iter().find(|part| is(args.get(1), part.name))
     }

@@ -2,13 +2,13 @@
 
 use std::sync::{
     Mutex, MutexGuard, OnceLock, PoisonError,
-    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::outbox::Outbox;
+use super::{activity::Activity, outbox::Outbox};
 use crate::settings::PushLimits;
 
 /// Why the server closes a connection without waiting for its replies to be written.
@@ -29,7 +29,7 @@ pub(crate) enum Unblock {
     Error,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SubscriptionKind {
     Channel,
     Pattern,
@@ -61,6 +61,7 @@ enum BlockState {
 #[derive(Debug, Default)]
 pub(crate) struct ClientHandle {
     pub(crate) outbox: Outbox,
+    pub(crate) activity: Activity,
     /// Wakes the connection's task while it waits for its socket.
     pub(crate) wakeup: Notify,
     /// Wakes a blocked command.
@@ -73,23 +74,11 @@ pub(crate) struct ClientHandle {
     disconnect: OnceLock<Disconnect>,
     is_draining: AtomicBool,
     block: Mutex<BlockState>,
-    /// The catalog index of the last command, plus 1; 0 if there was none.
-    last_command: AtomicUsize,
-    /// The age of the connection at its last activity, in milliseconds.
-    pub(super) last_active: AtomicU64,
 }
 
 impl ClientHandle {
     pub(super) fn new(limits: PushLimits) -> Self {
         Self { outbox: Outbox::new(limits), ..Self::default() }
-    }
-
-    pub(crate) fn set_last_command(&self, index: usize) {
-        self.last_command.store(index + 1, Relaxed);
-    }
-
-    pub(crate) fn last_command(&self) -> Option<usize> {
-        self.last_command.load(Relaxed).checked_sub(1)
     }
 
     pub(crate) fn buffered(&self) -> [usize; 2] {

@@ -1,5 +1,6 @@
 //! The connected clients.
 
+mod activity;
 mod handle;
 mod outbox;
 mod registry;
@@ -7,6 +8,7 @@ mod replies;
 mod session;
 
 pub(crate) use self::{
+    activity::Usage,
     handle::{ClientHandle, Disconnect, SubscriptionKind, Unblock},
     registry::Clients,
     replies::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer},

@@ -45,6 +45,11 @@ impl Outbox {
         self.bytes.load(Relaxed)
     }
 
+    /// The number of queued messages.
+    pub(super) fn count(&self) -> usize {
+        self.lock().pushes.len()
+    }
+
     /// Queues a message. If a limit is exceeded, drops the whole queue and returns false, as does every later
     /// call.
     pub(crate) fn put(&self, push: &Bytes) -> bool {

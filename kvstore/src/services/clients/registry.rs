@@ -9,9 +9,10 @@ use std::{
     time::Duration,
 };
 
-use paxos::metrics::Counter;
+use paxos::{Incarnation, NodeId, metrics::Counter};
 
 use super::{
+    activity::Usage,
     handle::{ClientHandle, Disconnect},
     session::{Endpoints, Session},
 };
@@ -23,7 +24,9 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Clients {
     tuning: Arc<Tuning>,
-    last_id: AtomicU64,
+    /// The client IDs of this process follow this number.
+    id_base: AtomicU64,
+    total: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
     buffered_bytes: AtomicUsize,
     is_stopping: AtomicBool,
@@ -31,6 +34,8 @@ pub struct Clients {
     pub(crate) buffer_limit_disconnects: Counter,
     /// Clients disconnected for [`Disconnect::PushLimit`].
     pub(crate) push_limit_disconnects: Counter,
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
 }
 
 impl Clients {
@@ -50,11 +55,18 @@ impl Clients {
 
     /// The number of connections since startup.
     pub fn total(&self) -> u64 {
-        self.last_id.load(Relaxed)
+        self.total.load(Relaxed)
+    }
+
+    /// Makes client IDs differ from those of other nodes and of this node's recent incarnations. In decimal, an
+    /// ID is the node, three digits of the incarnation, and a nine-digit counter. The node is taken modulo a prime
+    /// that keeps IDs below 2^53, so that JavaScript clients represent them exactly.
+    pub(crate) fn set_id_range(&self, node: NodeId, incarnation: Incarnation) {
+        self.id_base.store((node.0 % 8191 * 1000 + incarnation.0 % 1000) * 1_000_000_000, Relaxed);
     }
 
     pub(crate) fn connect(&self, endpoints: Endpoints) -> Session {
-        let id = self.last_id.fetch_add(1, Relaxed) + 1;
+        let id = self.id_base.load(Relaxed) + self.total.fetch_add(1, Relaxed) + 1;
         let session = Session::new(id, endpoints, self.tuning.push_limits.clone());
         self.update(&session);
         if self.is_stopping.load(Relaxed) {
@@ -68,13 +80,26 @@ impl Clients {
         self.lock().insert(session.id, session.clone());
     }
 
+    /// Publishes a connection's usage, and adds its new traffic to the totals.
+    pub(crate) fn report(&self, session: &Session, usage: Usage) {
+        let before = session.handle.activity.replace_usage(usage);
+        for (total, new) in [
+            (&self.received_bytes, usage.received - before.received),
+            (&self.sent_bytes, usage.sent - before.sent),
+        ] {
+            if new > 0 {
+                total.add(new);
+            }
+        }
+    }
+
     pub(crate) fn remove(&self, session: &Session) {
         self.set_buffered(session, 0, 0, usize::MAX);
         self.lock().remove(&session.id);
     }
 
     /// Records the size of a client's buffers. If all clients together exceed `limit`, the one with the largest
-    /// buffers is disconnected.
+    /// buffers is disconnected. As in Redis, clients with `CLIENT NO-EVICT` do not count.
     pub(crate) fn set_buffered(&self, session: &Session, commands: usize, replies: usize, limit: usize) {
         let (before, now) = (session.handle.set_buffered(commands, replies), commands + replies);
         self.buffered_bytes.fetch_add(now, Relaxed);
@@ -85,8 +110,8 @@ impl Clients {
         let sessions = self.lock();
         let size = |handle: &ClientHandle| handle.buffered().iter().sum::<usize>();
         // Clients that are being disconnected are about to release their buffers.
-        let staying =
-            sessions.values().map(|it| &*it.handle).filter(|handle| handle.disconnect_reason().is_none());
+        let staying = sessions.values().filter(|it| !it.no_evict).map(|it| &*it.handle);
+        let staying = staying.filter(|handle| handle.disconnect_reason().is_none());
         if staying.clone().map(size).sum::<usize>() > limit
             && let Some(largest) = staying.max_by_key(|handle| size(handle))
         {

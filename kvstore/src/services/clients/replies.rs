@@ -15,6 +15,8 @@ pub(crate) struct ReplyBuffer {
     pub(crate) bytes: BytesMut,
     /// No further command is executed while `bytes` exceeds this size or 1 MiB, whichever is larger.
     pub(crate) limit: usize,
+    /// The bytes written to the socket so far.
+    pub(crate) sent: u64,
 }
 
 impl ReplyBuffer {
@@ -39,6 +41,7 @@ impl ReplyBuffer {
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
+        self.sent += written as u64;
         if written < self.bytes.len() {
             self.bytes.advance(written);
         } else if self.bytes.capacity() > MAX_IDLE_BUFFER_BYTES {

@@ -2,14 +2,17 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::BytesMut;
 use kvstore_engine::ClusterVersion;
 
-use super::handle::{ClientHandle, SubscriptionKind};
+use super::{
+    activity::Usage,
+    handle::{ClientHandle, SubscriptionKind},
+};
 use crate::{
     coordinator::{Caller, RequestError, invalid},
     net::ListenerKind,
@@ -36,6 +39,8 @@ pub(crate) struct Endpoints {
     pub(crate) local: Option<SocketAddr>,
     pub(crate) listener: ListenerKind,
     pub(crate) port: Port,
+    /// The file descriptor of the socket.
+    pub(crate) fd: i32,
 }
 
 impl Endpoints {
@@ -94,8 +99,9 @@ pub(crate) enum TrackingMode {
 }
 
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "independent options of the connection")]
 pub(crate) struct Session {
-    /// Unique on this node, from 1.
+    /// Unique in the cluster.
     pub(crate) id: u64,
     pub(crate) endpoints: Endpoints,
     pub(crate) state: ConnectionState,
@@ -112,6 +118,8 @@ pub(crate) struct Session {
     pub(crate) reply_mode: ReplyMode,
     pub(crate) tracking: Option<TrackingOptions>,
     pub(crate) is_monitor: bool,
+    /// `CLIENT NO-EVICT`: `maxmemory-clients` never disconnects this client.
+    pub(crate) no_evict: bool,
     pub(crate) handle: Arc<ClientHandle>,
     connected: Instant,
 }
@@ -136,6 +144,7 @@ impl Session {
             reply_mode: ReplyMode::On,
             tracking: None,
             is_monitor: false,
+            no_evict: false,
             handle,
             connected: Instant::now(),
         }
@@ -165,12 +174,8 @@ impl Session {
         self.connected.elapsed()
     }
 
-    pub(crate) fn mark_active(&self) {
-        self.handle.last_active.store(self.age().as_millis() as u64, Relaxed);
-    }
-
     pub(crate) fn idle_time(&self) -> Duration {
-        self.age().saturating_sub(Duration::from_millis(self.handle.last_active.load(Relaxed)))
+        self.age().saturating_sub(self.handle.activity.usage().at)
     }
 
     pub(crate) const fn close(&mut self) {
@@ -234,32 +239,60 @@ impl Session {
         std::mem::replace(&mut self.reply_mode, next) == ReplyMode::On
     }
 
-    /// The client's line in `CLIENT LIST`.
+    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.4 and the totals that Redis 8 added.
     pub(crate) fn describe(&self, catalog: &Catalog) -> String {
         let Self { id, name, database, library, library_version, handle, .. } = self;
+        let Endpoints { peer, local, fd, .. } = self.endpoints;
+        let [channels, patterns, shards] = SubscriptionKind::ALL.map(|kind| handle.subscriptions(kind));
+        let usage = handle.activity.usage();
+        let Usage { received, sent, input, output, output_capacity, queued_bytes, watched_keys, .. } = usage;
+        // Arguments are parsed in place, so `argv-mem` is always 0.
+        format!(
+            "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags} \
+             db={database} sub={channels} psub={patterns} ssub={shards} multi={multi} watch={watched_keys} \
+             qbuf={input} qbuf-free={free} argv-mem=0 multi-mem={queued_bytes} rbs={output_capacity} \
+             rbp={output_capacity} obl={output} oll={pushes} omem={unsent} tot-mem={total} events={events} \
+             cmd={command} user={user} redir={redirect} resp={resp} lib-name={library} \
+             lib-ver={library_version} tot-net-in={received} tot-net-out={sent} tot-cmds={commands}\n",
+            local = local.map(|local| local.to_string()).unwrap_or_default(),
+            age = self.age().as_secs(),
+            idle = self.idle_time().as_secs(),
+            flags = self.flags(&usage),
+            multi = usage.queued_commands.map_or(-1, |count| count as i64),
+            free = usage.input_capacity - input,
+            pushes = handle.outbox.count(),
+            unsent = output + handle.outbox.bytes(),
+            total = usage.input_capacity + output_capacity + queued_bytes + handle.outbox.bytes(),
+            events = if output > 0 { "rw" } else { "r" },
+            command = self.last_command(catalog).unwrap_or_else(|| "NULL".into()),
+            user = self.access.name(),
+            redirect = self.tracking_redirect(),
+            resp = if self.resp3 { 3 } else { 2 },
+            commands = handle.activity.commands(),
+        )
+    }
+
+    fn flags(&self, usage: &Usage) -> String {
         let flags = [
-            ('P', handle.is_subscribed()),
-            ('b', handle.is_blocked()),
+            ('O', self.is_monitor),
+            ('P', self.handle.is_subscribed()),
+            ('x', usage.queued_commands.is_some()),
+            ('b', self.handle.is_blocked()),
             ('t', self.tracking.is_some()),
             ('B', self.tracking.is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast)),
+            ('A', self.handle.disconnect_reason().is_some()),
+            ('r', self.read_only),
+            ('e', self.no_evict),
         ];
         let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
-        let [commands, replies] = handle.buffered();
-        let [channels, patterns, shards] = SubscriptionKind::ALL.map(|kind| handle.subscriptions(kind));
-        format!(
-            "id={id} addr={} laddr={} name={name} age={} flags={} db={database} sub={channels} psub={patterns} \
-             ssub={shards} qbuf={commands} omem={replies} tot-mem={} cmd={} user={} redir={} resp={} \
-             lib-name={library} lib-ver={library_version}\n",
-            self.endpoints.peer,
-            self.endpoints.local.map(|local| local.to_string()).unwrap_or_default(),
-            self.age().as_secs(),
-            if flags.is_empty() { "N" } else { &flags },
-            commands + replies,
-            handle.last_command().and_then(|index| catalog.get(index)).map_or("NULL", |spec| spec.name),
-            self.access.name(),
-            self.tracking_redirect(),
-            if self.resp3 { 3 } else { 2 },
-        )
+        if flags.is_empty() { "N".into() } else { flags }
+    }
+
+    fn last_command(&self, catalog: &Catalog) -> Option<String> {
+        let [index, subcommand] = self.handle.activity.last_command()?;
+        let spec = catalog.get(index)?;
+        let full_name = spec.subcommands.get(subcommand).map(|part| format!("{}|{}", spec.name, part.name));
+        Some(full_name.unwrap_or_else(|| spec.name.to_owned()))
     }
 }
 
@@ -271,6 +304,7 @@ impl Endpoints {
             local: local.parse().ok(),
             listener: ListenerKind::Plain,
             port: Port::Data,
+            fd: 0,
         }
     }
 }

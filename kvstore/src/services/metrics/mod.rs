@@ -2,7 +2,8 @@
 
 mod counters;
 pub(crate) mod process;
+mod stats;
 mod traffic;
 
-pub(crate) use self::traffic::Traffic;
 pub use self::{counters::Metrics, traffic::Second};
+pub(crate) use self::{stats::Stats, traffic::Traffic};

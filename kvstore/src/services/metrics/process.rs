@@ -11,10 +11,15 @@ pub(crate) fn open_files() -> Option<(usize, u64)> {
 
 /// User and system time together.
 pub(crate) fn cpu_seconds() -> Option<f64> {
+    user_and_system_seconds().map(|(user, system)| user + system)
+}
+
+pub(crate) fn user_and_system_seconds() -> Option<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let ticks = fields.next()?.parse::<f64>().ok()? + fields.next()?.parse::<f64>().ok()?;
-    Some(ticks / rustix::param::clock_ticks_per_second() as f64)
+    let mut seconds =
+        || Some(fields.next()?.parse::<f64>().ok()? / rustix::param::clock_ticks_per_second() as f64);
+    Some((seconds()?, seconds()?))
 }
 
 pub(crate) fn resident_bytes() -> Option<u64> {

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use kvstore_engine::glob::matches_within;
 use paxos::{Node, metrics::Counter};
 
-use super::broadcast;
+use super::{broadcast, remote::RemoteSubscribers, sharing::Sharing};
 use crate::{
     coordinator::{RequestError, invalid},
     resp::write,
@@ -28,6 +28,8 @@ type Subscribers = BTreeMap<u64, Arc<ClientHandle>>;
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     table: RwLock<Table>,
+    pub(crate) remote: RemoteSubscribers,
+    pub(crate) sharing: Sharing,
     /// Messages published by this node's clients.
     pub(crate) published: Counter,
     /// Messages queued for this node's subscribers.
@@ -68,6 +70,7 @@ impl PubSub {
             .map_or_else(|| Bytes::copy_from_slice(name), |(name, _)| name.clone());
         *bytes += name.len() + OVERHEAD_PER_NAME;
         names.insert(name.clone());
+        self.sharing.mark(kind, &name);
         by_name.entry(name).or_default().insert(session.id, Arc::clone(&session.handle));
         session.handle.set_subscriptions(kind, names.len());
         Ok(())
@@ -77,9 +80,8 @@ impl PubSub {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let Table { by_name, by_client } = &mut *table;
         let Some(Subscriptions { names, bytes }) = by_client.get_mut(&session.id) else { return };
-        if !names[kind as usize].remove(name) {
-            return;
-        }
+        let Some(removed) = names[kind as usize].take(name) else { return };
+        self.sharing.mark(kind, &removed);
         *bytes -= name.len() + OVERHEAD_PER_NAME;
         session.handle.set_subscriptions(kind, names[kind as usize].len());
         if names.iter().all(BTreeSet::is_empty) {
@@ -110,7 +112,7 @@ impl PubSub {
             .collect()
     }
 
-    /// Publishes a message on all nodes; returns the number of local recipients.
+    /// Publishes a message on all nodes; returns the number of recipients.
     pub(crate) fn publish(
         &self,
         node: Option<&Node>,
@@ -122,7 +124,7 @@ impl PubSub {
         if let Some(node) = node {
             self.unsent.add(node.broadcast(broadcast::encode(is_sharded, channel, payload)) as u64);
         }
-        self.deliver(is_sharded, channel, payload)
+        self.deliver(is_sharded, channel, payload) + self.remote.recipients(is_sharded, channel)
     }
 
     /// Delivers a message that another node has published.
@@ -167,17 +169,29 @@ impl PubSub {
         count
     }
 
-    /// The names with at least one subscriber that match `pattern`, if it is given.
+    /// The names that have a subscriber on any node and match `pattern`, if it is given.
     pub(crate) fn active(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Bytes> {
-        let is_match = |name: &&Bytes| pattern.is_none_or(|pattern| matches(pattern, name));
-        self.read().by_name[kind as usize].keys().filter(is_match).cloned().collect()
+        let mut names = [self.local_names(kind), self.remote.names(kind)].concat();
+        names.retain(|name| pattern.is_none_or(|pattern| matches(pattern, name)));
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 
-    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
-        self.read().by_name[kind as usize].get(name).map_or(0, BTreeMap::len)
+    /// The number of subscribers on all nodes.
+    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> u64 {
+        self.local_count(kind, name) + self.remote.count(kind, name)
     }
 
-    /// The number of names with at least one subscriber.
+    pub(super) fn local_names(&self, kind: Kind) -> Vec<Bytes> {
+        self.read().by_name[kind as usize].keys().cloned().collect()
+    }
+
+    pub(super) fn local_count(&self, kind: Kind, name: &[u8]) -> u64 {
+        self.read().by_name[kind as usize].get(name).map_or(0, |subscribers| subscribers.len() as u64)
+    }
+
+    /// The number of names with at least one subscriber on this node.
     pub(crate) fn name_count(&self, kind: Kind) -> usize {
         self.read().by_name[kind as usize].len()
     }
@@ -192,7 +206,7 @@ impl PubSub {
     }
 }
 
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
+pub(super) fn matches(pattern: &[u8], name: &[u8]) -> bool {
     matches_within(pattern, name, &mut { MAX_PATTERN_STEPS }).unwrap_or_default()
 }
 

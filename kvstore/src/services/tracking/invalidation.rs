@@ -11,7 +11,11 @@ use kvstore_engine::events::{Classes, Event, Notification};
 use paxos::metrics::Counter;
 use tokio::time::{sleep, timeout};
 
-use super::table::{Counts, Table};
+use super::{
+    message::Invalidation,
+    redirects::Redirects,
+    table::{Counts, Table},
+};
 use crate::{
     cluster::Cluster,
     coordinator::RequestError,
@@ -30,12 +34,14 @@ pub(crate) struct Tracking {
     table: Mutex<Table>,
     filter: Arc<EventFilter>,
     clients: Arc<Clients>,
+    pub(crate) redirects: Redirects,
     pub(crate) invalidations: Counter,
 }
 
 impl Tracking {
     pub(crate) fn new(filter: Arc<EventFilter>, clients: Arc<Clients>) -> Self {
-        Self { table: Mutex::default(), filter, clients, invalidations: Counter::default() }
+        let redirects = Redirects::new(clients.clone());
+        Self { table: Mutex::default(), filter, clients, redirects, invalidations: Counter::default() }
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -55,13 +61,20 @@ impl Tracking {
         prefixes: &[&[u8]],
     ) -> Result<(), RequestError> {
         let mut table = self.table();
+        let previous_target = table.options(client).and_then(|options| options.redirect);
         table.add(client, options, prefixes)?;
+        if let Some(target) = previous_target.filter(|target| Some(*target) != options.redirect) {
+            self.redirects.remove(client, target);
+        }
         self.filter.set(Consumer::Tracking, Classes::CHANGES);
         Ok(())
     }
 
     pub(crate) fn disable(&self, client: u64) {
         let mut table = self.table();
+        if let Some(target) = table.options(client).and_then(|options| options.redirect) {
+            self.redirects.remove(client, target);
+        }
         table.remove(client);
         if table.counts().clients == 0 {
             self.filter.set(Consumer::Tracking, Classes::NONE);
@@ -70,15 +83,17 @@ impl Tracking {
 
     /// Records the keys that a client is about to read.
     pub(crate) fn record_reads<'a>(&self, client: u64, keys: impl IntoIterator<Item = &'a [u8]>) {
-        let mut table = self.table();
+        let (mut table, mut stale) = (self.table(), StaleKeys::default());
         keys.into_iter().for_each(|key| table.record(client, key));
         while let Some(key) = table.next_eviction() {
-            self.invalidate(&mut table, &key, None);
+            stale.add(&mut table, &key, None);
         }
+        drop(table);
+        self.invalidate(stale);
     }
 
-    /// Invalidates the keys that these events have changed.
-    pub(crate) fn notify(&self, notifications: &[Notification]) {
+    /// Adds the tracked keys that these events have changed to `stale`.
+    pub(crate) fn collect(&self, notifications: &[Notification], stale: &mut StaleKeys) {
         let mut table = self.table();
         if table.counts().clients == 0 {
             return;
@@ -87,7 +102,10 @@ impl Tracking {
         let mut changed: BTreeMap<&Bytes, Option<u64>> = BTreeMap::new();
         for Notification { event, .. } in notifications {
             match event {
-                Event::Reset => return self.invalidate_all(&mut table),
+                Event::Reset => {
+                    stale.0.clear();
+                    return self.invalidate_all(&mut table);
+                }
                 Event::Key { class, key, client, .. } if class.intersects(Classes::CHANGES) => {
                     let writer = changed.entry(key).or_insert(*client);
                     *writer = writer.filter(|_| writer == client);
@@ -95,8 +113,13 @@ impl Tracking {
                 _ => {}
             }
         }
-        for (key, writer) in changed {
-            self.invalidate(&mut table, key, writer);
+        changed.into_iter().for_each(|(key, writer)| stale.add(&mut table, key, writer));
+    }
+
+    /// Sends each client one message with all of its stale keys.
+    pub(crate) fn invalidate(&self, stale: StaleKeys) {
+        for (client, keys) in stale.0 {
+            self.send(&self.table(), client, Invalidation::Keys(keys));
         }
     }
 
@@ -117,43 +140,23 @@ impl Tracking {
         }
     }
 
-    /// `writer` is the `NOLOOP` tag of the only client that has changed the key, if there is one.
-    fn invalidate(&self, table: &mut Table, key: &Bytes, writer: Option<u64>) {
-        let readers = table.take_readers(key);
-        let mut recipients = table.clients_with_prefix_of(key);
-        recipients.extend(&readers);
-        recipients
-            .retain(|client| writer.is_none() || table.options(*client).and_then(|it| it.no_loop) != writer);
-        // The writer keeps its cached value, so the key stays tracked for it.
-        readers.difference(&recipients).for_each(|writer| table.record(*writer, key));
-        if !recipients.is_empty() {
-            let message = Invalidation::new(Some(key));
-            recipients.iter().for_each(|client| self.send(table, *client, &message));
-        }
-    }
-
     fn invalidate_all(&self, table: &mut Table) {
         table.clear_readers();
-        let message = Invalidation::new(None);
-        table.clients().for_each(|client| self.send(table, client, &message));
+        table.clients().for_each(|client| self.send(table, client, Invalidation::All));
     }
 
-    fn send(&self, table: &Table, client: u64, message: &Invalidation) {
+    fn send(&self, table: &Table, client: u64, invalidation: Invalidation) {
         let Some(options) = table.options(client) else { return };
         self.invalidations.increment();
-        let recipient = options.redirect.unwrap_or(client);
-        let sent = self.clients.with(recipient, |session| {
-            if session.resp3 {
-                session.handle.push(&message.push);
-            } else if recipient != client && session.handle.is_subscribed() {
-                session.handle.push(&message.published);
-            }
-        });
-        if sent.is_none() {
+        let Some(target) = options.redirect.filter(|target| *target != client) else {
+            self.clients.with(client, |session| invalidation.deliver(session, false));
+            return;
+        };
+        if !self.redirects.send(target, invalidation) {
             let mut broken = BytesMut::new();
             write::push(&mut broken, 2);
             write::bulk(&mut broken, b"tracking-redir-broken");
-            write::count(&mut broken, recipient);
+            write::count(&mut broken, target);
             self.clients.with(client, |session| session.resp3.then(|| session.handle.push(&broken.freeze())));
         }
     }
@@ -163,29 +166,20 @@ impl Tracking {
     }
 }
 
-struct Invalidation {
-    /// For RESP3 clients.
-    push: Bytes,
-    /// RESP2 has no pushes, so the client that invalidations are redirected to gets a Pub/Sub message.
-    published: Bytes,
-}
+/// The keys to invalidate, by client.
+#[derive(Debug, Default)]
+pub(crate) struct StaleKeys(BTreeMap<u64, Vec<Bytes>>);
 
-impl Invalidation {
-    /// `None` invalidates all keys.
-    fn new(key: Option<&[u8]>) -> Self {
-        let encode = |words: &[&[u8]], null: &[u8]| {
-            let mut push = BytesMut::with_capacity(96 + key.map_or(0, <[u8]>::len));
-            write::push(&mut push, words.len() + 1);
-            words.iter().for_each(|word| write::bulk(&mut push, word));
-            match key {
-                Some(key) => write::command(&mut push, &[key]),
-                None => push.extend_from_slice(null),
-            }
-            push.freeze()
-        };
-        Self {
-            push: encode(&[b"invalidate"], write::NULL),
-            published: encode(&[b"message", b"__redis__:invalidate"], b"$-1\r\n"),
-        }
+impl StaleKeys {
+    /// `writer` is the `NOLOOP` tag of the only client that has changed the key, if there is one.
+    fn add(&mut self, table: &mut Table, key: &Bytes, writer: Option<u64>) {
+        let readers = table.take_readers(key);
+        let mut recipients = table.clients_with_prefix_of(key);
+        recipients.extend(&readers);
+        recipients
+            .retain(|client| writer.is_none() || table.options(*client).and_then(|it| it.no_loop) != writer);
+        // The writer keeps its cached value, so the key stays tracked for it.
+        readers.difference(&recipients).for_each(|writer| table.record(*writer, key));
+        recipients.into_iter().for_each(|client| self.0.entry(client).or_default().push(key.clone()));
     }
 }

@@ -5,6 +5,11 @@
 //! sent only between replies, so an invalidation never overtakes the value that it invalidates.
 
 mod invalidation;
+mod message;
+mod redirects;
 mod table;
 
-pub(crate) use self::invalidation::Tracking;
+pub(crate) use self::{
+    invalidation::{StaleKeys, Tracking},
+    redirects::{INVALIDATE_REQUEST, REDIRECT_REQUEST},
+};

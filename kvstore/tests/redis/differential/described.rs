@@ -22,6 +22,8 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("client|pause", "since", "Redis 7.4 reports the first stable version, 7.0 an earlier one"),
     ("cluster|shards", "loading", "nodes do not load data while they serve it"),
     ("cluster|slots", "loading", "the same"),
+    ("asking", "loading", "it has no effect, so it always gets a reply"),
+    ("asking", "stale", "the same"),
     ("command|getkeys", "arity", "as in Redis 7.2, the command need not have arguments"),
     ("command|getkeysandflags", "arity", "the same"),
     ("eval", "stale", "a script needs a leader"),

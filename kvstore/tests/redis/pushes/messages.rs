@@ -14,7 +14,7 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     let messages: Vec<_> = (0..2_000).map(|number| command(&format!("PUBLISH news {number}"))).collect();
     publisher.send(&messages);
     for _ in &messages {
-        assert_eq!(publisher.reply().number(), Some(1), "this node's subscribers are counted");
+        assert_eq!(publisher.reply().number(), Some(3));
     }
     for listener in &mut listeners {
         for number in 0..messages.len() {
@@ -57,7 +57,7 @@ fn a_slow_subscriber_is_disconnected_without_delaying_others() {
     eventually("the slow subscriber is disconnected", || {
         let left = operator.ask(command("CLIENT LIST TYPE PUBSUB"));
         let left = String::from_utf8_lossy(&left.text).lines().count();
-        if left == 1 { Ok(()) } else { Err(left) }
+        if left == 3 { Ok(()) } else { Err(left) }
     });
     assert_eq!(metric(&cluster, cluster.resp[2], "kvstore_slow_subscribers_total"), 1);
 }

@@ -1,0 +1,170 @@
+//! The subcommands of `CLIENT` that act on other connections, which may be on any node.
+
+use std::{net::SocketAddr, time::Duration};
+
+use bytes::BytesMut;
+use kvstore_engine::{
+    CommandError::{NotAnInteger, Syntax},
+    Reply,
+};
+
+use crate::{
+    coordinator::{RequestError, invalid},
+    resp::{Args, excerpt, is, number, write},
+    server::context::{Context, Env, HandlerResult},
+    services::clients::{Session, Unblock},
+};
+
+/// The result on one node, or the sum over several.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// The number of clients that were killed or unblocked.
+    clients: u64,
+    /// The lines of `CLIENT LIST`.
+    lines: Vec<u8>,
+}
+
+pub(super) async fn run_on_all_nodes(cx: &mut Context<'_>) -> HandlerResult {
+    // This node goes first, so that invalid arguments are never sent to the others.
+    let mut total = run(cx.env, cx.args, Some(cx.session.id))?;
+    for (_, reply) in cx.env.call_other_nodes(&cx.args.from(0).collect::<Vec<_>>()).await? {
+        match Reply::of(&reply) {
+            Reply::Integer(clients) => total.clients += clients.unsigned_abs(),
+            _ => total.lines.extend(reply.strip_prefix(b"$").and_then(bulk_payload).unwrap_or_default()),
+        }
+    }
+    match cx.subcommand {
+        "list" => write::bulk(cx.reply, &total.lines),
+        "kill" if cx.args.len() == 3 && total.clients == 0 => return Err(invalid!("No such client")),
+        "kill" if cx.args.len() > 3 => write::count(cx.reply, total.clients),
+        "unblock" => write::count(cx.reply, total.clients),
+        _ => return cx.ok(),
+    }
+    Ok(())
+}
+
+/// `bulk` is `length CRLF payload CRLF`.
+fn bulk_payload(bulk: &[u8]) -> Option<&[u8]> {
+    bulk.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
+}
+
+/// Executes a command that another node has received.
+pub(super) fn answer(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> HandlerResult {
+    let Outcome { clients, lines } = run(env, args, None)?;
+    if lines.is_empty() {
+        write::count(reply, clients);
+    } else {
+        write::bulk(reply, &lines);
+    }
+    Ok(())
+}
+
+/// `caller` is the client that sent the command, if it is connected to this node.
+fn run(env: Env<'_>, args: Args<'_>, caller: Option<u64>) -> Result<Outcome, RequestError> {
+    let (options, mut outcome) = (args.skip(2), Outcome::default());
+    match &args.get(1).to_ascii_lowercase()[..] {
+        b"kill" => outcome.clients = kill(env, options, caller)? as u64,
+        b"list" => outcome.lines = list(env, options)?.into_bytes(),
+        b"pause" => pause(env, options)?,
+        b"unblock" => outcome.clients = unblock(env, options)?.into(),
+        b"unpause" => env.services.pause.end(),
+        _ => return Err(Syntax.into()),
+    }
+    Ok(outcome)
+}
+
+fn pause(env: Env<'_>, options: Args<'_>) -> HandlerResult {
+    let millis = number::integer(options.get(0))
+        .ok_or_else(|| invalid!("timeout is not an integer or out of range"))?;
+    let millis = u64::try_from(millis).map_err(|_| invalid!("timeout is negative"))?;
+    let only_writes = match (options.len(), options.get(1)) {
+        (1, _) => false,
+        (2, mode) if is(mode, "WRITE") || is(mode, "ALL") => is(mode, "WRITE"),
+        _ => return Err(invalid!("CLIENT PAUSE mode must be WRITE or ALL")),
+    };
+    env.services.pause.begin(Duration::from_millis(millis), only_writes);
+    Ok(())
+}
+
+fn unblock(env: Env<'_>, options: Args<'_>) -> Result<bool, RequestError> {
+    let how = match (options.len(), options.get(1)) {
+        (1, _) => Unblock::Timeout,
+        (2, how) if is(how, "TIMEOUT") => Unblock::Timeout,
+        (2, how) if is(how, "ERROR") => Unblock::Error,
+        (2, _) => return Err(invalid!("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        _ => return Err(Syntax.into()),
+    };
+    let id = u64::try_from(number::integer(options.get(0)).ok_or(NotAnInteger)?).unwrap_or_default();
+    Ok(env.services.clients.with(id, |session| session.handle.unblock(how)).unwrap_or_default())
+}
+
+/// One condition of `CLIENT KILL` or `CLIENT LIST`.
+type Filter<'a> = Box<dyn Fn(&Session) -> bool + 'a>;
+
+fn type_filter(name: &[u8]) -> Result<Filter<'static>, RequestError> {
+    if is(name, "NORMAL") || is(name, "PUBSUB") {
+        let is_subscribed = is(name, "PUBSUB");
+        Ok(Box::new(move |session| session.handle.is_subscribed() == is_subscribed))
+    } else if ["MASTER", "REPLICA", "SLAVE"].iter().any(|known| is(name, known)) {
+        // Nodes do not connect to each other as clients.
+        Ok(Box::new(|_| false))
+    } else {
+        Err(invalid!("Unknown client type '{}'", excerpt(name)))
+    }
+}
+
+fn positive(arg: &[u8]) -> Option<u64> {
+    number::integer(arg).and_then(|number| u64::try_from(number).ok()).filter(|number| *number > 0)
+}
+
+fn list(env: Env<'_>, options: Args<'_>) -> Result<String, RequestError> {
+    let filter: Filter<'_> = match options.len() {
+        0 => Box::new(|_| true),
+        2 if is(options.get(0), "TYPE") => type_filter(options.get(1))?,
+        2.. if is(options.get(0), "ID") => {
+            let ids: Option<Vec<u64>> = options.from(1).map(positive).collect();
+            let ids = ids.ok_or_else(|| invalid!("Invalid client ID"))?;
+            Box::new(move |session| ids.contains(&session.id))
+        }
+        _ => return Err(Syntax.into()),
+    };
+    let catalog = &env.table.catalog;
+    let lines = env.services.clients.collect(|session| filter(session).then(|| session.describe(catalog)));
+    Ok(lines.concat())
+}
+
+fn kill(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<usize, RequestError> {
+    // An invalid address matches no client.
+    let address = |text| str::from_utf8(text).ok().and_then(|text| text.parse::<SocketAddr>().ok());
+    let clients = &env.services.clients;
+    if options.len() == 1 {
+        let peer = address(options.get(0));
+        return Ok(clients.kill(|session| Some(session.endpoints.peer) == peer));
+    }
+    let (mut filters, mut skipped) = (Vec::<Filter<'_>>::new(), caller);
+    let mut rest = options.from(0);
+    while let Some(option) = rest.next() {
+        let value = rest.next().ok_or(Syntax)?;
+        match &option.to_ascii_uppercase()[..] {
+            b"ID" => {
+                let id = positive(value).ok_or_else(|| invalid!("client-id should be greater than 0"))?;
+                filters.push(Box::new(move |session| session.id == id));
+            }
+            b"MAXAGE" => {
+                number::integer(value).ok_or_else(|| invalid!("maxage is not an integer or out of range"))?;
+                let seconds = positive(value).ok_or_else(|| invalid!("maxage should be greater than 0"))?;
+                filters.push(Box::new(move |session| session.age().as_secs() >= seconds));
+            }
+            b"ADDR" => filters.push(Box::new(move |session| Some(session.endpoints.peer) == address(value))),
+            b"LADDR" => filters
+                .push(Box::new(move |it| it.endpoints.local.is_some_and(|it| Some(it) == address(value)))),
+            b"TYPE" => filters.push(type_filter(value)?),
+            b"USER" => filters.push(Box::new(move |session| session.access.name().as_bytes() == value)),
+            b"SKIPME" if is(value, "YES") || is(value, "NO") => {
+                skipped = caller.filter(|_| is(value, "YES"));
+            }
+            _ => return Err(Syntax.into()),
+        }
+    }
+    Ok(clients.kill(|session| Some(session.id) != skipped && filters.iter().all(|filter| filter(session))))
+}

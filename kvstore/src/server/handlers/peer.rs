@@ -1,0 +1,48 @@
+//! Answers the requests that other nodes send through [`Calls`](crate::cluster::Calls).
+
+use bytes::BytesMut;
+
+use super::{client_admin, info};
+use crate::{
+    cluster::Incoming,
+    coordinator::invalid,
+    resp::{excerpt, is, write},
+    server::context::{Env, HandlerResult},
+    services::{
+        auth::RELOAD_USERS_REQUEST,
+        config::RELOAD_SETTINGS_REQUEST,
+        pubsub::SUBSCRIPTIONS_REQUEST,
+        tracking::{INVALIDATE_REQUEST, REDIRECT_REQUEST},
+    },
+};
+
+pub(in crate::server) async fn answer(env: Env<'_>, request: Incoming) -> BytesMut {
+    let mut reply = BytesMut::new();
+    match dispatch(env, &request, &mut reply).await {
+        Ok(()) if reply.is_empty() => reply.extend_from_slice(write::OK),
+        Ok(()) => {}
+        Err(error) => write::error(&mut reply, &error.to_string()),
+    }
+    reply
+}
+
+async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> HandlerResult {
+    let (services, from, args) = (env.services, request.from, request.args());
+    match args.get(0) {
+        SUBSCRIPTIONS_REQUEST => {
+            write::integer(reply, services.pubsub.remote.update(from, args.skip(1)).into());
+        }
+        REDIRECT_REQUEST => {
+            let source = env.cluster.calls.callee(from);
+            let is_found = source.is_some_and(|it| services.tracking.redirects.accept(it, args.get(1)));
+            write::integer(reply, is_found.into());
+        }
+        INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
+        RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
+        RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
+        info::RESET_STATS_REQUEST => info::reset_stats(env),
+        name if is(name, "CLIENT") => client_admin::answer(env, args, reply)?,
+        name => return Err(invalid!("another node does not support '{}': upgrade it", excerpt(name))),
+    }
+    Ok(())
+}

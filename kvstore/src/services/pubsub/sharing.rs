@@ -1,0 +1,172 @@
+//! Sends this node's subscriber counts to the other nodes.
+//!
+//! Each peer has one *feed*, which sends the current count of every name that has changed since its previous
+//! request. Counts are absolute, so after any failure a new feed simply starts with a reset.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use kvstore_engine::Reply;
+use paxos::NodeId;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval, sleep, timeout},
+};
+
+use super::subscribers::PubSub;
+use crate::{
+    cluster::{Calls, Cluster},
+    services::clients::SubscriptionKind as Kind,
+};
+
+pub(crate) const SUBSCRIPTIONS_REQUEST: &[u8] = b"subscriptions";
+
+/// How often peers are checked for having come or gone.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// An idle feed sends an empty update this often, to learn whether its peer has dropped the counts.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+/// Longer names are counted only on their own node, so that a request always fits a peer message.
+const MAX_NAME_BYTES: usize = 16 << 10;
+const NAMES_PER_REQUEST: usize = 256;
+
+type Names = BTreeSet<(Kind, Bytes)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Sharing {
+    state: Mutex<State>,
+    changed: watch::Sender<()>,
+    acknowledged: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The number of changes to this node's subscriptions so far.
+    version: u64,
+    feeds: BTreeMap<NodeId, Feed>,
+}
+
+#[derive(Debug, Default)]
+struct Feed {
+    unsent: Names,
+    /// The version that the peer has. `None` until it has caught up, so that nobody waits for a failing peer
+    /// more than once.
+    acknowledged: Option<u64>,
+}
+
+impl Sharing {
+    /// Records that the count of a name has changed.
+    pub(super) fn mark(&self, kind: Kind, name: &Bytes) {
+        let mut state = self.lock();
+        state.version += 1;
+        state.feeds.values_mut().for_each(|feed| _ = feed.unsent.insert((kind, name.clone())));
+        self.changed.send_replace(());
+    }
+
+    /// Waits until every reachable peer counts the subscriptions that this node has now.
+    pub(crate) async fn wait_for_peers(&self) {
+        let version = self.lock().version;
+        let is_current = |feed: &Feed| feed.acknowledged.is_none_or(|acknowledged| acknowledged >= version);
+        let _ = self.acknowledged.subscribe().wait_for(|()| self.lock().feeds.values().all(is_current)).await;
+    }
+
+    /// Runs a feed for every reachable peer, and drops the counts of the other peers. Never returns.
+    pub(crate) async fn run(&self, pubsub: &PubSub, cluster: &Cluster) {
+        let (mut feeds, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut ticks = interval(CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some(peer) = feeds.next() => {
+                    running.remove(&peer);
+                }
+                _ = ticks.tick() => {
+                    let reachable = reachable(&cluster.calls);
+                    pubsub.remote.retain_nodes(|node| reachable.contains(&node));
+                    let new = reachable.into_iter().filter(|peer| running.insert(*peer));
+                    feeds.extend(new.map(|peer| self.run_feed(pubsub, &cluster.calls, peer)));
+                }
+            }
+        }
+    }
+
+    /// Returns `peer` when it is unreachable or has failed to reply.
+    async fn run_feed(&self, pubsub: &PubSub, calls: &Calls, peer: NodeId) -> NodeId {
+        self.lock().feeds.insert(peer, Feed::default());
+        let disconnected = async {
+            while reachable(calls).contains(&peer) {
+                sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = self.send_changes(pubsub, calls, peer) => {}
+            () = disconnected => {}
+        }
+        self.lock().feeds.remove(&peer);
+        self.acknowledged.send_replace(());
+        peer
+    }
+
+    /// Returns only after a failure.
+    async fn send_changes(&self, pubsub: &PubSub, calls: &Calls, peer: NodeId) -> Option<()> {
+        let (mut changed, mut is_reset) = (self.changed.subscribe(), true);
+        loop {
+            changed.mark_unchanged();
+            let (version, mut names) = {
+                let mut state = self.lock();
+                (state.version, mem::take(&mut state.feeds.get_mut(&peer)?.unsent))
+            };
+            if is_reset {
+                let of_kind = |kind| pubsub.local_names(kind).into_iter().map(move |name| (kind, name));
+                names = Kind::ALL.into_iter().flat_map(of_kind).collect();
+            }
+            is_reset = !send_counts(pubsub, calls, peer, names, is_reset).await?;
+            if is_reset {
+                continue;
+            }
+            self.lock().feeds.get_mut(&peer)?.acknowledged = Some(version);
+            self.acknowledged.send_replace(());
+            while timeout(REFRESH_INTERVAL, changed.changed()).await.is_err() && pubsub.client_count() == 0 {}
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn reachable(calls: &Calls) -> Vec<NodeId> {
+    calls.callees().into_iter().filter(|peer| peer.is_connected).map(|peer| peer.node).collect()
+}
+
+/// Sends at least one request. Returns false if the peer needs a reset, and `None` if it did not reply.
+async fn send_counts(
+    pubsub: &PubSub,
+    calls: &Calls,
+    peer: NodeId,
+    mut names: Names,
+    mut is_reset: bool,
+) -> Option<bool> {
+    names.retain(|(_, name)| name.len() <= MAX_NAME_BYTES);
+    let mut names = names.into_iter().peekable();
+    loop {
+        let counted = |(kind, name): (Kind, Bytes)| (kind, pubsub.local_count(kind, &name).to_string(), name);
+        let counts: Vec<_> = names.by_ref().take(NAMES_PER_REQUEST).map(counted).collect();
+        let mode = if mem::take(&mut is_reset) { "reset" } else { "change" };
+        let mut request = vec![SUBSCRIPTIONS_REQUEST, mode.as_bytes()];
+        for (kind, count, name) in &counts {
+            request.extend([kind.prefix().as_bytes(), &name[..], count.as_bytes()]);
+        }
+        let Reply::Integer(is_applied) = Reply::of(&calls.call(peer, &request).await.ok()?) else {
+            return None;
+        };
+        if is_applied == 0 || names.peek().is_none() {
+            return Some(is_applied != 0);
+        }
+    }
+}

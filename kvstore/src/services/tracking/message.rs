@@ -1,0 +1,36 @@
+//! Invalidation messages.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::{resp::write, services::clients::Session};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Invalidation {
+    Keys(Vec<Bytes>),
+    All,
+}
+
+impl Invalidation {
+    /// RESP2 has no pushes, so there it is a Pub/Sub message, which only the target of a redirection can get.
+    pub(super) fn deliver(&self, session: &Session, is_redirected: bool) {
+        if session.resp3 {
+            session.handle.push(&self.encode(&[b"invalidate"], write::NULL));
+        } else if is_redirected && session.handle.is_subscribed() {
+            session.handle.push(&self.encode(&[b"message", b"__redis__:invalidate"], b"$-1\r\n"));
+        }
+    }
+
+    fn encode(&self, words: &[&[u8]], null: &[u8]) -> Bytes {
+        let mut push = BytesMut::with_capacity(128);
+        write::push(&mut push, words.len() + 1);
+        words.iter().for_each(|word| write::bulk(&mut push, word));
+        match self {
+            Self::Keys(keys) => {
+                write::array(&mut push, keys.len());
+                keys.iter().for_each(|key| write::bulk(&mut push, key));
+            }
+            Self::All => push.extend_from_slice(null),
+        }
+        push.freeze()
+    }
+}

@@ -1,0 +1,233 @@
+//! `CLIENT TRACKING ... REDIRECT` to a client of another node.
+//!
+//! The *source* node tracks the keys, and forwards the invalidations to the node of the *target* client. No
+//! invalidation may be lost silently. So after a failed request, the source retries with one for all keys. And if
+//! the source goes down or restarts, the target is disconnected, which makes its application flush its cache.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvstore_engine::Reply;
+use paxos::{Incarnation, NodeId};
+use tokio::{sync::Notify, time::sleep};
+
+use super::message::Invalidation;
+use crate::{
+    cluster::{Callee, Calls},
+    resp::{Args, number},
+    services::clients::Clients,
+};
+
+/// `redirect client`: the reply is 1 if the client is connected to the called node.
+pub(crate) const REDIRECT_REQUEST: &[u8] = b"redirect";
+/// `invalidate client key*`, where no key means all keys. The reply is as for [`REDIRECT_REQUEST`].
+pub(crate) const INVALIDATE_REQUEST: &[u8] = b"invalidate";
+
+/// How often failed requests are retried, and sources are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A larger backlog for one target is replaced by an invalidation of all keys.
+const MAX_PENDING_BYTES: usize = 4 << 20;
+const OVERHEAD_PER_KEY: usize = 32;
+
+#[derive(Debug)]
+pub(crate) struct Redirects {
+    clients: Arc<Clients>,
+    state: Mutex<State>,
+    filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The clients of other nodes that this node's clients redirect to, by client ID.
+    targets: BTreeMap<u64, Target>,
+    /// This node's clients that other nodes redirect to, each with one such node.
+    sources: BTreeSet<(u64, NodeId, Option<Incarnation>)>,
+}
+
+#[derive(Debug)]
+struct Target {
+    node: NodeId,
+    /// The local clients that redirect to it.
+    trackers: BTreeSet<u64>,
+    pending: Option<Invalidation>,
+    pending_bytes: usize,
+    /// Whether the last request failed.
+    is_failing: bool,
+}
+
+impl Redirects {
+    pub(super) fn new(clients: Arc<Clients>) -> Self {
+        Self { clients, state: Mutex::default(), filled: Notify::new() }
+    }
+
+    /// Records that the local client `tracker` redirects to the client `target` of `node`.
+    pub(crate) fn add(&self, tracker: u64, target: u64, node: NodeId) {
+        let new =
+            Target { node, trackers: BTreeSet::new(), pending: None, pending_bytes: 0, is_failing: false };
+        self.lock().targets.entry(target).or_insert(new).trackers.insert(tracker);
+    }
+
+    pub(super) fn remove(&self, tracker: u64, target: u64) {
+        if let Some(target) = self.lock().targets.get_mut(&target) {
+            target.trackers.remove(&tracker);
+        }
+    }
+
+    /// Whether a target, on this node or another, is known to receive its invalidations.
+    pub(crate) fn is_reachable(&self, target: u64) -> bool {
+        self.clients.contains(target) || self.lock().targets.get(&target).is_some_and(|it| !it.is_failing)
+    }
+
+    /// Sends an invalidation to a target. Returns false if the redirection is broken.
+    pub(super) fn send(&self, target: u64, invalidation: Invalidation) -> bool {
+        if self.clients.with(target, |session| invalidation.deliver(session, true)).is_some() {
+            return true;
+        }
+        let mut state = self.lock();
+        let Some(target) = state.targets.get_mut(&target) else { return false };
+        target.enqueue(invalidation);
+        self.filled.notify_one();
+        !target.is_failing
+    }
+
+    /// Answers a [`REDIRECT_REQUEST`].
+    pub(crate) fn accept(&self, source: Callee, client: &[u8]) -> bool {
+        let client = client_id(client).filter(|client| self.clients.contains(*client));
+        client
+            .inspect(|client| _ = self.lock().sources.insert((*client, source.node, source.incarnation)))
+            .is_some()
+    }
+
+    /// Answers an [`INVALIDATE_REQUEST`].
+    pub(crate) fn receive(&self, args: Args<'_>) -> bool {
+        let keys: Vec<Bytes> = args.from(1).map(Bytes::copy_from_slice).collect();
+        let invalidation = if keys.is_empty() { Invalidation::All } else { Invalidation::Keys(keys) };
+        let deliver = |client| self.clients.with(client, |session| invalidation.deliver(session, true));
+        client_id(args.get(0)).and_then(deliver).is_some()
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(&self, calls: &Calls) {
+        let forward = async {
+            loop {
+                self.filled.notified().await;
+                let forward = |(target, node, invalidation)| self.forward(calls, target, node, invalidation);
+                join_all(self.take_pending(false).into_iter().map(forward)).await;
+            }
+        };
+        // Retries have their own loop, so that a dead node does not keep delaying the other targets.
+        let retry = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                let forward = |(target, node, invalidation)| self.forward(calls, target, node, invalidation);
+                join_all(self.take_pending(true).into_iter().map(forward)).await;
+            }
+        };
+        let check_sources = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                self.disconnect_orphans(calls);
+            }
+        };
+        tokio::join!(forward, retry, check_sources);
+    }
+
+    /// Takes the backlogs of the targets that are failing, or of the others. Forgets unused targets.
+    fn take_pending(&self, is_failing: bool) -> Vec<(u64, NodeId, Invalidation)> {
+        let targets = &mut self.lock().targets;
+        let take = |(id, target): (&u64, &mut Target)| {
+            target.pending_bytes = 0;
+            Some((*id, target.node, target.pending.take()?))
+        };
+        let pending =
+            targets.iter_mut().filter(|(_, it)| it.is_failing == is_failing).filter_map(take).collect();
+        targets.retain(|_, target| !target.trackers.is_empty() || target.pending.is_some());
+        pending
+    }
+
+    async fn forward(&self, calls: &Calls, target: u64, node: NodeId, invalidation: Invalidation) {
+        let id = target.to_string();
+        let mut request = vec![INVALIDATE_REQUEST, id.as_bytes()];
+        if let Invalidation::Keys(keys) = &invalidation {
+            request.extend(keys.iter().map(|key| &key[..]));
+        }
+        let reply = calls.call(node, &request).await;
+        let targets = &mut self.lock().targets;
+        if reply.as_ref().is_ok_and(|reply| Reply::of(reply) == Reply::Integer(0)) {
+            targets.remove(&target);
+        } else if let Some(target) = targets.get_mut(&target) {
+            target.is_failing = reply.is_err();
+            if target.is_failing {
+                target.enqueue(Invalidation::All);
+            } else if target.pending.is_some() {
+                self.filled.notify_one();
+            }
+        }
+    }
+
+    fn disconnect_orphans(&self, calls: &Calls) {
+        let sources = &mut self.lock().sources;
+        if sources.is_empty() {
+            return;
+        }
+        let alive = calls.callees();
+        sources.retain(|(client, node, incarnation)| {
+            if alive.iter().any(|it| it.node == *node && it.incarnation == *incarnation) {
+                return self.clients.contains(*client);
+            }
+            self.clients.with(*client, |session| {
+                tracing::info!(client, %node, "disconnecting a client: the node that sends its invalidations is gone");
+                session.handle.drain();
+            });
+            false
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Target {
+    fn enqueue(&mut self, invalidation: Invalidation) {
+        let pending = self.pending.get_or_insert_with(|| Invalidation::Keys(Vec::new()));
+        if let (Invalidation::Keys(pending), Invalidation::Keys(keys)) = (&mut *pending, invalidation) {
+            self.pending_bytes += keys.iter().map(|key| key.len() + OVERHEAD_PER_KEY).sum::<usize>();
+            pending.extend(keys);
+            if self.pending_bytes <= MAX_PENDING_BYTES {
+                return;
+            }
+        }
+        *pending = Invalidation::All;
+    }
+}
+
+fn client_id(arg: &[u8]) -> Option<u64> {
+    number::integer(arg).and_then(|id| u64::try_from(id).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_is_merged_and_becomes_an_invalidation_of_all_keys_when_it_is_too_large() {
+        let (redirects, node) = (Redirects::new(Arc::default()), NodeId(2));
+        let keys =
+            |keys: &[&[u8]]| Invalidation::Keys(keys.iter().copied().map(Bytes::copy_from_slice).collect());
+        assert!(!redirects.send(7, keys(&[b"a"])));
+        redirects.add(1, 7, node);
+        assert!(redirects.send(7, keys(&[b"a"])) && redirects.send(7, keys(&[b"b"])));
+        assert_eq!(redirects.take_pending(false), [(7, node, keys(&[b"a", b"b"]))]);
+        redirects.send(7, keys(&[&vec![0; MAX_PENDING_BYTES]]));
+        redirects.send(7, keys(&[b"c"]));
+        redirects.remove(1, 7);
+        assert_eq!(redirects.take_pending(false), [(7, node, Invalidation::All)]);
+        assert!(!redirects.is_reachable(7));
+    }
+}

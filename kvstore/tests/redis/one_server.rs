@@ -1,0 +1,174 @@
+//! A cluster that appears as one server behaves as one, whichever nodes its clients use.
+
+use kvstore_testkit::{
+    Cluster, eventually, signal,
+    wire::{Client, command},
+};
+
+fn connect(cluster: &Cluster, node: usize) -> Client {
+    Client::of_node(cluster.resp[node - 1])
+}
+
+fn text(client: &mut Client, line: &str) -> String {
+    String::from_utf8_lossy(&client.ask(command(line)).text).into_owned()
+}
+
+fn id(client: &mut Client) -> i64 {
+    client.ask(command("CLIENT ID")).number().expect("an ID")
+}
+
+fn wait_for_reply(client: &mut Client, line: &str, expected: &str) {
+    eventually(line, || Some(client.say(line)).filter(|reply| reply != expected).map_or(Ok(()), Err));
+}
+
+/// Three nodes that have found each other, with one subscriber to `ready` on each. The long election timeout keeps
+/// a slow machine from making a node appear dead.
+fn start() -> (Cluster, [Client; 3]) {
+    let cluster = Cluster::start(3, &["--election-timeout", "1500ms"]);
+    let mut subscribers = [1, 2, 3].map(|node| connect(&cluster, node));
+    subscribers.iter_mut().for_each(|subscriber| _ = subscriber.say("SUBSCRIBE ready"));
+    (1..=3).for_each(|node| wait_for_reply(&mut connect(&cluster, node), "PUBLISH ready x", ":3"));
+    (cluster, subscribers)
+}
+
+#[test]
+fn every_node_counts_a_subscription_as_soon_as_it_is_confirmed() {
+    let (cluster, _subscribers) = start();
+    let [mut first, mut second, mut observer] = [1, 2, 3].map(|node| connect(&cluster, node));
+    for round in 0..50 {
+        first.say(&format!("SUBSCRIBE c{round}"));
+        assert_eq!(observer.ask(command(&format!("PUBSUB NUMSUB c{round}"))).items[1].number(), Some(1));
+        first.say(&format!("UNSUBSCRIBE c{round}"));
+        assert_eq!(observer.say(&format!("PUBLISH c{round} x")), ":0");
+    }
+    for client in [&mut first, &mut second] {
+        ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news"].iter().for_each(|line| _ = client.say(line));
+    }
+    for (line, expected) in [
+        ("PUBLISH news x", ":4"),
+        ("PUBLISH night x", ":2"),
+        ("SPUBLISH news x", ":2"),
+        ("PUBSUB NUMPAT", ":1"),
+        ("PUBSUB CHANNELS n*", "*1 ($4 \"news\")"),
+        ("PUBSUB SHARDCHANNELS", "*1 ($4 \"news\")"),
+        ("PUBSUB SHARDNUMSUB news", "*2 ($4 \"news\") (:2)"),
+    ] {
+        assert_eq!(observer.say(line), expected, "{line}");
+    }
+    drop(second);
+    wait_for_reply(&mut observer, "PUBLISH news x", ":2");
+}
+
+#[test]
+fn counts_follow_nodes_that_freeze_die_and_restart() {
+    let (mut cluster, _subscribers) = start();
+    let (mut observer, mut many) = (connect(&cluster, 1), connect(&cluster, 2));
+    signal(cluster.pid(3), "-STOP");
+    wait_for_reply(&mut observer, "PUBLISH ready x", ":2");
+    signal(cluster.pid(3), "-CONT");
+    wait_for_reply(&mut observer, "PUBLISH ready x", ":3");
+
+    cluster.kill(3);
+    wait_for_reply(&mut observer, "PUBLISH ready x", ":2");
+    many.send(&(0..1_000).map(|number| command(&format!("SUBSCRIBE c{number}"))).collect::<Vec<_>>());
+    (0..1_000).for_each(|_| _ = many.reply());
+    cluster.start_node(3);
+    cluster.wait_until_it_reads(3);
+    let mut restarted = connect(&cluster, 3);
+    wait_for_reply(&mut restarted, "PUBLISH ready x", ":2");
+    assert_eq!(restarted.ask(command("PUBSUB CHANNELS c*")).items.len(), 1_000);
+}
+
+#[test]
+fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
+    let (cluster, _subscribers) = start();
+    let [mut admin, mut worker, mut writer] = [1, 2, 3].map(|node| connect(&cluster, node));
+    let worker_id = id(&mut worker);
+    assert_eq!(text(&mut admin, "CLIENT LIST TYPE PUBSUB").lines().count(), 3);
+    worker.say("CLIENT SETNAME worker");
+    assert!(text(&mut admin, &format!("CLIENT LIST ID {worker_id}")).contains(" name=worker "));
+
+    worker.send(&[command("BLPOP jobs 0")]);
+    wait_for_reply(&mut admin, &format!("CLIENT UNBLOCK {worker_id} ERROR"), ":1");
+    assert!(worker.reply().to_string().starts_with("-UNBLOCKED"));
+
+    assert_eq!(admin.say("CLIENT PAUSE 600000 WRITE"), "+OK");
+    let writer_id = id(&mut writer);
+    writer.send(&[command("INCR paused")]);
+    eventually("the write has arrived", || {
+        let line = text(&mut admin, &format!("CLIENT LIST ID {writer_id}"));
+        if line.contains(" cmd=incr ") { Ok(()) } else { Err(line) }
+    });
+    assert!(worker.ask(command("GET paused")).is_null());
+    assert_eq!(worker.say("CLIENT UNPAUSE"), "+OK");
+    assert_eq!(writer.reply().number(), Some(1));
+
+    assert_eq!(admin.say(&format!("CLIENT KILL ID {worker_id}")), ":1");
+    assert_eq!(admin.say("CLIENT KILL TYPE PUBSUB"), ":3");
+    assert_eq!(admin.say("CLIENT KILL 127.0.0.1:1"), "-ERR No such client");
+    wait_for_reply(&mut admin, "PUBLISH ready x", ":0");
+}
+
+#[test]
+fn settings_users_and_scripts_are_in_effect_on_all_nodes_when_the_command_returns() {
+    let (cluster, _subscribers) = start();
+    let [mut admin, mut other] = [1, 3].map(|node| connect(&cluster, node));
+    admin.say("ACL SETUSER app on nopass ~* +@all");
+    other.say("AUTH app x");
+    for round in 1..10 {
+        admin.say(&format!("CONFIG SET slowlog-max-len {round}"));
+        assert_eq!(other.ask(command("CONFIG GET slowlog-max-len")).items[1].number(), Some(round));
+        admin.say(if round % 2 == 0 { "ACL SETUSER app +get" } else { "ACL SETUSER app -get" });
+        assert_eq!(other.ask(command("GET a")).is_error(), round % 2 == 1);
+    }
+    let sha = text(&mut admin, "SCRIPT LOAD return(7)");
+    assert_eq!(other.say(&format!("EVALSHA {sha} 0")), ":7");
+    other.say("SCRIPT FLUSH");
+    assert_eq!(admin.say(&format!("SCRIPT EXISTS {sha}")), "*1 (:0)");
+}
+
+#[test]
+fn invalidations_are_redirected_across_nodes_until_one_end_is_gone() {
+    let (mut cluster, _subscribers) = start();
+    let [mut reader, mut listener, mut writer] = [1, 2, 3].map(|node| connect(&cluster, node));
+    let redirect = |reader: &mut Client, listener: &mut Client| {
+        let target = id(listener);
+        listener.say("SUBSCRIBE __redis__:invalidate");
+        assert_eq!(reader.say(&format!("CLIENT TRACKING ON REDIRECT {target}")), "+OK");
+        target
+    };
+    redirect(&mut reader, &mut listener);
+    // More keys than the notifier handles without yielding.
+    let keys: Vec<String> = (0..1_000).map(|number| format!("k{number}")).collect();
+    reader.say(&format!("MGET {}", keys.join(" ")));
+    writer.say(&format!("MSET {} 1", keys.join(" 1 ")));
+    assert_eq!(listener.reply().items[2].items.len(), keys.len(), "one write gives one message");
+    writer.say("FLUSHALL");
+    assert!(listener.reply().items[2].is_null());
+
+    drop(listener);
+    eventually("the redirection is reported as broken", || {
+        reader.say("GET a");
+        writer.say("SET a 1");
+        Some(reader.say("CLIENT TRACKINGINFO"))
+            .filter(|it| !it.contains("broken_redirect"))
+            .map_or(Ok(()), Err)
+    });
+
+    let mut listener = connect(&cluster, 2);
+    let target = redirect(&mut reader, &mut listener);
+    cluster.kill(1);
+    wait_for_reply(&mut writer, &format!("CLIENT LIST ID {target}"), "$0");
+}
+
+#[test]
+fn in_cluster_mode_each_node_reports_only_its_own_clients() {
+    let cluster = Cluster::start(3, &["--storage", "memory", "--cluster-mode", "yes"]);
+    let mut subscribers = [1, 2, 3].map(|node| connect(&cluster, node));
+    subscribers.iter_mut().for_each(|subscriber| _ = subscriber.say("SUBSCRIBE news"));
+    let mut client = connect(&cluster, 1);
+    // This write waits for the cluster version, so the nodes have found each other afterwards.
+    assert_eq!(client.say("HSET hash field 1"), ":1");
+    assert_eq!((client.say("PUBLISH news x"), client.say("ASKING")), (":1".into(), "+OK".into()));
+    assert_eq!(text(&mut client, "CLIENT LIST TYPE PUBSUB").lines().count(), 1);
+}
