@@ -37,6 +37,13 @@ pub trait Persistent {
     /// durable, and write the part of the state that is not in the database, which is usually nothing.
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError>;
 
+    /// How many bytes a checkpoint writes to the database however little has changed, for example an index
+    /// that is rewritten each time. The node spaces large checkpoints like large snapshots. Called before each
+    /// [`checkpoint`](Self::checkpoint); must not block.
+    fn checkpoint_bytes(&mut self) -> u64 {
+        0
+    }
+
     /// Called at start, before any `apply`, with the bytes of the checkpoint taken at `upto`, if there is
     /// one.
     ///

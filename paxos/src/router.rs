@@ -384,6 +384,12 @@ impl StateMachine for Router {
         Some(self)
     }
 
+    fn health(&self) -> Result<(), MachineError> {
+        self.machines
+            .iter()
+            .try_for_each(|(id, routed)| routed.machine.health().map_err(|error| error.of(*id)))
+    }
+
     fn may_block(&self) -> bool {
         self.machines.values().any(|routed| routed.machine.may_block())
     }

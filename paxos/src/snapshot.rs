@@ -5,6 +5,8 @@ mod files;
 #[cfg(feature = "std")]
 mod format;
 #[cfg(feature = "std")]
+mod from_checkpoint;
+#[cfg(feature = "std")]
 mod memory;
 #[cfg(feature = "std")]
 mod progress;
@@ -22,6 +24,7 @@ pub(crate) use self::read_back::{joined, on_deep_stack};
 #[cfg(feature = "std")]
 pub use self::{
     files::FileSnapshots,
+    from_checkpoint::save_from_checkpoint,
     memory::MemorySnapshots,
     read_back::ReadBack,
     store::{CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotStore},

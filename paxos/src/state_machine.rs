@@ -161,7 +161,7 @@ impl DigestSource for u64 {
 /// A command that the service rejects or cannot parse must produce a *reply*, the same on every replica. An
 /// error or a panic in `apply` means that this replica cannot continue: the group halts on this node, its
 /// status shows the reason, and the machine is not called again. An error or a panic in a query fails only
-/// that read.
+/// that read, unless the machine also reports it in [`health`](Self::health).
 ///
 /// # Crash recovery
 ///
@@ -197,6 +197,13 @@ pub trait StateMachine: Send + 'static {
     /// log. The answer must not change during the machine's lifetime.
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         None
+    }
+
+    /// An error halts the group, like one from [`apply`](Self::apply). It reports damage that was found
+    /// elsewhere, such as a bad checksum in a query or a snapshot. Called in every iteration of the event loop,
+    /// so it must be cheap. A machine that wraps another one should forward it.
+    fn health(&self) -> Result<(), MachineError> {
+        Ok(())
     }
 
     /// Whether [`apply`](Self::apply) or [`query`](Self::query) may be slow, or wait for a disk, a lock or a
@@ -315,6 +322,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         (**self).persistent()
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        (**self).health()
     }
 
     fn may_block(&self) -> bool {

@@ -313,6 +313,18 @@ impl Machine {
         caught("snapshot panicked", || machine.snapshot())?.map_err(|error| error.0)
     }
 
+    /// See [`Persistent::checkpoint_bytes`](crate::Persistent::checkpoint_bytes).
+    pub(super) fn checkpoint_bytes(&mut self) -> u64 {
+        let bytes = || Some(self.inner.as_deref_mut()?.persistent()?.checkpoint_bytes());
+        caught("checkpoint_bytes panicked", bytes).ok().flatten().unwrap_or_default()
+    }
+
+    /// See [`StateMachine::health`]. A machine that is lent out is asked when it is back.
+    pub(super) fn health(&self) -> Result<(), MachineError> {
+        let Some(machine) = &self.inner else { return Ok(()) };
+        caught("health panicked", || machine.health()).map_err(MachineError)?
+    }
+
     /// Starts a checkpoint of a persistent machine.
     pub(super) fn checkpoint(&mut self, own: Provenance) -> Result<Box<dyn SnapshotSource>, String> {
         let machine = self.inner.as_deref_mut().ok_or("it is being restored")?;

@@ -76,6 +76,11 @@ impl Persistent for Router {
         Ok(Box::new(Frozen(parts.collect::<Result<_, _>>()?)))
     }
 
+    fn checkpoint_bytes(&mut self) -> u64 {
+        let databases = self.machines.values_mut().filter_map(|routed| routed.machine.persistent());
+        databases.map(Persistent::checkpoint_bytes).fold(0, u64::saturating_add)
+    }
+
     fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         let has_reached = |routed: &Routed| routed.machine.applied() >= upto;
         self.read_parts(upto, from, has_reached, |routed, part| routed.reopen(upto, part))?;

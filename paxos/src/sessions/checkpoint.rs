@@ -34,6 +34,10 @@ impl<M: StateMachine> Persistent for Sessions<M> {
         Ok(snapshot::freeze(self, inner))
     }
 
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.machine.persistent().map_or(0, Persistent::checkpoint_bytes)
+    }
+
     fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         let tables = Tables::read_from(from, self.limits)?;
         self.database()?.reopen(upto, from)?;

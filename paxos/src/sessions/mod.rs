@@ -328,6 +328,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Some(self)
     }
 
+    fn health(&self) -> Result<(), MachineError> {
+        self.machine.health()
+    }
+
     fn may_block(&self) -> bool {
         self.machine.may_block()
     }

@@ -74,6 +74,10 @@ impl Driver {
         Ok(())
     }
 
+    pub(super) fn check_health(&self) -> Result<(), End> {
+        self.machine.health().map_err(|error| End::Halted(error.to_string()))
+    }
+
     /// Backpressure: while the machine cannot take more, the replica holds back chosen entries, which are on
     /// its disk.
     pub(super) fn hold_apply(&mut self, now: Time) {

@@ -232,6 +232,7 @@ impl Driver {
         self.answer_reads(iteration);
         self.work(iteration)?;
         self.answer_reads(iteration);
+        self.check_health()?;
         self.hold_apply(iteration.now);
         // The replica may have to send to other peers in place of an unreachable one.
         self.is_busy |= !self.refused.is_empty();

@@ -43,6 +43,8 @@ type SaveReply = Responder<Result<Slot, SnapshotError>>;
 #[derive(Default)]
 pub(super) struct SnapshotWork {
     uses_checkpoints: bool,
+    /// What the last checkpoint was expected to write to the machine's database.
+    database_bytes: u64,
     /// Why snapshots are disabled.
     off: Option<String>,
     /// Why the last snapshot could not be read back.
@@ -168,6 +170,7 @@ impl Driver {
         if self.snapshots.uses_checkpoints {
             // A database may be busy only briefly, so a failure does not disable snapshots.
             let own = self.provenance();
+            self.snapshots.database_bytes = self.machine.checkpoint_bytes();
             let is_checkpoint = self.replica.wants_checkpoint();
             let source = if is_checkpoint { self.machine.checkpoint(own) } else { self.machine.snapshot() };
             return source.map_err(SnapshotError::Source);
@@ -219,7 +222,7 @@ impl Driver {
             Err(error) => return self.save_failed(now, upto, &error),
         };
         log!(info, self, %upto, bytes, millis = began.elapsed().as_millis() as u64, "checkpoint saved");
-        self.step(now, Input::SnapshotGap(gap_after(bytes)));
+        self.step(now, Input::SnapshotGap(gap_after(bytes.saturating_add(self.snapshots.database_bytes))));
         self.replica.checkpoint_taken(now, upto);
         self.note_saved(now, upto);
     }

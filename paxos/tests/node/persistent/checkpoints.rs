@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::{Node, Slot, replay::replay, storage::Storage};
+use paxos::{Node, Slot, replay::replay, snapshot::save_from_checkpoint, storage::Storage};
 use tokio::time::sleep;
 
 use super::{Cluster, Database, eventually, rows};
@@ -177,4 +177,40 @@ async fn a_restore_that_was_interrupted_is_repeated_without_another_transfer() {
         cluster.assert_rows(0..200).await;
         assert_eq!(cluster.snapshots_taken(), 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_that_is_found_outside_apply_halts_only_that_replica() {
+    let mut cluster = Cluster::with_rows(5).await;
+    cluster.host(3).database.file().is_damaged = true;
+    cluster.group(3).wait_halted().await;
+    assert!(cluster.group(3).halted().unwrap().contains("a page is damaged"));
+    assert_eq!((cluster.group(1).halted(), cluster.group(2).halted()), (None, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoints_that_write_much_are_spaced_like_large_snapshots() {
+    let mut cluster = Cluster::new();
+    cluster.host(1).database.file().checkpoint_bytes = 1 << 30;
+    cluster.start_all().await;
+    cluster.write(1, 0..110).await;
+    cluster.assert_rows(0..110).await;
+    assert_eq!(cluster.host(1).database.file().checkpoints, 1);
+    assert!(cluster.host(2).database.file().checkpoints > 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_from_the_checkpoint_replaces_the_database_unless_that_is_ahead() {
+    let mut cluster = Cluster::with_rows(110).await;
+    cluster.crash(1).await;
+    let host = cluster.host(1);
+    assert!(!save_from_checkpoint(&host.snapshots, GROUP, &mut host.database).unwrap());
+    assert!(!host.has_full_snapshot());
+    host.database.lose_unsynced();
+    assert!(save_from_checkpoint(&host.snapshots, GROUP, &mut host.database).unwrap());
+
+    host.database = Database::default();
+    cluster.start(1).await.unwrap();
+    cluster.assert_rows(0..110).await;
+    assert_eq!((cluster.hosts[&1].database.file().restores, cluster.snapshots_taken()), (1, 0));
 }

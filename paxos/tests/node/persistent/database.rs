@@ -26,6 +26,9 @@ pub(super) struct File {
     pub(super) fails_checkpoints: bool,
     /// A restore empties the database and then fails.
     pub(super) fails_restores: bool,
+    pub(super) is_damaged: bool,
+    pub(super) checkpoints: u32,
+    pub(super) checkpoint_bytes: u64,
 }
 
 /// Appends each command as a row, and replies with the number of rows. Clones share the file.
@@ -67,6 +70,10 @@ impl StateMachine for Database {
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         Some(self)
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        if self.file().is_damaged { Err(MachineError::new("a page is damaged")) } else { Ok(()) }
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
@@ -130,7 +137,12 @@ impl Persistent for Database {
         if self.file().fails_checkpoints {
             return Err(MachineError::new("the disk is full"));
         }
+        self.file().checkpoints += 1;
         Ok(Box::new(self.clone()))
+    }
+
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.file().checkpoint_bytes
     }
 }
 

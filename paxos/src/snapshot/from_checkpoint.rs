@@ -1,0 +1,39 @@
+//! Turns a checkpoint into a full snapshot.
+
+use super::{SnapshotError, SnapshotStore};
+use crate::{
+    persistent::Persistent,
+    recovery::{self, OpenError},
+    state_machine::StateMachine,
+    types::{GroupId, Slot},
+};
+
+/// Saves the state of a [`Persistent`] machine as a full snapshot, so that the group can start with an
+/// in-memory machine instead. Call it while the group is stopped, with a machine that has just been opened.
+///
+/// Returns whether the database is no longer needed. It is still needed if it is ahead of the group's
+/// checkpoint, because the snapshot's header is known only for the checkpoint's slot. In that case, run the
+/// group with the database again, and call `Group::save_snapshot` before stopping it.
+pub fn save_from_checkpoint(
+    store: &dyn SnapshotStore,
+    group: GroupId,
+    machine: &mut impl StateMachine,
+) -> Result<bool, SnapshotError> {
+    let reaches = machine.reaches();
+    if store.newest(group)?.newest.map_or(Slot::ZERO, |header| header.upto) >= reaches {
+        return Ok(true);
+    }
+    let own = machine.persistent().and_then(Persistent::provenance).filter(|own| own.group == group);
+    let (Some(own), Some(checkpoints)) = (own, store.checkpoints()) else { return Ok(false) };
+    let header = recovery::reopen(checkpoints, own, Slot::ZERO, machine).map_err(|error| match error {
+        OpenError::Snapshot(error) => error,
+        other => SnapshotError::Source(alloc::format!("{other}")),
+    })?;
+    let Some(header) = header.filter(|header| header.upto == reaches) else { return Ok(false) };
+    store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.0))?)?;
+    // The caller deletes the only other copy, so verify this one.
+    match store.newest(group)?.newest {
+        Some(saved) if saved == header => Ok(true),
+        _ => Err(SnapshotError::Missing { group, upto: reaches }),
+    }
+}
